@@ -60,7 +60,7 @@ impl Engine {
         worker.is_applying = true;
         let applied = match effects {
             [] => commit::nothing(store, worker).map_err(NotApplied::Refused),
-            [Effect::Clear] => clear::clear(store, worker).map(drop).map_err(NotApplied::Refused),
+            [Effect::Clear(_)] => clear::clear(store, worker).map(drop).map_err(NotApplied::Refused),
             _ => apply(store, worker, effects),
         };
         worker.is_applying = false;
@@ -74,7 +74,7 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
     let room = effects.iter().fold(Demand::NONE, |room, effect| match effect {
         Effect::Put { key, value, content_type, .. } => room.put(key, value.len(), content_type.as_ref()),
         Effect::Delete { key, .. } => room.delete(key),
-        Effect::Clear => room,
+        Effect::Clear(_) => room,
     });
     let mut has_diverged = false;
     let outcome = commit::many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
@@ -95,7 +95,7 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
 fn key<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
     match effect {
         Effect::Put { key, .. } | Effect::Delete { key, .. } => key,
-        Effect::Clear => unreachable!("a clear is a commit of its own"),
+        Effect::Clear(_) => unreachable!("a clear is a commit of its own"),
     }
 }
 
@@ -107,6 +107,6 @@ fn mutation<'e>(effect: &'e Effect<'_>) -> Mutation<'e> {
             expiry: expires_at_ms.map(Expiry::Wall),
         },
         Effect::Delete { reason, .. } => Mutation::Delete(*reason),
-        Effect::Clear => unreachable!("a clear is a commit of its own"),
+        Effect::Clear(_) => unreachable!("a clear is a commit of its own"),
     }
 }

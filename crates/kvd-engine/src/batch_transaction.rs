@@ -151,6 +151,7 @@ impl<'c> Named<'c> {
                 | Command::List(_)
                 | Command::ListSorted(_)
                 | Command::Clear
+                | Command::ClearDatabases(_)
                 | Command::GetAt { .. }
                 | Command::History { .. }
                 | Command::Rollback(_) => {

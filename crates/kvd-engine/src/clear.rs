@@ -13,7 +13,10 @@ use crate::{flusher, version_gc};
 pub(crate) fn clear(store: &Store, worker: &mut Worker) -> Result<Reply, Error> {
     let reservation = flusher::reserve(store, worker, BatchSize::EMPTY.clear(), Purpose::Delete)?;
     // Made in any case: whether it is queued is known only inside SEQ, where there is no memory to be had.
-    let mut batch = Some(Batch::new(Encoded::new(&[Effect::Clear]).expect("a clear is small"), reservation));
+    let mut batch = Some(Batch::new(
+        Encoded::new(&[Effect::Clear(kvd_types::Database::ZERO)]).expect("a clear is small"),
+        reservation,
+    ));
     store.sequence.make_place();
     let reign = store.sequence.reign();
     let guard = worker.reader.pin();

@@ -89,7 +89,7 @@ fn run_other(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Resul
         Command::Modify(modify) => write::modify(store, worker, modify),
         Command::Transfer(transfer) => batch_transaction::transfer(store, worker, transfer),
         Command::Transaction(transaction) => batch_transaction::transaction(store, worker, transaction),
-        Command::Clear => clear::clear(store, worker),
+        Command::Clear | Command::ClearDatabases(_) => clear::clear(store, worker),
         Command::GetAt { key, revision } => history::get_at(store, worker, key, *revision),
         Command::History { key } => history::history(store, worker, key),
         Command::Rollback(rollback) => rollback::rollback(store, worker, rollback),

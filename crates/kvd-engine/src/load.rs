@@ -112,7 +112,7 @@ pub(crate) fn block(engine: &Engine, worker: &mut Worker, groups: &[Group], part
     for group in groups {
         group.effects(|stamp, effect| {
             match effect {
-                Effect::Clear => window.clear(stamp.revision),
+                Effect::Clear(_) => window.clear(stamp.revision),
                 effect => window.add(stamp, effect),
             }
             Ok(())
@@ -238,7 +238,7 @@ fn apply_one(
             time_ms,
         )),
         Effect::Delete { reason, .. } => Change::Delete(Removal { reason: *reason, time_ms }),
-        Effect::Clear => unreachable!("a clear is no effect on a key"),
+        Effect::Clear(_) => unreachable!("a clear is no effect on a key"),
     };
     let expiry = if let Effect::Put { expires_at_ms, .. } = effect { expires_at_ms.map(Expiry::Wall) } else { None };
     delta.replace(newest.map(|version| version.record), &change);

@@ -168,6 +168,7 @@ pub(crate) fn execute(keys: &mut impl Overlay, store: &Store, command: &Command<
         | Command::List(_)
         | Command::ListSorted(_)
         | Command::Clear
+        | Command::ClearDatabases(_)
         | Command::GetAt { .. }
         | Command::History { .. }
         | Command::Rollback(_) => Err(not_in_transaction(command)),
@@ -184,7 +185,9 @@ pub(crate) fn not_in_transaction(command: &Command<'_>) -> Error {
         Command::GetAt { .. } | Command::History { .. } | Command::Rollback(_) => {
             "old versions inside a transaction are refused: read them before it begins"
         }
-        Command::Clear => "a clear inside a transaction is refused: it is a commit of its own",
+        Command::Clear | Command::ClearDatabases(_) => {
+            "a clear inside a transaction is refused: it is a commit of its own"
+        }
         _ => "a transaction inside a transaction is refused: name its commands in this one",
     };
     Error::NotInTransaction { what }

@@ -279,7 +279,8 @@ pub(crate) fn keys_written(command: &Command<'_>) -> usize {
         | Command::ListSorted(_)
         | Command::GetAt { .. }
         | Command::History { .. }
-        | Command::Clear => 0,
+        | Command::Clear
+        | Command::ClearDatabases(_) => 0,
     }
 }
 

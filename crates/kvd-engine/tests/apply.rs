@@ -181,7 +181,12 @@ fn a_commit_that_does_not_fit_changes_nothing() {
     assert_eq!(apply(1, &[put(), delete(2)]), Err(NotApplied::Diverged));
     assert_eq!((engine.revision(), engine.stats().totals.keys), (Revision(0), 0));
     assert_eq!(
-        [apply(1, &[put()]), apply(2, &[delete(1)]), apply(3, &[put()]), apply(4, &[Effect::Clear])],
+        [
+            apply(1, &[put()]),
+            apply(2, &[delete(1)]),
+            apply(3, &[put()]),
+            apply(4, &[Effect::Clear(kvd_types::Database::ZERO)])
+        ],
         [const { Ok(()) }; 4]
     );
     assert_eq!((engine.revision(), engine.stats().totals.keys), (Revision(4), 0));

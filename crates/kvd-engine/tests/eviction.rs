@@ -57,7 +57,7 @@ impl Replayed {
                         assert!(gone.is_some(), "{key:?} goes by {reason:?} and is not there");
                         self.evicted += u64::from(reason == Reason::Evicted);
                     }
-                    Effect::Clear => self.entries.clear(),
+                    Effect::Clear(_) => self.entries.clear(),
                 }
             }
         }

@@ -325,7 +325,7 @@ fn apply(state: &mut State, effect: &Effect<'_>, revision: u64) {
             state.insert(key.as_bytes().to_vec(), stored);
         }
         Effect::Delete { key, .. } => assert!(state.remove(key.as_bytes()).is_some(), "only what is there goes"),
-        Effect::Clear => state.clear(),
+        Effect::Clear(_) => state.clear(),
     }
 }
 

@@ -259,7 +259,7 @@ fn commits_are_shown_as_what_they_did() {
             (3, vec![delete("a", Reason::Asked)]),
             (4, vec![delete("b", Reason::Expired)]),
             (5, vec![delete("c", Reason::Asked), put("d", "4")]),
-            (6, vec![Effect::Clear]),
+            (6, vec![Effect::Clear(kvd_types::Database::ZERO)]),
         ]
     );
     assert_eq!(watch.place(), engine.revision());

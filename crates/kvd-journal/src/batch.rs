@@ -219,7 +219,7 @@ fn encode_effect(to: &mut BytesMut, effect: &Effect<'_>) -> Option<Bytes> {
             to.put_u32_le(u32_len(key.len()));
             to.put_slice(key.as_bytes());
         }
-        Effect::Clear => to.put_slice(&[CLEAR, 0, 0, 0]),
+        Effect::Clear(_) => to.put_slice(&[CLEAR, 0, 0, 0]),
     }
     None
 }
@@ -430,7 +430,7 @@ impl<'a> EffectHead<'a> {
                 Ok(Effect::Put { key, value: value(value_len)?, content_type, expires_at_ms })
             }
             EffectHead::Delete { key, reason } => Ok(Effect::Delete { key: decode_key(key)?, reason }),
-            EffectHead::Clear => Ok(Effect::Clear),
+            EffectHead::Clear => Ok(Effect::Clear(kvd_types::Database::ZERO)),
         }
     }
 }

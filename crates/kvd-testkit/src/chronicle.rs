@@ -112,7 +112,10 @@ impl Chronicle {
 
     /// The newest clear.
     fn cleared(&self, newest: Revision) -> u64 {
-        let clears = self.commits.range(..=newest.0).filter(|(_, commit)| commit.effects.contains(&Effect::Clear));
+        let clears = self
+            .commits
+            .range(..=newest.0)
+            .filter(|(_, commit)| commit.effects.contains(&Effect::Clear(kvd_types::Database::ZERO)));
         clears.map(|(revision, _)| *revision).max().unwrap_or(0)
     }
 
@@ -186,7 +189,16 @@ mod tests {
     #[test]
     fn the_chronicle_knows_what_is_pushed_out_forgotten_cleared_and_passed_over() {
         let mut chronicle = Chronicle::default();
-        let history = [put("a"), put("a"), delete("a"), put("b"), put("a"), delete("b"), Effect::Clear, put("a")];
+        let history = [
+            put("a"),
+            put("a"),
+            delete("a"),
+            put("b"),
+            put("a"),
+            delete("b"),
+            Effect::Clear(kvd_types::Database::ZERO),
+            put("a"),
+        ];
         let at = |chronicle: &Chronicle, name, revision, newest| {
             let found = chronicle.at(&key(name), Revision(revision), DEEP, Revision(newest));
             found.map(|entry| entry.map(|entry| entry.revision.0))

@@ -56,7 +56,7 @@ impl Replica {
     pub fn apply(&mut self, revision: Revision, effects: &[Effect<'_>]) {
         for effect in effects {
             match effect {
-                Effect::Clear => self.state.retain(|_, version| version.revision > revision),
+                Effect::Clear(_) => self.state.retain(|_, version| version.revision > revision),
                 Effect::Put { key, .. } | Effect::Delete { key, .. } => {
                     if self.state.get(key.as_bytes()).is_none_or(|version| version.revision < revision) {
                         apply(&mut self.state, revision, effect);
@@ -172,7 +172,7 @@ fn apply(state: &mut State, revision: Revision, effect: &Effect<'_>) {
         Effect::Delete { key, .. } => {
             state.remove(key.as_bytes());
         }
-        Effect::Clear => state.clear(),
+        Effect::Clear(_) => state.clear(),
     }
 }
 
@@ -213,7 +213,10 @@ mod tests {
         let newer = |key| (9, put(key, "new"));
         assert_eq!(state_of(&[newer("a"), (5, put("a", "old"))]), state_of(&[newer("a")]));
         assert_eq!(state_of(&[newer("a"), (5, delete("a"))]), state_of(&[newer("a")]));
-        assert_eq!(state_of(&[newer("a"), (3, put("b", "old")), (5, Effect::Clear)]), state_of(&[newer("a")]));
+        assert_eq!(
+            state_of(&[newer("a"), (3, put("b", "old")), (5, Effect::Clear(kvd_types::Database::ZERO))]),
+            state_of(&[newer("a")])
+        );
     }
 
     #[test]

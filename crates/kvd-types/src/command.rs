@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::{ContentType, Epoch, Etag, Key, Revision};
+use crate::{ContentType, Database, Databases, Epoch, Etag, Key, Revision};
 
 /// One request to the store. `'a` is the buffer the keys are borrowed from.
 #[derive(Clone, Debug, PartialEq)]
@@ -52,8 +52,10 @@ pub enum Command<'a> {
     List(List<'a>),
     /// One page of the keys in the order of their bytes.
     ListSorted(ListSorted<'a>),
-    /// Removes all keys.
+    /// Removes all keys of database 0.
     Clear,
+    /// Removes all keys of these databases, in one commit.
+    ClearDatabases(Databases),
     /// The value that one key had at a revision.
     GetAt {
         /// The key.
@@ -346,6 +348,33 @@ impl Command<'_> {
         }
     }
 
+    /// Makes it a command on this database.
+    pub fn select(&mut self, database: Database) {
+        let select = |key: &mut Key<'_>| key.select(database);
+        match self {
+            Command::Get { key }
+            | Command::Peek { key }
+            | Command::GetAt { key, .. }
+            | Command::History { key }
+            | Command::Set(Set { key, .. })
+            | Command::Delete(Delete { key, .. })
+            | Command::Modify(Modify { key, .. })
+            | Command::Rollback(Rollback { key, .. })
+            | Command::List(List { prefix: key, .. }) => select(key),
+            Command::MultiGet { keys, .. } => keys.iter_mut().for_each(select),
+            Command::MultiSet { sets } => sets.iter_mut().for_each(|set| select(&mut set.key)),
+            Command::MultiDelete { deletes, .. } => deletes.iter_mut().for_each(|delete| select(&mut delete.key)),
+            Command::Transfer(Transfer { from, to, .. }) => [from, to].into_iter().for_each(select),
+            Command::Transaction(Transaction { checks, commands, otherwise, .. }) => {
+                checks.iter_mut().for_each(|check| select(&mut check.key));
+                commands.iter_mut().chain(otherwise.iter_mut().flatten()).for_each(|one| one.select(database));
+            }
+            Command::ListSorted(list) => list.after.iter_mut().chain([&mut list.prefix]).for_each(select),
+            Command::Clear if database == Database::ZERO => {}
+            Command::Clear | Command::ClearDatabases(_) => *self = Command::ClearDatabases(database.into()),
+        }
+    }
+
     /// The same command, owning its keys: it outlives the buffer they were borrowed from.
     pub fn into_owned(self) -> Command<'static> {
         match self {
@@ -373,6 +402,7 @@ impl Command<'_> {
                 ..list
             }),
             Command::Clear => Command::Clear,
+            Command::ClearDatabases(databases) => Command::ClearDatabases(databases),
             Command::GetAt { key, revision } => Command::GetAt { key: key.into_owned(), revision },
             Command::History { key } => Command::History { key: key.into_owned() },
             Command::Rollback(rollback) => Command::Rollback(Rollback { key: rollback.key.into_owned(), ..rollback }),

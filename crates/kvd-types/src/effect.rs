@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::{ContentType, Key};
+use crate::{ContentType, Database, Key};
 
 /// A change of one key, or of all. Deterministic (an increment is recorded as its result, a time to live as an absolute time)
 /// and idempotent (applying it again, at the same revision, changes nothing). Its revision is that of the commit it belongs to.
@@ -27,8 +27,8 @@ pub enum Effect<'a> {
         /// Why it went.
         reason: Reason,
     },
-    /// No key has a value from now on. Alone in its commit.
-    Clear,
+    /// No key of this database has a value from now on. Its commit has no other kind of effect.
+    Clear(Database),
 }
 
 /// Why a key went.
@@ -51,7 +51,7 @@ impl Effect<'_> {
                 Effect::Put { key: key.into_owned(), value, content_type, expires_at_ms }
             }
             Effect::Delete { key, reason } => Effect::Delete { key: key.into_owned(), reason },
-            Effect::Clear => Effect::Clear,
+            Effect::Clear(database) => Effect::Clear(database),
         }
     }
 }

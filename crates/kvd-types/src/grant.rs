@@ -1,6 +1,6 @@
 //! What a client may do with keys, told by how the keys begin. Knows nothing of how a client says who it is.
 
-use crate::{Check, Command, Key};
+use crate::{Check, Command, Database, Databases, Key};
 
 /// The rights of a client. The default has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -11,6 +11,8 @@ pub struct Grant {
     pub writes: Vec<Vec<u8>>,
     /// Everything is allowed, control of the server too.
     pub is_admin: bool,
+    /// The databases in which `reads` and `writes` apply; none for all.
+    pub databases: Option<Databases>,
 }
 
 /// A part of a command that a grant does not cover.
@@ -36,10 +38,15 @@ pub enum Part {
 impl Grant {
     /// Every right.
     pub fn all() -> Grant {
-        Grant { reads: Vec::new(), writes: Vec::new(), is_admin: true }
+        Grant { is_admin: true, ..Grant::default() }
     }
 
-    /// Whether the key may be read; or, of a prefix, every key that begins with it.
+    /// Whether the rights by prefix apply in this database.
+    pub fn covers(&self, database: Database) -> bool {
+        self.is_admin || self.databases.is_none_or(|databases| databases.contains(database))
+    }
+
+    /// Whether the key may be read in a covered database; or, of a prefix, every key that begins with it.
     pub fn reads(&self, prefix: &[u8]) -> bool {
         self.writes(prefix) || self.reads.iter().any(|granted| prefix.starts_with(granted))
     }
@@ -91,12 +98,15 @@ impl Grant {
             Command::List(list) => read(&list.prefix),
             Command::ListSorted(list) => read(&list.prefix),
             Command::Clear => write(&Key::empty()),
+            Command::ClearDatabases(databases) => {
+                databases.iter().try_for_each(|database| write(&Key::empty().in_database(database)))
+            }
         }
     }
 
     fn judge(&self, is_write: bool, key: &Key<'_>) -> Result<(), Forbidden> {
-        let key = key.as_bytes();
-        let is_allowed = if is_write { self.writes(key) } else { self.reads(key) };
+        let bytes = key.as_bytes();
+        let is_allowed = self.covers(key.database()) && if is_write { self.writes(bytes) } else { self.reads(bytes) };
         if is_allowed { Ok(()) } else { Err(Forbidden { is_write, part: Part::Whole }) }
     }
 }
@@ -114,7 +124,7 @@ mod tests {
     use crate::{Condition, Delete, List, ListValues, OnFailure, Set, Transaction, Transfer};
 
     fn grant() -> Grant {
-        Grant { reads: vec![b"config/".to_vec()], writes: vec![b"jobs/".to_vec()], is_admin: false }
+        Grant { reads: vec![b"config/".to_vec()], writes: vec![b"jobs/".to_vec()], ..Grant::default() }
     }
 
     fn key(name: &str) -> Key<'_> {

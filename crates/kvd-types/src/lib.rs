@@ -11,6 +11,7 @@
 //! Nothing in this crate does I/O, starts a thread, or reads a clock.
 
 mod command;
+mod database;
 mod effect;
 mod error;
 mod grant;
@@ -25,6 +26,7 @@ pub use command::{
     Check, Command, Condition, Cursor, Delete, ExpiryCondition, List, ListSorted, ListValues, Modify, OnFailure,
     Rollback, Rule, Set, Transaction, Transfer, Ttl,
 };
+pub use database::{Database, Databases, UnknownDatabase};
 pub use effect::{Effect, Reason};
 pub use error::{Error, ItemFailure};
 pub use grant::{Forbidden, Grant, Part};

@@ -133,7 +133,8 @@ impl Limits {
             | Command::History { .. }
             | Command::Delete(_)
             | Command::Rollback(_)
-            | Command::Clear => Ok(()),
+            | Command::Clear
+            | Command::ClearDatabases(_) => Ok(()),
         }
     }
 

@@ -79,7 +79,7 @@ impl Load for Found {
         group.effects(|_, effect| {
             match effect {
                 Effect::Put { .. } => self.puts += 1,
-                Effect::Delete { .. } | Effect::Clear => self.deletes += 1,
+                Effect::Delete { .. } | Effect::Clear(_) => self.deletes += 1,
             }
             Ok(())
         })
@@ -244,7 +244,7 @@ fn print_effect(out: &mut impl Write, effect: &Effect<'_>) -> io::Result<()> {
             print_end(out, *expires_at_ms, value)
         }
         Effect::Delete { key, reason } => writeln!(out, "delete {}{}", key_shown(key), why(*reason)),
-        Effect::Clear => writeln!(out, "clear"),
+        Effect::Clear(_) => writeln!(out, "clear"),
     }
 }
 

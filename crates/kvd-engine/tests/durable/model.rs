@@ -80,7 +80,7 @@ impl Model {
             Command::Modify(modify) => effects.extend(self.append(modify, now_ms)),
             Command::Transfer(transfer) => self.transfer(transfer, now_ms, &mut effects),
             Command::Transaction(transaction) => return self.expect_transaction(transaction, now_ms),
-            Command::Clear => effects.push(Effect::Clear),
+            Command::Clear => effects.push(Effect::Clear(kvd_types::Database::ZERO)),
             _ => panic!("no write"),
         }
         Expected::Effects(effects)
@@ -132,7 +132,7 @@ impl Model {
                     state.remove(key.as_bytes());
                     self.changed.insert(key.as_bytes().to_vec(), revision);
                 }
-                Effect::Clear => {
+                Effect::Clear(_) => {
                     state.clear();
                     self.all_changed = revision;
                 }

@@ -308,7 +308,7 @@ impl Journal {
                     Effect::Delete { key, .. } => {
                         state.remove(&number(key)).expect("only what is there is deleted");
                     }
-                    Effect::Clear => state.clear(),
+                    Effect::Clear(_) => state.clear(),
                 }
             }
             states.push(state);

@@ -62,7 +62,7 @@ fn writers_at_the_limit() {
             match effect {
                 Effect::Put { key, .. } => assert!(replayed.insert(key, batch.revision).is_none(), "each comes once"),
                 Effect::Delete { key, .. } => assert!(replayed.remove(&key).is_some(), "only what is there goes"),
-                Effect::Clear => panic!("nobody clears"),
+                Effect::Clear(_) => panic!("nobody clears"),
             }
         }
     }

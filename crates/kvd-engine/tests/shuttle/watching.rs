@@ -25,7 +25,7 @@ fn take_in(engine: &Engine, watch: &mut Watch, commits: Vec<kvd_engine::Change>)
                 Y
             }
         }
-        Effect::Clear => 0,
+        Effect::Clear(_) => 0,
     };
     let mut seen = Vec::new();
     for commit in commits {

@@ -99,7 +99,7 @@ impl World {
                     Effect::Delete { key, .. } => {
                         assert!(self.replayed.remove(key.as_bytes()).is_some(), "only what is there goes");
                     }
-                    Effect::Clear => self.replayed.clear(),
+                    Effect::Clear(_) => self.replayed.clear(),
                 }
             }
         }

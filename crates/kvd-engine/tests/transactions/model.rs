@@ -288,6 +288,7 @@ impl Run<'_> {
             | Command::List(_)
             | Command::ListSorted(_)
             | Command::Clear
+            | Command::ClearDatabases(_)
             | Command::GetAt { .. }
             | Command::History { .. }
             | Command::Rollback(_) => Err(Error::NotInTransaction { what: "" }),

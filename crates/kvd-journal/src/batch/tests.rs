@@ -30,7 +30,7 @@ pub(crate) fn effect() -> impl Strategy<Value = Effect<'static>> {
         });
     let reason = prop_oneof![Just(Reason::Asked), Just(Reason::Expired), Just(Reason::Evicted)];
     let delete = (key(), reason).prop_map(|(key, reason)| Effect::Delete { key, reason });
-    prop_oneof![4 => put, 2 => delete, 1 => Just(Effect::Clear)]
+    prop_oneof![4 => put, 2 => delete, 1 => Just(Effect::Clear(kvd_types::Database::ZERO))]
 }
 
 #[test]
@@ -75,7 +75,7 @@ proptest! {
             for (revision, time_ms, effects) in &batches {
                 let batch = RawBatch::next(&mut from).unwrap().unwrap();
                 prop_assert_eq!(batch.stamp, Stamp { revision: Revision(*revision), time_ms: *time_ms });
-                prop_assert_eq!(batch.has_clear(), effects.first() == Some(&Effect::Clear));
+                prop_assert_eq!(batch.has_clear(), effects.first() == Some(&Effect::Clear(kvd_types::Database::ZERO)));
                 let found: Result<Vec<_>, _> = batch.effects(values).map(|found| found.map(|(_, effect)| effect)).collect();
                 prop_assert_eq!(&found.unwrap(), effects);
             }
@@ -94,7 +94,7 @@ proptest! {
                 size.put(key.len(), value.len(), content_type.as_ref().map_or(0, |text| text.as_bytes().len()))
             }
             Effect::Delete { key, .. } => size.delete(key.len()),
-            Effect::Clear => size.clear(),
+            Effect::Clear(_) => size.clear(),
         });
         let encoded = Encoded::at(time_ms, &effects).unwrap();
         let expiries_bytes = 8 * effects.len();
@@ -112,7 +112,7 @@ proptest! {
         let is_wanted = |key: &[u8]| key.len() as u8 % 3 == wanted % 3;
         let expected = effects.into_iter().filter(|effect| match effect {
             Effect::Put { key, .. } | Effect::Delete { key, .. } => is_wanted(key.as_bytes()),
-            Effect::Clear => true,
+            Effect::Clear(_) => true,
         });
         let mut place = Place::default();
         for effect in expected {

@@ -32,7 +32,7 @@ proptest! {
             prop_assert_eq!(encoded.note(), &note);
             prop_assert_eq!(encoded.commits(), commits.clone());
         }
-        let has_clear = commits.iter().any(|commit| commit.effects.contains(&Effect::Clear));
+        let has_clear = commits.iter().any(|commit| commit.effects.contains(&Effect::Clear(kvd_types::Database::ZERO)));
         prop_assert_eq!(RawBatch::next(&mut &bytes[..]).unwrap().unwrap().has_clear(), has_clear);
     }
 
@@ -70,6 +70,6 @@ proptest! {
 
 #[test]
 fn a_commit_without_entry_is_none() {
-    let effect = Effect::Clear;
+    let effect = Effect::Clear(kvd_types::Database::ZERO);
     assert_eq!(Encoded::parse(&Encoded::new([&effect]).unwrap().to_bytes()).err(), Some("an entry has no note"));
 }

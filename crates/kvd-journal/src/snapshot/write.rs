@@ -441,7 +441,7 @@ mod tests {
         let journal = recovery.load(&mut Nothing).unwrap().resume(0).unwrap();
         let mut writer = journal.snapshots().begin(Revision(0)).unwrap();
         for revision in revisions {
-            let mut batch = Encoded::new(&[Effect::Clear]).unwrap();
+            let mut batch = Encoded::new(&[Effect::Clear(kvd_types::Database::ZERO)]).unwrap();
             batch.stamp(Revision(*revision));
             batch.parts().for_each(|part| writer.chunk.extend_from_slice(part));
             (writer.count, writer.first) = (1, Revision(*revision));

@@ -53,7 +53,7 @@ fn plain() -> SimDisk {
     for (key, version) in &store.replica.state {
         snapshot.add(&entry(key, version)).unwrap();
     }
-    store.commit(&[Effect::Clear]);
+    store.commit(&[Effect::Clear(kvd_types::Database::ZERO)]);
     store.commit(&[put("last", "1")]);
     store.writer.sync().unwrap();
     snapshot.finish(store.last, store.writer.durable(), 1_700_000_001_000).unwrap();

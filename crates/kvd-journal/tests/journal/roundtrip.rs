@@ -26,7 +26,7 @@ fn commit() -> impl Strategy<Value = Vec<Effect<'static>>> {
         });
         effects.collect()
     });
-    prop_oneof![20 => effects, 1 => Just(vec![Effect::Clear])]
+    prop_oneof![20 => effects, 1 => Just(vec![Effect::Clear(kvd_types::Database::ZERO)])]
 }
 
 proptest! {

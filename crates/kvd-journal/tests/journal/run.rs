@@ -123,7 +123,7 @@ impl Workload {
 
     fn effects(&mut self) -> Vec<Effect<'static>> {
         if self.random.random_range(0..25) == 0 {
-            return vec![Effect::Clear];
+            return vec![Effect::Clear(kvd_types::Database::ZERO)];
         }
         let mut keys = KEYS.to_vec();
         let count = self.random.random_range(1..4);

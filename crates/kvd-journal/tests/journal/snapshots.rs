@@ -17,7 +17,7 @@ fn a_clear_in_the_tail_spares_what_came_after_it() {
     store.commit(&[put("old", "1"), put("gone", "1")]);
     let mut snapshot = store.writer.snapshots().begin(store.last).unwrap();
     snapshot.add(&entry(b"old", &store.replica.state[&b"old"[..]])).unwrap();
-    store.commit(&[Effect::Clear]);
+    store.commit(&[Effect::Clear(kvd_types::Database::ZERO)]);
     store.commit(&[put("new", "1")]);
     snapshot.add(&entry(b"new", &store.replica.state[&b"new"[..]])).unwrap();
     store.commit(&[delete("gone"), put("later", "1")]);

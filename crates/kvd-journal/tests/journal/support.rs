@@ -107,7 +107,7 @@ impl Store {
         effects: &[Effect<'static>],
     ) -> Result<Result<(Encoded, Reservation), Refused>, Error> {
         let encoded = Encoded::at(self.keeps_history.then_some(self.now_ms), effects).unwrap();
-        let only_deletes = effects.iter().all(|effect| matches!(effect, Effect::Delete { .. } | Effect::Clear));
+        let only_deletes = effects.iter().all(|effect| matches!(effect, Effect::Delete { .. } | Effect::Clear(_)));
         let purpose = if only_deletes { Purpose::Delete } else { Purpose::Write };
         let room = self.writer.room();
         // Another one's wish that was too large may cost a round.

@@ -141,7 +141,7 @@ fn commit_of(revision: u64, effects: &[Effect<'_>]) -> WatchCommit {
             WatchEvent::Set { key, etag: etag(revision), content_type, expires_at_ms, value }
         }
         Effect::Delete { key, reason } => WatchEvent::Removed { key, reason },
-        Effect::Clear => WatchEvent::Cleared,
+        Effect::Clear(_) => WatchEvent::Cleared,
     };
     WatchCommit { revision: Revision(revision), events: effects.iter().map(event).collect() }
 }
@@ -176,7 +176,7 @@ fn a_commit_is_one_event() {
     );
     assert_eq!(text_of(57, &effects, false).0, expected);
     let cleared = "id: 58\nevent: commit\ndata: {\"revision\":58,\"events\":[{\"op\":\"clear\"}]}\n\n";
-    assert_eq!(text_of(58, &[Effect::Clear], false).0, cleared);
+    assert_eq!(text_of(58, &[Effect::Clear(kvd_types::Database::ZERO)], false).0, cleared);
     assert_eq!(text_of(59, &[], false).0, "", "a commit with nothing to show is no event");
     assert!(!CommitText::new(etag(1), false).has_begun());
 }
@@ -217,7 +217,7 @@ fn effect() -> impl Strategy<Value = Effect<'static>> {
     });
     let reason = prop_oneof![Just(Reason::Asked), Just(Reason::Expired), Just(Reason::Evicted)];
     let delete = (vec(any::<u8>(), 0..20), reason).prop_map(|(name, reason)| Effect::Delete { key: key(name), reason });
-    prop_oneof![6 => put, 3 => delete, 1 => Just(Effect::Clear)]
+    prop_oneof![6 => put, 3 => delete, 1 => Just(Effect::Clear(kvd_types::Database::ZERO))]
 }
 
 proptest! {

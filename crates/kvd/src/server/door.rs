@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kvd_types::{Command, Forbidden, Key, Part};
+use kvd_types::{Command, Database, Forbidden, Key, Part};
 use kvd_wire::resp::error::{NO_AUTH, NO_KEY_PERMISSION, Refusal, no_permission};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::watch::Filter;
@@ -44,13 +44,13 @@ pub(super) struct Known {
 #[derive(Debug)]
 pub(super) enum Request<'a> {
     /// The values of these keys.
-    Get(&'a [&'a [u8]]),
+    Get(Database, &'a [&'a [u8]]),
     /// To have these carried out, in an open transaction too.
     Run(&'a [Command<'a>]),
     /// To open a transaction, to commit it, or to give it up.
     Transaction,
     /// The names of keys that begin so.
-    Walk(&'a [u8]),
+    Walk(Database, &'a [u8]),
     /// Every commit that the filter lets through.
     Watch(&'a Filter<'a>),
     /// All keys that begin so, with their values.
@@ -123,16 +123,21 @@ impl Known {
         let judge = |is_allowed, is_write| {
             if is_allowed { Ok(()) } else { Err(Some(Forbidden { is_write, part: Part::Whole })) }
         };
+        let reads = |database, prefix| judge(grant.covers(database) && grant.reads(prefix), false);
         match request {
-            Request::Get(keys) => judge(keys.iter().all(|key| grant.reads(key)), false),
+            Request::Get(database, keys) => {
+                judge(grant.covers(*database) && keys.iter().all(|key| grant.reads(key)), false)
+            }
             Request::Run([command]) => grant.allows(command).map_err(Some),
             Request::Run(commands) => commands.iter().try_for_each(|command| grant.allows(command)).map_err(Some),
             Request::Transaction => judge(grant.reads_any(), false),
-            Request::Walk(prefix) => judge(grant.reads(prefix), false),
-            Request::Watch(Filter::Prefix(key) | Filter::Key(key)) => judge(grant.reads(key.as_bytes()), false),
-            Request::Export(prefix) => judge(grant.reads(prefix.as_bytes()), false),
+            Request::Walk(database, prefix) => reads(*database, prefix),
+            Request::Watch(Filter::Prefix(key) | Filter::Key(key)) => reads(key.database(), key.as_bytes()),
+            Request::Export(prefix) => reads(prefix.database(), prefix.as_bytes()),
             Request::Import => judge(grant.writes_any(), true),
-            Request::DeletePrefix(prefix) => judge(grant.writes(prefix.as_bytes()), true),
+            Request::DeletePrefix(prefix) => {
+                judge(grant.covers(prefix.database()) && grant.writes(prefix.as_bytes()), true)
+            }
             Request::Figures => Ok(()),
             Request::Settings | Request::Control(_) => {
                 if grant.is_admin {
@@ -149,7 +154,10 @@ impl Request<'_> {
     /// What the log tells of it: what changes the server, or all there is.
     fn audited(&self) -> Option<&'static str> {
         match self {
-            Request::Run(commands) => commands.contains(&Command::Clear).then_some("clear"),
+            Request::Run(commands) => commands
+                .iter()
+                .any(|command| matches!(command, Command::Clear | Command::ClearDatabases(_)))
+                .then_some("clear"),
             Request::DeletePrefix(_) => Some("delete prefix"),
             Request::Import => Some("import"),
             Request::Control(action) => Some(action),
@@ -215,7 +223,11 @@ impl Denied {
         if granted.len() > NAMED_MAX {
             names.push("..".to_owned());
         }
-        format!("the token {name} may {verb} keys that begin with {}, and no others", names.join(", "))
+        let place = grant.databases.map_or(String::new(), |databases| {
+            let numbers: Vec<String> = databases.iter().map(|database| database.to_string()).collect();
+            format!(" in database {}", numbers.join(" or "))
+        });
+        format!("the token {name} may {verb} keys that begin with {}{place}, and no others", names.join(", "))
     }
 
     /// In Redis' words, of this command, which names a key or not.

@@ -86,7 +86,8 @@ fn tell(loaded: &Loaded, which: &Which, command: &TokenCommand, path: &Path) -> 
 impl NewToken {
     fn token(&self, hash: Hash) -> anyhow::Result<Token> {
         let bytes = |prefixes: &[String]| prefixes.iter().map(|prefix| prefix.clone().into_bytes()).collect();
-        let grant = Grant { reads: bytes(&self.read), writes: bytes(&self.write), is_admin: self.admin };
+        let grant =
+            Grant { reads: bytes(&self.read), writes: bytes(&self.write), is_admin: self.admin, databases: None };
         let now = SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")?;
         let expires = self.ttl.map(|ttl| now.checked_add(ttl).context("--ttl is too long")).transpose()?;
         // In whole seconds, as the file has it.

@@ -131,7 +131,7 @@ impl Entry {
         let hash = hash_of(&self.sha256).context("sha256 is that of the secret, in 64 hexadecimal digits")?;
         let reads = from_texts(self.read, &self.read_b64).context("read_b64")?;
         let writes = from_texts(self.write, &self.write_b64).context("write_b64")?;
-        let grant = Grant { reads, writes, is_admin: self.admin };
+        let grant = Grant { reads, writes, is_admin: self.admin, databases: None };
         let expires_ms = self.expires.map(|expires| {
             let time = humantime::parse_rfc3339(&expires.to_string());
             let time = time.context("expires is a time in UTC, such as 2027-06-30T00:00:00Z")?;
@@ -177,7 +177,8 @@ mod tests {
     use super::*;
 
     fn token(name: &str, hash: u8) -> Token {
-        let grant = Grant { reads: vec![b"config/".to_vec(), vec![0xff]], writes: vec![Vec::new()], is_admin: false };
+        let grant =
+            Grant { reads: vec![b"config/".to_vec(), vec![0xff]], writes: vec![Vec::new()], ..Grant::default() };
         Token::new(name.to_owned(), [hash; 32], grant, Some(1_814_313_600_000))
     }
 

@@ -6,22 +6,20 @@
 //! | `table` | one record for each command: COMMAND, its documentation and the dispatch come from it |
 //! | `strings`, `keys`, `expiry`, `others` | how arguments become a [`Plan`] |
 
+mod action;
 mod expiry;
 mod keys;
 mod others;
 mod strings;
 mod table;
 
-use std::fmt;
-
 use kvd_types::{Command, Key};
 
-use super::encode::Protocol;
 use super::error::{self, Refusal};
-use super::lcs::Lcs;
 use super::parse::Request;
 use super::reply::Shape;
 
+pub use action::{Action, ClientAttribute, Credentials, Hello, Kill, Scan};
 pub use table::RECORDS;
 
 /// Everything that is known of a command. One that belongs to another is named after it: `client|id`.
@@ -171,167 +169,6 @@ pub enum Commands<'r> {
     Several(Vec<Command<'r>>),
 }
 
-/// What only the server can do or answer.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Action<'r> {
-    /// PING, with what is to come back.
-    Ping(Option<&'r [u8]>),
-    /// ECHO.
-    Echo(&'r [u8]),
-    /// HELLO.
-    Hello(Hello<'r>),
-    /// AUTH: the password, and of whom.
-    Auth(Credentials<'r>),
-    /// SELECT of the one database there is.
-    Select,
-    /// READONLY: reads need not be the newest.
-    ReadOnly,
-    /// READWRITE.
-    ReadWrite,
-    /// QUIT.
-    Quit,
-    /// RESET.
-    Reset,
-    /// ACL WHOAMI.
-    AclWhoami,
-    /// CLIENT ID.
-    ClientId,
-    /// CLIENT GETNAME.
-    ClientGetName,
-    /// CLIENT SETNAME.
-    ClientSetName(&'r [u8]),
-    /// CLIENT SETINFO.
-    ClientSetInfo(ClientAttribute, &'r [u8]),
-    /// CLIENT INFO.
-    ClientInfo,
-    /// CLIENT KILL.
-    ClientKill(Kill<'r>),
-    /// CLIENT LIST: all, or those with these numbers.
-    ClientList(Option<Vec<i64>>),
-    /// CLIENT NO-EVICT: nothing to do, connections are not evicted.
-    ClientNoEvict,
-    /// COMMAND, or COMMAND INFO of these names.
-    CommandInfo(Option<Vec<&'r [u8]>>),
-    /// COMMAND COUNT.
-    CommandCount,
-    /// COMMAND DOCS, of all or of these names.
-    CommandDocs(Option<Vec<&'r [u8]>>),
-    /// HELP of this command.
-    Help(&'static str),
-    /// INFO, of these sections or of the default ones.
-    Info(Vec<&'r [u8]>),
-    /// CONFIG GET of these patterns.
-    ConfigGet(Vec<&'r [u8]>),
-    /// CONFIG SET of these pairs.
-    ConfigSet(Vec<(&'r [u8], &'r [u8])>),
-    /// DBSIZE.
-    DbSize,
-    /// ROLE.
-    Role,
-    /// SLOWLOG GET.
-    SlowLogGet,
-    /// SLOWLOG LEN.
-    SlowLogLen,
-    /// SLOWLOG RESET.
-    SlowLogReset,
-    /// TIME.
-    Time,
-    /// LASTSAVE.
-    LastSave,
-    /// SAVE.
-    Save,
-    /// BGSAVE.
-    BgSave,
-    /// SHUTDOWN.
-    Shutdown,
-    /// KEYS of a pattern.
-    Keys(&'r [u8]),
-    /// SCAN.
-    Scan(Scan<'r>),
-    /// RANDOMKEY.
-    RandomKey,
-    /// LCS of two values.
-    Lcs([Key<'r>; 2], Lcs),
-    /// MULTI.
-    Multi,
-    /// EXEC.
-    Exec,
-    /// DISCARD.
-    Discard,
-    /// WATCH of these keys.
-    Watch(Vec<Key<'r>>),
-    /// UNWATCH.
-    Unwatch,
-}
-
-/// What HELLO asks for.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Hello<'r> {
-    /// Another protocol.
-    pub protocol: Option<Protocol>,
-    /// Who it is.
-    pub credentials: Option<Credentials<'r>>,
-    /// The connection's name.
-    pub name: Option<&'r [u8]>,
-}
-
-/// Who someone claims to be.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Credentials<'r> {
-    /// None for the default user.
-    pub user: Option<&'r [u8]>,
-    /// Not looked at where there are no tokens.
-    pub password: &'r [u8],
-}
-
-/// Without what no log shows.
-impl fmt::Debug for Credentials<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials").field("user", &self.user).finish_non_exhaustive()
-    }
-}
-
-/// Which connections are to end: those of which all is true that is said.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Kill<'r> {
-    /// The client's address, as CLIENT LIST has it.
-    pub address: Option<&'r [u8]>,
-    /// Ours.
-    pub local: Option<&'r [u8]>,
-    /// Its number.
-    pub id: Option<i64>,
-    /// The name by which the client is known.
-    pub user: Option<&'r [u8]>,
-    /// A type is wanted that no connection has.
-    pub is_of_other_type: bool,
-    /// The one that asks may be among them.
-    pub with_self: bool,
-    /// One was named by its address alone: that it is not there is an error.
-    pub is_named: bool,
-}
-
-/// What a client library says of itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientAttribute {
-    /// Its name.
-    LibName,
-    /// Its version.
-    LibVersion,
-}
-
-/// Part of a walk over the keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scan<'r> {
-    /// Where to go on; 0 at the begin.
-    pub cursor: u64,
-    /// Which keys are wanted.
-    pub pattern: Option<&'r [u8]>,
-    /// About how many are to be looked at.
-    pub count: usize,
-    /// Whether only keys of a type are wanted that no key has.
-    pub is_of_other_type: bool,
-}
-
 impl Record {
     /// What `request`, which found this record, means.
     ///
@@ -369,7 +206,7 @@ pub fn find(request: &Request<'_>) -> Result<&'static Record, Refusal> {
 const NAME_BYTES_MAX: usize = 24;
 
 /// Places of the index: so many that most names have one to themselves.
-const PLACES: usize = 256;
+const PLACES: usize = 512;
 
 /// The position in [`RECORDS`] of the name that belongs in each place, plus 1; 0 where there is none. A name whose place is taken
 /// has the next free one.

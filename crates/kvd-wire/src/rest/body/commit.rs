@@ -105,7 +105,7 @@ impl<'a> WatchEvent<'a> {
                 value: Bytes::clone(value),
             },
             Effect::Delete { key, reason } => WatchEvent::Removed { key: key.borrow(), reason: *reason },
-            Effect::Clear => WatchEvent::Cleared,
+            Effect::Clear(_) => WatchEvent::Cleared,
         }
     }
 }

@@ -70,7 +70,8 @@ pub fn encode_request(command: &Command<'_>, format: Format) -> Result<BatchRequ
         | Command::GetAt { .. }
         | Command::History { .. }
         | Command::Rollback(_)
-        | Command::Clear => return Err(NoBatchForm),
+        | Command::Clear
+        | Command::ClearDatabases(_) => return Err(NoBatchForm),
     };
     Ok(BatchRequest { path, body })
 }

@@ -23,10 +23,10 @@ static ENTERED: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
 
 pub(super) fn note(request: &Request<'_>) {
     let name = match request {
-        Request::Get(_) => "get",
+        Request::Get(..) => "get",
         Request::Run(_) => "run",
         Request::Transaction => "transaction",
-        Request::Walk(_) => "walk",
+        Request::Walk(..) => "walk",
         Request::Watch(_) => "watch",
         Request::Export(_) => "export",
         Request::Import => "import",

@@ -228,7 +228,7 @@ impl Connection<'_> {
         keys.iter_mut().zip(gets).for_each(|(place, key)| *place = key.as_bytes());
         let keys = &keys[..gets.len()];
         let session = self.session;
-        let engine = match self.enter(&door::Request::Get(keys)) {
+        let engine = match self.enter(&door::Request::Get(self.database, keys)) {
             Ok(inside) => &inside.opened().engine,
             Err(_) if gets.len() > 1 => return gets.chunks(1).for_each(|get| self.run_gets(get)),
             Err(refusal) => return self.refuse(&refusal),

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kvd_engine::{Awaited, Position};
-use kvd_types::{Command, Error, RECORD_OVERHEAD_BYTES};
+use kvd_types::{Command, Database, Error, RECORD_OVERHEAD_BYTES};
 use kvd_wire::resp::commands::Record;
 use kvd_wire::resp::encode::{Output, Protocol};
 use kvd_wire::resp::error::{Refusal, never_fits, refusal};
@@ -60,6 +60,8 @@ pub(super) struct Connection<'s> {
     /// As others see it.
     pub(super) client: Registered,
     pub(super) output: Output,
+    /// What SELECT has chosen.
+    pub(super) database: Database,
     /// The newest command.
     pub(super) newest: Option<&'static Record>,
     /// Between MULTI and EXEC.
@@ -124,6 +126,7 @@ pub(super) async fn serve(
         timer,
         client,
         output: Output::default(),
+        database: Database::ZERO,
         newest: None,
         queue: None,
         watched: Watched::new(&session.shared.inbound),
@@ -225,7 +228,7 @@ impl<'s> Connection<'s> {
         entered.map_err(|denied| match request {
             // It may have waited for others, which are newer.
             door::Request::Run([Command::Clear]) => denied.refusal("flushall", false),
-            door::Request::Run(_) | door::Request::Get(_) => denied.refusal("", true),
+            door::Request::Run(_) | door::Request::Get(..) => denied.refusal("", true),
             _ => denied.refusal(self.newest.map_or("", |record| record.name), false),
         })
     }

@@ -86,7 +86,7 @@ fn check_rights(principal: &Principal, record: &'static Record, request: &Reques
         return Ok(());
     }
     let outcome = match record.plan(request) {
-        Ok(Plan::Get(key)) => principal.may(&door::Request::Get(&[key.as_bytes()])),
+        Ok(Plan::Get(key)) => principal.may(&door::Request::Get(key.database(), &[key.as_bytes()])),
         Ok(Plan::Data(Commands::One(command), _)) => principal.may(&door::Request::Run(&[command])),
         Ok(Plan::Data(Commands::Several(commands), _)) => principal.may(&door::Request::Run(&commands)),
         // What it means is told at EXEC, and who may do it.

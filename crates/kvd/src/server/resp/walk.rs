@@ -159,7 +159,7 @@ impl<'s> Connection<'s> {
     /// # Errors
     /// Some of them may not be for this client.
     fn walked(&self, pattern: &[u8]) -> Result<&'s Engine, Refusal> {
-        let inside = self.enter(&door::Request::Walk(glob::literal_prefix(pattern)))?;
+        let inside = self.enter(&door::Request::Walk(self.database, glob::literal_prefix(pattern)))?;
         Ok(&inside.opened().engine)
     }
 

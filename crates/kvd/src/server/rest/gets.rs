@@ -211,7 +211,9 @@ impl Session {
         let mut bytes: [&[u8]; CHUNK] = [&[]; CHUNK];
         bytes.iter_mut().zip(keys).for_each(|(bytes, key)| *bytes = key.as_bytes());
         let bytes = &bytes[..keys.len()];
-        let Ok(inside) = self.shared.enter(principal, &door::Request::Get(bytes)) else { return false };
+        let Ok(inside) = self.shared.enter(principal, &door::Request::Get(kvd_types::Database::ZERO, bytes)) else {
+            return false;
+        };
         let engine = &inside.opened().engine;
         // Taken before the lookup, so a watch from this revision reports the key if it is created later.
         let missing_at = engine.revision();
