@@ -17,7 +17,11 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-wire", &["kvd-types"]),
     ("kvd-client", &["kvd-wire", "kvd-types"]),
     ("kvd-files", &[]),
-    ("kvd", &["kvd-alloc", "kvd-cluster", "kvd-engine", "kvd-files", "kvd-journal", "kvd-wire", "kvd-types"]),
+    ("kvd-script", &[]),
+    (
+        "kvd",
+        &["kvd-alloc", "kvd-cluster", "kvd-engine", "kvd-files", "kvd-journal", "kvd-script", "kvd-wire", "kvd-types"],
+    ),
     ("kvcli", &["kvd-client", "kvd-files", "kvd-wire", "kvd-types"]),
     ("kvd-bench", &["kvd-alloc", "kvd-engine", "kvd-types"]),
     ("kvd-testkit", &["kvd-journal", "kvd-types"]),

@@ -1,0 +1,1 @@
+//! Lua scripts as Redis runs them, in a sandbox.
