@@ -42,6 +42,8 @@ pub enum Answer {
     Null,
     /// Some things.
     Array(Vec<Answer>),
+    /// Some things that answer no request.
+    Push(Vec<Answer>),
     /// Some things in no order.
     Set(Vec<Answer>),
     /// Some pairs, one after the other.
@@ -49,7 +51,7 @@ pub enum Answer {
 }
 
 impl fmt::Display for Answer {
-    /// In a line: `OK`, `(error) ERR ..`, `(integer) 1`, `"text"`, `(nil)`, `[..]`, `{..}`, `~[..]`, `=".."`.
+    /// In a line: `OK`, `(error) ERR ..`, `(integer) 1`, `"text"`, `(nil)`, `[..]`, `{..}`, `~[..]`, `>[..]`, `=".."`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut all = |open: &str, items: &[Answer], close: &str| {
             let items: Vec<_> = items.iter().map(ToString::to_string).collect();
@@ -57,6 +59,7 @@ impl fmt::Display for Answer {
         };
         match self {
             Answer::Array(items) => all("[", items, "]"),
+            Answer::Push(items) => all(">[", items, "]"),
             Answer::Set(items) => all("~[", items, "]"),
             Answer::Map(items) => all("{", items, "}"),
             Answer::Simple(text) => f.write_str(text),
@@ -153,7 +156,7 @@ fn parse(bytes: &[u8]) -> Option<(Answer, usize)> {
                 if kind == b'$' { Answer::Bulk(content) } else { Answer::Verbatim(content) }
             }
         },
-        kind @ (b'*' | b'~' | b'%') => match usize::try_from(number()) {
+        kind @ (b'*' | b'~' | b'%' | b'>') => match usize::try_from(number()) {
             Err(_) => Answer::Null,
             Ok(len) => {
                 let mut items = Vec::new();
@@ -165,6 +168,7 @@ fn parse(bytes: &[u8]) -> Option<(Answer, usize)> {
                 match kind {
                     b'*' => Answer::Array(items),
                     b'~' => Answer::Set(items),
+                    b'>' => Answer::Push(items),
                     _ => Answer::Map(items),
                 }
             }
@@ -209,7 +213,7 @@ fn words(line: &str) -> Vec<Vec<u8>> {
 
 /// Runs a script against a server: each line that begins with a name and `>` is a command that the connection of this name sends,
 /// the next line is what it is answered, or `...` for whatever. `#` begins a comment. Where `is_redis`, commands of names with a
-/// capital are left out: there we differ, and say so.
+/// capital are left out: there we differ, and say so. The command `...` sends nothing, and reads a push.
 ///
 /// # Panics
 /// An answer is another one. All such are shown.
@@ -225,7 +229,7 @@ pub fn run_script(address: SocketAddr, script: &str, is_redis: bool) {
         }
         let name = name.to_ascii_lowercase();
         let connection = connections.entry(name).or_insert_with(|| RespConnection::open(address));
-        let shown = connection.tell(command);
+        let shown = if command == "..." { connection.read().to_string() } else { connection.tell(command) };
         if shown != expected && expected != "..." {
             wrong += &format!("line {number}: {command}\n  expected {expected}\n  answered {shown}\n");
         }

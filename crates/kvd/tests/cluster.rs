@@ -70,6 +70,13 @@ impl Cluster {
         self.machines[at].within(|| RespConnection::open("127.0.0.1:6679".parse().unwrap()))
     }
 
+    /// The same, once it has said the token.
+    fn known(&self, at: usize) -> RespConnection {
+        let mut connection = self.resp(at);
+        assert_eq!(connection.tell(&format!("AUTH {}", self.secret)), "OK");
+        connection
+    }
+
     fn kill(&self, at: usize) {
         self.machines[at].run("kill -9 $(head -1 /var/lib/kvd/kvd.pid)");
     }
@@ -94,6 +101,32 @@ impl Drop for Cluster {
             drop(writeln!(io::stderr(), "{}: {log}", machine.address()));
         }
     }
+}
+
+/// Checks messages, notifications and invalidations between these members. Returns the connections that wait for more.
+fn listen(cluster: &Cluster, members: &[usize]) -> Vec<RespConnection> {
+    let mut listening = Vec::new();
+    for (at, next) in members.iter().zip(members.iter().cycle().skip(1)) {
+        let [mut subscriber, mut reader, mut writer] = [at, next, next].map(|at| cluster.known(*at));
+        let name = format!("{at}-of-{}", members.len());
+        let Answer::Integer(id) = subscriber.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
+        assert_eq!(reader.tell(&format!("CLIENT TRACKING ON REDIRECT {id}")), "OK");
+        let events = format!("__keyspace@0__:{name}");
+        for channel in [&name, &events, "__redis__:invalidate"] {
+            assert!(subscriber.tell(&format!("SUBSCRIBE {channel}")).starts_with(r#"["subscribe""#));
+        }
+        assert_eq!(reader.tell(&format!("GET cached-{name}")), "(nil)");
+        for (command, pushed) in [
+            (format!("PUBLISH {name} hello"), format!(r#"["message", "{name}", "hello"]"#)),
+            (format!("SET {name} 1"), format!(r#"["message", "{events}", "set"]"#)),
+            (format!("SET cached-{name} 1"), format!(r#"["message", "__redis__:invalidate", ["cached-{name}"]]"#)),
+        ] {
+            assert!(!writer.tell(&command).starts_with("(error)"), "{command}");
+            assert_eq!(subscriber.read().to_string(), pushed);
+        }
+        listening.extend([subscriber, reader]);
+    }
+    listening
 }
 
 /// More entries than members keep of their logs.
@@ -192,6 +225,10 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
         assert_eq!(worker.get("jobs/1").unwrap_err().code(), Some("unauthenticated"));
     }
 
+    let follower = (leader(&clients[0]) + 1) % 3;
+    assert_eq!(cluster.known(follower).tell("CONFIG SET notify-keyspace-events KA"), "OK");
+    let listening = listen(&cluster, &[0, 1, 2]);
+
     // The leader is killed: the others go on, and have all that was answered.
     let killed = leader(&clients[0]);
     cluster.kill(killed);
@@ -200,6 +237,10 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
     ask_past("outcome-unknown", || clients[rest[0]].set("after", "2"));
     assert_eq!(clients[rest[1]].get("after").unwrap().unwrap().bytes, "2");
     assert_eq!(clients[rest[1]].get("key 0").unwrap().unwrap().bytes, "0");
+
+    // Subscribers learn of it, and subscribe again. The notifications are still on.
+    listening.into_iter().for_each(|mut connection| assert!(connection.is_closed()));
+    let listening = listen(&cluster, &rest);
 
     // It comes back after more than the others keep of their logs: it starts again with the snapshot of one, and serves the
     // newest.
@@ -222,6 +263,7 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
     assert_eq!(asked.remove_member(numbers[before]).unwrap_err().code(), Some("members-unchanged"));
     asked.lead(numbers[(before + 1) % 3]).unwrap();
     assert_eq!(leader(asked), (before + 1) % 3);
+    listening.into_iter().for_each(|mut connection| assert!(connection.is_closed()));
 
     // A stop in order hands over first.
     let stopped = leader(&clients[rest[0]]);

@@ -66,6 +66,7 @@ fn categories(record: &Record) -> Vec<&'static str> {
     let group = match record.group {
         Group::String => "@string",
         Group::Generic => "@keyspace",
+        Group::PubSub => "@pubsub",
         Group::Connection => "@connection",
         Group::Server => "@admin",
         Group::Transactions => "@transaction",

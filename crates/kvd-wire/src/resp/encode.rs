@@ -36,6 +36,32 @@ pub struct Output {
     protocol: Protocol,
 }
 
+/// A push of strings, encoded once for all receivers. It lacks the first byte, in which the protocols differ.
+#[derive(Debug)]
+pub struct Push(Bytes);
+
+impl Push {
+    /// Encodes these strings.
+    pub fn new(strings: &[&[u8]]) -> Push {
+        const FRAME_BYTES: usize = 16;
+        let mut bytes = Vec::with_capacity(strings.iter().map(|string| string.len() + FRAME_BYTES).sum());
+        let mut digits = itoa::Buffer::new();
+        bytes.extend_from_slice(digits.format(strings.len()).as_bytes());
+        for string in strings {
+            for part in [b"\r\n$", digits.format(string.len()).as_bytes(), b"\r\n", string] {
+                bytes.extend_from_slice(part);
+            }
+        }
+        bytes.extend_from_slice(b"\r\n");
+        Push(bytes.into())
+    }
+
+    /// Its length.
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+}
+
 impl Deref for Output {
     type Target = output::Output;
 
@@ -150,6 +176,21 @@ impl Output {
     /// So many things follow.
     pub fn array(&mut self, len: usize) {
         self.number(b'*', len);
+    }
+
+    /// So many things follow that answer no request.
+    pub fn push(&mut self, len: usize) {
+        self.number(self.push_kind(), len);
+    }
+
+    /// A whole push, shared if it is long.
+    pub fn pushed(&mut self, push: &Push) {
+        self.bytes.extend(&[self.push_kind()]);
+        if push.bytes() < SHARED_BYTES { self.extend(&push.0) } else { self.share(push.0.clone()) }
+    }
+
+    fn push_kind(&self) -> u8 {
+        if self.protocol == Protocol::Resp2 { b'*' } else { b'>' }
     }
 
     /// So many different things follow, in no order.

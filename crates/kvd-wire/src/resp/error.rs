@@ -52,6 +52,8 @@ pub const HELLO_WITHOUT_AUTH: &str = "NOAUTH HELLO must be called with the clien
     time";
 /// A key is not for this client.
 pub const NO_KEY_PERMISSION: &str = "NOPERM No permissions to access a key";
+/// A channel is not for this client.
+pub const NO_CHANNEL_PERMISSION: &str = "NOPERM No permissions to access a channel";
 /// A name that would break the lines of CLIENT LIST.
 pub const BAD_CLIENT_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 

@@ -8,6 +8,7 @@
 //! | `reply`, `error` | the store's replies and refusals, as Redis would give them |
 //! | `encode` | the shapes of RESP2 and RESP3 |
 //! | `glob`, `number` | patterns and numbers, as Redis reads them |
+//! | `events` | keyspace notifications |
 //! | `lcs` | what two values have in common |
 //!
 //! What a connection remembers, and what only a server can answer (INFO, CLIENT, SCAN, ..), is the server's: it gets those as
@@ -17,6 +18,7 @@ pub mod commands;
 pub mod docs;
 pub mod encode;
 pub mod error;
+pub mod events;
 pub mod glob;
 mod inline;
 pub mod lcs;

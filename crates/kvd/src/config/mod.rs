@@ -27,6 +27,7 @@ use std::{env, fs};
 
 use kvd_files::expand_in;
 use kvd_types::Limits;
+use kvd_wire::resp::events::Events;
 use kvd_wire::text::decode_utf8;
 use toml::{Table, Value};
 
@@ -52,6 +53,8 @@ pub(crate) struct Config {
     pub(crate) is_listen_set: bool,
     /// Where RESP is served; empty for nowhere.
     pub(crate) resp: Vec<Address>,
+    /// Which keyspace notifications are sent until CONFIG SET changes it.
+    pub(crate) notify: Events,
     /// Who may connect to the Unix sockets among them: their permission bits.
     pub(crate) socket_mode: u32,
     /// Serving threads, at least one.
@@ -231,6 +234,7 @@ pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError
         is_listen_set: layers.value("server.listen").is_some(),
         listen: settings.server.listen,
         resp: settings.resp.listen,
+        notify: settings.resp.notify,
         socket_mode: settings.server.socket_mode,
         workers: settings.server.workers,
         stop_timeout: settings.server.stop_timeout,

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kvd_types::Limits;
+use kvd_wire::resp::events::Events;
 use serde::{Deserialize, Serialize};
 
 use super::{Address, units};
@@ -61,6 +62,9 @@ pub(crate) struct Resp {
     /// RESP listeners; empty for none.
     #[serde(with = "units::addresses_or_off")]
     pub(crate) listen: Vec<Address>,
+    /// Which keyspace notifications are sent.
+    #[serde(with = "units::events")]
+    pub(crate) notify: Events,
 }
 
 /// The `[http]` table.
@@ -297,7 +301,7 @@ pub(crate) enum LogFormat {
 
 impl Default for Resp {
     fn default() -> Self {
-        Resp { listen: vec![RESP_DEFAULT.parse().expect("a literal address")] }
+        Resp { listen: vec![RESP_DEFAULT.parse().expect("a literal address")], notify: Events::default() }
     }
 }
 

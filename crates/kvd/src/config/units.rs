@@ -126,6 +126,20 @@ pub(super) mod mode {
     }
 }
 
+/// Keyspace notifications, by Redis' letters.
+pub(super) mod events {
+    use kvd_wire::resp::events::Events;
+    use serde::{Deserialize, Deserializer, Serializer, de};
+
+    pub(crate) fn serialize<S: Serializer>(events: &Events, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(events)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Events, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+    }
+}
+
 /// One text, or a list of them.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected HOST:PORT, tls:HOST:PORT or unix:PATH, or a list of them")]

@@ -4,8 +4,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kvd_types::{Command, Database, Forbidden, Key, Part};
+use kvd_types::{Command, Database, Forbidden, Grant, Key, Part};
+use kvd_wire::resp::commands::Naming;
 use kvd_wire::resp::error::{NO_AUTH, NO_KEY_PERMISSION, Refusal, no_permission};
+use kvd_wire::resp::{events, glob};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::watch::Filter;
 use tracing::info;
@@ -59,6 +61,12 @@ pub(super) enum Request<'a> {
     Import,
     /// To delete all keys that begin so.
     DeletePrefix(&'a Key<'a>),
+    /// To send a message to this channel.
+    Publish(&'a [u8]),
+    /// The messages of these channels or patterns. Each message is judged again when it is sent.
+    Subscribe(Naming, &'a [&'a [u8]]),
+    /// Invalidations of keys. Each is judged when it is sent.
+    Track,
     /// Counters, sizes and limits.
     Figures,
     /// Settings, and connections of others.
@@ -90,6 +98,29 @@ impl Principal {
                 let known = Some(known.clone());
                 Denied(Box::new(Reason { known, forbidden }))
             }),
+        }
+    }
+
+    /// Whether the client may learn that this key has changed.
+    pub(super) fn sees_key(&self, key: &Key<'_>) -> bool {
+        self.has(|grant| grant.covers(key.database()) && grant.reads(key.as_bytes()))
+    }
+
+    /// Whether it may learn that this database was flushed.
+    pub(super) fn sees_database(&self, database: Database) -> bool {
+        self.has(|grant| grant.covers(database))
+    }
+
+    /// Whether it may learn of this channel, and of what clients publish there.
+    pub(super) fn sees_channel(&self, channel: &[u8]) -> bool {
+        self.has(|grant| grant.reads(channel))
+    }
+
+    fn has(&self, right: impl FnOnce(&Grant) -> bool) -> bool {
+        match self {
+            Principal::Anyone | Principal::Owner => true,
+            Principal::Stranger => false,
+            Principal::Known(known) => right(&known.token.grant),
         }
     }
 
@@ -138,6 +169,13 @@ impl Known {
             Request::DeletePrefix(prefix) => {
                 judge(grant.covers(prefix.database()) && grant.writes(prefix.as_bytes()), true)
             }
+            Request::Publish(channel) => judge(grant.writes(channel), true),
+            Request::Subscribe(naming, names) => names.iter().try_for_each(|&name| {
+                let is_about_keys = name.starts_with(events::CHANNEL_PREFIX) || name == events::INVALIDATE_CHANNEL;
+                let prefix = if *naming == Naming::Pattern { glob::literal_prefix(name) } else { name };
+                judge(grant.reads(prefix) || is_about_keys && grant.reads_any(), false)
+            }),
+            Request::Track => judge(grant.reads_any(), false),
             Request::Figures => Ok(()),
             Request::Settings | Request::Control(_) => {
                 if grant.is_admin {

@@ -21,7 +21,7 @@ use super::gate::Gate;
 use super::inside::Inside;
 use super::member::Member;
 use super::reloading::Asker;
-use super::resp::Clients;
+use super::resp::{Channels, Clients};
 use super::tls::Tls;
 use super::transactions::Transactions;
 use crate::config::{Address, Config, ReadsDefault};
@@ -35,6 +35,8 @@ pub(super) struct Shared {
     policy: &'static str,
     /// Who is connected by RESP.
     pub(super) clients: Clients,
+    /// What they subscribe to.
+    pub(super) channels: Channels,
     /// Where RESP is served in the network.
     resp: Vec<SocketAddr>,
     /// What is allowed to come in.
@@ -104,6 +106,7 @@ impl Shared {
             inside: Inside::new(transactions, reload_askers),
             policy: config.policy(),
             clients: Clients::default(),
+            channels: Channels::new(config),
             resp: resp.iter().filter_map(Address::tcp).collect(),
             limits: config.limits.clone(),
             gate: Current::new(Gate::new(&own_hosts, tls.as_ref(), config, &Agreed::default())?),
@@ -138,6 +141,7 @@ impl Shared {
         drop(agreed);
         self.tls.set(tls);
         self.inbound.set_bytes_max(config.limits.inbound_bytes_max);
+        self.channels.set_memory_bytes_max(config.memory.bytes_max());
         self.inside.transactions.set_memory_bytes_max(config.memory.max);
         let engine = &self.inside.opened().engine;
         let before = engine.memory_limit().map_or(u64::MAX, |(max, _)| max);

@@ -2,6 +2,7 @@
 
 mod fence;
 mod guarded;
+mod messages;
 mod strangers;
 mod tls;
 mod tokens;

@@ -2,8 +2,10 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use kvd_types::Key;
 
+use super::messages::{Messages, Tracking};
 use crate::resp::encode::Protocol;
 use crate::resp::lcs::Lcs;
 
@@ -44,6 +46,22 @@ pub enum Action<'r> {
     ClientKill(Kill<'r>),
     /// CLIENT LIST: all, or those with these numbers.
     ClientList(Option<Vec<i64>>),
+    /// CLIENT LIST TYPE: the subscribers, or all others.
+    ClientListOfType {
+        /// Which of the two.
+        is_subscriber: bool,
+    },
+    /// CLIENT TRACKING, CACHING, GETREDIR, TRACKINGINFO.
+    Tracking(Tracking<'r>),
+    /// The subscribe and unsubscribe commands, PUBSUB.
+    Messages(Messages<'r>),
+    /// PUBLISH.
+    Publish {
+        /// Where to.
+        channel: &'r [u8],
+        /// What.
+        message: Bytes,
+    },
     /// CLIENT NO-EVICT: nothing to do, connections are not evicted.
     ClientNoEvict,
     /// COMMAND, or COMMAND INFO of these names.
@@ -140,6 +158,8 @@ pub struct Kill<'r> {
     pub user: Option<&'r [u8]>,
     /// A type is wanted that no connection has.
     pub is_of_other_type: bool,
+    /// Whether it has subscriptions.
+    pub is_subscriber: Option<bool>,
     /// The one that asks may be among them.
     pub with_self: bool,
     /// One was named by its address alone: that it is not there is an error.

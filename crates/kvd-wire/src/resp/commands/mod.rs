@@ -4,11 +4,12 @@
 //! | file | what it owns |
 //! |---|---|
 //! | `table` | one record for each command: COMMAND, its documentation and the dispatch come from it |
-//! | `strings`, `keys`, `expiry`, `others` | how arguments become a [`Plan`] |
+//! | `strings`, `keys`, `expiry`, `messages`, `others` | how arguments become a [`Plan`] |
 
 mod action;
 mod expiry;
 mod keys;
+mod messages;
 mod others;
 mod strings;
 mod table;
@@ -20,6 +21,7 @@ use super::parse::Request;
 use super::reply::Shape;
 
 pub use action::{Action, ClientAttribute, Credentials, Hello, Kill, Scan};
+pub use messages::{Messages, Naming, Tracking, TrackingMode, TrackingOptions};
 pub use table::RECORDS;
 
 /// Everything that is known of a command. One that belongs to another is named after it: `client|id`.
@@ -112,6 +114,13 @@ pub struct KeyArguments {
 }
 
 impl KeyArguments {
+    /// The keys of a request.
+    pub fn of<'r>(self, request: &Request<'r>) -> impl Iterator<Item = &'r [u8]> + use<'r> {
+        let [first, last, step] = [self.first, self.last, self.step].map(|at| usize::from(at.unsigned_abs()));
+        let last = if self.last < 0 { request.len().saturating_sub(last) } else { last };
+        request.from(first).take(if first == 0 { 0 } else { (last + 1).saturating_sub(first) }).step_by(step.max(1))
+    }
+
     const NONE: KeyArguments = KeyArguments { first: 0, last: 0, step: 0 };
     const ONE: KeyArguments = KeyArguments { first: 1, last: 1, step: 1 };
     const TWO: KeyArguments = KeyArguments { first: 1, last: 2, step: 1 };
@@ -128,6 +137,8 @@ pub enum Group {
     String,
     /// Keys, whatever they hold.
     Generic,
+    /// Channels.
+    PubSub,
     /// The connection.
     Connection,
     /// The server.
@@ -142,6 +153,7 @@ impl Group {
         match self {
             Group::String => "string",
             Group::Generic => "generic",
+            Group::PubSub => "pubsub",
             Group::Connection => "connection",
             Group::Server => "server",
             Group::Transactions => "transactions",

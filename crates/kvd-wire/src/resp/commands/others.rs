@@ -160,13 +160,13 @@ pub(super) fn client_setinfo<'r>(_: &'static Record, request: &Request<'r>) -> B
     action(Action::ClientSetInfo(attribute, value))
 }
 
-/// Whether a type of clients is another than that of every connection here, which is a normal one.
-fn is_other_type(name: &[u8]) -> Result<bool, error::Refusal> {
+/// Whether clients of a type have subscriptions; none for a type that no connection has.
+fn is_subscriber(name: &[u8]) -> Result<Option<bool>, error::Refusal> {
     const TYPES: [&str; 5] = ["master", "slave", "replica", "pubsub", "normal"];
     if !TYPES.into_iter().any(|known| is(name, known)) {
         return Err(format!("ERR Unknown client type '{}'", error::shown(name)).into());
     }
-    Ok(!is(name, "normal"))
+    Ok((is(name, "normal") || is(name, "pubsub")).then(|| is(name, "pubsub")))
 }
 
 pub(super) fn client_kill<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
@@ -184,7 +184,8 @@ pub(super) fn client_kill<'r>(_: &'static Record, request: &Request<'r>) -> Buil
             let id = number::integer(value).filter(|id| *id > 0);
             kill.id = Some(id.ok_or("ERR client-id should be greater than 0")?);
         } else if is(word, "type") {
-            kill.is_of_other_type = is_other_type(value)?;
+            kill.is_subscriber = is_subscriber(value)?;
+            kill.is_of_other_type = kill.is_subscriber.is_none();
         } else if is(word, "addr") {
             kill.address = Some(value);
         } else if is(word, "laddr") {
@@ -213,7 +214,10 @@ pub(super) fn slowlog_get<'r>(record: &'static Record, request: &Request<'r>) ->
 pub(super) fn client_list<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
     match request.len() {
         2 => action(Action::ClientList(None)),
-        4 if is(request.get(2), "type") => action(Action::ClientList(is_other_type(request.get(3))?.then(Vec::new))),
+        4 if is(request.get(2), "type") => match is_subscriber(request.get(3))? {
+            Some(is_subscriber) => action(Action::ClientListOfType { is_subscriber }),
+            None => action(Action::ClientList(Some(Vec::new()))),
+        },
         len if len > 3 && is(request.get(2), "id") => {
             let ids = (3..len).map(|at| {
                 let id = number::integer(request.get(at));

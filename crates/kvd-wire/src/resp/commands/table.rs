@@ -1,7 +1,7 @@
 //! The table of commands, in order of their names: `name arity [flags] keys group since complexity`, then the syntax of the
 //! arguments, a summary, and who reads them. What is not here is an unknown command.
 
-use super::{Flags, Group, KeyArguments, Record, expiry, keys, others, strings};
+use super::{Flags, Group, KeyArguments, Record, expiry, keys, messages, others, strings};
 
 macro_rules! records {
     ($($name:literal $arity:literal [$($flag:ident)*] $keys:ident $group:ident $since:literal $complexity:literal
@@ -37,8 +37,12 @@ pub static RECORDS: &[Record] = records! {
         "[SCHEDULE]" "Has a snapshot made, and doesn't wait for it." others::bgsave;
     "client" -2 [CONTAINER] NONE Connection "2.4.0" "Depends on subcommand."
         "" "A container for client connection commands." others::container;
+    "client|caching" 3 [NOSCRIPT LOADING STALE] NONE Connection "6.0.0" "O(1)"
+        "YES|NO" "Says whether the keys of the next command are tracked." messages::caching;
     "client|getname" 2 [NOSCRIPT LOADING STALE] NONE Connection "2.6.9" "O(1)"
         "" "Returns the name of the connection." others::client_getname;
+    "client|getredir" 2 [NOSCRIPT LOADING STALE] NONE Connection "6.0.0" "O(1)"
+        "" "Returns the ID of the connection that gets the invalidations." messages::getredir;
     "client|help" 2 [LOADING STALE] NONE Connection "5.0.0" "O(1)"
         "" "Returns helpful text about the different subcommands." others::help;
     "client|id" 2 [NOSCRIPT LOADING STALE] NONE Connection "5.0.0" "O(1)"
@@ -56,6 +60,11 @@ pub static RECORDS: &[Record] = records! {
         "LIB-NAME libname|LIB-VER libver" "Sets information specific to the client or connection." others::client_setinfo;
     "client|setname" 3 [NOSCRIPT LOADING STALE] NONE Connection "2.6.9" "O(1)"
         "connection-name" "Sets the connection name." others::client_setname;
+    "client|tracking" -3 [NOSCRIPT STALE NO_MULTI] NONE Connection "6.0.0" "O(1)"
+        "ON|OFF [REDIRECT client-id] [PREFIX prefix...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]"
+        "Turns invalidations for a client-side cache on or off." messages::tracking;
+    "client|trackinginfo" 2 [NOSCRIPT LOADING STALE] NONE Connection "6.2.0" "O(1)"
+        "" "Returns the tracking options of the connection." messages::trackinginfo;
     "command" -1 [LOADING STALE CONTAINER] NONE Server "2.8.13" "O(N) where N is the total number of commands"
         "" "Returns detailed information about all commands." others::command;
     "command|count" 2 [LOADING STALE] NONE Server "2.8.13" "O(1)"
@@ -168,8 +177,24 @@ pub static RECORDS: &[Record] = records! {
         "[message]" "Returns the server's liveliness response." others::ping;
     "psetex" 4 [WRITE DENYOOM] ONE String "2.6.0" "O(1)"
         "key milliseconds value" "Sets both string value and expiration time in milliseconds of a key." strings::psetex;
+    "psubscribe" -2 [NOSCRIPT STALE NO_MULTI] NONE PubSub "2.0.0" "O(N) where N is the number of patterns"
+        "pattern..." "Subscribes to all channels that match a pattern." messages::psubscribe;
     "pttl" 2 [READ FAST] ONE Generic "2.6.0" "O(1)"
         "key" "Returns the expiration time in milliseconds of a key." expiry::pttl;
+    "publish" 3 [STALE FAST] NONE PubSub "2.0.0" "O(N) where N is the number of receivers and of all patterns"
+        "channel message" "Sends a message to the subscribers of a channel." messages::publish;
+    "pubsub" -2 [CONTAINER] NONE PubSub "2.8.0" "Depends on subcommand."
+        "" "A container for questions about subscriptions." others::container;
+    "pubsub|channels" -2 [LOADING STALE] NONE PubSub "2.8.0" "O(N) where N is the number of all channels"
+        "[pattern]" "Returns the channels that have subscribers." messages::channels;
+    "pubsub|help" 2 [LOADING STALE] NONE PubSub "6.2.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." others::help;
+    "pubsub|numpat" 2 [LOADING STALE] NONE PubSub "2.8.0" "O(1)"
+        "" "Returns how many patterns have subscribers." messages::numpat;
+    "pubsub|numsub" -2 [LOADING STALE] NONE PubSub "2.8.0" "O(N) where N is the number of channels"
+        "[channel...]" "Returns how many subscribers each channel has." messages::numsub;
+    "punsubscribe" -1 [NOSCRIPT LOADING STALE NO_MULTI] NONE PubSub "2.0.0" "O(N) where N is the number of patterns"
+        "[pattern...]" "Ends the subscriptions to these patterns, or to all." messages::punsubscribe;
     "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH NOW] NONE Connection "1.0.0" "O(1)"
         "" "Closes the connection." others::quit;
     "randomkey" 1 [READ NO_MULTI] NONE Generic "1.0.0" "O(1)"
@@ -216,6 +241,8 @@ pub static RECORDS: &[Record] = records! {
         "" "Clears all entries from the slow log." others::slowlog_reset;
     "strlen" 2 [READ FAST] ONE String "2.2.0" "O(1)"
         "key" "Returns the length of a string value." strings::strlen;
+    "subscribe" -2 [NOSCRIPT STALE NO_MULTI] NONE PubSub "2.0.0" "O(N) where N is the number of channels"
+        "channel..." "Subscribes to channels." messages::subscribe;
     "substr" 4 [READ] ONE String "1.0.0" "O(N) where N is the length of the returned string"
         "key start end" "Returns a substring from a string value." strings::getrange;
     "time" 1 [LOADING STALE FAST] NONE Server "2.6.0" "O(1)"
@@ -228,6 +255,8 @@ pub static RECORDS: &[Record] = records! {
         "key" "Determines the type of value stored at a key." keys::type_;
     "unlink" -2 [WRITE FAST] ALL Generic "4.0.0" "O(N) where N is the number of keys"
         "key..." "Deletes one or more keys, all or none." keys::del;
+    "unsubscribe" -1 [NOSCRIPT LOADING STALE NO_MULTI] NONE PubSub "2.0.0" "O(N) where N is the number of channels"
+        "[channel...]" "Ends the subscriptions to these channels, or to all." messages::unsubscribe;
     "unwatch" 1 [NOSCRIPT LOADING STALE FAST] NONE Transactions "2.2.0" "O(1)"
         "" "Forgets about watched keys of a transaction." others::unwatch;
     "watch" -2 [NOSCRIPT LOADING STALE FAST NOW] ALL Transactions "2.2.0" "O(1) for every key"

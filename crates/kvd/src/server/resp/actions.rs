@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use kvd_engine::{Engine, Position};
 use kvd_types::{Command, Key, Reply, Revision};
-use kvd_wire::resp::commands::{Action, ClientAttribute, Hello, Kill};
+use kvd_wire::resp::commands::{Action, ClientAttribute, Hello, Kill, Messages};
 use kvd_wire::resp::docs;
 use kvd_wire::resp::encode::Protocol;
 use kvd_wire::resp::error::{self, Refusal};
@@ -21,8 +21,8 @@ use crate::server::body::Counted;
 use crate::server::door;
 use crate::server::snapshots::Asked;
 
-/// The version of Redis whose behaviour is followed: client libraries ask for it.
-pub(super) const REDIS_VERSION: &str = "7.2.0";
+/// The version of Redis whose behaviour is followed: client libraries ask for it. redis-py caches from 7.4 on.
+pub(super) const REDIS_VERSION: &str = "7.4.0";
 
 impl<'s> Connection<'s> {
     /// Notes what CLIENT LIST tells of the newest command.
@@ -52,6 +52,7 @@ impl<'s> Connection<'s> {
             }
             Action::Reset => {
                 self.forget_transaction();
+                self.stop_listening();
                 self.log_out();
                 self.set_protocol(Protocol::Resp2);
                 self.read_from_now_on(self.session.shared.reads).await;
@@ -71,6 +72,9 @@ impl<'s> Connection<'s> {
             Action::Scan(scan) => self.scan(&scan).await?,
             Action::RandomKey => self.random_key().await?,
             Action::Lcs(keys, asked) => self.compare(keys, asked).await,
+            Action::Messages(Messages::Subscribe(naming, names)) => self.subscribe(naming, &names).await,
+            Action::Messages(Messages::Unsubscribe(naming, names)) => self.unsubscribe(naming, &names).await?,
+            Action::ConfigSet(pairs) if self.session.shared.member().is_some() => self.configure_members(&pairs).await,
             Action::Save => self.save().await?,
             Action::Shutdown if self.is_forwarded => self.refuse(
                 "ERR another member of the cluster serves this connection, and that one would end: use `kvd stop`",
@@ -140,6 +144,14 @@ impl<'s> Connection<'s> {
                 self.enter(&door::Request::Settings)?;
                 self.output.verbatim(&shared.clients.list(ids.as_deref(), now));
             }
+            Action::ClientListOfType { is_subscriber } => {
+                self.enter(&door::Request::Settings)?;
+                let ids = shared.clients.ids(|listening| listening.is_subscriber() == *is_subscriber);
+                self.output.verbatim(&shared.clients.list(Some(&ids), now));
+            }
+            Action::Tracking(asked) => self.track(asked)?,
+            Action::Messages(asked) => self.tell_subscriptions(asked)?,
+            Action::Publish { channel, message } => self.publish(channel, message)?,
             Action::CommandInfo(names) => docs::info(&mut self.output, names.as_deref()),
             Action::CommandCount => docs::count(&mut self.output),
             Action::CommandDocs(names) => docs::docs(&mut self.output, names.as_deref()),
@@ -153,7 +165,7 @@ impl<'s> Connection<'s> {
                 settings::get(&mut self.output, shared, inside, patterns);
             }
             Action::ConfigSet(pairs) => {
-                settings::set(shared, self.enter(&door::Request::Control("config set"))?, pairs)?;
+                self.configure(pairs)?;
                 self.output.simple("OK");
             }
             Action::DbSize => match self.enter(&door::Request::Figures)?.loaded() {

@@ -11,6 +11,7 @@ use kvd_wire::resp::parse::{LARGE_BYTES, Request, Requests};
 use kvd_wire::resp::reply::{self, Shape};
 
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
+use super::pushes::Screened;
 use crate::server::door;
 use crate::server::execute::LONG_WORK_BYTES;
 
@@ -89,11 +90,22 @@ impl Connection<'_> {
         self.session.traffic.requests.add(requests.len());
         let mut chunk = Chunk::new();
         for request in requests.iter() {
-            if (self.follows || self.is_relaxed) && !self.is_for_here(&request) {
-                self.run_chunk(&mut chunk);
-                self.turn_to_leader(&request).await;
-                if !self.left.is_empty() {
-                    return Ok(());
+            if self.is_unusual {
+                if (self.follows || self.is_relaxed) && !self.is_for_here(&request) {
+                    self.run_chunk(&mut chunk);
+                    self.turn_to_leader(&request).await;
+                    if !self.left.is_empty() {
+                        return Ok(());
+                    }
+                }
+                let screened = self.screen(&request);
+                if !matches!(screened, Screened::Run) {
+                    self.run_chunk(&mut chunk);
+                    self.answer_screened(&screened);
+                    if self.is_ending {
+                        break;
+                    }
+                    continue;
                 }
             }
             match self.step(&mut chunk, request) {
@@ -213,7 +225,11 @@ impl Connection<'_> {
             Err(refusal) => return self.refuse(&refusal),
         };
         let (mut told, mut read) = (told.iter(), None);
+        let mut tracked = if self.tracking().is_some() { commands } else { &[] }.iter();
         session.executor.run_many(engine, commands, self.unanswered, |result, position| {
+            if let (Some(command), Ok(reply)) = (tracked.next(), &result) {
+                self.note_writes(command, reply, position);
+            }
             let told = *told.next().expect("there is one for each command");
             // Not older than the time by which the command was carried out: no more may be left of a time to live than was given.
             let (read, now) = (*read.get_or_insert_with(|| session.executor.now()), engine.now());
@@ -256,7 +272,11 @@ impl Connection<'_> {
             Ok(inside) => &inside.opened().engine,
             Err(refusal) => return self.refuse(&refusal),
         };
+        let tracked = self.tracking().map(|_| Box::new(command.clone()));
         let ran = executor.run_long(engine, command.into_owned(), self.unanswered).await;
+        if let (Some(command), Ok((Ok(reply), position))) = (tracked, &ran) {
+            self.note_writes(&command, reply, *position);
+        }
         match ran {
             Ok((result, position)) => self.answer_command(told, executor.now(), result, position),
             Err(failed) => self.refuse(&Refusal::from(failed)),

@@ -3,18 +3,27 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Poll, Waker};
 
 use kvd_wire::resp::commands::{Kill, Record};
 use kvd_wire::resp::encode::Protocol;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use super::mailbox::Mailbox;
 use super::traffic::Traffic;
 use crate::server::shared::Shared;
 use crate::server::timeouts::ConnectionTimer;
+
+/// Each member of a cluster has so many IDs to itself: a REDIRECT to an ID of another member must not find a stranger.
+const IDS_OF_MEMBER: u64 = 1_000_000_000_000;
+
+/// So many of these ranges fit the numbers of JavaScript.
+const ID_RANGES: u64 = 9_000;
 
 /// All RESP connections of a server.
 #[derive(Default)]
@@ -23,6 +32,8 @@ pub(in crate::server) struct Clients {
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
     /// How many there ever were: numbers them.
     count: AtomicU64,
+    /// Where this member's IDs begin.
+    first_id: OnceLock<u64>,
     pub(super) traffic: Traffic,
 }
 
@@ -36,6 +47,31 @@ pub(super) struct Client {
     /// Cuts it off, from any thread.
     ending: Option<AbortHandle>,
     about: Mutex<About>,
+    /// Wakes its task.
+    waker: Waker,
+    /// Made when it is first needed.
+    mailbox: OnceLock<Arc<Mailbox>>,
+}
+
+/// What a connection subscribes to and tracks.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Listening {
+    pub(super) channels: usize,
+    pub(super) patterns: usize,
+    /// Empty without tracking.
+    pub(super) tracking_flags: &'static str,
+    /// The ID of the connection that gets its invalidations, or 0.
+    pub(super) redirect: i64,
+}
+
+impl Listening {
+    pub(super) fn is_subscriber(self) -> bool {
+        self.channels + self.patterns > 0
+    }
+
+    pub(super) fn is_tracking(self) -> bool {
+        !self.tracking_flags.is_empty()
+    }
 }
 
 /// What changes while it is open.
@@ -47,6 +83,7 @@ pub(super) struct About {
     pub(super) lib_name: String,
     pub(super) lib_version: String,
     pub(super) protocol: Protocol,
+    pub(super) listening: Listening,
     /// The newest command.
     pub(super) command: Option<&'static Record>,
     /// When that was; as coarse as the clock of connections.
@@ -64,7 +101,12 @@ pub(super) struct Registered {
 }
 
 impl Client {
-    pub(super) fn new(address: Option<SocketAddr>, local: Option<SocketAddr>, timer: &ConnectionTimer) -> Client {
+    pub(super) fn new(
+        address: Option<SocketAddr>,
+        local: Option<SocketAddr>,
+        timer: &ConnectionTimer,
+        waker: Waker,
+    ) -> Client {
         let now = timer.now();
         let about = About {
             user: "default".to_owned(),
@@ -72,11 +114,24 @@ impl Client {
             lib_name: String::new(),
             lib_version: String::new(),
             protocol: Protocol::default(),
+            listening: Listening::default(),
             command: None,
             active: now,
             queued: None,
         };
-        Client { address, local, since: now, ending: timer.ending(), about: Mutex::new(about) }
+        Client {
+            address,
+            local,
+            since: now,
+            ending: timer.ending(),
+            about: Mutex::new(about),
+            waker,
+            mailbox: OnceLock::new(),
+        }
+    }
+
+    fn mailbox(&self, id: u64) -> Arc<Mailbox> {
+        Arc::clone(self.mailbox.get_or_init(|| Arc::new(Mailbox::new(id, self.waker.clone(), self.ending.clone()))))
     }
 
     /// As CLIENT LIST has it.
@@ -84,10 +139,15 @@ impl Client {
         let about = locked(&self.about);
         let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
         let multi = about.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
-        let flags = if about.queued.is_some() { "x" } else { "N" };
+        let Listening { channels, patterns, tracking_flags, redirect } = about.listening;
+        let flag = |is_true, flag| if is_true { flag } else { "" };
+        let flags =
+            [flag(about.listening.is_subscriber(), "P"), flag(about.queued.is_some(), "x"), tracking_flags].concat();
+        let flags = if flags.is_empty() { "N" } else { &flags };
+        let redirect = if about.listening.is_tracking() { redirect } else { -1 };
         format!(
-            "id={id} addr={} laddr={} name={} age={} idle={} flags={flags} db=0 sub=0 psub=0 ssub=0 multi={multi} cmd={} \
-             user={} redir=-1 resp={} lib-name={} lib-ver={}",
+            "id={id} addr={} laddr={} name={} age={} idle={} flags={flags} db=0 sub={channels} psub={patterns} ssub=0 \
+             multi={multi} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
             shown(self.address),
             shown(self.local),
             about.name,
@@ -113,6 +173,7 @@ impl Clients {
         let is = |wanted: Option<&[u8]>, address| wanted.is_none_or(|wanted| shown(address).as_bytes() == wanted);
         let is_meant = |id: &u64, client: &mut Arc<Client>| {
             !kill.is_of_other_type
+                && kill.is_subscriber.is_none_or(|wanted| locked(&client.about).listening.is_subscriber() == wanted)
                 && (kill.with_self || *id != own)
                 && kill.id.is_none_or(|wanted| u64::try_from(wanted) == Ok(*id))
                 && is(kill.address, client.address)
@@ -126,6 +187,22 @@ impl Clients {
             client.ending.iter().for_each(AbortHandle::abort);
         }
         meant.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// The IDs of the wanted connections.
+    pub(super) fn ids(&self, is_wanted: impl Fn(Listening) -> bool) -> Vec<i64> {
+        let open = locked(&self.open);
+        open.iter().filter(|(_, client)| is_wanted(locked(&client.about).listening)).map(|(id, _)| *id as i64).collect()
+    }
+
+    /// The mailbox of a connection, if that is one of this user's.
+    pub(super) fn mailbox_of(&self, id: i64, user: &str) -> Option<Arc<Mailbox>> {
+        let id = u64::try_from(id).ok()?;
+        locked(&self.open).get(&id).filter(|client| locked(&client.about).user == user).map(|client| client.mailbox(id))
+    }
+
+    pub(super) fn mailboxes(&self) -> Vec<Arc<Mailbox>> {
+        locked(&self.open).values().filter_map(|client| client.mailbox.get().cloned()).collect()
     }
 
     /// Connections that were ever opened.
@@ -154,7 +231,13 @@ impl Shared {
     /// Puts a connection into the list.
     pub(super) fn register(self: Arc<Self>, client: Client) -> Registered {
         let client = Arc::new(client);
-        let id = self.clients.count.fetch_add(1, Ordering::Relaxed) + 1; // no partner, see `Clients::count`
+        let first_id = self.member().map_or(0, |member| {
+            *self
+                .clients
+                .first_id
+                .get_or_init(|| member.members().member.map_or(0, |id| id % ID_RANGES * IDS_OF_MEMBER))
+        });
+        let id = first_id + self.clients.count.fetch_add(1, Ordering::Relaxed) + 1; // no partner, see `Clients::count`
         locked(&self.clients.open).insert(id, Arc::clone(&client));
         Registered { shared: self, client, id }
     }
@@ -171,6 +254,20 @@ impl Registered {
         locked(&self.client.about)
     }
 
+    pub(super) fn mailbox(&self) -> Arc<Mailbox> {
+        self.client.mailbox(self.id)
+    }
+
+    #[inline]
+    pub(super) fn has_letters(&self) -> bool {
+        self.client.mailbox.get().is_some_and(|mailbox| mailbox.has_letters())
+    }
+
+    /// Waits for a letter. Only for the connection's own task, whose waker the mailbox has.
+    pub(super) fn letter(&self) -> impl Future<Output = ()> {
+        poll_fn(|_| if self.has_letters() { Poll::Ready(()) } else { Poll::Pending })
+    }
+
     /// As CLIENT INFO has it.
     pub(super) fn line(&self, now: Instant) -> String {
         self.client.line(self.id, now)
@@ -179,11 +276,16 @@ impl Registered {
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        locked(&self.shared.clients.open).remove(&self.id);
+        // Held to the end: a connection that is not listed takes no letters.
+        let mut open = locked(&self.shared.clients.open);
+        open.remove(&self.id);
+        if let Some(mailbox) = self.client.mailbox.get() {
+            mailbox.close();
+        }
     }
 }
 
 /// What is guarded here is whole between any two statements.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

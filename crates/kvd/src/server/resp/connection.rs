@@ -1,16 +1,18 @@
 //! One RESP connection: bytes in, requests run as they arrived together, answers out in one write. Owns the order of these, what
 //! is held in memory for the client, and when it has had enough; what a request does is `batch`'s.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 
 use kvd_engine::{Awaited, Position};
 use kvd_types::{Command, Database, Error, RECORD_OVERHEAD_BYTES};
 use kvd_wire::resp::commands::Record;
 use kvd_wire::resp::encode::{Output, Protocol};
-use kvd_wire::resp::error::{Refusal, never_fits, refusal};
+use kvd_wire::resp::error::{NO_CHANNEL_PERMISSION, Refusal, never_fits, refusal};
 use kvd_wire::resp::parse::{LARGE_BYTES, Parser, ProtocolError};
 use kvd_wire::rest::reads::Reads;
 use tokio::io::AsyncReadExt;
@@ -20,6 +22,7 @@ use tokio::time::Instant;
 use super::clients::{Client, Registered};
 use super::hand_on::{Left, NO_LEADER};
 use super::login::Login;
+use super::pushes::{Listener, Outbox};
 use super::transaction::{Queue, Watched};
 use super::{Buffers, Session};
 use crate::server::blocking::{self, Failed};
@@ -87,6 +90,12 @@ pub(super) struct Connection<'s> {
     /// Reads need not be the newest, until the first request that is no read.
     pub(super) is_relaxed: bool,
     pub(super) left: Left,
+    /// None unless it subscribes or tracks keys.
+    pub(super) listener: Option<Box<Listener<'s>>>,
+    /// What others are told when the answers leave.
+    pub(super) outbox: Outbox,
+    /// It follows, is relaxed or listens: one flag, so that other connections pay one branch for a request.
+    pub(super) is_unusual: bool,
     /// It ends when what is to be sent was sent.
     pub(super) is_ending: bool,
     /// What the request under way takes of the memory for all.
@@ -110,7 +119,8 @@ pub(super) async fn serve(
     mut stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let Caller { address, local, ref names, is_forwarded } = caller;
-    let client = Client::new(address, local, timer);
+    let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+    let client = Client::new(address, local, timer, waker);
     let client = Arc::clone(&session.shared).register(client);
     let now = timer.now();
     let login = session.shared.gate.read(&session.gate, |gate, changes| Login::new(gate, changes, &client, names, now));
@@ -140,6 +150,9 @@ pub(super) async fn serve(
         since: None,
         is_relaxed: false,
         left: Left::default(),
+        listener: None,
+        outbox: Outbox::new(),
+        is_unusual: false,
         is_ending: false,
         held: session.shared.inbound.reserve(),
     };
@@ -152,8 +165,10 @@ pub(super) async fn serve(
             biased;
             ready = connection.socket.readable() => ready?,
             _ = &mut told_to_stop => return Ok(()),
+            () = connection.client.letter() => {}
         }
         let mut buffers = connection.lend();
+        let mut is_amid_request = false;
         // As long as part of a request has come, the buffers stay.
         loop {
             let read = async {
@@ -167,9 +182,18 @@ pub(super) async fn serve(
             };
             let bytes = tokio::select! {
                 biased;
-                read = read => read?,
+                read = read => Some(read?),
                 _ = &mut told_to_stop => return Ok(()),
+                () = connection.client.letter(), if !is_amid_request => None,
             };
+            // Before the requests, so that a PONG follows all that was posted before its PING.
+            if connection.client.has_letters() {
+                connection.deliver().await?;
+                if connection.is_ending {
+                    return Ok(());
+                }
+            }
+            let Some(bytes) = bytes else { break };
             if bytes == 0 {
                 return Ok(());
             }
@@ -189,7 +213,8 @@ pub(super) async fn serve(
             if connection.is_ending || session.shared.state() == State::Stopping {
                 return Ok(());
             }
-            if !parser.is_amid_request(&buffers.input) {
+            is_amid_request = parser.is_amid_request(&buffers.input);
+            if !is_amid_request {
                 break;
             }
             timer.rest_is_due();
@@ -229,6 +254,7 @@ impl<'s> Connection<'s> {
             // It may have waited for others, which are newer.
             door::Request::Run([Command::Clear]) => denied.refusal("flushall", false),
             door::Request::Run(_) | door::Request::Get(..) => denied.refusal("", true),
+            door::Request::Publish(_) | door::Request::Subscribe(..) => NO_CHANNEL_PERMISSION.into(),
             _ => denied.refusal(self.newest.map_or("", |record| record.name), false),
         })
     }
@@ -284,7 +310,11 @@ impl<'s> Connection<'s> {
             if self.follows && parsed == Ok(false) && number % 16 != 0 && !self.is_ending {
                 continue;
             }
-            self.send().await?;
+            if self.listener.is_some() {
+                self.deliver().await?;
+            } else {
+                self.send().await?;
+            }
             if self.is_ending || parsed == Ok(true) {
                 return Ok(());
             }
@@ -301,6 +331,16 @@ impl<'s> Connection<'s> {
         self.follows = is_member && (self.since.is_none() || !self.session.executor.decides());
         self.is_relaxed = is_member && self.reads != Reads::Linearizable;
         self.is_member = is_member && !self.follows && !self.reads.is_local();
+        self.note_unusual();
+    }
+
+    pub(super) fn note_unusual(&mut self) {
+        self.is_unusual = self.follows || self.is_relaxed || self.listener.is_some();
+    }
+
+    /// Whether the newest answer waits for a position.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.waiting.is_some()
     }
 
     /// Counts what the request under way has in memory, if there is one. One that there will never be memory for is refused, and
@@ -391,8 +431,11 @@ impl<'s> Connection<'s> {
     /// Waits until readers see what the answers tell of. If they never will, the answers that wait are taken back: each says so
     /// instead.
     pub(super) async fn reach(&mut self) {
-        let Some(waiting) = self.waiting.take() else { return };
-        if let Err(withheld) = self.session.executor.reached(self.unanswered, self.reads, self.since).await {
+        let mut is_reached = true;
+        if let Some(waiting) = self.waiting.take()
+            && let Err(withheld) = self.session.executor.reached(self.unanswered, self.reads, self.since).await
+        {
+            is_reached = false;
             self.output.truncate(waiting.begin);
             for _ in 0..waiting.answers {
                 match withheld {
@@ -402,8 +445,13 @@ impl<'s> Connection<'s> {
             }
             // It comes back, and is served by the member that leads.
             self.is_ending |= self.is_member;
+            // It can't know which of its subscriptions and options are in force.
+            self.is_ending |= self.listener.is_some();
             // The client has been told; its reads go on as everyone's.
             self.unanswered = Position::NONE;
+        }
+        if !self.outbox.is_empty() {
+            self.release(is_reached).await;
         }
     }
 }

@@ -7,7 +7,7 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use kvd_cluster::{Outgoing, Peer, Purpose};
-use kvd_wire::resp::commands::{self, Action, Credentials, Flags, Group, Hello, Plan};
+use kvd_wire::resp::commands::{self, Action, Credentials, Flags, Group, Hello, Plan, Tracking};
 use kvd_wire::resp::encode::Protocol;
 use kvd_wire::resp::parse::Request;
 use kvd_wire::rest::authorization::Claim;
@@ -115,6 +115,9 @@ impl Connection<'_> {
                 Ok(Plan::Action(Action::Auth(said) | Action::Hello(Hello { credentials: Some(said), .. }))) => {
                     self.knows(said)
                 }
+                // The leader tracks, and a REDIRECT names a connection by the ID that it has there.
+                Ok(Plan::Action(Action::Tracking(Tracking::On(_)))) => !self.follows,
+                Ok(Plan::Action(Action::ClientId)) => !self.follows || self.reads.is_local(),
                 _ => true,
             },
             _ => (self.reads.is_local() || !self.follows || self.has_newest) && is_read(request),
@@ -133,6 +136,9 @@ impl Connection<'_> {
     /// No member leads for a while, which the client is told; or that connection has failed.
     pub(super) async fn connect(&mut self, caller: &Caller) -> io::Result<Option<(Peer, Outgoing)>> {
         let Some(member) = self.session.shared.member() else { return Ok(None) };
+        if self.listener.is_some() {
+            return Err(io::Error::other("subscriptions and tracked keys can't move to another member"));
+        }
         let connected = match self.left.is_late {
             true => Err(NoLeader),
             false => member.connect(false, &Purpose::Resp(caller.client())).await,

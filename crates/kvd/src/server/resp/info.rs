@@ -2,13 +2,16 @@
 //! or left out; docs/redis.md says which.
 
 use std::fmt::{Display, Write};
+use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 use std::{fs, process};
 
 use bytesize::ByteSize;
+use kvd_wire::resp::commands::Naming;
 use kvd_wire::rest::body::StatsAnswer;
 
 use super::actions::REDIS_VERSION;
+use super::clients::{Listening, locked};
 use super::settings::eviction_policy;
 use crate::server::inside::Inside;
 use crate::server::shared::Shared;
@@ -98,6 +101,8 @@ fn clients(lines: &mut Lines, about: &About<'_>) {
     lines.field("connected_clients", about.shared.clients.open());
     lines.field("maxclients", about.shared.limits.connections_max);
     lines.field("blocked_clients", 0);
+    lines.field("tracking_clients", about.shared.clients.ids(Listening::is_tracking).len());
+    lines.field("pubsub_clients", about.shared.clients.ids(Listening::is_subscriber).len());
 }
 
 fn memory(lines: &mut Lines, about: &About<'_>) {
@@ -159,6 +164,13 @@ fn stats(lines: &mut Lines, about: &About<'_>) {
     lines.field("instantaneous_output_kbps", kib(in_a_second.sent_bytes));
     // Those above the limit wait.
     lines.field("rejected_connections", 0);
+    let channels = &about.shared.channels;
+    lines.field("pubsub_channels", channels.count(Naming::Channel));
+    lines.field("pubsub_patterns", channels.count(Naming::Pattern));
+    let feed = locked(&channels.feed).upgrade();
+    lines.field("tracking_total_keys", feed.map_or(0, |feed| feed.keys.count()));
+    let disconnected = channels.disconnected.load(Ordering::Relaxed); // no partner: a count
+    lines.field("client_output_buffer_limit_disconnections", disconnected);
     let Some(stats) = &about.stats else { return };
     lines.field("expired_keys", stats.expired);
     lines.field("evicted_keys", stats.evicted);

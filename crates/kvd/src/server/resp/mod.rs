@@ -9,17 +9,29 @@
 //! | `walk` | KEYS, SCAN, RANDOMKEY |
 //! | `login` | AUTH: who the client is |
 //! | `actions`, `info`, `settings` | what is asked about the connection and the server |
+//! | `subscriptions`, `channels` | SUBSCRIBE and PUBLISH: of one connection, and of all |
+//! | `tracking`, `tracked` | CLIENT TRACKING, likewise |
+//! | `feed`, `notify` | from commits to invalidations and keyspace notifications; which of those are sent |
+//! | `mailbox`, `pushes` | what waits to be pushed to a connection, and when it leaves |
 //! | `hand_on` | connections that another member of the cluster serves |
 //! | `clients`, `traffic` | who is connected, and how much goes over the connections |
 
 mod actions;
 mod batch;
+mod channels;
 mod clients;
 mod connection;
+mod feed;
 mod hand_on;
 mod info;
 mod login;
+mod mailbox;
+mod notify;
+mod pushes;
 mod settings;
+mod subscriptions;
+mod tracked;
+mod tracking;
 mod traffic;
 mod transaction;
 mod walk;
@@ -43,6 +55,7 @@ use super::shared::Shared;
 use super::stream::Stream;
 use super::timeouts::ConnectionTimer;
 
+pub(super) use channels::Channels;
 pub(super) use clients::Clients;
 
 /// What all RESP connections of one worker share.

@@ -1,9 +1,10 @@
-//! CONFIG: the settings that clients of Redis ask for, told from the server's own configuration. None of them can change while it
-//! runs: to set one to what it is does nothing, anything else is refused.
+//! CONFIG: the settings that clients of Redis ask for, told from the server's own configuration. Only
+//! `notify-keyspace-events` can change. Any other may be set to the value that it has.
 
 use kvd_engine::{Engine, MemoryPolicy};
 use kvd_wire::resp::encode::Output;
 use kvd_wire::resp::error::{self, Refusal};
+use kvd_wire::resp::events::Events;
 use kvd_wire::resp::glob;
 
 use crate::server::inside::Inside;
@@ -33,7 +34,7 @@ fn settings(shared: &Shared, inside: &Inside) -> [(&'static str, String); 12] {
         ("maxclients", shared.limits.connections_max.to_string()),
         ("maxmemory", memory_max(inside).to_string()),
         ("maxmemory-policy", text(eviction_policy(inside))),
-        ("notify-keyspace-events", String::new()),
+        ("notify-keyspace-events", shared.channels.events().to_string()),
         ("port", shared.resp_port().to_string()),
         ("proto-max-bulk-len", shared.limits.value_bytes_max.to_string()),
         ("requirepass", String::new()),
@@ -62,24 +63,28 @@ pub(super) fn get(output: &mut Output, shared: &Shared, inside: &Inside, pattern
     }
 }
 
-/// CONFIG SET.
+/// Checks a CONFIG SET. Returns the keyspace notifications that it asks for.
 ///
 /// # Errors
 /// A setting is not known, named twice, or would have to change.
-pub(super) fn set(shared: &Shared, inside: &Inside, pairs: &[(&[u8], &[u8])]) -> Result<(), Refusal> {
+pub(super) fn set(shared: &Shared, inside: &Inside, pairs: &[(&[u8], &[u8])]) -> Result<Option<Events>, Refusal> {
+    let mut events = None;
     let settings = settings(shared, inside);
     for (at, (name, value)) in pairs.iter().enumerate() {
         let shown = error::shown(name);
         let Some((_, now)) = settings.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) else {
             return Err(format!("ERR Unknown option or number of arguments for CONFIG SET - '{shown}'").into());
         };
-        let failed = |why| format!("ERR CONFIG SET failed (possibly related to argument '{shown}') - {why}").into();
+        let failed =
+            |why| Refusal::from(format!("ERR CONFIG SET failed (possibly related to argument '{shown}') - {why}"));
         if pairs[..at].iter().any(|(earlier, _)| earlier.eq_ignore_ascii_case(name)) {
             return Err(failed("duplicate parameter"));
         }
-        if now.as_bytes() != *value {
+        if name.eq_ignore_ascii_case(b"notify-keyspace-events") {
+            events = Some(String::from_utf8_lossy(value).parse().map_err(failed)?);
+        } else if now.as_bytes() != *value {
             return Err(failed("can't set immutable config"));
         }
     }
-    Ok(())
+    Ok(events)
 }

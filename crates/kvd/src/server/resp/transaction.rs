@@ -40,6 +40,13 @@ pub(super) struct Queue<'s> {
     held: Reserved<'s>,
 }
 
+impl Queue<'_> {
+    /// The requests so far, with their records.
+    pub(super) fn queued(&self) -> impl Iterator<Item = (&'static Record, Request<'_>)> {
+        self.records.iter().copied().zip(self.requests.iter())
+    }
+}
+
 /// What must be true for EXEC.
 pub(super) struct Watched<'s> {
     /// Of each key.
@@ -89,6 +96,9 @@ fn check_rights(principal: &Principal, record: &'static Record, request: &Reques
         Ok(Plan::Get(key)) => principal.may(&door::Request::Get(key.database(), &[key.as_bytes()])),
         Ok(Plan::Data(Commands::One(command), _)) => principal.may(&door::Request::Run(&[command])),
         Ok(Plan::Data(Commands::Several(commands), _)) => principal.may(&door::Request::Run(&commands)),
+        Ok(Plan::Action(Action::Publish { channel, .. })) => {
+            return principal.may(&door::Request::Publish(channel)).map_err(|_| error::NO_CHANNEL_PERMISSION.into());
+        }
         // What it means is told at EXEC, and who may do it.
         Ok(Plan::Action(_)) | Err(_) => Ok(()),
     };
@@ -290,6 +300,7 @@ impl<'s> Connection<'s> {
             Ok(inside) => &inside.opened().engine,
             Err(refusal) => return self.refuse(&refusal),
         };
+        let tracked = self.tracking().map(|_| Box::new(command.clone()));
         let (result, position) = if is_long {
             match session.executor.run_long(engine, command.into_owned(), self.unanswered).await {
                 Ok(ran) => ran,
@@ -302,6 +313,9 @@ impl<'s> Connection<'s> {
             ran.expect("a command is answered")
         };
         self.begin_answer(position);
+        if let (Some(command), Ok(reply)) = (tracked, &result) {
+            self.note_writes(&command, reply, position);
+        }
         match result {
             Ok(Reply::Transaction { replies, .. }) => self.tell(elements, replies, self.session.executor.now()),
             Ok(_) => unreachable!("a transaction is answered as one"),

@@ -1,0 +1,174 @@
+//! Commands on channels, and CLIENT TRACKING: how their arguments become an [`Action`].
+
+use super::{Action, Built, Record, action, integer, is};
+use crate::resp::error;
+use crate::resp::parse::Request;
+
+/// The length of a channel's name, which bounds the time to compare it with a pattern.
+const CHANNEL_BYTES_MAX: usize = 64 << 10;
+
+/// How a subscription names its channels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Naming {
+    /// One channel, by its name.
+    Channel,
+    /// All channels that match a glob.
+    Pattern,
+}
+
+/// A change of subscriptions, or a question about them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Messages<'r> {
+    /// SUBSCRIBE, PSUBSCRIBE.
+    Subscribe(Naming, Vec<&'r [u8]>),
+    /// UNSUBSCRIBE, PUNSUBSCRIBE; without names, from all.
+    Unsubscribe(Naming, Vec<&'r [u8]>),
+    /// PUBSUB CHANNELS of a pattern.
+    Channels(&'r [u8]),
+    /// PUBSUB NUMSUB.
+    CountSubscribers(Vec<&'r [u8]>),
+    /// PUBSUB NUMPAT.
+    CountPatterns,
+}
+
+/// A command about a client's own cache.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Tracking<'r> {
+    /// CLIENT TRACKING ON.
+    On(TrackingOptions<'r>),
+    /// CLIENT TRACKING OFF.
+    Off,
+    /// CLIENT CACHING, YES or NO.
+    Caching(bool),
+    /// CLIENT GETREDIR.
+    GetRedirect,
+    /// CLIENT TRACKINGINFO.
+    Info,
+}
+
+/// Which keys a client is told about.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TrackingMode {
+    /// The keys that it has read.
+    #[default]
+    Reads,
+    /// The keys that it has read right after CLIENT CACHING YES.
+    OptIn,
+    /// The keys that it has read, except right after CLIENT CACHING NO.
+    OptOut,
+    /// All keys with its prefixes.
+    Broadcast,
+}
+
+/// The options of CLIENT TRACKING ON.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TrackingOptions<'r> {
+    /// Which keys.
+    pub mode: TrackingMode,
+    /// For a broadcast.
+    pub prefixes: Vec<&'r [u8]>,
+    /// The ID of the connection that gets the invalidations.
+    pub redirect: Option<i64>,
+    /// The connection is not told about its own writes.
+    pub no_loop: bool,
+}
+
+pub(super) fn subscribe<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    action(Action::Messages(Messages::Subscribe(
+        Naming::Channel,
+        request.from(1).map(channel).collect::<Result<_, _>>()?,
+    )))
+}
+
+pub(super) fn psubscribe<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    action(Action::Messages(Messages::Subscribe(Naming::Pattern, request.from(1).collect())))
+}
+
+pub(super) fn unsubscribe<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    action(Action::Messages(Messages::Unsubscribe(Naming::Channel, request.from(1).collect())))
+}
+
+pub(super) fn punsubscribe<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    action(Action::Messages(Messages::Unsubscribe(Naming::Pattern, request.from(1).collect())))
+}
+
+pub(super) fn publish<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    action(Action::Publish { channel: channel(request.get(1))?, message: request.value(2) })
+}
+
+pub(super) fn channels<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+    match request.len() {
+        2 => action(Action::Messages(Messages::Channels(b"*"))),
+        3 => action(Action::Messages(Messages::Channels(request.get(2)))),
+        _ => Err(error::arity(record.name)),
+    }
+}
+
+pub(super) fn numsub<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    action(Action::Messages(Messages::CountSubscribers(request.from(2).collect())))
+}
+
+pub(super) fn numpat<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+    action(Action::Messages(Messages::CountPatterns))
+}
+
+pub(super) fn tracking<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    let mut options = TrackingOptions::default();
+    let (mut broadcast, mut opt_in, mut opt_out) = (false, false, false);
+    let mut places = 3..request.len();
+    while let Some(at) = places.next() {
+        match request.get(at) {
+            word if is(word, "bcast") => broadcast = true,
+            word if is(word, "optin") => opt_in = true,
+            word if is(word, "optout") => opt_out = true,
+            word if is(word, "noloop") => options.no_loop = true,
+            word if is(word, "prefix") => options.prefixes.push(request.get(places.next().ok_or(error::SYNTAX)?)),
+            word if is(word, "redirect") => {
+                let id = integer(request, places.next().ok_or(error::SYNTAX)?)?;
+                if options.redirect.replace(id).is_some() {
+                    return Err("ERR A client can only redirect to a single other client".into());
+                }
+            }
+            _ => return Err(error::SYNTAX.into()),
+        }
+    }
+    if !either(request.get(2), "on", "off")? {
+        return action(Action::Tracking(Tracking::Off));
+    }
+    if !broadcast && !options.prefixes.is_empty() {
+        return Err("ERR PREFIX option requires BCAST mode to be enabled".into());
+    }
+    options.mode = match (broadcast, opt_in, opt_out) {
+        (false, false, false) => TrackingMode::Reads,
+        (false, true, false) => TrackingMode::OptIn,
+        (false, false, true) => TrackingMode::OptOut,
+        (true, false, false) => TrackingMode::Broadcast,
+        (true, ..) => return Err("ERR OPTIN and OPTOUT are not compatible with BCAST".into()),
+        (false, true, true) => return Err("ERR You can't specify both OPTIN mode and OPTOUT mode".into()),
+    };
+    action(Action::Tracking(Tracking::On(options)))
+}
+
+pub(super) fn caching<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    action(Action::Tracking(Tracking::Caching(either(request.get(2), "yes", "no")?)))
+}
+
+pub(super) fn getredir<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+    action(Action::Tracking(Tracking::GetRedirect))
+}
+
+pub(super) fn trackinginfo<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+    action(Action::Tracking(Tracking::Info))
+}
+
+fn channel(name: &[u8]) -> Result<&[u8], error::Refusal> {
+    if name.len() <= CHANNEL_BYTES_MAX {
+        return Ok(name);
+    }
+    Err(format!("ERR a channel's name has at most {CHANNEL_BYTES_MAX} bytes, this one has {}", name.len()).into())
+}
+
+/// Whether an argument is the first of two words.
+fn either(argument: &[u8], first: &str, second: &str) -> Result<bool, &'static str> {
+    if is(argument, first) || is(argument, second) { Ok(is(argument, first)) } else { Err(error::SYNTAX) }
+}

@@ -1,0 +1,110 @@
+//! Keyspace notifications as Redis spells them: the letters of `notify-keyspace-events`, and the names of events and channels.
+//! Knows nothing of subscribers.
+
+use std::fmt::{self, Write as _};
+use std::str::FromStr;
+
+use kvd_types::{Effect, Key, Reason};
+
+/// How the channels of all notifications begin.
+pub const CHANNEL_PREFIX: &[u8] = b"__key";
+
+/// The channel on which a RESP2 client gets invalidations.
+pub const INVALIDATE_CHANNEL: &[u8] = b"__redis__:invalidate";
+
+/// One bit for each, in the order in which Redis prints them.
+const LETTERS: &str = "g$lshzxetdKE";
+
+/// The bits that `A` stands for: all but `K` and `E`.
+const ALL_CLASSES: u16 = (1 << 10) - 1;
+
+/// Which notifications are sent. The default is none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Events(u16);
+
+impl Events {
+    fn has(self, letter: char) -> bool {
+        LETTERS.find(letter).is_some_and(|bit| self.0 >> bit & 1 == 1)
+    }
+
+    /// Whether any notification is sent.
+    pub fn is_on(self) -> bool {
+        self.0 & ALL_CLASSES != 0 && self.0 & !ALL_CLASSES != 0
+    }
+
+    /// Calls `send` with the key, the channel and the message of each notification of an effect. `channel` is scratch space.
+    pub fn of(self, effect: &Effect<'_>, channel: &mut Vec<u8>, mut send: impl FnMut(&Key<'_>, &[u8], &[u8])) {
+        let (key, class, event) = match effect {
+            Effect::Put { key, .. } => (key, '$', "set"),
+            Effect::Delete { key, reason: Reason::Asked } => (key, 'g', "del"),
+            Effect::Delete { key, reason: Reason::Expired } => (key, 'x', "expired"),
+            Effect::Delete { key, reason: Reason::Evicted } => (key, 'e', "evicted"),
+            Effect::Clear(_) => return,
+        };
+        let (name, event) = (key.as_bytes(), event.as_bytes());
+        for (letter, kind, end, message) in [('K', b"space@", name, event), ('E', b"event@", event, name)] {
+            if self.has(letter) && self.has(class) {
+                let mut digits = itoa::Buffer::new();
+                channel.clear();
+                for part in [CHANNEL_PREFIX, kind, digits.format(key.database().number()).as_bytes(), b"__:", end] {
+                    channel.extend_from_slice(part);
+                }
+                send(key, channel, message);
+            }
+        }
+    }
+}
+
+impl FromStr for Events {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Events, &'static str> {
+        text.chars().try_fold(Events(0), |Events(bits), letter| match (letter, LETTERS.find(letter)) {
+            ('A', _) => Ok(Events(bits | ALL_CLASSES)),
+            (_, Some(bit)) => Ok(Events(bits | 1 << bit)),
+            ('m' | 'n', _) => Err("kvd sends no events for misses (m) and new keys (n). Use 'Ag$lshzxeKEtd'."),
+            _ => Err("Invalid event class character. Use 'Ag$lshzxeKEtd'."),
+        })
+    }
+}
+
+impl fmt::Display for Events {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut rest = *self;
+        if self.0 & ALL_CLASSES == ALL_CLASSES {
+            f.write_char('A')?;
+            rest.0 &= !ALL_CLASSES;
+        }
+        LETTERS.chars().filter(|letter| rest.has(*letter)).try_for_each(|letter| f.write_char(letter))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_types::Database;
+
+    use super::*;
+
+    #[test]
+    fn every_set_of_letters_is_read_as_it_is_printed() {
+        for events in (0..1 << LETTERS.len()).map(Events) {
+            assert_eq!(events.to_string().parse(), Ok(events));
+        }
+    }
+
+    #[test]
+    fn a_notification_names_the_database_and_the_reason() {
+        let key = Key::new(&b"k"[..]).unwrap().in_database(Database::new(12).unwrap());
+        let effect = Effect::Delete { key, reason: Reason::Evicted };
+        let sent = |letters: &str| {
+            let mut sent = Vec::new();
+            letters.parse::<Events>().unwrap().of(&effect, &mut Vec::new(), |_, channel, message| {
+                sent.push(format!("{} {}", channel.escape_ascii(), message.escape_ascii()));
+            });
+            sent
+        };
+        assert_eq!(sent("KEA"), ["__keyspace@12__:k evicted", "__keyevent@12__:evicted k"]);
+        assert_eq!(sent("Ee"), ["__keyevent@12__:evicted k"]);
+        assert!(sent("KEgx$").is_empty() && sent("A").is_empty());
+    }
+}

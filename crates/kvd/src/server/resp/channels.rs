@@ -1,0 +1,194 @@
+//! The subscribers of each channel and pattern, shared by all threads. A message is posted under its channel's lock, so all
+//! subscribers see one order. Locks are taken in this order: channel, patterns, the list of clients, a mailbox.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
+
+use kvd_engine::Buffers;
+use kvd_wire::resp::commands::Naming;
+use kvd_wire::resp::encode::Push;
+use kvd_wire::resp::events::{self, Events};
+use kvd_wire::resp::glob;
+
+use super::clients::locked;
+use super::feed::Feed;
+use super::mailbox::{Content, Mailbox, Post};
+use crate::config::Config;
+use crate::server::door::Principal;
+
+const SHARDS: usize = 64;
+
+/// Waiting messages, subscriptions and tracked keys may each take this part of `memory.max`,
+const MEMORY_SHARE: u64 = 16;
+
+/// and never more than this.
+const SHARE_BYTES_MAX: u64 = 256 << 20;
+
+/// A connection that gets pushes, and its rights. The connection ends when they change.
+pub(super) struct Receiver {
+    pub(super) mailbox: Arc<Mailbox>,
+    pub(super) principal: Principal,
+}
+
+/// Subscribers by channel or pattern. No list is empty.
+type Table = BTreeMap<Box<[u8]>, Vec<Arc<Receiver>>>;
+
+/// All subscriptions of a server.
+pub(in crate::server) struct Channels {
+    shards: [Mutex<Table>; SHARDS],
+    hasher: RandomState,
+    patterns: RwLock<Table>,
+    /// Spares publishers the lock of an empty table.
+    has_patterns: AtomicBool,
+    /// Memory of all letters.
+    pub(super) letter_bytes: Buffers,
+    /// Memory of all subscriptions and tracked prefixes.
+    pub(super) subscription_bytes: Buffers,
+    share_bytes: AtomicUsize,
+    /// How many connections were closed because they would have missed a message.
+    pub(super) disconnected: AtomicU64,
+    /// `notify-keyspace-events`.
+    pub(super) events: Mutex<Events>,
+    /// Runs while a connection needs it.
+    pub(super) feed: Mutex<Weak<Feed>>,
+}
+
+/// Whether a subscription can get keyspace notifications.
+pub(super) fn hears_events(naming: Naming, name: &[u8]) -> bool {
+    name.starts_with(events::CHANNEL_PREFIX)
+        || naming == Naming::Pattern && events::CHANNEL_PREFIX.starts_with(glob::literal_prefix(name))
+}
+
+impl Channels {
+    pub(in crate::server) fn new(config: &Config) -> Channels {
+        let channels = Channels {
+            shards: std::array::from_fn(|_| Mutex::default()),
+            hasher: RandomState::new(),
+            patterns: RwLock::default(),
+            has_patterns: AtomicBool::new(false),
+            letter_bytes: Buffers::default(),
+            subscription_bytes: Buffers::default(),
+            share_bytes: AtomicUsize::new(0),
+            disconnected: AtomicU64::new(0),
+            events: Mutex::new(config.notify),
+            feed: Mutex::default(),
+        };
+        channels.set_memory_bytes_max(config.memory.bytes_max());
+        channels
+    }
+
+    pub(in crate::server) fn set_memory_bytes_max(&self, bytes: u64) {
+        let share = (bytes / MEMORY_SHARE).min(SHARE_BYTES_MAX);
+        self.share_bytes.store(share as usize, Ordering::Relaxed); // no partner: a limit
+    }
+
+    /// The most that waiting messages, subscriptions and tracked keys may each take.
+    pub(super) fn share_bytes(&self) -> usize {
+        self.share_bytes.load(Ordering::Relaxed) // no partner: a limit
+    }
+
+    fn shard(&self, channel: &[u8]) -> &Mutex<Table> {
+        &self.shards[self.hasher.hash_one(channel) as usize % SHARDS]
+    }
+
+    fn patterns(&self) -> Option<RwLockReadGuard<'_, Table>> {
+        let has_patterns = self.has_patterns.load(Ordering::Acquire); // pairs with the store in `change`
+        has_patterns.then(|| self.patterns.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn change(&self, naming: Naming, name: &[u8], change: impl FnOnce(&mut Table)) {
+        if naming == Naming::Channel {
+            return change(&mut locked(self.shard(name)));
+        }
+        let mut patterns = self.patterns.write().unwrap_or_else(PoisonError::into_inner);
+        change(&mut patterns);
+        self.has_patterns.store(!patterns.is_empty(), Ordering::Release); // pairs with the load in `patterns`
+    }
+
+    /// Adds a subscription that the receiver doesn't have yet.
+    pub(super) fn add(&self, naming: Naming, name: &[u8], receiver: &Arc<Receiver>) {
+        self.change(naming, name, |table| table.entry(name.into()).or_default().push(Arc::clone(receiver)));
+    }
+
+    /// When this returns, no more messages are posted for the subscription.
+    pub(super) fn remove(&self, naming: Naming, name: &[u8], receiver: &Arc<Receiver>) {
+        self.change(naming, name, |table| {
+            let Some(receivers) = table.get_mut(name) else { return };
+            receivers.retain(|other| !Arc::ptr_eq(other, receiver));
+            if receivers.is_empty() {
+                table.remove(name);
+            }
+        });
+    }
+
+    /// Shows the subscribers of a channel, then those of each pattern that matches it.
+    fn matching(&self, channel: &[u8], mut see: impl FnMut(Option<&[u8]>, &[Arc<Receiver>])) {
+        let shard = locked(self.shard(channel));
+        if let Some(receivers) = shard.get(channel) {
+            see(None, receivers);
+        }
+        let Some(patterns) = self.patterns() else { return };
+        for (pattern, receivers) in patterns.iter().filter(|(pattern, _)| glob::matches(pattern, channel)) {
+            see(Some(pattern), receivers);
+        }
+    }
+
+    /// What PUBLISH answers: how many subscriptions match the channel.
+    pub(super) fn receivers(&self, channel: &[u8]) -> usize {
+        let mut count = 0;
+        self.matching(channel, |_, receivers| count += receivers.len());
+        count
+    }
+
+    /// The same without patterns.
+    pub(super) fn subscribers(&self, channel: &[u8]) -> usize {
+        locked(self.shard(channel)).get(channel).map_or(0, Vec::len)
+    }
+
+    /// The wanted channels that have subscribers, sorted.
+    pub(super) fn names(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<Box<[u8]>> {
+        let mut names = Vec::new();
+        for shard in &self.shards {
+            names.extend(locked(shard).keys().filter(|name| is_wanted(name)).cloned());
+        }
+        names.sort_unstable();
+        names
+    }
+
+    /// How many channels, or patterns, have subscribers.
+    pub(super) fn count(&self, naming: Naming) -> usize {
+        match naming {
+            Naming::Channel => self.shards.iter().map(|shard| locked(shard).len()).sum(),
+            Naming::Pattern => self.patterns().map_or(0, |patterns| patterns.len()),
+        }
+    }
+
+    /// Shows the receiver of each subscription that can get keyspace notifications.
+    pub(super) fn event_receivers(&self, see: impl Fn(&Receiver)) {
+        let look = |naming, table: &Table| {
+            let hearing = table.iter().filter(|(name, _)| hears_events(naming, name));
+            hearing.flat_map(|(_, receivers)| receivers).for_each(|receiver| see(receiver));
+        };
+        self.shards.iter().for_each(|shard| look(Naming::Channel, &locked(shard)));
+        self.patterns().iter().for_each(|patterns| look(Naming::Pattern, patterns));
+    }
+}
+
+impl Post<'_> {
+    /// Posts a message to the subscribers that may see it.
+    pub(super) fn publish(&mut self, channel: &[u8], message: &[u8], may_see: impl Fn(&Principal) -> bool) {
+        self.shared.channels.matching(channel, |pattern, receivers| {
+            let encode = || match pattern {
+                None => Push::new(&[b"message", channel, message]),
+                Some(pattern) => Push::new(&[b"pmessage", pattern, channel, message]),
+            };
+            let mut letter = None;
+            for to in receivers.iter().filter(|to| !to.mailbox.is_closed() && may_see(&to.principal)) {
+                let letter = letter.get_or_insert_with(|| self.letter(Content::Message(encode()), receivers.len()));
+                self.put(&to.mailbox, Arc::clone(letter));
+            }
+        });
+    }
+}

@@ -1,0 +1,105 @@
+//! The thread that turns commits into keyspace notifications and invalidations. It watches the store as a REST watch does, and
+//! runs only while a connection needs it.
+
+use std::future::poll_fn;
+use std::sync::{Arc, Weak};
+
+use kvd_engine::{Change, Engine, Place, Watch};
+use kvd_types::{Effect, Revision};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tracing::warn;
+
+use super::clients::locked;
+use super::mailbox::Post;
+use super::tracked::TrackedKeys;
+use crate::server::shared::Shared;
+
+const COMMITS_AT_ONCE: usize = 256;
+
+/// Receivers begin to send after so many effects of a large commit.
+const EFFECTS_AT_ONCE: usize = 256;
+
+/// The thread ends when this is dropped.
+pub(super) struct Feed {
+    pub(super) shared: Arc<Shared>,
+    pub(super) engine: Engine,
+    pub(super) keys: TrackedKeys,
+    _running: oneshot::Sender<()>,
+}
+
+impl Feed {
+    /// The feed that runs, or a new one. It sees every commit that becomes visible from now on.
+    pub(super) fn join(shared: &Arc<Shared>, engine: &Engine) -> Arc<Feed> {
+        let mut current = locked(&shared.channels.feed);
+        if let Some(feed) = current.upgrade() {
+            return feed;
+        }
+        let (running, dropped) = oneshot::channel();
+        let keys = TrackedKeys::new(&shared.buffers);
+        let feed = Arc::new(Feed { shared: Arc::clone(shared), engine: engine.clone(), keys, _running: running });
+        *current = Arc::downgrade(&feed);
+        let following = follow(Arc::downgrade(&feed), feed.watch(), dropped);
+        tokio::task::spawn_blocking(|| Handle::current().block_on(following));
+        feed
+    }
+
+    fn watch(&self) -> Watch {
+        self.engine.watch(None).expect("the next commit can always be watched")
+    }
+
+    fn tell(&self, commits: &[Change]) {
+        let (events, broadcasts) = (self.shared.channels.events(), self.keys.broadcasts());
+        let (mut post, mut channel, mut count) = (Post::new(&self.shared), Vec::new(), 0);
+        for commit in commits {
+            let (revision, mut place) = (commit.revision(), Place::default());
+            while let Some(effect) = commit.next_effect(&mut place, |_| true) {
+                match &effect {
+                    Effect::Put { key, .. } | Effect::Delete { key, .. } => {
+                        self.keys.changed(&mut post, key, revision);
+                        broadcasts.iter().for_each(|broadcast| broadcast.changed(&mut post, key, revision));
+                    }
+                    Effect::Clear(database) => self.keys.flush(&mut post, Some(*database), revision),
+                }
+                events.of(&effect, &mut channel, |key, channel, message| {
+                    post.publish(channel, message, |principal| principal.sees_key(key));
+                });
+                count += 1;
+                if count % EFFECTS_AT_ONCE == 0 {
+                    post.wake();
+                }
+            }
+        }
+    }
+
+    /// Some commits up to this one are gone unseen.
+    fn missed(&self, revision: Revision) {
+        const WHY: &str = "notifications and tracking fell behind the writes by more than watch.retain_bytes";
+        warn!("{WHY}: clients empty their caches");
+        self.keys.flush(&mut Post::new(&self.shared), None, revision);
+        if self.shared.channels.events().is_on() {
+            self.shared.channels.event_receivers(|receiver| receiver.mailbox.cut(&self.shared, WHY));
+        }
+    }
+}
+
+async fn follow(feed: Weak<Feed>, mut watch: Watch, mut dropped: oneshot::Receiver<()>) {
+    loop {
+        let commits = tokio::select! {
+            commits = poll_fn(|context| watch.poll_commits(context, COMMITS_AT_ONCE)) => commits,
+            _ = &mut dropped => return,
+        };
+        let Some(feed) = feed.upgrade() else { return };
+        if let Ok(commits) = commits {
+            // Without commits, the server stops.
+            let Some(last) = commits.last() else { return };
+            feed.tell(&commits);
+            watch.saw(last.revision());
+        } else {
+            // In this order: a client may fill its cache again at once.
+            watch = feed.watch();
+            feed.missed(watch.place());
+        }
+        feed.keys.set_told(watch.place());
+    }
+}

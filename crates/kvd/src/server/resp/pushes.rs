@@ -1,0 +1,204 @@
+//! Pushes between a connection's answers. Owns when they leave: what a connection tells others waits as its own answer does, and
+//! what it is told follows its answers.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvd_engine::Position;
+use kvd_types::{Database, Key, Revision};
+use kvd_wire::resp::commands::{self, Flags, Group, Naming};
+use kvd_wire::resp::encode::Protocol;
+use kvd_wire::resp::error::NO_AUTH;
+use kvd_wire::resp::parse::Request;
+
+use super::channels::Receiver;
+use super::clients::Listening;
+use super::connection::Connection;
+use super::mailbox::{Content, Post};
+use super::subscriptions::Subscriptions;
+use super::tracking::Tracking;
+
+/// Letters that are copied to the output for one write, in bytes.
+const WRITE_BYTES: usize = 64 << 10;
+
+const RIGHTS_CHANGED: &str =
+    "ERR the rights of this connection changed while it subscribed or tracked keys; connect again";
+
+/// What a connection has while it subscribes or tracks keys.
+pub(super) struct Listener<'s> {
+    pub(super) receiver: Arc<Receiver>,
+    pub(super) subscriptions: Subscriptions<'s>,
+    pub(super) tracking: Option<Tracking>,
+}
+
+/// What a connection has to tell others.
+pub(super) enum News {
+    Message { channel: Bytes, message: Bytes },
+    Changed(Key<'static>, Revision),
+    Cleared(Database, Revision),
+}
+
+/// News, and whether it is dropped if the answers that wait are taken back.
+pub(super) type Outbox = Vec<(News, bool)>;
+
+/// What is left to do for a request of a listener.
+pub(super) enum Screened<'r> {
+    Run,
+    /// PING in subscribed mode.
+    Pong(&'r [u8]),
+    /// This command is not for subscribed mode.
+    NotNow(&'static str),
+    RightsChanged,
+}
+
+impl<'s> Connection<'s> {
+    /// The listener, made if need be. Call `listener_changed` afterwards.
+    pub(super) fn listen(&mut self) -> &mut Listener<'s> {
+        let shared = &*self.session.shared;
+        self.listener.get_or_insert_with(|| {
+            let receiver =
+                Arc::new(Receiver { mailbox: self.client.mailbox(), principal: (*self.login.principal).clone() });
+            Box::new(Listener { subscriptions: Subscriptions::new(shared, &receiver), receiver, tracking: None })
+        })
+    }
+
+    /// Brings CLIENT LIST up to date, and drops a listener that has nothing to hear.
+    pub(super) fn listener_changed(&mut self) {
+        self.listener.take_if(|listener| listener.subscriptions.total() == 0 && listener.tracking.is_none());
+        self.client.about().listening = self.listener.as_ref().map_or_else(Listening::default, |listener| Listening {
+            channels: listener.subscriptions.count(Naming::Channel),
+            patterns: listener.subscriptions.count(Naming::Pattern),
+            tracking_flags: listener.tracking.as_ref().map_or("", Tracking::flags),
+            redirect: listener.tracking.as_ref().map_or(0, Tracking::redirect_id),
+        });
+        self.note_unusual();
+    }
+
+    /// RESET: ends subscriptions and tracking without a word.
+    pub(super) fn stop_listening(&mut self) {
+        if let Some(listener) = self.listener.take() {
+            // First, so that no message follows.
+            drop(listener);
+            self.client.mailbox().clear();
+            self.listener_changed();
+        }
+    }
+
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.listener.as_ref().is_some_and(|listener| listener.subscriptions.total() > 0)
+    }
+
+    fn has_other_rights(&self) -> bool {
+        self.listener.as_ref().is_some_and(|listener| {
+            self.login.is_stranger() || listener.receiver.principal.owner() != self.login.principal.owner()
+        })
+    }
+
+    /// Looks at a listener's request before it runs, and notes the keys that it reads.
+    pub(super) fn screen<'r>(&mut self, request: &Request<'r>) -> Screened<'r> {
+        if self.listener.is_none() {
+            return Screened::Run;
+        }
+        if self.has_other_rights() {
+            return Screened::RightsChanged;
+        }
+        let record = commands::find(request).ok();
+        self.note_reads(record, request);
+        let Some(record) = record.filter(|_| self.output.protocol() == Protocol::Resp2 && self.is_subscribed()) else {
+            return Screened::Run;
+        };
+        match record.name {
+            "ping" if request.len() <= 2 => Screened::Pong(request.from(1).next().unwrap_or_default()),
+            "ping" | "quit" | "reset" => Screened::Run,
+            _ if record.group == Group::PubSub && record.flags.has(Flags::NO_MULTI) => Screened::Run,
+            name => Screened::NotNow(name),
+        }
+    }
+
+    /// Answers a request that is not run.
+    pub(super) fn answer_screened(&mut self, screened: &Screened<'_>) {
+        match screened {
+            Screened::Run => {}
+            Screened::Pong(text) => {
+                self.begin_answer(Position::NONE);
+                self.output.array(2);
+                self.output.bulk(b"pong");
+                self.output.bulk(text);
+            }
+            Screened::NotNow(name) => self.refuse(&format!(
+                "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
+                 context"
+            )),
+            Screened::RightsChanged => {
+                self.refuse(if self.login.is_stranger() { NO_AUTH } else { RIGHTS_CHANGED });
+                self.is_ending = true;
+            }
+        }
+    }
+
+    /// Publishes a message when the answer that was just begun may leave, and never if that answer is taken back.
+    pub(super) fn publish_later(&mut self, channel: Bytes, message: Bytes) {
+        self.outbox.push((News::Message { channel, message }, self.is_waiting()));
+    }
+
+    /// Posts what is in the outbox. `is_reached`: the answers that waited may leave.
+    pub(super) async fn release(&mut self, is_reached: bool) {
+        let outbox = std::mem::take(&mut self.outbox);
+        let (mut post, keys) = (Post::new(&self.session.shared), self.tracking().map(Tracking::keys));
+        for (news, _) in outbox.into_iter().filter(|(_, has_waited)| is_reached || !has_waited) {
+            match (news, keys) {
+                (News::Message { channel, message }, _) => {
+                    post.publish(&channel, &message, |principal| principal.sees_channel(&channel));
+                }
+                (News::Changed(key, revision), Some(keys)) => keys.changed(&mut post, &key, revision),
+                (News::Cleared(database, revision), Some(keys)) => keys.flush(&mut post, Some(database), revision),
+                // Tracking has ended here, and the feed tells the others.
+                (_, None) => {}
+            }
+        }
+        post.wake();
+        // A subscriber on this thread must not count as slow because it had no turn.
+        if post.backlog_bytes > WRITE_BYTES {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Sends all answers, then the letters that have come so far. Every read that was noted must have its answer in the output.
+    pub(super) async fn deliver(&mut self) -> io::Result<()> {
+        self.reach().await;
+        // Before the letters are counted: those up to this revision are among them.
+        let told = self.tracking().map(|tracking| tracking.keys().told());
+        let mailbox = self.client.mailbox();
+        let mut left = mailbox.count();
+        loop {
+            self.look_again();
+            self.is_ending |= self.has_other_rights() || mailbox.is_closed();
+            let letters = if self.is_ending { Vec::new() } else { mailbox.take(WRITE_BYTES) };
+            let session = self.session;
+            let mut post = Post::new(&session.shared);
+            for letter in &letters {
+                match &letter.content {
+                    Content::Message(push) => self.output.pushed(push),
+                    Content::Invalidation(key, revision) => self.invalidate(&mut post, key.as_deref(), *revision),
+                    Content::Redirected(key) => self.write_invalidation(key.as_deref(), true),
+                }
+            }
+            drop(post);
+            self.send().await?;
+            mailbox.sent(&letters);
+            left = left.saturating_sub(letters.len());
+            if left == 0 || self.is_ending {
+                break;
+            }
+        }
+        if let (Some(tracking), Some(told)) = (self.tracking_mut(), told) {
+            tracking.forget_writes(told);
+        }
+        if mailbox.has_letters() {
+            // Others have their turn.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+}

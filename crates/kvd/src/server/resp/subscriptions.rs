@@ -1,0 +1,236 @@
+//! SUBSCRIBE, UNSUBSCRIBE, PUBLISH and PUBSUB: what one connection subscribes to, and how these commands are answered.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvd_engine::Position;
+use kvd_wire::resp::commands::{Messages, Naming};
+use kvd_wire::resp::error::Refusal;
+use kvd_wire::resp::glob;
+
+use super::channels::{Receiver, hears_events};
+use super::connection::Connection;
+use super::feed::Feed;
+use crate::server::body::Counted;
+use crate::server::door;
+use crate::server::shared::Shared;
+
+/// Channels of one connection. Celery takes one for each result that it waits for.
+const CHANNELS_MAX: usize = 100_000;
+
+/// Patterns of one connection. Every message is compared with each.
+const PATTERNS_MAX: usize = 10_000;
+
+/// The length of a pattern, which bounds the time of a comparison.
+const PATTERN_BYTES_MAX: usize = 1_024;
+
+/// What a subscription takes beside the two copies of its name, about.
+const SUBSCRIPTION_BYTES: usize = 160;
+
+/// The memory of one connection's subscriptions or prefixes.
+pub(super) struct NameMemory {
+    bytes: usize,
+    /// In the memory of the server, and in that of all subscriptions.
+    counted: [Counted; 2],
+}
+
+impl NameMemory {
+    pub(super) fn new(shared: &Shared) -> NameMemory {
+        NameMemory {
+            bytes: 0,
+            counted: [&shared.buffers, &shared.channels.subscription_bytes].map(|sum| Counted::new(sum, 0)),
+        }
+    }
+
+    fn of(name: &[u8]) -> usize {
+        SUBSCRIPTION_BYTES + 2 * name.len()
+    }
+
+    /// # Errors
+    /// There is no room for these names.
+    pub(super) fn check<'n>(shared: &Shared, names: impl IntoIterator<Item = &'n [u8]>) -> Result<(), Refusal> {
+        let (used, max) = (shared.channels.subscription_bytes.bytes() as usize, shared.channels.share_bytes());
+        if names.into_iter().map(NameMemory::of).sum::<usize>() <= max.saturating_sub(used) {
+            return Ok(());
+        }
+        Err(format!("OOM the subscriptions of all clients would take more than {max} bytes; subscribe to fewer names")
+            .into())
+    }
+
+    pub(super) fn add(&mut self, name: &[u8]) {
+        self.set(self.bytes + NameMemory::of(name));
+    }
+
+    fn set(&mut self, bytes: usize) {
+        self.bytes = bytes;
+        self.counted.iter_mut().for_each(|counted| counted.set(bytes));
+    }
+}
+
+/// The channels and patterns of one connection. They end when this is dropped.
+pub(super) struct Subscriptions<'s> {
+    shared: &'s Shared,
+    receiver: Arc<Receiver>,
+    /// By `Naming`.
+    names: [BTreeSet<Box<[u8]>>; 2],
+    memory: NameMemory,
+    /// Held from the first subscription on that can get keyspace notifications.
+    feed: Option<Arc<Feed>>,
+}
+
+impl<'s> Subscriptions<'s> {
+    pub(super) fn new(shared: &'s Shared, receiver: &Arc<Receiver>) -> Subscriptions<'s> {
+        let (receiver, memory) = (Arc::clone(receiver), NameMemory::new(shared));
+        Subscriptions { shared, receiver, names: Default::default(), memory, feed: None }
+    }
+
+    pub(super) fn count(&self, naming: Naming) -> usize {
+        self.names[naming as usize].len()
+    }
+
+    pub(super) fn total(&self) -> usize {
+        self.names.iter().map(BTreeSet::len).sum()
+    }
+
+    fn check(&self, naming: Naming, names: &[&[u8]]) -> Result<(), Refusal> {
+        let new: BTreeSet<_> =
+            names.iter().copied().filter(|name| !self.names[naming as usize].contains(*name)).collect();
+        let (max, what) =
+            if naming == Naming::Channel { (CHANNELS_MAX, "channels") } else { (PATTERNS_MAX, "patterns") };
+        if self.count(naming) + new.len() > max {
+            return Err(format!("ERR a connection subscribes to at most {max} {what}; open another one").into());
+        }
+        if naming == Naming::Pattern {
+            names.iter().try_for_each(|pattern| check_pattern(pattern))?;
+        }
+        NameMemory::check(self.shared, new)
+    }
+}
+
+impl Drop for Subscriptions<'_> {
+    fn drop(&mut self) {
+        for naming in [Naming::Channel, Naming::Pattern] {
+            self.names[naming as usize]
+                .iter()
+                .for_each(|name| self.shared.channels.remove(naming, name, &self.receiver));
+        }
+    }
+}
+
+fn check_pattern(pattern: &[u8]) -> Result<(), Refusal> {
+    if pattern.len() <= PATTERN_BYTES_MAX {
+        return Ok(());
+    }
+    Err(format!("ERR a pattern of channels has at most {PATTERN_BYTES_MAX} bytes, this one has {}", pattern.len())
+        .into())
+}
+
+impl Connection<'_> {
+    /// Subscribes to all of these, or to none.
+    pub(super) async fn subscribe(&mut self, naming: Naming, names: &[&[u8]]) {
+        if !self.outbox.is_empty() {
+            // What this client has published before is not for the new subscriptions.
+            self.reach().await;
+        }
+        if let Err(refusal) = self.try_subscribe(naming, names) {
+            self.refuse(&refusal);
+        }
+        self.listener_changed();
+    }
+
+    fn try_subscribe(&mut self, naming: Naming, names: &[&[u8]]) -> Result<(), Refusal> {
+        let session = self.session;
+        let engine = &self.enter(&door::Request::Subscribe(naming, names))?.opened().engine;
+        self.listen().subscriptions.check(naming, names)?;
+        for &name in names {
+            let own = &mut self.listen().subscriptions;
+            if own.feed.is_none() && hears_events(naming, name) {
+                own.feed = Some(Feed::join(&session.shared, engine));
+            }
+            if own.names[naming as usize].insert(name.into()) {
+                own.memory.add(name);
+                session.shared.channels.add(naming, name, &own.receiver);
+            }
+            self.confirm(if naming == Naming::Channel { "subscribe" } else { "psubscribe" }, Some(name));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn unsubscribe(&mut self, naming: Naming, names: &[&[u8]]) -> io::Result<()> {
+        if !self.outbox.is_empty() {
+            self.reach().await;
+        }
+        let own = &self.listen().subscriptions;
+        let names: Vec<Box<[u8]>> = match names {
+            [] => own.names[naming as usize].iter().cloned().collect(),
+            names => names.iter().map(|name| Box::from(*name)).collect(),
+        };
+        names.iter().for_each(|name| own.shared.channels.remove(naming, name, &own.receiver));
+        // A RESP2 client would take a message behind the confirmation for an answer.
+        if self.client.has_letters() {
+            self.deliver().await?;
+        }
+        let word = if naming == Naming::Channel { "unsubscribe" } else { "punsubscribe" };
+        if names.is_empty() {
+            self.confirm(word, None);
+        }
+        for name in names {
+            let own = &mut self.listen().subscriptions;
+            if own.names[naming as usize].remove(&name) {
+                own.memory.set(own.memory.bytes - NameMemory::of(&name));
+            }
+            self.confirm(word, Some(&name));
+        }
+        self.listener_changed();
+        Ok(())
+    }
+
+    fn confirm(&mut self, word: &str, name: Option<&[u8]>) {
+        let total = self.listen().subscriptions.total();
+        self.begin_answer(Position::NONE);
+        self.output.push(3);
+        self.output.bulk(word.as_bytes());
+        match name {
+            Some(name) => self.output.bulk(name),
+            None => self.output.null(),
+        }
+        self.output.count(total);
+    }
+
+    /// PUBLISH, whose answer was begun.
+    pub(super) fn publish(&mut self, channel: &[u8], message: &Bytes) -> Result<(), Refusal> {
+        self.enter(&door::Request::Publish(channel))?;
+        self.output.count(self.session.shared.channels.receivers(channel));
+        // Even without receivers: a client may subscribe and read the old value before this client's writes are visible.
+        self.publish_later(Bytes::copy_from_slice(channel), message.clone());
+        Ok(())
+    }
+
+    /// PUBSUB, whose answer was begun.
+    pub(super) fn tell_subscriptions(&mut self, asked: &Messages<'_>) -> Result<(), Refusal> {
+        self.enter(&door::Request::Figures)?;
+        let (channels, principal) = (&self.session.shared.channels, &self.login.principal);
+        match asked {
+            Messages::Channels(pattern) => {
+                check_pattern(pattern)?;
+                let names = channels.names(|name| principal.sees_channel(name) && glob::matches(pattern, name));
+                self.output.array(names.len());
+                names.iter().for_each(|name| self.output.bulk(name));
+            }
+            Messages::CountSubscribers(names) => {
+                self.output.array(2 * names.len());
+                for name in names {
+                    self.output.bulk(name);
+                    self.output.count(if principal.sees_channel(name) { channels.subscribers(name) } else { 0 });
+                }
+            }
+            Messages::CountPatterns => self.output.count(channels.count(Naming::Pattern)),
+            Messages::Subscribe(..) | Messages::Unsubscribe(..) => {
+                unreachable!("carried out by `act`, and never queued")
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,147 @@
+//! Channels under load: subscribers get every message in one order, never ahead of the data, or they are disconnected.
+
+use std::thread;
+
+use kvd_testkit::{Answer, RespConnection, Server, resp_request};
+
+fn subscriber(server: &Server, channel: &str) -> RespConnection {
+    let mut connection = RespConnection::open(server.resp_address());
+    assert_eq!(connection.tell(&format!("SUBSCRIBE {channel}")), format!(r#"["subscribe", "{channel}", (integer) 1]"#));
+    connection
+}
+
+fn message(connection: &mut RespConnection) -> String {
+    let Answer::Array(mut parts) = connection.read() else { panic!("no message") };
+    let Some(Answer::Bulk(text)) = parts.pop() else { panic!("no message: {parts:?}") };
+    String::from_utf8(text).unwrap()
+}
+
+#[test]
+fn all_subscribers_get_all_messages_in_one_order() {
+    const EACH: usize = 1_000;
+    let server = Server::start_with(&["--set", "server.workers=3"]);
+    let mut subscribers = [(); 4].map(|()| subscriber(&server, "c"));
+    let texts = |name| (0..EACH).map(move |number| format!("{name}{number}"));
+    let _publishers = ["a", "b", "c"].map(|name| {
+        let mut publisher = RespConnection::open(server.resp_address());
+        publisher.send(&texts(name).flat_map(|text| resp_request(&["PUBLISH", "c", &text])).collect::<Vec<_>>());
+        publisher
+    });
+    let got = subscribers.each_mut().map(|one| (0..3 * EACH).map(|_| message(one)).collect::<Vec<_>>());
+    assert!(got.iter().all(|one| *one == got[0]));
+    for name in ["a", "b", "c"] {
+        assert!(got[0].iter().filter(|text| text.starts_with(name)).cloned().eq(texts(name)));
+    }
+}
+
+#[test]
+fn a_message_is_never_ahead_of_what_its_publisher_wrote() {
+    let server = Server::start_with(&["--set", "storage.fsync=always"]);
+    let mut listener = subscriber(&server, "c");
+    let [mut publisher, mut reader] = [(); 2].map(|()| RespConnection::open(server.resp_address()));
+    for number in 0..40 {
+        let commands = match number % 2 {
+            0 => format!("SET k {number}\r\nPUBLISH c {number}\r\n"),
+            _ => format!("MULTI\r\nPUBLISH c {number}\r\nSET k {number}\r\nEXEC\r\n"),
+        };
+        publisher.send(commands.as_bytes());
+        let told = message(&mut listener);
+        assert_eq!(reader.ask(&["GET", "k"]), Answer::Bulk(told.into_bytes()));
+    }
+}
+
+#[test]
+fn no_message_follows_the_end_of_a_subscription() {
+    let server = Server::start_with(&["--set", "server.workers=2"]);
+    let [mut publisher, mut client] = [(); 2].map(|()| RespConnection::open(server.resp_address()));
+    let changing = thread::spawn(move || {
+        for _ in 0..100 {
+            assert!(client.tell("SUBSCRIBE c").starts_with(r#"["subscribe""#));
+            client.send(b"UNSUBSCRIBE\r\n");
+            while client.read().to_string().starts_with(r#"["message""#) {}
+            assert_eq!(client.tell("PING"), "PONG");
+        }
+    });
+    while !changing.is_finished() {
+        publisher.send(&b"PUBLISH c m\r\n".repeat(20));
+        (0..20).for_each(|_| drop(publisher.read()));
+    }
+    changing.join().unwrap();
+}
+
+#[test]
+fn a_subscriber_that_stops_reading_is_disconnected_and_the_others_go_on() {
+    for (args, why) in [(&[][..], "more than 32 MiB"), (&["--set", "memory.max=64MiB"], "furthest behind")] {
+        let server = Server::start_with(args);
+        let [mut stuck, mut reading] = [(); 2].map(|()| subscriber(&server, "c"));
+        let mut publisher = RespConnection::open(server.resp_address());
+        let text = "m".repeat(256 << 10);
+        let is_cut = (0..400).any(|_| {
+            let receivers = publisher.ask(&["PUBLISH", "c", &text]);
+            assert!(message(&mut reading) == text);
+            receivers == Answer::Integer(1)
+        });
+        assert!(is_cut, "100 MiB wait for one subscriber");
+        stuck.wait_until_closed();
+        assert!(publisher.tell("INFO stats").contains("client_output_buffer_limit_disconnections:1\\r"));
+        assert!(server.log().contains(why), "{}", server.log());
+    }
+}
+
+#[test]
+fn subscriptions_above_a_limit_are_refused_as_a_whole() {
+    let server = Server::start_with(&["--set", "memory.max=64MiB"]);
+    let mut client = RespConnection::open(server.resp_address());
+    for (command, count, length, refusal) in [
+        ("PSUBSCRIBE", 10_001, 1, "at most 10000 patterns"),
+        ("PSUBSCRIBE", 2, 1_025, "at most 1024 bytes"),
+        ("SUBSCRIBE", 2, 70_000, "at most 65536 bytes"),
+        ("SUBSCRIBE", 40, 60_000, "OOM the subscriptions"),
+    ] {
+        let names = (0..count).map(|number| format!("{number}{}", "n".repeat(length)));
+        let answer = client.ask(&[command.to_owned()].into_iter().chain(names).collect::<Vec<_>>()).to_string();
+        assert!(answer.contains(refusal), "{answer}");
+        assert_eq!(client.tell("PING"), "PONG");
+    }
+}
+
+#[test]
+fn lists_and_figures_show_subscribers() {
+    let server = Server::start();
+    let mut listener = subscriber(&server, "c");
+    listener.tell("PSUBSCRIBE p*");
+    let mut client = RespConnection::open(server.resp_address());
+    client.tell("CLIENT TRACKING ON");
+    client.tell("GET k");
+    for (kind, shown) in [("pubsub", "flags=P db=0 sub=1 psub=1"), ("normal", "flags=t db=0 sub=0")] {
+        let list = client.tell(&format!("CLIENT LIST TYPE {kind}"));
+        assert!(list.contains(shown) && list.matches("flags=").count() == 1, "{list}");
+    }
+    let info = client.tell("INFO");
+    for name in ["pubsub_clients", "pubsub_channels", "pubsub_patterns", "tracking_clients", "tracking_total_keys"] {
+        assert!(info.contains(&format!("{name}:1\\r")), "{name}");
+    }
+}
+
+#[test]
+fn a_subscriber_that_would_miss_notifications_is_disconnected() {
+    let server = Server::start_with(&["--set", "resp.notify=EA", "--set", "watch.retain_bytes=1MiB"]);
+    let [mut events, mut other] = ["__keyevent@0__:del", "c"].map(|channel| subscriber(&server, channel));
+    let mut writer = RespConnection::open(server.resp_address());
+    // Each copy pushes the commit before it out of what is kept.
+    writer.tell("SETRANGE large 1100000 x");
+    while !writer.tell("INFO stats").contains("disconnections:1\\r") {
+        writer.send(&b"COPY large copy REPLACE\r\n".repeat(4));
+        (0..4).for_each(|_| drop(writer.read()));
+    }
+    assert!(events.is_closed());
+    assert_eq!(other.tell("PING"), r#"["pong", ""]"#);
+}
+
+#[test]
+fn subscribers_do_not_hold_up_a_stop() {
+    let mut server = Server::start();
+    let mut listener = subscriber(&server, "__keyevent@0__:del");
+    assert!(server.stop().success());
+    assert!(listener.is_closed());
+}

@@ -1,0 +1,188 @@
+//! Client-side caches: whatever happens beside a client's reads, no stale value stays in its cache.
+
+use std::collections::BTreeMap;
+use std::thread;
+
+use kvd_testkit::{Answer, RespConnection, Server};
+
+/// A client that keeps every answer to a GET until it is told otherwise.
+struct Caching {
+    connection: RespConnection,
+    cache: BTreeMap<String, Answer>,
+}
+
+impl Caching {
+    fn open(server: &Server, options: &str) -> Caching {
+        let mut connection = RespConnection::open(server.resp_address());
+        connection.tell("HELLO 3");
+        assert_eq!(connection.tell(&format!("CLIENT TRACKING ON {options}")), "OK");
+        Caching { connection, cache: BTreeMap::new() }
+    }
+
+    /// Reads an answer, or applies a push.
+    fn read(&mut self) -> Option<Answer> {
+        let answer = self.connection.read();
+        let Answer::Push(parts) = &answer else { return Some(answer) };
+        match &parts[1] {
+            Answer::Array(keys) => {
+                keys.iter().for_each(|key| drop(self.cache.remove(key.to_string().trim_matches('"'))))
+            }
+            _ => self.cache.clear(),
+        }
+        None
+    }
+
+    /// Sends commands as one pipeline.
+    fn run(&mut self, commands: &[String]) {
+        self.connection.send((commands.join("\r\n") + "\r\n").as_bytes());
+        for command in commands {
+            let answer = std::iter::repeat_with(|| self.read()).flatten().next().unwrap();
+            assert!(!matches!(answer, Answer::Error(_)), "{command}: {answer}");
+            match command.split(' ').collect::<Vec<_>>()[..] {
+                ["GET", key] => drop(self.cache.insert(key.to_owned(), answer)),
+                // As NOLOOP expects of a client.
+                ["INCR", key] => drop(self.cache.remove(key)),
+                _ => {}
+            }
+        }
+    }
+
+    /// Waits for the invalidations of all commits so far, and compares the cache with the store. Returns its size.
+    fn check(&mut self, writer: &mut RespConnection, mark: &str) -> usize {
+        self.run(&[format!("GET {mark}")]);
+        writer.tell(&format!("INCR {mark}"));
+        for key in [mark.to_owned()].into_iter().chain(self.cache.keys().cloned().collect::<Vec<_>>()) {
+            let stored = writer.ask(&["GET", &key]);
+            // Fails when the server stays silent.
+            while self.cache.get(&key).is_some_and(|cached| *cached != stored) {
+                assert_eq!(self.read(), None);
+            }
+        }
+        self.cache.len()
+    }
+}
+
+/// Commands on a few keys, the same for the same seed.
+fn random(seed: u64, choices: &[&str]) -> Vec<String> {
+    let mut state = seed;
+    let mut below = |bound: usize| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 33) as usize % bound
+    };
+    let command = |_| {
+        choices[below(choices.len())].replace('@', &format!("k{}", below(8))).replace('#', &below(9_999).to_string())
+    };
+    (0..12).map(command).collect()
+}
+
+#[test]
+fn no_stale_value_stays_in_a_random_run() {
+    const WRITES: [&str; 7] =
+        ["SET @ #", "SET @ # PX 2", "DEL @", "INCR @", "MSET @ # k0 #", "PEXPIRE @ 1", "FLUSHALL"];
+    for setting in ["storage.fsync=always", "storage.fsync=off"] {
+        let server = Server::start_with(&["--set", setting, "--set", "server.workers=3"]);
+        let mut clients = ["", "NOLOOP", "BCAST", "BCAST NOLOOP"].map(|options| Caching::open(&server, options));
+        let mut writer = RespConnection::open(server.resp_address());
+        let mut compared = 0;
+        for round in 0..25 {
+            println!("{setting}, round {round}");
+            thread::scope(|scope| {
+                for (client, seed) in clients.iter_mut().zip(1_000 + 10 * round..) {
+                    let commands = random(seed, &["GET @", "GET @", "GET @", "GET @", "INCR @"]);
+                    scope.spawn(move || commands.chunks(3).for_each(|some| client.run(some)));
+                }
+                // A flush would hide what else goes wrong in its round.
+                for command in random(round, &WRITES[..WRITES.len() - usize::from(round % 5 != 0)]) {
+                    assert!(!writer.tell(&command).starts_with("(error)"), "{command}");
+                }
+            });
+            compared += clients.iter_mut().map(|client| client.check(&mut writer, "mark")).sum::<usize>();
+        }
+        assert!(compared > 0, "nothing stayed in the caches");
+    }
+}
+
+#[test]
+fn no_stale_value_stays_when_the_feed_misses_commits() {
+    let server = Server::start_with(&["--set", "watch.retain_bytes=1MiB"]);
+    let mut writer = RespConnection::open(server.resp_address());
+    // A copy pushes the commits before it out of what is kept.
+    writer.tell("SETRANGE large 1100000 x");
+    let mut client = Caching::open(&server, "");
+    while server.log().matches("fell behind").count() < 3 {
+        client.run(&["GET k".to_owned()]);
+        writer.send(b"INCR l\r\nINCR k\r\nCOPY large copy REPLACE\r\n");
+        (0..3).for_each(|_| drop(writer.read()));
+        assert_eq!(client.check(&mut writer, "mark"), 0);
+    }
+}
+
+#[test]
+fn an_own_write_invalidates_at_once_and_only_once() {
+    // Here the feed is some milliseconds behind.
+    let server = Server::start_with(&["--set", "storage.fsync=off"]);
+    let mut client = Caching::open(&server, "");
+    for write in [
+        &["SET k 1"][..],
+        &["APPEND k 1"],
+        &["RENAME k l"],
+        &["MULTI", "MSET k 2", "EXEC"],
+        &["GETDEL k"],
+        &["FLUSHALL"],
+    ] {
+        for command in ["GET k"].iter().chain(write).chain(&["PING"]) {
+            client.run(&[(*command).to_owned()]);
+        }
+        assert!(client.cache.is_empty(), "{write:?}");
+    }
+    client.run(&["GET k".to_owned()]);
+    assert_eq!(client.check(&mut RespConnection::open(server.resp_address()), "mark"), 1);
+}
+
+#[test]
+fn noloop_goes_on_tracking_a_key_after_an_own_write() {
+    let server = Server::start();
+    let mut client = Caching::open(&server, "NOLOOP");
+    client.run(&["GET k", "SET k 1", "GET k"].map(str::to_owned));
+    let mut writer = RespConnection::open(server.resp_address());
+    assert_eq!(client.check(&mut writer, "mark"), 1);
+    writer.tell("SET k 2");
+    assert_eq!(client.check(&mut writer, "mark"), 0);
+}
+
+#[test]
+fn a_key_leaves_a_full_table_with_an_invalidation() {
+    const KEYS: usize = 6_000;
+    let server = Server::start_with(&["--set", "memory.max=64MiB"]);
+    let mut client = Caching::open(&server, "");
+    let gets: Vec<_> = (0..KEYS).map(|number| format!("GET {number:0>900}")).collect();
+    gets.chunks(50).for_each(|some| client.run(some));
+    client.run(&["PING".to_owned()]);
+    let cached = client.cache.len();
+    assert!((1..KEYS).contains(&cached), "{cached}");
+    assert!(client.connection.tell("INFO stats").contains(&format!("tracking_total_keys:{cached}\\r")));
+}
+
+#[test]
+fn invalidations_go_to_another_connection_while_that_is_there() {
+    let server = Server::start();
+    let mut writer = RespConnection::open(server.resp_address());
+    for (first, pushed) in [
+        ("SUBSCRIBE __redis__:invalidate", r#"["message", "__redis__:invalidate", ["k"]]"#),
+        ("HELLO 3", r#">["invalidate", ["k"]]"#),
+    ] {
+        let mut target = RespConnection::open(server.resp_address());
+        let Answer::Integer(id) = target.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
+        target.tell(first);
+        let mut reader = Caching::open(&server, &format!("REDIRECT {id}")).connection;
+        assert_eq!(reader.ask(&["CLIENT", "GETREDIR"]), Answer::Integer(id));
+        reader.tell("MGET k l");
+        writer.tell("INCR k");
+        assert_eq!(target.read().to_string(), pushed);
+        drop(target);
+        while writer.tell(&format!("CLIENT LIST ID {id}")) != "\"\"" {}
+        writer.tell("INCR l");
+        assert_eq!(reader.read().to_string(), format!(r#">["tracking-redir-broken", (integer) {id}]"#));
+        assert!(reader.tell("CLIENT TRACKINGINFO").contains("broken_redirect"));
+    }
+}
