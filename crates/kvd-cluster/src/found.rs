@@ -10,7 +10,7 @@ use kvd_types::{Epoch, Revision};
 
 use crate::entry::from_log;
 use crate::helm::Helm;
-use crate::note::{At, Ballot, Known, Members, Peer, Remembered, from_bytes, to_bytes};
+use crate::note::{At, Ballot, DATABASES_LEVEL, Known, Members, Peer, Remembered, from_bytes, to_bytes};
 
 /// Makes the store of a directory the first member of a cluster. It keeps its keys, revisions and epoch.
 ///
@@ -22,7 +22,8 @@ pub fn found(disk: &Arc<dyn Disk>, config: Config, options: Options, peer: Peer,
     // The first of all numbers: others are named by an entry each, which comes later.
     let known = Known { now_ms, until_ms: now_ms, members: Members::first(FIRST, peer), ..Known::default() };
     let revision = engine.last().0.max(1);
-    let known = Known { members_at: Some(At { term: 0, index: revision }), ..known };
+    // The store may have other databases than 0 already, and its clients must not wait for an agreement to use them.
+    let known = Known { members_at: Some(At { term: 0, index: revision }), level: DATABASES_LEVEL, ..known };
     engine.make_first_snapshot(&mut worker, known.to_bytes(), now_ms)?;
     drop(worker);
     engine.close();

@@ -23,7 +23,7 @@ use tracing::{error, info};
 
 use crate::clock::{Clocks, LeaderClock};
 use crate::log::Log;
-use crate::note::{At, Known, Members, Note, Round, Tokens};
+use crate::note::{At, DATABASES_LEVEL, Known, Members, Note, Round, Tokens};
 use crate::planted::{self, Bug};
 use crate::types::{Entry, Outcome, Proposal};
 
@@ -97,6 +97,7 @@ impl Helm {
         on_tokens: OnTokens,
     ) -> Helm {
         on_tokens(&known.tokens);
+        engine.allow_databases(known.level >= DATABASES_LEVEL);
         let (worker, revision) = (engine.worker(), shared.revision.0);
         let shown = Shown { at: At { term: known.term, index: at.0 }, revision };
         let (shown, members) = (watch::Sender::new(shown), watch::Sender::new(Arc::new(known.members.clone())));
@@ -150,6 +151,7 @@ impl Helm {
                 }
                 Note::Level(level) => {
                     state.known.level = state.known.level.max(level);
+                    self.engine.allow_databases(state.known.level >= DATABASES_LEVEL);
                     info!(level, "all members understand this");
                     Outcome::Done
                 }

@@ -39,12 +39,15 @@ pub(crate) enum Note {
     MadeUp,
 }
 
-/// What this version understands of others. 1: tokens; 2: levels themselves. An entry that is new in a level is written only once
-/// all members have come to that, and none that has not may join then.
-pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 3 } else { 2 };
+/// What this version understands of others. 1: tokens; 2: levels themselves; 3: databases. An entry that is new in a level is
+/// written only once all members have come to that, and none that has not may join then.
+pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 4 } else { 3 };
 
 /// From which on members understand tokens.
 pub(crate) const TOKENS_LEVEL: u32 = 1;
+
+/// From which on members understand effects of databases 1 to 15.
+pub(crate) const DATABASES_LEVEL: u32 = 3;
 
 /// Clients that are let in, or not any more: by a token's name what it is, or nothing once it is revoked.
 pub type Tokens = BTreeMap<String, Option<String>>;

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use kvd_types::{Effect, Error, Expiry, Key, Revision};
+use kvd_types::{Database, Effect, Error, Expiry, Key, Revision};
 
 use crate::clear;
 use crate::commit::{self, Outcome};
@@ -60,7 +60,9 @@ impl Engine {
         worker.is_applying = true;
         let applied = match effects {
             [] => commit::nothing(store, worker).map_err(NotApplied::Refused),
-            [Effect::Clear(_)] => clear::clear(store, worker).map(drop).map_err(NotApplied::Refused),
+            [Effect::Clear(_), ..] => clear::clear(store, worker, effects.iter().map(cleared).collect())
+                .map(drop)
+                .map_err(NotApplied::Refused),
             _ => apply(store, worker, effects),
         };
         worker.is_applying = false;
@@ -90,6 +92,11 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
         Ok(Outcome::Short(_)) => unreachable!("what is decided already has the room that it asked for"),
         Err(error) => Err(NotApplied::Refused(error)),
     }
+}
+
+fn cleared(effect: &Effect<'_>) -> Database {
+    let Effect::Clear(database) = effect else { unreachable!("a commit with a clear has clears alone") };
+    *database
 }
 
 fn key<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {

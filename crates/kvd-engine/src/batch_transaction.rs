@@ -85,7 +85,7 @@ fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Res
 
 /// What was read is used, as by a get alone; what was overwritten has been noted by the commit.
 pub(crate) fn note_reads(store: &Store, worker: &mut Worker, command: &Command<'_>) {
-    let mut note = |key: &Key<'_>| worker.uses.note(store.index.hash(key.as_bytes()).fast());
+    let mut note = |key: &Key<'_>| worker.uses.note(store.hash(key).fast());
     match command {
         Command::Get { key } => note(key),
         Command::MultiGet { keys, .. } => keys.iter().for_each(note),
@@ -125,7 +125,7 @@ fn carry_out(
 /// The keys that a transaction names, each once.
 struct Named<'c> {
     keys: Vec<&'c Key<'c>>,
-    positions: BTreeMap<&'c [u8], usize>,
+    positions: BTreeMap<&'c Key<'c>, usize>,
 }
 
 impl<'c> Named<'c> {
@@ -163,14 +163,14 @@ impl<'c> Named<'c> {
     }
 
     fn add(&mut self, key: &'c Key<'c>) {
-        self.positions.entry(key.as_bytes()).or_insert_with(|| {
+        self.positions.entry(key).or_insert_with(|| {
             self.keys.push(key);
             self.keys.len() - 1
         });
     }
 
     fn position(&self, key: &Key<'_>) -> usize {
-        self.positions[key.as_bytes()]
+        self.positions[key]
     }
 
     fn failures(&self, checks: &[Check<'_>], current: &[Current<'_>], store: &Store) -> Vec<ItemFailure> {
@@ -239,7 +239,7 @@ pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>
         }
         Command::Modify(modify) => {
             // What the key holds already is counted once, however often it is added to.
-            let is_first = modified.insert(modify.key.as_bytes());
+            let is_first = modified.insert(&modify.key);
             let value_len = || if is_first { read::value_len(store, worker, &modify.key) } else { 0 };
             demand.modify(modify, value_len, &store.limits)
         }

@@ -1,37 +1,71 @@
-//! Emptying the store: a commit on the root of the index, the same few stores for ten keys or ten million. Knows nothing of what
-//! a root is.
+//! Emptying databases: one commit on the roots of their indexes, the same few stores for ten keys or ten million. Knows nothing
+//! of what a root is.
 
 use kvd_journal::{BatchSize, Encoded, Purpose};
-use kvd_types::{Effect, Error, Reply};
+use kvd_types::{Databases, Effect, Error, Reply, Revision};
 
+use crate::commit::Stop;
+use crate::index::Index;
+use crate::planted::{self, Bug};
 use crate::position::Position;
 use crate::queue::Batch;
 use crate::store::{Store, Worker};
 use crate::{flusher, version_gc};
 
-/// All keys go, at one revision. Who reads an earlier one goes on seeing them.
-pub(crate) fn clear(store: &Store, worker: &mut Worker) -> Result<Reply, Error> {
-    let reservation = flusher::reserve(store, worker, BatchSize::EMPTY.clear(), Purpose::Delete)?;
-    // Made in any case: whether it is queued is known only inside SEQ, where there is no memory to be had.
-    let mut batch = Some(Batch::new(
-        Encoded::new(&[Effect::Clear(kvd_types::Database::ZERO)]).expect("a clear is small"),
-        reservation,
-    ));
-    store.sequence.make_place();
-    let reign = store.sequence.reign();
-    let guard = worker.reader.pin();
-    let cleared = store.index.clear(&guard, &mut worker.trash, |root| {
-        let mut seq = store.sequence.enter();
-        store.check_writable()?;
-        seq.check_own(worker.is_applying)?;
-        let batch = if seq.queues() { batch.take() } else { None };
-        Ok(seq.commit_clear(batch, |revision, sizes| root.set_since(revision, sizes, &guard)))
-    });
-    drop(guard);
-    let (revision, deleted) = cleared?;
-    worker.position = Position::new(reign, revision);
+/// All keys of these databases go, at one revision. A reader of an earlier revision goes on seeing them.
+pub(crate) fn clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result<Reply, Error> {
+    if worker.is_applying {
+        // The commit must have the same effects here as in the store that decided it.
+        databases.iter().for_each(|database| store.in_use.add(database));
+    }
+    let (revision, deleted) = loop {
+        match try_clear(store, worker, databases) {
+            Ok(cleared) => break cleared,
+            Err(Stop::Again) => {}
+            Err(Stop::Refused(error)) => return Err(error),
+            Err(Stop::Short(_)) => unreachable!("a clear takes no memory"),
+        }
+    };
     worker.counters.deletes(usize::try_from(deleted).unwrap_or(usize::MAX), 0);
     store.waiting.ring(&store.sequence);
     version_gc::settle_due(store, worker, 0);
     Ok(Reply::Cleared { revision, deleted })
+}
+
+/// Clears those of the databases that are in use; without any there is no commit. Returns how many keys went, too.
+fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result<(Revision, u64), Stop> {
+    let in_use = || store.indexes().filter(|index| databases.contains(index.database));
+    let indexes: Vec<&Index> = in_use().collect();
+    let effects: Vec<Effect<'_>> = indexes.iter().map(|index| Effect::Clear(index.database)).collect();
+    let size = effects.iter().fold(BatchSize::EMPTY, |size, _| size.clear());
+    let reservation = flusher::reserve(store, worker, size, Purpose::Delete)?;
+    // Made in any case: whether it is queued is known only inside SEQ, where there is no memory to be had.
+    let mut batch = Some(Batch::new(Encoded::new(&effects).expect("a clear is small"), reservation));
+    store.sequence.make_place();
+    let reign = store.sequence.reign();
+    let guard = worker.reader.pin();
+    let (revision, deleted) = Index::clear(&indexes, &guard, &mut worker.trash, |roots| {
+        let mut seq = store.sequence.enter();
+        store.check_writable()?;
+        seq.check_own(worker.is_applying)?;
+        // Another database has got its first key meanwhile.
+        if in_use().count() != indexes.len() && !planted::is(Bug::NewDatabaseNotCleared) {
+            return Err(Stop::Again);
+        }
+        if indexes.is_empty() {
+            return Ok((seq.totals().1, 0));
+        }
+        if !worker.is_applying {
+            indexes.iter().try_for_each(|index| store.in_use.check_allowed(index.database))?;
+        }
+        let batch = if seq.queues() { batch.take() } else { None };
+        let cleared = indexes.iter().map(|index| index.database).collect();
+        Ok(seq.commit_clear(cleared, batch, |revision, sizes| {
+            for (index, root) in indexes.iter().zip(roots) {
+                root.set_since(revision, sizes[index.database.index()], &guard);
+            }
+        }))
+    })?;
+    worker.position = Position::new(reign, revision);
+    Ok((revision, deleted))
 }

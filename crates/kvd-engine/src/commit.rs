@@ -5,7 +5,7 @@
 //! | step | can it fail? |
 //! |---|---|
 //! | make room, in memory and in the journal | refused: nothing has happened |
-//! | lock the homes of all keys read or written, by address | no |
+//! | lock the homes of all keys read or written, by database and address | no |
 //! | **decide** by the newest commits, at NOW | refused; nothing to do; or it takes more room than was made: unlock, again |
 //! | build the records, find the slots, install nodes | no |
 //! | SEQ: has a record judged alive expired? was the clock set? the store cleared? | take the nodes back; again, or refused |
@@ -20,11 +20,11 @@
 //! large a result is may show only then; it must not wait for room with locks held, so it begins again with what it needs.
 
 use kvd_journal::{BatchSize, Encoded, Purpose, Reservation, Space};
-use kvd_types::{Effect, Error, Expiry, Key, Now, Revision};
+use kvd_types::{Database, Databases, Effect, Error, Expiry, Key, Now, Revision};
 
 use crate::commit_order::Seq;
 use crate::current::{Current, Ends};
-use crate::index::{Commit, Hashed, ReadPoints, Root, Target};
+use crate::index::{Commit, Hashed, Home, Index, ReadPoints, Root, Target};
 use crate::moment::Moment;
 use crate::mutation::{Demand, Mutation};
 use crate::planted::{self, Bug};
@@ -89,12 +89,15 @@ pub(crate) fn one<'c>(
     room: &Demand,
     decide: &mut impl FnMut(&Current<'_>, Moment, &Demand) -> Result<Option<Mutation<'c>>, Stop>,
 ) -> Result<Outcome, Error> {
-    let hashed = store.index.hash(key.as_bytes());
+    let hashed = store.hash(key);
     let outcome = attempt(store, worker, room, |worker, reservation| {
         try_one(store, worker, key, hashed, reservation, |current, moment| decide(current, moment, room))
     })?;
     if let Outcome::Done(committed) = &outcome {
-        keep_house(store, worker, &[hashed][..usize::from(committed.counted)]);
+        if committed.counted {
+            resize(store.index_of(key.database()), worker, &[hashed]);
+        }
+        keep_house(store, worker);
     }
     Ok(outcome)
 }
@@ -107,13 +110,17 @@ pub(crate) fn many<'c>(
     room: &Demand,
     decide: &mut impl FnMut(&[Current<'_>], Moment, &Demand) -> Result<Mutations<'c>, Stop>,
 ) -> Result<Outcome, Error> {
-    let hashed: Vec<Hashed<'_>> = keys.iter().map(|key| store.index.hash(key.as_bytes())).collect();
-    store.index.prefetch(&hashed, &worker.reader.pin());
+    let hashed: Vec<Hashed<'_>> = keys.iter().map(|key| store.hash(key)).collect();
+    let database_of = |at: usize| keys[at].database();
+    store.by_database(&hashed, database_of, |index, hashed| index.prefetch(hashed, &worker.reader.pin()));
     let outcome = attempt(store, worker, room, |worker, reservation| {
         try_many(store, worker, keys, &hashed, reservation, |current, moment| decide(current, moment, room))
     })?;
     if let Outcome::Done(committed) = &outcome {
-        keep_house(store, worker, if committed.counted { &hashed } else { &[] });
+        if committed.counted {
+            store.by_database(&hashed, database_of, |index, hashed| resize(index, worker, hashed));
+        }
+        keep_house(store, worker);
     }
     Ok(outcome)
 }
@@ -130,7 +137,7 @@ pub(crate) fn nothing(store: &Store, worker: &mut Worker) -> Result<(), Error> {
     let batch = seq.queues().then_some(batch);
     worker.position = Position::new(reign, seq.commit(&Delta::default(), batch, |_| {}));
     drop(seq);
-    keep_house(store, worker, &[]);
+    keep_house(store, worker);
     Ok(())
 }
 
@@ -175,12 +182,13 @@ fn try_one<'c>(
     decide: impl FnOnce(&Current<'_>, Moment) -> Result<Option<Mutation<'c>>, Stop>,
 ) -> Result<Committed, Stop> {
     let guard = worker.reader.pin();
-    let root = store.index.newest(&guard);
-    let home = store.index.lock(root, hashed, &guard);
+    let index = store.index_of(key.database());
+    let roots = Roots { first: (index, index.newest(&guard)), others: Vec::new() };
+    let home = index.lock(roots.first.1, hashed, &guard);
     let now = store.sequence.now();
-    let current = Current::find(&store.index, &home, hashed, now, &guard);
+    let current = Current::find(index, &home, hashed, now, &guard);
     let Some(mutation) = decide(&current, store.moment(now))? else {
-        let revision = last_under(store, root, &guard)?;
+        let revision = last_under(store, &roots, worker.unchanged, &guard)?;
         return Ok(Committed { revision, changed: 0, counted: false });
     };
     let time_ms = store.version_time(now);
@@ -190,23 +198,23 @@ fn try_one<'c>(
         store.sequence.queues().then(|| batch(&mut worker.space, time_ms, &[mutation.effect(key, now)], reservation));
     let ends = Ends::NEVER.or(current.expiry());
     let has_durations = matches!(expiry, Some(Expiry::Elapsed(_)));
-    let (is_queued, is_applied) = (batch.is_some(), worker.is_applying);
-    let premise = Premise { store, root, guard: &guard, now, ends, has_durations, is_queued, is_applied };
+    let (is_queued, is_applied, unchanged) = (batch.is_some(), worker.is_applying, worker.unchanged);
+    let premise = Premise { store, roots, unchanged, guard: &guard, now, ends, has_durations, is_queued, is_applied };
     let target = current.target.unwrap_or_else(|| {
         home.reserve(1, &guard);
-        home.vacant(&store.index, hashed, &guard)
+        home.vacant(index, hashed, &guard)
     });
     let mut delta = Delta::default();
-    current.count(&change, &mut delta);
+    current.count(&change, delta.of(key.database()));
 
     if target.is_plain() && !store.sequence.keeps_versions() {
         let mut seq = store.sequence.enter();
-        premise.check(&mut seq)?;
+        premise.check(&mut seq, &delta)?;
         if !seq.keeps_versions() {
             let mut gone = None;
             let revision = seq.commit(&delta, batch, |revision| gone = target.replace(change, revision));
             drop(seq);
-            let counted = target.account(&store.index, expiry, &guard);
+            let counted = target.account(index, expiry, &guard);
             drop(home);
             if let Some(record) = gone {
                 worker.trash.retire(record.into_garbage());
@@ -217,15 +225,15 @@ fn try_one<'c>(
     }
     target.install(change, None);
     let mut seq = store.sequence.enter();
-    if let Err(stop) = premise.check(&mut seq) {
+    if let Err(stop) = premise.check(&mut seq, &delta) {
         drop(seq);
         target.undo(&guard, &mut worker.trash);
         return Err(stop);
     }
     let revision = seq.commit(&delta, batch, |revision| target.set_revision(revision, &guard));
     seq.read_points(&mut worker.points);
-    settle_target(store, &worker.points, &mut worker.trash, &target, &guard);
-    let counted = target.account(&store.index, expiry, &guard);
+    settle_target(store, index.database, &worker.points, &mut worker.trash, &target, &guard);
+    let counted = target.account(index, expiry, &guard);
     Ok(Committed { revision, changed: 1, counted })
 }
 
@@ -238,14 +246,14 @@ fn try_many<'c>(
     decide: impl FnOnce(&[Current<'_>], Moment) -> Result<Mutations<'c>, Stop>,
 ) -> Result<Committed, Stop> {
     let guard = worker.reader.pin();
-    let root = store.index.newest(&guard);
-    let (homes, home_of) = store.index.lock_many(root, hashed, &guard);
+    let (roots, homes, home_of) = lock_many(store, keys, hashed, &guard)?;
+    let index_of = |at: usize| store.index_of(keys[at].database());
     let now = store.sequence.now();
-    let find = |at: usize| -> Current<'_> { Current::find(&store.index, &homes[home_of[at]], hashed[at], now, &guard) };
+    let find = |at: usize| -> Current<'_> { Current::find(index_of(at), &homes[home_of[at]], hashed[at], now, &guard) };
     let mut current: Vec<Current<'_>> = (0..keys.len()).map(find).collect();
     let mutations = decide(&current, store.moment(now))?;
     if mutations.is_empty() {
-        let revision = last_under(store, root, &guard)?;
+        let revision = last_under(store, &roots, worker.unchanged, &guard)?;
         return Ok(Committed { revision, changed: 0, counted: false });
     }
 
@@ -266,51 +274,97 @@ fn try_many<'c>(
     let mut delta = Delta::default();
     let is_queued = store.sequence.queues();
     let mut effects = Vec::with_capacity(if is_queued { mutations.len() } else { 0 });
-    let mut targets: Vec<(Target<'_>, Option<Expiry>)> = Vec::with_capacity(mutations.len());
+    let mut targets: Vec<(Target<'_>, Option<Expiry>, &Index)> = Vec::with_capacity(mutations.len());
     for (at, mutation) in mutations {
         let (change, expiry) = (mutation.change(keys[at].as_bytes(), time_ms), mutation.expiry());
         current[at].note_use(&change, hashed[at], &mut worker.uses);
         if is_queued && !mistakes::is_forgotten(&mutation) {
             effects.push(mutation.effect(keys[at], now));
         }
-        current[at].count(&change, &mut delta);
+        current[at].count(&change, delta.of(keys[at].database()));
         // Each slot is taken before the next is looked for: two new keys of one bucket can't get the same.
         let home = &homes[home_of[at]];
-        let target = current[at].target.take().unwrap_or_else(|| home.vacant(&store.index, hashed[at], &guard));
+        let target = current[at].target.take().unwrap_or_else(|| home.vacant(index_of(at), hashed[at], &guard));
         target.install(change, Some(commit));
-        targets.push((target, expiry));
+        targets.push((target, expiry, index_of(at)));
     }
     let batch = is_queued.then(|| batch(&mut worker.space, time_ms, &effects, reservation));
 
     let ends = current.iter().map(Current::expiry).fold(Ends::NEVER, Ends::or);
-    let has_durations = targets.iter().any(|(_, expiry)| matches!(expiry, Some(Expiry::Elapsed(_))));
-    let is_applied = worker.is_applying;
-    let premise = Premise { store, root, guard: &guard, now, ends, has_durations, is_queued, is_applied };
+    let has_durations = targets.iter().any(|(_, expiry, _)| matches!(expiry, Some(Expiry::Elapsed(_))));
+    let (is_applied, unchanged) = (worker.is_applying, worker.unchanged);
+    let premise = Premise { store, roots, unchanged, guard: &guard, now, ends, has_durations, is_queued, is_applied };
     let mut seq = store.sequence.enter();
-    if let Err(stop) = premise.check(&mut seq) {
+    if let Err(stop) = premise.check(&mut seq, &delta) {
         drop(seq);
-        targets.iter().for_each(|(target, _)| target.undo(&guard, &mut worker.trash));
+        targets.iter().for_each(|(target, ..)| target.undo(&guard, &mut worker.trash));
         worker.trash.retire(commit.as_garbage());
         return Err(stop);
     }
     let revision = seq.commit(&delta, batch, |revision| commit.store(revision));
     seq.read_points(&mut worker.points);
     let mut counted = false;
-    for (target, expiry) in &targets {
+    for (target, expiry, index) in &targets {
         target.set_revision(revision, &guard);
-        settle_target(store, &worker.points, &mut worker.trash, target, &guard);
-        counted |= target.account(&store.index, *expiry, &guard);
+        settle_target(store, index.database, &worker.points, &mut worker.trash, target, &guard);
+        counted |= target.account(index, *expiry, &guard);
     }
     drop(homes);
     worker.trash.retire(commit.as_garbage());
     Ok(Committed { revision, changed: targets.len(), counted })
 }
 
+/// The roots that a commit began under, one for each database of its keys.
+struct Roots<'g> {
+    /// Apart from the others, so that a commit in one database allocates nothing.
+    first: (&'g Index, &'g Root),
+    others: Vec<(&'g Index, &'g Root)>,
+}
+
+impl Roots<'_> {
+    fn are_newest(&self, guard: &Guard<'_>) -> bool {
+        let is_newest = |(index, root): &(&Index, &Root)| index.is_newest(root, guard);
+        is_newest(&self.first) && (self.others.iter().all(is_newest) || planted::is(Bug::OtherRootsNotChecked))
+    }
+}
+
+/// Locks the homes of all keys, the lowest database first. The last result tells for each key which home it has.
+fn lock_many<'g>(
+    store: &'g Store,
+    keys: &[&Key<'_>],
+    hashed: &[Hashed<'_>],
+    guard: &'g Guard<'_>,
+) -> Result<(Roots<'g>, Vec<Home<'g>>, Vec<usize>), Stop> {
+    let index = store.index_of(keys.first().map_or(Database::ZERO, |key| key.database()));
+    if keys.iter().all(|key| key.database() == index.database) {
+        let root = index.newest(guard);
+        let (homes, home_of) = index.lock_many(root, hashed, guard);
+        return Ok((Roots { first: (index, root), others: Vec::new() }, homes, home_of));
+    }
+    let (mut roots, mut homes, mut home_of) = (Vec::new(), Vec::new(), vec![0; keys.len()]);
+    let database_of = |at: usize| keys[at].database();
+    store.by_database(hashed, database_of, |index, hashed| {
+        let root = index.newest(guard);
+        let (own_homes, own_home_of) = index.lock_many(root, hashed, guard);
+        let positions = (0..keys.len()).filter(|at| database_of(*at) == index.database);
+        positions.zip(own_home_of).for_each(|(at, home)| home_of[at] = homes.len() + home);
+        homes.extend(own_homes);
+        roots.push((index, root));
+    });
+    let roots = Roots { first: roots.remove(0), others: roots };
+    // A clear changes its roots one by one inside SEQ. Not even a read or a refusal may come of a mix of old and new ones.
+    let seq = store.sequence.enter();
+    let are_newest = roots.are_newest(guard);
+    drop(seq);
+    if are_newest { Ok((roots, homes, home_of)) } else { Err(Stop::Again) }
+}
+
 /// What a commit relies on that others may have changed by the time it is inside SEQ.
 struct Premise<'a> {
     store: &'a Store,
-    /// The root it began under.
-    root: &'a Root,
+    roots: Roots<'a>,
+    /// As in [`Worker`].
+    unchanged: Option<(Databases, Revision)>,
     guard: &'a Guard<'a>,
     /// When it was judged: its batch has times by the system clock as it stood then.
     now: Now,
@@ -326,15 +380,24 @@ struct Premise<'a> {
 
 impl Premise<'_> {
     /// Whether the commit may go on. Inside SEQ.
-    fn check(&self, seq: &mut Seq<'_>) -> Result<(), Stop> {
+    fn check(&self, seq: &mut Seq<'_>, delta: &Delta) -> Result<(), Stop> {
         self.store.check_writable()?;
         seq.check_own(self.is_applied)?;
         let now = seq.now();
         let has_ended = self.ends.is_past(now);
         let is_clock_set = now.offset_ms != self.now.offset_ms;
         let is_missed = seq.queues() && !self.is_queued;
-        if has_ended || is_clock_set || is_missed || !self.store.index.is_newest(self.root, self.guard) {
+        if has_ended || is_clock_set || is_missed || !self.roots.are_newest(self.guard) {
             return Err(Stop::Again);
+        }
+        if let Some(unchanged) = self.unchanged {
+            seq.check_unchanged(unchanged)?;
+        }
+        for part in delta.parts().filter(|part| part.database != Database::ZERO) {
+            if !self.is_applied {
+                self.store.in_use.check_allowed(part.database)?;
+            }
+            self.store.in_use.add(part.database);
         }
         if self.has_durations {
             seq.note_duration();
@@ -349,33 +412,50 @@ fn batch(space: &mut Space, time_ms: Option<u64>, effects: &[Effect<'_>], reserv
     Batch::new(encoded, reservation)
 }
 
-/// LAST, for an answer that nothing was to do. Begins again if the store was cleared since `root` was found: keys may be back by
-/// then.
-fn last_under(store: &Store, root: &Root, guard: &Guard<'_>) -> Result<Revision, Stop> {
-    let last = store.sequence.last(); // before the root: a clear that it counts is seen
-    if store.index.is_newest(root, guard) { Ok(last) } else { Err(Stop::Again) }
+/// LAST, for an answer that nothing was to do. Begins again if a database was cleared since its root was found: keys may be back
+/// by then.
+fn last_under(
+    store: &Store,
+    roots: &Roots<'_>,
+    unchanged: Option<(Databases, Revision)>,
+    guard: &Guard<'_>,
+) -> Result<Revision, Stop> {
+    let last = store.sequence.last(); // before the roots: a clear that it counts is seen
+    if let Some(unchanged) = unchanged {
+        store.sequence.enter().check_unchanged(unchanged)?;
+    }
+    if roots.are_newest(guard) { Ok(last) } else { Err(Stop::Again) }
 }
 
 /// Settles one key after its commit, under the lock of its home.
-fn settle_target(store: &Store, points: &ReadPoints, trash: &mut Trash, target: &Target<'_>, guard: &Guard<'_>) {
+fn settle_target(
+    store: &Store,
+    database: Database,
+    points: &ReadPoints,
+    trash: &mut Trash,
+    target: &Target<'_>,
+    guard: &Guard<'_>,
+) {
     // A key that had more than one version waits already, unless they were kept as history alone.
     if let Some(revision) = target.settle(points, guard, trash)
         && (target.is_plain() || points.history > 0)
     {
-        store.settling.note(revision, target.hash());
+        store.settling.note(revision, database, target.hash());
     }
     if points.history > 0
         && let Some(revision) = target.deleted_at(guard)
     {
-        store.history.note_deleted(revision, target.hash());
+        store.history.note_deleted(revision, database, target.hash());
     }
 }
 
+/// Grows or shrinks the segments of keys that came or went, when no lock is held any more.
+pub(crate) fn resize(index: &Index, worker: &mut Worker, counted: &[Hashed<'_>]) {
+    index.resize_due(counted, &worker.reader.pin(), &mut worker.trash);
+}
+
 /// What comes after a commit, when no lock is held any more.
-pub(crate) fn keep_house(store: &Store, worker: &mut Worker, counted: &[Hashed<'_>]) {
-    if !counted.is_empty() {
-        store.index.resize_due(counted, &worker.reader.pin(), &mut worker.trash);
-    }
+pub(crate) fn keep_house(store: &Store, worker: &mut Worker) {
     if store.sequence.queues() {
         store.waiting.ring(&store.sequence);
     }

@@ -11,10 +11,11 @@
 //! All are stored inside SEQ, Release, and loaded outside, Acquire: who sees commit `r` sees all commits up to `r`.
 
 mod following;
+mod sizes;
 
 use std::sync::Arc;
 
-use kvd_types::{Error, Now, Revision};
+use kvd_types::{Database, Error, Now, Revision};
 
 use crate::clocks::{Clocks, Guarded};
 use crate::index::{Depth, Horizon, ReadPoints};
@@ -69,7 +70,11 @@ pub(crate) struct CommitOrder {
 struct State {
     last: u64,
     sealed: u64,
+    /// The sum of `databases`.
     totals: Totals,
+    databases: [Totals; Database::COUNT],
+    /// No later commit has changed the database.
+    changed_at: [Revision; Database::COUNT],
     /// By revision, which only grows: new ones come at the end.
     pins: Vec<Arc<Pinned>>,
     /// How many of them are transactions'.
@@ -101,6 +106,8 @@ impl CommitOrder {
             last: 0,
             sealed: 0,
             totals: Totals::default(),
+            databases: Default::default(),
+            changed_at: Default::default(),
             pins,
             transactions: 0,
             queue,
@@ -353,6 +360,7 @@ impl CommitOrder {
     pub(crate) fn resume(&self, last: Revision, now: Now) {
         let mut seq = self.enter();
         (seq.state.last, seq.state.sealed) = (last.0, last.0);
+        seq.state.changed_at.fill(last);
         self.used.store(seq.state.totals.data_bytes(), Ordering::Relaxed); // a hint, see `used_bytes`
         // Release, both: pair with the loads in `last` and `visible`.
         self.last.store(last.0, Ordering::Release);
@@ -403,19 +411,9 @@ impl Seq<'_> {
     /// The commit: it gets the next revision, is queued, and `publish` makes it known. Nothing can fail any more.
     pub(crate) fn commit(&mut self, delta: &Delta, batch: Option<Batch>, publish: impl FnOnce(Revision)) -> Revision {
         self.count(delta);
-        self.commit_batch(batch, publish)
-    }
-
-    /// The commit that empties the store: `publish` is told the sizes of what goes, too. Returns how many keys went.
-    pub(crate) fn commit_clear(
-        &mut self,
-        batch: Option<Batch>,
-        publish: impl FnOnce(Revision, Totals),
-    ) -> (Revision, u64) {
-        let cleared = std::mem::take(&mut self.state.totals);
-        self.count(&Delta::default());
-        let revision = self.commit_batch(batch, |revision| publish(revision, cleared));
-        (revision, cleared.keys)
+        let revision = self.commit_batch(batch, publish);
+        delta.parts().for_each(|part| self.state.changed_at[part.database.index()] = revision);
+        revision
     }
 
     fn commit_batch(&mut self, batch: Option<Batch>, publish: impl FnOnce(Revision)) -> Revision {
@@ -443,17 +441,6 @@ impl Seq<'_> {
                 self.sequence.is_queue_short.store(true, Ordering::Relaxed); // a hint, see `make_place`
             }
         }
-    }
-
-    /// Changes the sizes.
-    pub(crate) fn count(&mut self, delta: &Delta) {
-        self.state.totals.apply(delta);
-        self.sequence.used.store(self.state.totals.data_bytes(), Ordering::Relaxed); // a hint, see `used_bytes`
-    }
-
-    /// Sizes of what is stored, and the commit as of which.
-    pub(crate) fn totals(&self) -> (Totals, Revision) {
-        (self.state.totals, Revision(self.state.last))
     }
 
     /// The revisions at which someone may still read; ends the section. Where `points` has too little room it gets more outside,

@@ -6,7 +6,7 @@ use crate::access_log::AccessLog;
 use crate::index::{Change, Depth, Hashed, Home, Index, Past, Root, Target, Version};
 use crate::planted::{self, Bug};
 use crate::reclaim::Guard;
-use crate::stats::Delta;
+use crate::stats::DatabaseDelta;
 use crate::store::Store;
 
 /// A key's state before a commit.
@@ -77,7 +77,7 @@ impl<'g> Current<'g> {
 
     /// What `change` does to the sizes here. By what is stored, not by what the reply says: an expired key counts until it is
     /// removed or overwritten.
-    pub(crate) fn count(&self, change: &Change, delta: &mut Delta) {
+    pub(crate) fn count(&self, change: &Change, delta: &mut DatabaseDelta) {
         let gone = if planted::is(Bug::CountedByReply) { self.alive } else { self.newest };
         delta.replace(gone.map(|version| version.record), change);
     }

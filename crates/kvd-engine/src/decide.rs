@@ -76,7 +76,7 @@ impl<'c, 'k> Deletes<'c, 'k> {
         }
         let keys: Vec<&Key<'k>> = deletes.iter().map(|delete| &delete.key).collect();
         let mut seen = BTreeSet::new();
-        let is_repeated = keys.iter().map(|key| !seen.insert(key.as_bytes())).collect();
+        let is_repeated = keys.iter().map(|key| !seen.insert(*key)).collect();
         Ok(Deletes { deletes, keys, is_repeated, require_all })
     }
 

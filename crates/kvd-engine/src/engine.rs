@@ -1,13 +1,13 @@
 //! What the store's door offers beside commands: gets without a copy, transactions, time, upkeep, figures, and the end. What
 //! carries out a command is `execute`'s to know.
 
-use kvd_types::{Cursor, Epoch, Error, Now, Revision};
+use kvd_types::{Cursor, Database, Epoch, Error, Now, Revision};
 
-use crate::index::Newest;
+use crate::index::{Index, Newest};
 use crate::memory_policy::MemoryPolicy;
 use crate::queue::{Batch, Queue};
 use crate::read::Found;
-use crate::stats::Stats;
+use crate::stats::{DatabaseTotals, Stats};
 use crate::store::{Engine, Worker, watch_bytes};
 use crate::sync::Ordering;
 use crate::transaction::{Update, View};
@@ -18,9 +18,14 @@ impl Engine {
     /// Where a walk begins that is to see the keys from this hash on, in the order that the newest commit has. Hashes are spread
     /// evenly over the numbers of 64 bits.
     pub fn cursor_at(&self, worker: &mut Worker, next_hash: u64) -> Cursor {
+        self.cursor_in(worker, Database::ZERO, next_hash)
+    }
+
+    /// As `cursor_at`, in any database. The cursor is stale in every other one.
+    pub fn cursor_in(&self, worker: &mut Worker, database: Database, next_hash: u64) -> Cursor {
         let store = self.store(worker);
-        let is_keyed = store.index.is_keyed(Newest, &worker.reader.pin());
-        Cursor { epoch: store.walks, next_hash, is_keyed }
+        let is_keyed = store.index_of(database).is_keyed(Newest, &worker.reader.pin());
+        Cursor { epoch: store.walks(database), next_hash, is_keyed }
     }
 
     /// Looks a key up and shows what it holds, without copying or allocating. `take` must be short, since nothing that others
@@ -33,7 +38,19 @@ impl Engine {
     /// Looks many keys up, each as `get_with` does: their memory is asked for ahead, which is several times faster than one by
     /// one. Not of one revision; for that there is [`Engine::view`].
     pub fn get_many(&self, worker: &mut Worker, keys: &[&[u8]], take: impl FnMut(usize, Option<Found<'_>>)) {
-        read::get_many(self.store(worker), worker, keys, take);
+        self.get_many_in(worker, Database::ZERO, keys, take);
+    }
+
+    /// As `get_many`, in any database.
+    #[inline]
+    pub fn get_many_in(
+        &self,
+        worker: &mut Worker,
+        database: Database,
+        keys: &[&[u8]],
+        take: impl FnMut(usize, Option<Found<'_>>),
+    ) {
+        read::get_many(self.store(worker), worker, database, keys, take);
     }
 
     /// A read-only transaction: the state of one revision, for as long as it is held. No commit of others ends it.
@@ -74,7 +91,7 @@ impl Engine {
 
     /// Whether any key has ever been given an expiry: without, it is of no use to move the time often.
     pub fn has_expiries(&self) -> bool {
-        self.0.index.has_expiries()
+        self.0.indexes().any(Index::has_expiries)
     }
 
     /// Removes keys whose time has come, in at most `segments` segments of the index. Returns how long the one that waited
@@ -94,7 +111,7 @@ impl Engine {
     /// chosen to. The store does so by itself when far too many fall together. Keys move while the store is in use, with its
     /// commits and `maintain`; the fast hash comes back only with a clear that is taken back.
     pub fn rekey(&self, worker: &mut Worker) {
-        self.store(worker).index.rekey(&worker.reader.pin());
+        self.store(worker).indexes().for_each(|index| index.rekey(&worker.reader.pin()));
     }
 
     /// For a caller that takes what is queued: ends a group of commits and takes what is queued, in order of revision. The
@@ -114,12 +131,14 @@ impl Engine {
     /// Counters of this process and sizes of the store. The sizes of the data are those of one revision.
     pub fn stats(&self) -> Stats {
         // First: what is counted shows in the sizes.
-        let (operations, rekeyed) = (self.0.registry.sum(), self.0.index.rekeyed());
-        let (mut totals, revision) = self.0.sequence.enter().totals();
+        let (operations, rekeyed) = (self.0.registry.sum(), self.0.indexes().map(Index::rekeyed).sum());
+        let seq = self.0.sequence.enter();
+        let ((mut totals, revision), databases) = (seq.totals(), seq.databases());
+        drop(seq);
         let (mut reader, _trash) = self.0.collector.join();
         let guard = reader.pin();
-        totals.index_bytes = self.0.index.bytes(&guard);
-        totals.history_bytes = self.0.index.held_bytes(&guard);
+        totals.index_bytes = self.0.index_bytes(&guard);
+        totals.history_bytes = self.0.held_bytes(&guard);
         totals.retired_bytes = self.0.collector.retired_bytes();
         totals.queue_bytes = self.0.sequence.queue_bytes();
         totals.frequency_bytes = self.0.eviction.bytes();
@@ -129,6 +148,7 @@ impl Engine {
         Stats {
             operations,
             totals,
+            databases: databases.map(DatabaseTotals::of),
             revision,
             rekeyed,
             watching: self.0.changes.watching(),
@@ -159,9 +179,9 @@ impl Engine {
         self.0.memory_max.set(bytes_max);
     }
 
-    /// Whether the last [`sweep`](Engine::sweep) came to the end of the index: the next begins at its front.
+    /// Whether the last [`sweep`](Engine::sweep) came to the end of the last database: the next begins at the front.
     pub fn has_swept_all(&self) -> bool {
-        self.0.sweep_from.load(Ordering::Relaxed) == 0 // no partner: where to begin, any place will do
+        *self.0.sweep_from() == (Database::ZERO, 0)
     }
 
     /// The store's time.

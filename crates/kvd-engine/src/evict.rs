@@ -14,13 +14,16 @@
 //! than they were: a key that nobody asks for again falls behind by itself as others come after it, and a scan through many keys
 //! pushes out little but itself.
 //!
+//! The walk goes through all databases side by side. So their keys compete with each other, and a small database of keys that
+//! are much used loses none.
+//!
 //! The choice is made under a lock, loads alone; the commit comes after it. A key that was written meanwhile stays.
 
-use kvd_types::{Error, Key, Reason, Revision};
+use kvd_types::{Database, Error, Key, Reason, Revision};
 
 use crate::commit::{self, Outcome};
 use crate::current::Current;
-use crate::index::{Newest, Reordered, Version};
+use crate::index::{Index, Newest, Reordered, Version};
 use crate::memory::Memory;
 use crate::memory_policy::Chooser;
 use crate::mutation::{Demand, Mutation};
@@ -62,6 +65,7 @@ struct Victim {
 
 /// A key that was looked at.
 struct Candidate<'g> {
+    database: Database,
     version: Version<'g>,
     /// The key's.
     hash: u64,
@@ -77,31 +81,51 @@ impl Chooser {
     /// Keys are on their way to another order.
     fn choose(&mut self, store: &Store, worker: &mut Worker) -> Result<Vec<Victim>, Reordered> {
         let guard = worker.reader.pin();
-        let is_keyed = store.index.is_keyed(Newest, &guard);
-        let mut found = Vec::new();
+        let (mut found, mut orders) = (Vec::new(), [None; Database::COUNT]);
         let mut candidates: Vec<Candidate<'_>> = Vec::with_capacity(CANDIDATES + 16);
         for _ in 0..BUCKETS_AT_ONCE {
-            let next = store.index.walk(self.from, is_keyed, Newest, &mut found, &guard)?;
-            self.from = next.unwrap_or(0);
-            candidates.extend(found.drain(..).map(|(_, version)| self.candidate(store, version)));
+            let (from, database) = self.hindmost(store).expect("a round begins when the one before ends");
+            let index = store.index_of(database);
+            // One order for the whole step: in another one a key could come twice.
+            let is_keyed = *orders[database.index()].get_or_insert_with(|| index.is_keyed(Newest, &guard));
+            self.from[database.index()] = index.walk(from, is_keyed, Newest, &mut found, &guard)?;
+            candidates.extend(found.drain(..).map(|(_, version)| self.candidate(index, version)));
+            let is_end = self.hindmost(store).is_none();
+            if is_end {
+                self.from.fill(Some(0));
+            }
             // Not past the end: of a few keys none may come twice.
-            if candidates.len() >= CANDIDATES || next.is_none() && !candidates.is_empty() {
+            if candidates.len() >= CANDIDATES || is_end && !candidates.is_empty() {
                 break;
             }
         }
         Ok(least_useful(candidates).map(Victim::new).collect())
     }
 
-    fn candidate<'g>(&self, store: &Store, version: Version<'g>) -> Candidate<'g> {
-        let hash = store.index.hash(version.record.key()).fast();
-        Candidate { version, hash, uses: self.frequency.of(hash), bytes: version.record.bytes() + SLOT_BYTES }
+    /// Where the walk that is furthest behind goes on; none when all have come to their end.
+    fn hindmost(&self, store: &Store) -> Option<(u64, Database)> {
+        store.in_use.iter().filter_map(|database| Some((self.from[database.index()]?, database))).min()
+    }
+
+    fn candidate<'g>(&self, index: &Index, version: Version<'g>) -> Candidate<'g> {
+        let hash = index.hash(version.record.key()).fast();
+        Candidate {
+            database: index.database,
+            version,
+            hash,
+            uses: self.frequency.of(hash),
+            bytes: version.record.bytes() + SLOT_BYTES,
+        }
     }
 }
 
 impl Victim {
     fn new(candidate: Candidate<'_>) -> Victim {
         let Version { record, revision } = candidate.version;
-        Victim { key: Key::new(record.key().to_vec()).expect("was a key when it was stored"), revision }
+        Victim {
+            key: Key::new(record.key().to_vec()).expect("was a key when it was stored").in_database(candidate.database),
+            revision,
+        }
     }
 }
 
@@ -139,7 +163,9 @@ pub(crate) fn step(store: &Store, worker: &mut Worker) -> Result<bool, Error> {
         drop(chooser);
         match chosen {
             Ok(victims) => break victims,
-            Err(Reordered) => rehash::move_all_at(store, worker, Newest),
+            Err(Reordered) => {
+                store.in_use.iter().for_each(|database| rehash::move_all_at(store, worker, database, Newest))
+            }
         }
     };
     if victims.is_empty() {
@@ -153,6 +179,8 @@ fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), 
     let demand = keys.iter().fold(Demand::NONE, |demand, key| demand.delete(key));
     // The answer of whoever makes room waits for its own commit, which comes after this one.
     let position = worker.position;
+    // That is a condition of the writer's commit, not of this one.
+    let unchanged = worker.unchanged.take();
     let decide = &mut |current: &[Current<'_>], _, _: &_| {
         let is_judged = |(at, current): &(usize, &Current<'_>)| {
             current.newest.is_some_and(|newest| newest.revision == victims[*at].revision)
@@ -161,7 +189,7 @@ fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), 
         Ok(judged.map(|(at, _)| (at, Mutation::Delete(Reason::Evicted))).collect())
     };
     let outcome = commit::many(store, worker, &keys, &demand, decide);
-    worker.position = position;
+    (worker.position, worker.unchanged) = (position, unchanged);
     let Outcome::Done(committed) = outcome? else { unreachable!("a delete takes no memory") };
     worker.counters.evicted(committed.changed);
     Ok(())

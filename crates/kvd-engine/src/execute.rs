@@ -1,6 +1,6 @@
 //! From a command to the file that carries it out. Owns which file that is, and how many commands of one client are carried out.
 
-use kvd_types::{Command, Error, Reply};
+use kvd_types::{Command, Database, Error, Reply};
 
 use crate::position::Position;
 use crate::store::{Engine, Store, Worker};
@@ -89,7 +89,8 @@ fn run_other(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Resul
         Command::Modify(modify) => write::modify(store, worker, modify),
         Command::Transfer(transfer) => batch_transaction::transfer(store, worker, transfer),
         Command::Transaction(transaction) => batch_transaction::transaction(store, worker, transaction),
-        Command::Clear | Command::ClearDatabases(_) => clear::clear(store, worker),
+        Command::Clear => clear::clear(store, worker, Database::ZERO.into()),
+        Command::ClearDatabases(databases) => clear::clear(store, worker, *databases),
         Command::GetAt { key, revision } => history::get_at(store, worker, key, *revision),
         Command::History { key } => history::history(store, worker, key),
         Command::Rollback(rollback) => rollback::rollback(store, worker, rollback),

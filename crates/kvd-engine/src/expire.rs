@@ -1,30 +1,31 @@
 //! Removing keys whose time has come. To readers they are missing already; the sweep gives their memory back, by commits like
 //! any other, so that the journal and watchers see them go. Owns how far the sweep has come.
 
-use kvd_types::Key;
+use kvd_types::{Database, Key};
 
+use crate::index::Index;
 use crate::store::{Store, Worker};
-use crate::sync::Ordering;
 use crate::write;
 
 /// Looks at `segments` segments, from where the last sweep ended. Returns how long the oldest key found had been due.
 pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 {
     let mut lag_ms = 0;
     // A follower's keys go when the member that leads says so.
-    if !store.index.has_expiries() || store.sequence.follows() {
+    if !store.indexes().any(Index::has_expiries) || store.sequence.follows() {
         return lag_ms;
     }
     for _ in 0..segments {
-        let from = store.sweep_from.load(Ordering::Relaxed); // where to begin: any place will do
+        let (database, from) = *store.sweep_from();
         let now = store.sequence.now();
         let mut expired = Vec::new();
         let guard = worker.reader.pin();
-        let (next, late_ms) = store.index.expired(from, now, &mut expired, &guard);
+        let (next, late_ms) = store.index_of(database).expired(from, now, &mut expired, &guard);
         drop(guard);
-        store.sweep_from.store(next.unwrap_or(0), Ordering::Relaxed); // as above
+        let next = next.map(|hash| (database, hash)).or_else(|| Some((store.in_use.after(database)?, 0)));
+        *store.sweep_from() = next.unwrap_or_default();
         if !expired.is_empty() {
             lag_ms = lag_ms.max(late_ms);
-            remove(store, worker, expired);
+            remove(store, worker, database, expired);
             // Each time: what is not handed over is not counted, and of many segments it would be gigabytes.
             worker.trash.tidy();
         }
@@ -35,8 +36,9 @@ pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 
     lag_ms
 }
 
-fn remove(store: &Store, worker: &mut Worker, expired: Vec<Vec<u8>>) {
-    let keys: Vec<Key<'_>> = expired.into_iter().filter_map(|key| Key::new(key).ok()).collect();
+fn remove(store: &Store, worker: &mut Worker, database: Database, expired: Vec<Vec<u8>>) {
+    let keys: Vec<Key<'_>> =
+        expired.into_iter().filter_map(|key| Some(Key::new(key).ok()?.in_database(database))).collect();
     let keys: Vec<&Key<'_>> = keys.iter().collect();
     // Refused when the store is closed, or its disk full or failed: then they stay, unseen, and the next sweep finds them.
     if let Ok(removed) = write::expire(store, worker, &keys) {

@@ -4,9 +4,9 @@
 //! |---|---|
 //! | a key's newest version, and `history` older ones | until newer ones push them out |
 //! | the same of a deleted key | until so many keys were deleted after it, or memory is short |
-//! | anything before a clear, or before history was kept | not |
+//! | anything before a clear of its database, or before history was kept | not |
 //!
-//! So there is one revision for the whole store, the *begin*, and before it a key without a version may have had one: who asks is
+//! So there is one revision for each database, the *begin*, and before it a key without a version may have had one: who asks is
 //! told that it is not known. From the begin on a key without a version had none. A key whose older versions were pushed out has
 //! a mark behind the oldest. All of this is a matter of commits, not of time: what was answered for a revision is answered again,
 //! or not known any more; an expired key is there until the commit that removes it.
@@ -66,7 +66,7 @@ pub(crate) fn entry_at(
     }
     let guard = worker.reader.pin();
     let look = || depth_at(store, newest());
-    let (visible, past, cleared) = store.index.history(store.index.hash(key.as_bytes()), look, &guard);
+    let (visible, past, cleared) = store.index_of(key.database()).history(store.hash(key), look, &guard);
     store.check_known(revision, visible, &past)?;
     match past.at(revision) {
         Some(Kept { revision, content: Content::Value(record) }) => Ok(Some(record.entry(*revision))),
@@ -85,7 +85,7 @@ pub(crate) fn history(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Resu
     }
     let guard = worker.reader.pin();
     let look = || depth_at(store, store.sequence.visible());
-    let (revision, Past { versions, .. }, _) = store.index.history(store.index.hash(key.as_bytes()), look, &guard);
+    let (revision, Past { versions, .. }, _) = store.index_of(key.database()).history(store.hash(key), look, &guard);
     Ok(Reply::History { revision, versions: versions.iter().map(item).collect() })
 }
 

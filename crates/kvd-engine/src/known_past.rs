@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 use std::sync::OnceLock;
 
 use kvd_journal::Jump;
-use kvd_types::Revision;
+use kvd_types::{Database, Revision};
 
 use crate::sync::{AtomicU64, Mutex, Ordering, lock};
 
@@ -21,7 +21,7 @@ pub(crate) struct History {
     /// So many deletions are remembered.
     deleted_max: usize,
     /// Keys that were deleted, by revision and hash, the oldest first. One that is back, or was cleared, does no harm.
-    deleted: Mutex<BinaryHeap<Reverse<(u64, u64)>>>,
+    deleted: Mutex<BinaryHeap<Reverse<(u64, Database, u64)>>>,
     /// What was loaded is known from here on. Raised before anyone reads.
     begin: AtomicU64,
     /// Revisions that may have been given and lost. Set before anyone reads.
@@ -56,13 +56,13 @@ impl History {
     }
 
     /// The key with this hash was deleted.
-    pub(crate) fn note_deleted(&self, revision: Revision, hash: u64) {
-        lock(&self.deleted).push(Reverse((revision.0, hash)));
+    pub(crate) fn note_deleted(&self, revision: Revision, database: Database, hash: u64) {
+        lock(&self.deleted).push(Reverse((revision.0, database, hash)));
     }
 
     /// Deletions above `visible` never were.
     pub(crate) fn take_back(&self, visible: Revision) {
-        lock(&self.deleted).retain(|Reverse((revision, _))| *revision <= visible.0);
+        lock(&self.deleted).retain(|Reverse((revision, ..))| *revision <= visible.0);
     }
 
     /// How many deletions are remembered.
@@ -81,12 +81,12 @@ impl History {
     }
 
     /// The oldest deletion, if there are more than `kept` or if one of its commit is forgotten.
-    pub(crate) fn pop_deleted(&self, kept: usize, forgotten: u64) -> Option<(Revision, u64)> {
+    pub(crate) fn pop_deleted(&self, kept: usize, forgotten: u64) -> Option<(Revision, Database, u64)> {
         let mut deleted = lock(&self.deleted);
-        let Reverse((revision, _)) = deleted.peek()?;
+        let Reverse((revision, ..)) = deleted.peek()?;
         if deleted.len() <= kept && *revision > forgotten {
             return None;
         }
-        deleted.pop().map(|Reverse((revision, hash))| (Revision(revision), hash))
+        deleted.pop().map(|Reverse((revision, database, hash))| (Revision(revision), database, hash))
     }
 }

@@ -88,6 +88,10 @@
 //! {table, before, since} is installed, and gets its revision inside SEQ. A get resolves it first. Every commit looks inside SEQ
 //! whether the root it began under is still the newest; if not, it begins again (`index/root` draws the states).
 //!
+//! **Databases.** Each of the sixteen has an index of its own, with its own root. All share SEQ, the journal and the memory
+//! limit. A commit locks database by database, the lowest first, and checks the root of each. A clear of several databases gives
+//! all their new roots one revision.
+//!
 //! **Chosen keys.** A bucket far too full for chance makes all keys move to a table that a keyed hash orders. Bucket by bucket:
 //! the words are stored in their new homes, then the old bucket is marked as moved, and whoever meets the mark goes on to the
 //! next root (`index/rehash`).
@@ -146,6 +150,7 @@ mod commit_order;
 mod condition;
 mod config;
 mod current;
+mod databases;
 mod decide;
 mod engine;
 mod evict;
@@ -157,6 +162,7 @@ mod frequency_sketch;
 mod history;
 mod index;
 mod journal;
+mod key_map;
 mod known_past;
 mod load;
 mod member;
@@ -217,7 +223,7 @@ pub use recover::Loading;
 pub use replicated_log::ReplicatedLog;
 pub use schedule::Schedule;
 pub use snapshot::{SnapshotRun, Snapshotted};
-pub use stats::{Operations, Stats, Totals, Watching};
+pub use stats::{DatabaseTotals, Operations, Stats, Totals, Watching};
 pub use store::{Engine, Worker};
 pub use transaction::{Update, View};
 pub use watch::Watch;

@@ -5,9 +5,9 @@
 use std::sync::atomic::AtomicUsize;
 
 use kvd_journal::{COPIED_BYTES_MIN, Content, Entry, Error, Group, History, Snapshot, Stamp, Version};
-use kvd_types::{Effect, Expiry, Revision};
+use kvd_types::{Database, Effect, Expiry, Key, Revision};
 
-use crate::index::{Change, Depth, Draft, Hashed, ReadPoints, Removal, SHARED_BYTES};
+use crate::index::{Change, Depth, Draft, Hashed, Index, ReadPoints, Removal, SHARED_BYTES};
 use crate::planted::{self, Bug};
 use crate::reclaim::{Guard, Trash};
 use crate::stats::Delta;
@@ -112,7 +112,7 @@ pub(crate) fn block(engine: &Engine, worker: &mut Worker, groups: &[Group], part
     for group in groups {
         group.effects(|stamp, effect| {
             match effect {
-                Effect::Clear(_) => window.clear(stamp.revision),
+                Effect::Clear(database) => window.clear(database, stamp.revision),
                 effect => window.add(stamp, effect),
             }
             Ok(())
@@ -151,11 +151,11 @@ impl<'e, 'b> Window<'e, 'b> {
     }
 
     /// Keys that are older than the clear go, with all that is kept of them. Those of a fuzzy snapshot that are newer stay.
-    fn clear(&mut self, revision: Revision) {
+    fn clear(&mut self, database: Database, revision: Revision) {
         self.apply();
         let (store, worker) = (self.store, &mut *self.worker);
         store.history.begin_at(revision);
-        let mut walk = Walk::new(store, worker);
+        let mut walk = Walk::new(store, worker, database);
         loop {
             let mut older = Vec::new();
             let found = walk.histories(store, worker, Depth::default(), |key, past| {
@@ -163,12 +163,12 @@ impl<'e, 'b> Window<'e, 'b> {
                     older.push(key.to_vec());
                 }
             });
-            older.iter().for_each(|key| erase(store, worker, key, &mut self.delta));
+            older.iter().for_each(|key| erase(store, worker, store.index_of(database), key, &mut self.delta));
             match found {
                 Ok(true) => {}
                 Ok(false) => return,
                 // What is gone already is not found again.
-                Err(_) => walk = Walk::new(store, worker),
+                Err(_) => walk = Walk::new(store, worker, database),
             }
         }
     }
@@ -190,24 +190,38 @@ fn apply(store: &Store, worker: &mut Worker, part: Part, effects: &[(Stamp, Effe
     let mut keys: Vec<Hashed<'_>> = Vec::with_capacity(effects.len());
     let mut own: Vec<&(Stamp, Effect<'_>)> = Vec::with_capacity(effects.len());
     for one in effects {
-        let (Effect::Put { key, .. } | Effect::Delete { key, .. }) = &one.1 else {
-            unreachable!("a clear is no effect on a key")
-        };
-        let key = store.index.hash(key.as_bytes());
+        let key = store.hash(key_of(&one.1));
         if part.has(key) {
             keys.push(key);
             own.push(one);
         }
     }
     let guard = worker.reader.pin();
-    store.index.prefetch(&keys, &guard);
+    store.by_database(&keys, |at| key_of(&own[at].1).database(), |index, keys| index.prefetch(keys, &guard));
     let mut own = own.into_iter();
+    let mut counted = Vec::with_capacity(keys.len());
     keys.retain(|key| {
         let (stamp, effect) = own.next().expect("one for each key");
-        apply_one(store, &guard, &mut worker.trash, *key, *stamp, effect, delta)
+        let is_counted = apply_one(store, &guard, &mut worker.trash, *key, *stamp, effect, delta);
+        counted.extend(is_counted.then(|| key_of(effect).database()));
+        is_counted
     });
     drop(guard);
-    commit::keep_house(store, worker, &keys);
+    store.by_database(&keys, |at| counted[at], |index, keys| commit::resize(index, worker, keys));
+    commit::keep_house(store, worker);
+}
+
+fn key_of<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
+    let (Effect::Put { key, .. } | Effect::Delete { key, .. }) = effect else {
+        unreachable!("a clear is no effect on a key")
+    };
+    key
+}
+
+/// The index that a key is loaded into, which is in use from now on.
+fn index_for<'s>(store: &'s Store, key: &Key<'_>) -> &'s Index {
+    store.in_use.add(key.database());
+    store.index_of(key.database())
 }
 
 /// An effect on one key counts unless the key has this revision or a higher one. Returns whether the key came or went. Where
@@ -221,8 +235,9 @@ fn apply_one(
     effect: &Effect<'_>,
     delta: &mut Delta,
 ) -> bool {
-    let home = store.index.lock(store.index.newest(guard), key, guard);
-    let (target, newest) = home.find(&store.index, key, guard);
+    let index = index_for(store, key_of(effect));
+    let home = index.lock(index.newest(guard), key, guard);
+    let (target, newest) = home.find(index, key, guard);
     let has = target.map_or(Revision(0), |target| target.head_revision(guard));
     let is_newer = has < stamp.revision || planted::is_at_disk(Bug::ReplayedByPlace);
     if !is_newer || newest.is_none() && matches!(effect, Effect::Delete { .. }) {
@@ -241,10 +256,10 @@ fn apply_one(
         Effect::Clear(_) => unreachable!("a clear is no effect on a key"),
     };
     let expiry = if let Effect::Put { expires_at_ms, .. } = effect { expires_at_ms.map(Expiry::Wall) } else { None };
-    delta.replace(newest.map(|version| version.record), &change);
+    delta.of(index.database).replace(newest.map(|version| version.record), &change);
     let target = target.unwrap_or_else(|| {
         home.reserve(1, guard);
-        home.vacant(&store.index, key, guard)
+        home.vacant(index, key, guard)
     });
     if store.history.is_loaded() {
         let Depth { older, forgotten } = store.depth();
@@ -252,12 +267,12 @@ fn apply_one(
         target.set_revision(stamp.revision, guard);
         target.settle(&ReadPoints::of_nobody(older, forgotten), guard, trash);
         if let Some(revision) = target.deleted_at(guard) {
-            store.history.note_deleted(revision, target.hash());
+            store.history.note_deleted(revision, index.database, target.hash());
         }
     } else if let Some(record) = target.replace(change, stamp.revision) {
         trash.retire(record.into_garbage());
     }
-    target.account(&store.index, expiry, guard)
+    target.account(index, expiry, guard)
 }
 
 /// A key with its older versions, as many as are kept.
@@ -287,36 +302,39 @@ fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mu
     };
     let changes: Vec<(Revision, Change)> = versions.iter().rev().map(change).collect();
     let newest = &changes.last().expect("there is one").1;
-    delta.replace(None, newest);
+    let index = index_for(store, &key);
+    delta.of(index.database).replace(None, newest);
     let expiry = match newest {
         Change::Put(draft) => draft.record().expiry(),
         Change::Delete(_) => None,
     };
-    let hashed = store.index.hash(key.as_bytes());
+    let hashed = index.hash(key.as_bytes());
     let guard = worker.reader.pin();
-    let home = store.index.lock(store.index.newest(&guard), hashed, &guard);
+    let home = index.lock(index.newest(&guard), hashed, &guard);
     home.reserve(1, &guard);
-    let target = home.vacant(&store.index, hashed, &guard);
+    let target = home.vacant(index, hashed, &guard);
     target.fill(changes.into_iter(), is_cut, &guard);
     if let Some(revision) = target.deleted_at(&guard) {
-        store.history.note_deleted(revision, target.hash());
+        store.history.note_deleted(revision, index.database, target.hash());
     }
-    let counted = target.account(&store.index, expiry, &guard);
+    let counted = target.account(index, expiry, &guard);
     drop(home);
     drop(guard);
-    commit::keep_house(store, worker, &[hashed][..usize::from(counted)]);
+    commit::resize(index, worker, &[hashed][..usize::from(counted)]);
+    commit::keep_house(store, worker);
 }
 
 /// Nothing of the key stays.
-fn erase(store: &Store, worker: &mut Worker, key: &[u8], delta: &mut Delta) {
-    let hashed = store.index.hash(key);
+fn erase(store: &Store, worker: &mut Worker, index: &Index, key: &[u8], delta: &mut Delta) {
+    let hashed = index.hash(key);
     let guard = worker.reader.pin();
-    let home = store.index.lock(store.index.newest(&guard), hashed, &guard);
-    let (Some(target), newest) = home.find(&store.index, hashed, &guard) else { return };
-    delta.replace(newest.map(|version| version.record), &Change::Delete(Removal::default()));
+    let home = index.lock(index.newest(&guard), hashed, &guard);
+    let (Some(target), newest) = home.find(index, hashed, &guard) else { return };
+    delta.of(index.database).replace(newest.map(|version| version.record), &Change::Delete(Removal::default()));
     target.erase(&guard, &mut worker.trash);
-    let counted = target.account(&store.index, None, &guard);
+    let counted = target.account(index, None, &guard);
     drop(home);
     drop(guard);
-    commit::keep_house(store, worker, &[hashed][..usize::from(counted)]);
+    commit::resize(index, worker, &[hashed][..usize::from(counted)]);
+    commit::keep_house(store, worker);
 }

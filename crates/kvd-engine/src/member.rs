@@ -79,6 +79,12 @@ impl Engine {
         self.parts().sequence.lead();
     }
 
+    /// Whether this store's own commits may change databases 1 to 15. They may until this says otherwise. A refused commit
+    /// gets [`OlderMember`](kvd_types::Error::OlderMember).
+    pub fn allow_databases(&self, is_allowed: bool) {
+        self.parts().in_use.allow_others(is_allowed);
+    }
+
     /// Whether commits are another store's.
     pub fn follows(&self) -> bool {
         self.parts().sequence.follows()

@@ -77,9 +77,9 @@ pub(crate) struct Memory {
 impl Memory {
     pub(crate) fn of(store: &Store, reader: &mut Reader) -> Memory {
         let guard = reader.pin();
-        let held = store.index.held_bytes(&guard);
+        let held = store.held_bytes(&guard);
         let (retired, watched) = (store.collector.retired_bytes(), store.changes.bytes());
-        let keys = store.sequence.used_bytes() + store.index.bytes(&guard);
+        let keys = store.sequence.used_bytes() + store.index_bytes(&guard);
         let queue = store.sequence.queue_bytes();
         let fixed = queue + store.buffers.bytes() + watched + store.transactions_bytes();
         // Frequencies take the less, the fewer keys there are.

@@ -29,8 +29,8 @@ const HELD_SHARE: u64 = 8;
 /// Buckets re-keyed in one slice.
 const MOVED_AT_ONCE: usize = 1_024;
 
-/// What a store without keys takes at most, in bytes: an index of one bucket, a line of frequencies.
-const EMPTY_STORE_BYTES: u64 = 1 << 10;
+/// What a database without keys takes at most, in bytes: an index of one bucket, a line of frequencies.
+const EMPTY_DATABASE_BYTES: u64 = 1 << 10;
 
 impl Engine {
     /// Most bytes of memory that one write may take: what the limit leaves when all keys are gone. `u64::MAX` without a limit.
@@ -43,7 +43,7 @@ impl Engine {
 fn write_bytes_max(store: &Store) -> u64 {
     match store.memory_max.get() {
         u64::MAX => u64::MAX,
-        max => max.saturating_sub(EMPTY_STORE_BYTES),
+        max => max.saturating_sub(EMPTY_DATABASE_BYTES * store.in_use.iter().count() as u64),
     }
 }
 

@@ -1,6 +1,8 @@
 //! What happens when memory is full, and what is known of the use of keys where some are evicted then. Which keys go is decided
 //! by `evict`.
 
+use kvd_types::Database;
+
 use crate::access_log::{AccessLog, Taker};
 use crate::frequency_sketch::Frequency;
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering, lock};
@@ -32,13 +34,15 @@ pub(crate) struct Chooser {
     /// One for each worker.
     takers: Vec<Taker>,
     pub(crate) frequency: Frequency,
-    /// The hash at which the next step begins.
-    pub(crate) from: u64,
+    /// For each database the hash at which the next step begins; none when this round has come to its end.
+    pub(crate) from: [Option<u64>; Database::COUNT],
 }
 
 impl Eviction {
     pub(crate) fn new(policy: MemoryPolicy) -> Eviction {
-        let chooser = || Mutex::new(Chooser { takers: Vec::new(), frequency: Frequency::new(), from: 0 });
+        let chooser = || {
+            Mutex::new(Chooser { takers: Vec::new(), frequency: Frequency::new(), from: [Some(0); Database::COUNT] })
+        };
         Eviction { chooser: (policy == MemoryPolicy::Evict).then(chooser), bytes: AtomicU64::new(0) }
     }
 

@@ -13,7 +13,7 @@ use kvd_types::{
 use crate::index::{Change, Draft, Record, Removal, SHARED_BYTES, Version};
 use crate::modify;
 use crate::moment::Moment;
-use crate::stats::Delta;
+use crate::stats::DatabaseDelta;
 
 /// What a key is to hold.
 pub(crate) enum Mutation<'c> {
@@ -147,7 +147,7 @@ impl Demand {
     }
 }
 
-impl Delta {
+impl DatabaseDelta {
     /// What a key held goes, and what it changes to comes.
     pub(crate) fn replace(&mut self, gone: Option<Record<'_>>, change: &Change) {
         if let Some(record) = gone {

@@ -45,7 +45,7 @@ pub(crate) fn find(
     let mut held = store.remainders.reserve(room, store.sequence.used_bytes(), store.memory_max.get());
     loop {
         // A walk needs all keys in one order.
-        rehash::move_all_at(store, worker, At(pinned.revision));
+        rehash::move_all_at(store, worker, list.prefix.database(), At(pinned.revision));
         let mut nearest = Nearest { list, after, names: BTreeMap::new(), bytes: 0, room: held.bytes(), is_whole: true };
         // Where keys have moved to another order meanwhile, it begins again.
         if walk(store, worker, &mut nearest, pinned)?.is_ok() {
@@ -64,7 +64,8 @@ fn walk(
     pinned: &Pinned,
 ) -> Result<Result<(), Reordered>, Error> {
     let horizon = At(pinned.revision);
-    let is_keyed = store.index.is_keyed(horizon, &worker.reader.pin());
+    let index = store.index_of(nearest.list.prefix.database());
+    let is_keyed = index.is_keyed(horizon, &worker.reader.pin());
     let mut from = Some(0);
     let mut looked_at = 0;
     for bucket in 1_usize.. {
@@ -72,7 +73,7 @@ fn walk(
         // Unpinned between buckets: a long walk keeps no memory from being freed.
         let guard = worker.reader.pin();
         let mut found = Vec::new();
-        from = match store.index.walk(at, is_keyed, horizon, &mut found, &guard) {
+        from = match index.walk(at, is_keyed, horizon, &mut found, &guard) {
             Ok(next) => next,
             Err(reordered) => return Ok(Err(reordered)),
         };

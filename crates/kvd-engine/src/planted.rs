@@ -48,6 +48,10 @@ pub enum Bug {
     MovedBeforeStored,
     /// A commit doesn't look inside SEQ whether the store was cleared meanwhile.
     RootNotChecked,
+    /// A commit over several databases checks the root of the first alone.
+    OtherRootsNotChecked,
+    /// A clear passes over a database that got its first key while the clear was under way.
+    NewDatabaseNotCleared,
     /// A reader that meets a bucket whose keys have moved takes them for missing.
     MovedTakenForMissing,
     /// VISIBLE is loaded once for a batch of gets.

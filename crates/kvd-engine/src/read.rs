@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvd_types::{Cursor, Entry, Error, Expiry, Key, List, Now, Page, PageItem, Reply, Revision};
+use kvd_types::{Cursor, Database, Entry, Error, Expiry, Key, List, Now, Page, PageItem, Reply, Revision};
 
 use crate::commit_order::Visible;
-use crate::index::{At, Hashed, Horizon, Newest, Reordered, Seen, Version};
+use crate::index::{At, Hashed, Horizon, Index, Newest, Reordered, Seen, Version};
 use crate::pinned::Pinned;
 use crate::reclaim::Guard;
 use crate::rehash;
@@ -76,8 +76,8 @@ pub(crate) fn alive(version: Version<'_>, now: Now) -> bool {
 
 /// One key, as readers see it. `now` was loaded before.
 #[inline(always)]
-fn find<'g>(store: &Store, key: Hashed<'_>, now: Now, guard: &'g Guard<'_>) -> Option<Found<'g>> {
-    let version = store.index.get(key, Visible(&store.sequence), guard)?;
+fn find<'g>(store: &Store, index: &Index, key: Hashed<'_>, now: Now, guard: &'g Guard<'_>) -> Option<Found<'g>> {
+    let version = index.get(key, Visible(&store.sequence), guard)?;
     alive(version, now).then_some(Found(version))
 }
 
@@ -91,8 +91,9 @@ pub(crate) fn get_with<R>(
     let guard = worker.reader.pin();
     // First of all: a key that is alive at an earlier time was alive when the get began.
     let now = store.sequence.clocks.readers();
-    let key = store.index.hash(key);
-    let found = find(store, key, now, &guard);
+    let index = store.index_of(Database::ZERO);
+    let key = index.hash(key);
+    let found = find(store, index, key, now, &guard);
     worker.counters.get(found.is_some());
     worker.uses.note(key.fast());
     take(found)
@@ -102,20 +103,22 @@ pub(crate) fn get_with<R>(
 pub(crate) fn get_many(
     store: &Store,
     worker: &mut Worker,
+    database: Database,
     keys: &[&[u8]],
     mut take: impl FnMut(usize, Option<Found<'_>>),
 ) {
+    let index = store.index_of(database);
     let guard = worker.reader.pin();
     let mut hits = 0;
     for (chunk, keys) in keys.chunks(BATCH_KEYS).enumerate() {
         let mut hashed = [Hashed::NONE; BATCH_KEYS];
         let hashed = &mut hashed[..keys.len()];
-        hashed.iter_mut().zip(keys).for_each(|(hashed, key)| *hashed = store.index.hash(key));
-        store.index.prefetch(hashed, &guard);
+        hashed.iter_mut().zip(keys).for_each(|(hashed, key)| *hashed = index.hash(key));
+        index.prefetch(hashed, &guard);
         for (at, key) in hashed.iter().enumerate() {
             // Afresh for each: a later get of the batch must not be of an earlier time than what it sees.
             let now = store.sequence.clocks.readers();
-            let found = find(store, *key, now, &guard);
+            let found = find(store, index, *key, now, &guard);
             hits += usize::from(found.is_some());
             worker.uses.note(key.fast());
             take(chunk * BATCH_KEYS + at, found);
@@ -127,12 +130,14 @@ pub(crate) fn get_many(
 /// Asks for the memory of at most [`BATCH_KEYS`] keys, which are about to be used.
 pub(crate) fn prefetch<'k>(store: &Store, worker: &mut Worker, keys: impl Iterator<Item = &'k Key<'k>>) {
     let mut hashed = [Hashed::NONE; BATCH_KEYS];
+    let mut databases = [Database::ZERO; BATCH_KEYS];
     let mut count = 0;
-    for (hashed, key) in hashed.iter_mut().zip(keys) {
-        *hashed = store.index.hash(key.as_bytes());
+    for key in keys.take(BATCH_KEYS) {
+        (hashed[count], databases[count]) = (store.hash(key), key.database());
         count += 1;
     }
-    store.index.prefetch(&hashed[..count], &worker.reader.pin());
+    let guard = worker.reader.pin();
+    store.by_database(&hashed[..count], |at| databases[at], |index, hashed| index.prefetch(hashed, &guard));
 }
 
 pub(crate) fn get(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Reply {
@@ -146,14 +151,15 @@ pub(crate) fn peek(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Reply {
 /// Inlined: a get is short enough for the copy of its answer to show.
 #[inline(always)]
 fn look(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) -> Reply {
-    let key = store.index.hash(key.as_bytes());
+    let index = store.index_of(key.database());
+    let key = index.hash(key.as_bytes());
     let guard = worker.reader.pin();
-    let mut found = find(store, key, store.sequence.clocks.readers(), &guard);
+    let mut found = find(store, index, key, store.sequence.clocks.readers(), &guard);
     let mut missing_at = Revision(0);
     if found.is_none() {
         // A miss is told with a revision: that of before a second look. Later ones may have brought the key.
         missing_at = store.sequence.visible();
-        found = find(store, key, store.sequence.clocks.readers(), &guard);
+        found = find(store, index, key, store.sequence.clocks.readers(), &guard);
     }
     let entry = found.map(|found| found.entry());
     drop(guard);
@@ -168,13 +174,13 @@ fn look(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) -> Repl
 /// What a key holds, for mistakes to be planted: as of before anything is locked.
 pub(crate) fn too_early(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Option<Entry> {
     let guard = worker.reader.pin();
-    find(store, store.index.hash(key.as_bytes()), store.sequence.clocks.readers(), &guard).map(|found| found.entry())
+    get_at(store, key, Visible(&store.sequence), store.sequence.clocks.readers(), &guard).map(|found| found.entry())
 }
 
 /// How long the value of a key is, for an estimate.
 pub(crate) fn value_len(store: &Store, worker: &mut Worker, key: &Key<'_>) -> usize {
     let guard = worker.reader.pin();
-    let newest = store.index.get(store.index.hash(key.as_bytes()), Newest, &guard);
+    let newest = store.index_of(key.database()).get(store.hash(key), Newest, &guard);
     newest.map_or(0, |version| version.record.value_len())
 }
 
@@ -184,8 +190,8 @@ pub(crate) fn multi_get(
     keys: &[Key<'_>],
     require_all: bool,
 ) -> Result<Reply, Error> {
-    let keys: &[Hashed<'_>] = &hash_all(store, worker, keys);
-    if keys.len() <= COLLECT_KEYS_MAX {
+    let keys = &hash_all(store, worker, keys);
+    if keys.hashed.len() <= COLLECT_KEYS_MAX {
         for _ in 0..COLLECT_ROUNDS {
             let guard = worker.reader.pin();
             if let Some((revision, found)) = collect(store, keys, &guard) {
@@ -198,17 +204,33 @@ pub(crate) fn multi_get(
     multi_get_at(store, worker, keys, require_all, ReadPoint::new(store).pinned())
 }
 
+/// Keys of any databases, and their hashes.
+pub(crate) struct HashedKeys<'k> {
+    keys: &'k [Key<'k>],
+    hashed: Vec<Hashed<'k>>,
+}
+
+impl<'k> HashedKeys<'k> {
+    fn iter(&self) -> impl Iterator<Item = (Database, Hashed<'k>)> {
+        self.keys.iter().map(Key::database).zip(self.hashed.iter().copied())
+    }
+
+    fn prefetch(&self, store: &Store, guard: &Guard<'_>) {
+        store.by_database(&self.hashed, |at| self.keys[at].database(), |index, hashed| index.prefetch(hashed, guard));
+    }
+}
+
 /// The keys of a multi-get, which are uses of them.
-pub(crate) fn hash_all<'k>(store: &Store, worker: &mut Worker, keys: &'k [Key<'_>]) -> Vec<Hashed<'k>> {
-    let hashed: Vec<_> = keys.iter().map(|key| store.index.hash(key.as_bytes())).collect();
+pub(crate) fn hash_all<'k>(store: &Store, worker: &mut Worker, keys: &'k [Key<'_>]) -> HashedKeys<'k> {
+    let hashed: Vec<_> = keys.iter().map(|key| store.hash(key)).collect();
     hashed.iter().for_each(|key| worker.uses.note(key.fast()));
-    hashed
+    HashedKeys { keys, hashed }
 }
 
 pub(crate) fn multi_get_at(
     store: &Store,
     worker: &mut Worker,
-    keys: &[Hashed<'_>],
+    keys: &HashedKeys<'_>,
     require_all: bool,
     pinned: &Pinned,
 ) -> Result<Reply, Error> {
@@ -222,21 +244,25 @@ pub(crate) fn multi_get_at(
 }
 
 /// All keys as of the revision and time of `pinned`.
-fn read_at<'g>(store: &Store, keys: &[Hashed<'_>], pinned: &Pinned, guard: &'g Guard<'_>) -> Vec<Option<Found<'g>>> {
-    store.index.prefetch(keys, guard);
-    let read = |key: &Hashed<'_>| {
-        let version = store.index.get(*key, At(pinned.revision), guard)?;
+fn read_at<'g>(store: &Store, keys: &HashedKeys<'_>, pinned: &Pinned, guard: &'g Guard<'_>) -> Vec<Option<Found<'g>>> {
+    keys.prefetch(store, guard);
+    let read = |(database, key)| {
+        let version = store.index_of(database).get(key, At(pinned.revision), guard)?;
         alive(version, pinned.now).then_some(Found(version))
     };
     keys.iter().map(read).collect()
 }
 
 /// All keys twice. If both passes found the same, that is the state at the highest revision seen, and at one time.
-fn collect<'g>(store: &Store, keys: &[Hashed<'_>], guard: &'g Guard<'_>) -> Option<(Revision, Vec<Option<Found<'g>>>)> {
+fn collect<'g>(
+    store: &Store,
+    keys: &HashedKeys<'_>,
+    guard: &'g Guard<'_>,
+) -> Option<(Revision, Vec<Option<Found<'g>>>)> {
     let (now, visible_before) = (store.sequence.clocks.readers(), store.sequence.visible());
-    store.index.prefetch(keys, guard);
+    keys.prefetch(store, guard);
     let visible = Visible(&store.sequence);
-    let look = |key: &Hashed<'_>| store.index.look(*key, visible, guard);
+    let look = |(database, key)| store.index_of(database).look(key, visible, guard);
     let first: Vec<Seen<'g>> = keys.iter().map(look).collect();
     let mut revision = store.sequence.visible();
     if !keys.iter().zip(&first).all(|(key, first)| first.is_same(&look(key).recount())) {
@@ -284,12 +310,13 @@ pub(crate) fn list(store: &Store, worker: &mut Worker, list: &List<'_>) -> Resul
 }
 
 pub(crate) fn list_at(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) -> Result<Page, Error> {
-    if list.cursor.is_some_and(|cursor| cursor.epoch != store.walks) {
+    let database = list.prefix.database();
+    if list.cursor.is_some_and(|cursor| cursor.epoch != store.walks(database)) {
         return Err(Error::StaleCursor);
     }
     loop {
         // A walk needs all keys in one order.
-        rehash::move_all_at(store, worker, At(pinned.revision));
+        rehash::move_all_at(store, worker, database, At(pinned.revision));
         match page(store, worker, list, pinned) {
             Ok(page) => {
                 pinned.check()?;
@@ -303,8 +330,9 @@ pub(crate) fn list_at(store: &Store, worker: &mut Worker, list: &List<'_>, pinne
 }
 
 fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) -> Result<Page, Reordered> {
-    let horizon = At(pinned.revision);
-    let is_keyed = store.index.is_keyed(horizon, &worker.reader.pin());
+    let (horizon, database) = (At(pinned.revision), list.prefix.database());
+    let (index, epoch) = (store.index_of(database), store.walks(database));
+    let is_keyed = index.is_keyed(horizon, &worker.reader.pin());
     if list.cursor.is_some_and(|cursor| cursor.is_keyed != is_keyed) {
         return Err(Reordered);
     }
@@ -316,11 +344,11 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
         // Unpinned between buckets: a long page keeps no memory from being freed.
         let guard = worker.reader.pin();
         let mut found = Vec::new();
-        let next = store.index.walk(from, is_keyed, horizon, &mut found, &guard)?;
+        let next = index.walk(from, is_keyed, horizon, &mut found, &guard)?;
         for (hash, version) in found {
             // Never between equal hashes: a cursor can't tell them apart.
             if budget.is_spent() && last_hash != Some(hash) {
-                page.cursor = Some(Cursor { epoch: store.walks, next_hash: hash, is_keyed });
+                page.cursor = Some(Cursor { epoch, next_hash: hash, is_keyed });
                 return Ok(page);
             }
             last_hash = Some(hash);
@@ -329,7 +357,7 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
             if alive(version, pinned.now) && record.key().starts_with(list.prefix.as_bytes()) {
                 budget.items = budget.items.saturating_sub(1);
                 budget.bytes = budget.bytes.saturating_sub(record.key().len() + record.value_len());
-                let key = Key::new(record.key().to_vec()).expect("was a key when it was stored");
+                let key = Key::new(record.key().to_vec()).expect("was a key when it was stored").in_database(database);
                 page.items.push(PageItem { key, entry: record.entry(version.revision) });
             }
         }
@@ -338,7 +366,7 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
         budget.records = budget.records.saturating_sub(RECORDS_PER_BUCKET);
         let Some(next) = next else { return Ok(page) };
         if budget.is_spent() {
-            page.cursor = Some(Cursor { epoch: store.walks, next_hash: next, is_keyed });
+            page.cursor = Some(Cursor { epoch, next_hash: next, is_keyed });
             return Ok(page);
         }
         from = next;
@@ -383,11 +411,22 @@ impl Drop for ReadPoint<'_> {
 /// One key as of a read point, for transactions.
 pub(crate) fn get_at<'g>(
     store: &Store,
+    key: &Key<'_>,
+    horizon: impl Horizon,
+    now: Now,
+    guard: &'g Guard<'_>,
+) -> Option<Found<'g>> {
+    get_in(store.index_of(key.database()), key.as_bytes(), horizon, now, guard)
+}
+
+/// The same by the key's bytes.
+pub(crate) fn get_in<'g>(
+    index: &Index,
     key: &[u8],
     horizon: impl Horizon,
     now: Now,
     guard: &'g Guard<'_>,
 ) -> Option<Found<'g>> {
-    let version = store.index.get(store.index.hash(key), horizon, guard)?;
+    let version = index.get(index.hash(key), horizon, guard)?;
     alive(version, now).then_some(Found(version))
 }

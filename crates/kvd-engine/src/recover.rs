@@ -15,7 +15,7 @@ use kvd_journal::{
     Disk, ENTRY_BYTES, Error, Group, Jump, Load, Options, Policy, Recovery, Replayed, Report, Share, SharedState,
     Snapshot,
 };
-use kvd_types::{Epoch, Now, Revision};
+use kvd_types::{Database, Epoch, Now, Revision};
 
 use crate::commit_order::Visibility;
 use crate::config::Config;
@@ -171,7 +171,8 @@ impl Load for Loader<'_> {
             let values = snapshot.entries_bytes().saturating_sub(keys * (ENTRY_BYTES - load::RECORD_BYTES));
             memory::check_loaded(values + keys * index::KEY_BYTES, config.memory_bytes_max)?;
         }
-        let engine = Engine::to_load(config, keys);
+        // A snapshot does not tell how many keys each database has: then the indexes grow as the keys come.
+        let engine = Engine::to_load(config, if snapshot.has_databases() { 0 } else { keys });
         // One without history knows nothing of before.
         engine.parts().history.begin_at(snapshot.past().map_or(snapshot.revision(), |past| past.begins));
         self.loading.entries_total = keys;
@@ -291,7 +292,8 @@ impl Replay {
     fn end(mut self) -> Result<Engine, Error> {
         self.end_tail()?;
         self.settle()?;
-        self.engine.parts().index.end_loading(&self.engine.worker().reader.pin());
+        let (store, mut worker) = (self.engine.parts(), self.engine.worker());
+        Database::all().for_each(|database| store.index_of(database).end_loading(&worker.reader.pin()));
         Ok(self.engine)
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kvd_types::{Key, ListSorted, Now, Revision};
+use kvd_types::{Database, Key, ListSorted, Now, Revision};
 
 use crate::buffers::Buffers;
 use crate::pinned::Pinned;
@@ -75,11 +75,11 @@ impl Names {
         self.found.iter().map(|(name, within)| &**within.as_ref().unwrap_or(name))
     }
 
-    /// Takes the first name out.
-    pub(crate) fn take_first(&mut self) -> Option<Key<'static>> {
+    /// Takes the first name out, as a key of this database.
+    pub(crate) fn take_first(&mut self, database: Database) -> Option<Key<'static>> {
         let (name, within) = self.found.pop_first()?;
         self.bytes -= cost(&name, within.as_deref());
-        Some(Key::new(name.into_vec()).expect("the begin of a key is one"))
+        Some(Key::new(name.into_vec()).expect("the begin of a key is one").in_database(database))
     }
 
     /// They are of no use any more: what follows is to be found anew.
@@ -151,7 +151,7 @@ struct Kept {
 
 /// What is left of one list.
 struct Remainder {
-    prefix: Box<[u8]>,
+    prefix: Key<'static>,
     delimiter: Option<Box<[u8]>>,
     /// The place that they begin behind.
     after: Box<[u8]>,
@@ -166,7 +166,7 @@ impl Remainder {
     fn is_of(&self, list: &ListSorted<'_>, state: State) -> bool {
         self.state == state
             && list.after.as_ref().is_some_and(|after| *self.after == *after.as_bytes())
-            && *self.prefix == *list.prefix.as_bytes()
+            && self.prefix == list.prefix
             && self.delimiter.as_deref() == list.delimiter.as_ref().map(|delimiter| delimiter.as_bytes())
     }
 }
@@ -188,7 +188,7 @@ impl Remainders {
 
     /// Keeps names for the page that comes `after` this place. Returns their number.
     pub(crate) fn keep(&self, list: &ListSorted<'_>, after: &[u8], state: State, mut names: Names) -> u64 {
-        let (prefix, after): (Box<[u8]>, Box<[u8]>) = (list.prefix.as_bytes().into(), after.into());
+        let (prefix, after): (_, Box<[u8]>) = (list.prefix.borrow().into_owned(), after.into());
         let delimiter: Option<Box<[u8]>> = list.delimiter.as_ref().map(|delimiter| delimiter.as_bytes().into());
         let texts = prefix.len() + after.len() + delimiter.as_ref().map_or(0, |delimiter| delimiter.len());
         names.count(REMAINDER_OVERHEAD_BYTES + texts);

@@ -11,7 +11,7 @@ use kvd_journal::{
     BatchSize, Content, Encoded, Entry, Error, History, Purged, Purpose, SharedState, SnapshotWriter, Snapshots,
     Version,
 };
-use kvd_types::{Key, Now, Revision};
+use kvd_types::{Database, Key, Now, Revision};
 
 use crate::commit;
 use crate::index::{self, Past};
@@ -93,26 +93,27 @@ impl Engine {
     ) -> Result<(), Error> {
         let store = self.store(worker);
         let mut writer = snapshots.begin_copy(index, store.keeps_history())?;
-        let (mut walk, now) = (Walk::new(store, worker), store.sequence.now());
+        let (mut walk, now) = (Walk::new(store, worker, Database::ZERO), store.sequence.now());
         loop {
-            let mut added = Ok(());
+            let (mut added, database) = (Ok(()), walk.database);
             let walked = if store.keeps_history() {
                 walk.histories(store, worker, store.depth(), |key, past| {
                     if added.is_ok() {
-                        let history = history(key, past, now);
+                        let history = history(database, key, past, now);
                         added = history.iter().try_for_each(|history| writer.add_history(history));
                     }
                 })
             } else {
                 walk.bucket(store, worker, |version| {
                     if added.is_ok() {
-                        added = writer.add(&entry(version, now));
+                        added = writer.add(&entry(database, version, now));
                     }
                 })
             };
             added?;
             match walked {
                 Ok(true) => {}
+                Ok(false) if walk.next_database(store, worker) => {}
                 Ok(false) => break,
                 Err(_) => unreachable!("a store that nobody changes keeps its order"),
             }
@@ -128,7 +129,7 @@ impl Engine {
         if journal.has_snapshot_begun.swap(true, Ordering::AcqRel) {
             return Ok(None);
         }
-        let (engine, walk) = (self.clone(), Walk::new(store, worker));
+        let (engine, walk) = (self.clone(), Walk::new(store, worker, Database::ZERO));
         let mut run = SnapshotRun { engine, writer: None, walk, bytes: 0, sets: 0, reign: 0, first };
         run.begin(worker)?;
         Ok(Some(run))
@@ -155,7 +156,7 @@ impl SnapshotRun {
             true => journal.snapshots.begin_with_history(begin)?,
             false => journal.snapshots.begin(begin)?,
         });
-        self.walk = Walk::new(store, worker);
+        self.walk = Walk::new(store, worker, Database::ZERO);
         Ok(())
     }
 
@@ -167,14 +168,16 @@ impl SnapshotRun {
         let (mut entries, mut histories) = (Vec::new(), Vec::new());
         for _ in 0..buckets {
             let store = self.engine.store(worker);
-            let now = store.sequence.now();
+            let (now, database) = (store.sequence.now(), self.walk.database);
             let walked = if store.keeps_history() {
-                self.walk.histories(store, worker, store.depth(), |key, past| histories.extend(history(key, past, now)))
+                self.walk.histories(store, worker, store.depth(), |key, past| {
+                    histories.extend(history(database, key, past, now))
+                })
             } else {
-                self.walk.bucket(store, worker, |version| entries.push(entry(version, now)))
+                self.walk.bucket(store, worker, |version| entries.push(entry(database, version, now)))
             };
             let Ok(has_more) = walked else {
-                // A key must not come twice: all of it again. A store turns to the other order once.
+                // A key must not come twice: all of it again. A database turns to the other order once.
                 self.begin(worker)?;
                 entries.clear();
                 histories.clear();
@@ -184,7 +187,7 @@ impl SnapshotRun {
             let writer = self.writer.as_mut().expect("it has begun");
             entries.drain(..).try_for_each(|entry| writer.add(&entry))?;
             histories.drain(..).try_for_each(|history| writer.add_history(&history))?;
-            if !has_more {
+            if !has_more && !self.walk.next_database(store, worker) {
                 return Ok(false);
             }
         }
@@ -260,14 +263,14 @@ fn commit_nothing(store: &Store, journal: &Journal) -> u64 {
     0
 }
 
-fn key_of(bytes: &[u8]) -> Key<'static> {
-    Key::new(bytes.to_vec()).expect("was a key when it was stored")
+fn key_of(database: Database, bytes: &[u8]) -> Key<'static> {
+    Key::new(bytes.to_vec()).expect("was a key when it was stored").in_database(database)
 }
 
-fn entry(version: index::Version<'_>, now: Now) -> Entry<'static> {
+fn entry(database: Database, version: index::Version<'_>, now: Now) -> Entry<'static> {
     let entry = version.record.entry(version.revision);
     Entry {
-        key: key_of(version.record.key()),
+        key: key_of(database, version.record.key()),
         value: entry.value,
         content_type: entry.content_type,
         expires_at_ms: entry.expiry.map(|expiry| now.wall_ms_at(expiry)),
@@ -276,7 +279,7 @@ fn entry(version: index::Version<'_>, now: Now) -> Entry<'static> {
 }
 
 /// None of a key of which nothing is kept.
-fn history(key: &[u8], past: &Past<'_>, now: Now) -> Option<History<'static>> {
+fn history(database: Database, key: &[u8], past: &Past<'_>, now: Now) -> Option<History<'static>> {
     let version = |kept: &index::Kept<'_>| {
         let (time_ms, content) = match kept.content {
             index::Content::Gone(removal) => (removal.time_ms, Content::Gone(removal.reason)),
@@ -293,13 +296,14 @@ fn history(key: &[u8], past: &Past<'_>, now: Now) -> Option<History<'static>> {
     if planted::is_at_disk(Bug::SnapshotWithoutPast) {
         versions.truncate(1);
     }
-    (!versions.is_empty()).then(|| History { key: key_of(key), versions, is_cut: past.is_cut })
+    (!versions.is_empty()).then(|| History { key: key_of(database, key), versions, is_cut: past.is_cut })
 }
 
 /// What is known of the past beside the keys.
 fn past(store: &Store) -> kvd_journal::Past {
     let (mut reader, _trash) = store.collector.join();
-    let cleared = store.index.cleared_at(&reader.pin());
+    // A snapshot has one begin for all databases. The latest one claims nothing that is not known.
+    let cleared = store.indexes().map(|index| index.cleared_at(&reader.pin())).max().unwrap_or_default();
     let begins = store.history_begin(store.depth(), cleared);
     kvd_journal::Past { begins, jumps: store.history.jumps().to_vec() }
 }

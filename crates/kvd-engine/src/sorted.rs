@@ -10,10 +10,10 @@
 
 use kvd_types::{Error, Key, ListSorted, ListValues, PageItem, Reply, SortedPage};
 
-use crate::index::{At, Hashed, SHARED_BYTES};
+use crate::index::{At, Hashed, Index, SHARED_BYTES};
 use crate::names::{self, PAGE_BYTES_MAX};
 use crate::pinned::Pinned;
-use crate::read::{BATCH_KEYS, ReadPoint, get_at};
+use crate::read::{BATCH_KEYS, ReadPoint, get_in};
 use crate::remainders::{Names, State};
 use crate::store::{Engine, Store, Worker};
 
@@ -86,19 +86,20 @@ impl Filling<'_> {
 
     /// Takes what `names` lead to. Returns whether some of it has no room on this page.
     fn fill(&mut self, store: &Store, worker: &mut Worker, names: &mut Names, pinned: &Pinned) -> bool {
+        let index = store.index_of(self.list.prefix.database());
         for turn in 0_usize.. {
             if turn % BATCH_KEYS == 0 {
-                prefetch(store, worker, names);
+                prefetch(index, worker, names);
             }
             let Some((name, key, is_folder)) = names.first() else { break };
             let guard = worker.reader.pin();
-            let Some(found) = get_at(store, key, At(pinned.revision), pinned.now, &guard) else {
+            let Some(found) = get_in(index, key, At(pinned.revision), pinned.now, &guard) else {
                 if is_folder {
                     // Other keys may lie in it, which only a walk finds.
                     names.forget();
                     break;
                 }
-                self.gone = names.take_first();
+                self.gone = names.take_first(index.database);
                 continue;
             };
             let cost = self.cost(name, found.value().len(), is_folder);
@@ -109,7 +110,7 @@ impl Filling<'_> {
             self.bytes += cost;
             let entry = (!is_folder).then(|| found.entry());
             drop(guard);
-            match (names.take_first(), entry) {
+            match (names.take_first(index.database), entry) {
                 (Some(key), Some(entry)) => self.page.items.push(PageItem { key, entry }),
                 (folder, _) => self.page.prefixes.extend(folder),
             }
@@ -125,14 +126,14 @@ impl Filling<'_> {
 }
 
 /// Asks for the memory of the keys that are looked up next.
-fn prefetch(store: &Store, worker: &mut Worker, names: &Names) {
+fn prefetch(index: &Index, worker: &mut Worker, names: &Names) {
     let mut hashed = [Hashed::NONE; BATCH_KEYS];
     let mut count = 0;
     for (hashed, key) in hashed.iter_mut().zip(names.keys()) {
-        *hashed = store.index.hash(key);
+        *hashed = index.hash(key);
         count += 1;
     }
-    store.index.prefetch(&hashed[..count], &worker.reader.pin());
+    index.prefetch(&hashed[..count], &worker.reader.pin());
 }
 
 impl Engine {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvd_types::{Command, Revision};
+use kvd_types::{Command, Database, Revision};
 
 use crate::sync::{AtomicU64, Mutex, Ordering, lock};
 
@@ -14,6 +14,8 @@ pub struct Stats {
     pub operations: Operations,
     /// Of the store as of `revision`.
     pub totals: Totals,
+    /// The same for each database, by its number.
+    pub databases: [DatabaseTotals; Database::COUNT],
     /// The newest commit.
     pub revision: Revision,
     /// Who watches the store's commits.
@@ -31,6 +33,26 @@ pub struct Watching {
     pub watches: u64,
     /// Watches that lost their place since the process began: they were slower than the commits.
     pub lagged: u64,
+}
+
+/// Sizes of what one database stores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DatabaseTotals {
+    /// Keys that have a value, with expired ones that were not swept yet.
+    pub keys: u64,
+    /// Those among them that have an expiry.
+    pub expires: u64,
+    /// Lengths of their keys together.
+    pub key_bytes: u64,
+    /// Lengths of their values together.
+    pub value_bytes: u64,
+}
+
+impl DatabaseTotals {
+    pub(crate) fn of(totals: Totals) -> DatabaseTotals {
+        let Totals { keys, expiring, key_bytes, value_bytes, .. } = totals;
+        DatabaseTotals { keys, expires: expiring, key_bytes, value_bytes }
+    }
 }
 
 /// Sizes of what is stored.
@@ -77,7 +99,17 @@ impl Totals {
         self.key_bytes + self.value_bytes + self.record_bytes
     }
 
-    pub(crate) fn apply(&mut self, delta: &Delta) {
+    /// With the keys of another database.
+    pub(crate) fn and(mut self, other: &Totals) -> Totals {
+        self.keys += other.keys;
+        self.expiring += other.expiring;
+        self.key_bytes += other.key_bytes;
+        self.value_bytes += other.value_bytes;
+        self.record_bytes += other.record_bytes;
+        self
+    }
+
+    pub(crate) fn apply(&mut self, delta: &DatabaseDelta) {
         let add = |total: &mut u64, change: i64| {
             *total = total.checked_add_signed(change).expect("nothing goes that did not come");
         };
@@ -89,9 +121,39 @@ impl Totals {
     }
 }
 
-/// A change of the sizes: what came and what went.
-#[derive(Clone, Copy, Debug, Default)]
+/// A change of the sizes, for each database that is changed.
+#[derive(Debug, Default)]
 pub(crate) struct Delta {
+    /// Apart from the others, so that a commit in one database allocates nothing.
+    first: Option<DatabaseDelta>,
+    others: Vec<DatabaseDelta>,
+}
+
+impl Delta {
+    /// The part of a database, which counts as changed from now on.
+    #[inline]
+    pub(crate) fn of(&mut self, database: Database) -> &mut DatabaseDelta {
+        let empty = DatabaseDelta { database, ..DatabaseDelta::default() };
+        let first = self.first.get_or_insert(empty);
+        if first.database == database {
+            return first;
+        }
+        let at = self.others.iter().position(|part| part.database == database).unwrap_or_else(|| {
+            self.others.push(empty);
+            self.others.len() - 1
+        });
+        &mut self.others[at]
+    }
+
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &DatabaseDelta> {
+        self.first.iter().chain(&self.others)
+    }
+}
+
+/// What came and what went in one database.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DatabaseDelta {
+    pub(crate) database: Database,
     pub(crate) keys: i64,
     /// Those among them that have an expiry.
     pub(crate) expiring: i64,

@@ -1,10 +1,10 @@
 //! The parts of a store, and what each thread brings: the ground floor. Below it lie the parts' states, each in a file of its
 //! own; above it the steps that use several of them. Knows no step.
 
-use std::sync::{Arc, OnceLock, atomic};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic};
 
 use kvd_journal::{ENTRY_BYTES, Space};
-use kvd_types::{Epoch, Error, Limits, Now, Revision};
+use kvd_types::{Database, Databases, Epoch, Error, Key, Limits, Now, Revision};
 
 use crate::access_log::AccessLog;
 use crate::awaited::Awaited;
@@ -12,16 +12,17 @@ use crate::buffers::Buffers;
 use crate::change_feed::ChangeFeed;
 use crate::commit_order::{CommitOrder, PINS_AT_FIRST};
 use crate::config::Config;
-use crate::index::{Depth, Index, ReadPoints, Shape};
+use crate::databases::InUse;
+use crate::index::{Depth, Hashed, Index, ReadPoints, Shape};
 use crate::journal::Journal;
 use crate::known_past::History;
 use crate::memory_policy::Eviction;
 use crate::moment::Moment;
 use crate::position::Position;
-use crate::reclaim::{Collector, Reader, Trash};
+use crate::reclaim::{Collector, Guard, Reader, Trash};
 use crate::remainders::Remainders;
 use crate::stats::{Counters, Registry};
-use crate::sync::{AtomicBool, AtomicU64, Ordering};
+use crate::sync::{AtomicBool, Ordering};
 use crate::unsettled::Settling;
 use crate::waiting::Waiting;
 
@@ -34,14 +35,14 @@ pub struct Engine(pub(crate) Arc<Store>);
 
 /// The parts of an engine.
 pub(crate) struct Store {
-    pub(crate) index: Index,
+    /// One for each database.
+    indexes: [Index; Database::COUNT],
+    pub(crate) in_use: InUse,
     pub(crate) sequence: CommitOrder,
     pub(crate) collector: Arc<Collector>,
     pub(crate) settling: Settling,
     pub(crate) history: History,
     pub(crate) epoch: Epoch,
-    /// Names the order of walks in cursors: that of this store under this hash key, which another run does not have.
-    pub(crate) walks: Epoch,
     pub(crate) limits: Limits,
     /// Where commits go; none where someone else takes them, or nobody. Set once, before anyone commits.
     pub(crate) durable: OnceLock<Journal>,
@@ -61,8 +62,9 @@ pub(crate) struct Store {
     /// under a model checker: it orders nothing, and would only multiply the schedules.
     pub(crate) transactions_bytes: atomic::AtomicU64,
     pub(crate) default_ttl_ms: Option<u64>,
-    /// Where the next sweep begins: a hash.
-    pub(crate) sweep_from: AtomicU64,
+    /// Where the next sweep begins: a database and a hash. The standard library's mutex also under a model checker: it orders
+    /// nothing.
+    sweep_from: Mutex<(Database, u64)>,
     pub(crate) registry: Registry,
     /// Set once, by `close`.
     pub(crate) closed: AtomicBool,
@@ -91,6 +93,8 @@ pub struct Worker {
     pub(crate) is_applying: bool,
     /// Whether someone waits for its walks over all keys; none where that is not to be asked.
     pub(crate) awaited: Option<Awaited>,
+    /// While this is set, a commit is refused with a conflict if one of these databases was changed after this revision.
+    pub(crate) unchanged: Option<(Databases, Revision)>,
 }
 
 /// Most bytes of memory, `u64::MAX` for as many as there are. The standard library's atomic also under a model checker, as it
@@ -142,7 +146,7 @@ impl Engine {
         Engine::with(config, None)
     }
 
-    /// An empty store that is to be loaded, and will have so many keys at least.
+    /// An empty store that is to be loaded, and will have so many keys at least in database 0.
     pub(crate) fn to_load(config: Config, keys: u64) -> Engine {
         let engine = Engine::with(config, Some(keys));
         // Nobody reads until it is resumed: all is visible, so that what history lets go of goes.
@@ -151,16 +155,20 @@ impl Engine {
     }
 
     fn with(config: Config, to_load: Option<u64>) -> Engine {
-        let index = Index::new(Shape { buckets_max: config.segment_buckets_max }, config.hash_key, to_load);
-        let walks = Epoch(config.epoch.0 ^ index.hash(b"").fast() as u32);
+        let shape = Shape { buckets_max: config.segment_buckets_max };
+        let indexes = std::array::from_fn(|number| {
+            let database = Database::new(number as u8).expect("there is an index for each database");
+            let to_load = to_load.map(|keys| if database == Database::ZERO { keys } else { 0 });
+            Index::new(database, shape, config.hash_key, to_load)
+        });
         Engine(Arc::new(Store {
-            index,
+            indexes,
+            in_use: InUse::default(),
             sequence: CommitOrder::new(config.visibility, config.history, config.transactions_max, config.journal),
             collector: Collector::new(),
             settling: Settling::default(),
             history: History::new(config.history > 0 && config.history_loaded, config.history_deleted_max),
             epoch: config.epoch,
-            walks,
             limits: config.limits,
             durable: OnceLock::new(),
             waiting: Waiting::default(),
@@ -172,7 +180,7 @@ impl Engine {
             buffers: config.buffers,
             transactions_bytes: atomic::AtomicU64::new(0),
             default_ttl_ms: config.default_ttl_ms,
-            sweep_from: AtomicU64::new(0),
+            sweep_from: Mutex::default(),
             registry: Registry::default(),
             closed: AtomicBool::new(false),
             failed: AtomicBool::new(false),
@@ -186,7 +194,20 @@ impl Engine {
         let points = ReadPoints { points: Vec::with_capacity(PINS_AT_FIRST + 2), ..ReadPoints::default() };
         let (store, space, position) = (Arc::clone(&self.0), Space::default(), Position::NONE);
         let (request_bytes, is_applying, awaited) = (0, false, None);
-        Worker { store, counters, uses, reader, trash, space, points, position, request_bytes, is_applying, awaited }
+        Worker {
+            store,
+            counters,
+            uses,
+            reader,
+            trash,
+            space,
+            points,
+            position,
+            request_bytes,
+            is_applying,
+            awaited,
+            unchanged: None,
+        }
     }
 
     /// The store, for callers without a worker.
@@ -212,6 +233,61 @@ pub(crate) fn watch_bytes(wanted: u64, memory_bytes_max: u64) -> u64 {
 }
 
 impl Store {
+    #[inline(always)]
+    pub(crate) fn index_of(&self, database: Database) -> &Index {
+        // The remainder spares a get the bounds check.
+        &self.indexes[database.index() % Database::COUNT]
+    }
+
+    /// The indexes of the databases in use.
+    pub(crate) fn indexes(&self) -> impl Iterator<Item = &Index> {
+        self.in_use.iter().map(|database| self.index_of(database))
+    }
+
+    /// A key with its hash in the index of its database.
+    #[inline]
+    pub(crate) fn hash<'k>(&self, key: &'k Key<'_>) -> Hashed<'k> {
+        self.index_of(key.database()).hash(key.as_bytes())
+    }
+
+    /// Shows each index its own keys, in their order, the lowest database first. `database_of` takes a key's position.
+    #[inline]
+    pub(crate) fn by_database<'s>(
+        &'s self,
+        keys: &[Hashed<'_>],
+        database_of: impl Fn(usize) -> Database,
+        mut visit: impl FnMut(&'s Index, &[Hashed<'_>]),
+    ) {
+        let positions = 0..keys.len();
+        let databases: Databases = positions.clone().map(&database_of).collect();
+        if !keys.is_empty() && databases == database_of(0).into() {
+            return visit(self.index_of(database_of(0)), keys);
+        }
+        for database in databases.iter() {
+            let own = positions.clone().filter(|at| database_of(*at) == database);
+            visit(self.index_of(database), &own.map(|at| keys[at]).collect::<Vec<_>>());
+        }
+    }
+
+    /// Names the order of a database's walks in cursors. Another database, store or run has another order.
+    pub(crate) fn walks(&self, database: Database) -> Epoch {
+        Epoch(self.epoch.0 ^ self.index_of(database).hash(b"").fast() as u32)
+    }
+
+    pub(crate) fn sweep_from(&self) -> MutexGuard<'_, (Database, u64)> {
+        self.sweep_from.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Bytes of the indexes, without the records.
+    pub(crate) fn index_bytes(&self, guard: &Guard<'_>) -> u64 {
+        self.indexes().map(|index| index.bytes(guard)).sum()
+    }
+
+    /// Bytes of versions beside the newest, and of cleared keys that are still read.
+    pub(crate) fn held_bytes(&self, guard: &Guard<'_>) -> u64 {
+        self.indexes().map(|index| index.held_bytes(guard)).sum()
+    }
+
     /// # Errors
     /// [`Error::Closed`] once `close` was called.
     pub(crate) fn check_open(&self) -> Result<(), Error> {
@@ -256,7 +332,7 @@ impl Store {
             return newest;
         }
         let (mut reader, _trash) = self.collector.join();
-        newest + self.index.held_bytes(&reader.pin())
+        newest + self.held_bytes(&reader.pin())
     }
 
     /// The time of a commit as its versions keep it: by the system clock.

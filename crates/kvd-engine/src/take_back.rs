@@ -41,11 +41,13 @@ impl Engine {
         let (_, queued) = self.seal();
 
         let guard = worker.reader.pin();
-        let (visible, data_bytes) = (store.sequence.visible(), store.sequence.used_bytes());
-        let cleared = match planted::is(Bug::ClearStays) {
-            true => None,
-            false => store.index.take_clears_back(visible, data_bytes, &guard, &mut worker.trash),
-        };
+        let (visible, sizes) = (store.sequence.visible(), store.sequence.enter().databases());
+        let mut cleared = Vec::new();
+        for index in store.indexes().filter(|_| !planted::is(Bug::ClearStays)) {
+            let data_bytes = sizes[index.database.index()].data_bytes();
+            let before = index.take_clears_back(visible, data_bytes, &guard, &mut worker.trash);
+            cleared.extend(before.map(|before| (index.database, before)));
+        }
         drop(guard);
         let mut delta = Delta::default();
         for batch in sealed.iter().chain(&queued) {
@@ -61,7 +63,9 @@ impl Engine {
             }
         }
         store.history.take_back(visible);
-        store.sequence.take_back(cleared, &if planted::is(Bug::TakenBackUncounted) { Delta::default() } else { delta });
+        store
+            .sequence
+            .take_back(&cleared, &if planted::is(Bug::TakenBackUncounted) { Delta::default() } else { delta });
 
         if !planted::is(Bug::TakenBackAtOnce) {
             store.collector.wait_for_readers();
@@ -74,19 +78,20 @@ impl Engine {
 
 /// A key may be named by several commits: the first time all of its versions go that have to.
 fn take_key_back(store: &Store, worker: &mut Worker, key: &Key<'_>, delta: &mut Delta) {
-    let hashed = store.index.hash(key.as_bytes());
+    let index = store.index_of(key.database());
+    let hashed = index.hash(key.as_bytes());
     let guard = worker.reader.pin();
-    let home = store.index.lock(store.index.newest(&guard), hashed, &guard);
-    let (Some(target), _) = home.find(&store.index, hashed, &guard) else { return };
+    let home = index.lock(index.newest(&guard), hashed, &guard);
+    let (Some(target), _) = home.find(index, hashed, &guard) else { return };
     // Under the lock, as every commit does.
     store.sequence.enter().read_points(&mut worker.points);
     let restored = target.take_back(&worker.points, &guard, &mut worker.trash);
-    delta.restore(restored.gone, restored.back);
+    delta.of(index.database).restore(restored.gone, restored.back);
     if let Some(revision) = restored.waits {
-        store.settling.note(revision, target.hash());
+        store.settling.note(revision, index.database, target.hash());
     }
     // Remembered already, but by another hash if the key has moved since.
     if let Some(revision) = target.deleted_at(&guard).filter(|_| store.keeps_history()) {
-        store.history.note_deleted(revision, target.hash());
+        store.history.note_deleted(revision, index.database, target.hash());
     }
 }

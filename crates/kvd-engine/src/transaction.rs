@@ -3,7 +3,6 @@
 //!
 //! Whatever an answer tells of a key, that it was there or was not, is a read: the commit asks that it still holds.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -13,6 +12,7 @@ use kvd_types::{Command, Condition, Delete, Entry, Error, Key, List, Page, Reply
 use crate::commit::Committed;
 use crate::current::Current;
 use crate::index::{At, Newest};
+use crate::key_map::KeyMap;
 use crate::moment::Moment;
 use crate::mutation::Demand;
 use crate::overlay::{self, Overlay, Write};
@@ -50,9 +50,9 @@ impl Point {
         let guard = worker.reader.pin();
         let horizon = At(self.pinned.revision);
         let found = if planted::is(Bug::UpdateReadsNewest) {
-            read::get_at(&self.store, key.as_bytes(), Newest, self.pinned.now, &guard)
+            read::get_at(&self.store, key, Newest, self.pinned.now, &guard)
         } else {
-            read::get_at(&self.store, key.as_bytes(), horizon, self.pinned.now, &guard)
+            read::get_at(&self.store, key, horizon, self.pinned.now, &guard)
         };
         let entry = found.map(|found| found.entry());
         drop(guard);
@@ -115,7 +115,7 @@ impl View {
     pub fn get(&self, engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         self.0.store(engine, worker);
         let entry = self.0.read(worker, key)?;
-        worker.uses.note(self.0.store.index.hash(key.as_bytes()).fast());
+        worker.uses.note(self.0.store.hash(key).fast());
         worker.counters.get(entry.is_some());
         Ok(entry)
     }
@@ -133,7 +133,7 @@ impl View {
 pub struct Update {
     point: Point,
     /// Every key that was read or is to be written.
-    keys: BTreeMap<Key<'static>, Remembered>,
+    keys: KeyMap<Remembered>,
     memory: Memory,
     /// What the commit counts.
     tally: Tally,
@@ -173,7 +173,7 @@ impl Drop for Memory {
 impl Update {
     pub(crate) fn begin(store: &Arc<Store>) -> Result<Update, Error> {
         let memory = Memory { store: Arc::clone(store), bytes: 0 };
-        Ok(Update { point: Point::begin(store, true)?, keys: BTreeMap::new(), memory, tally: Tally::default() })
+        Ok(Update { point: Point::begin(store, true)?, keys: KeyMap::new(), memory, tally: Tally::default() })
     }
 
     /// The revision that is read.
@@ -282,7 +282,7 @@ impl Update {
     }
 
     fn own(&self, key: &Key<'_>) -> Option<&Write> {
-        self.keys.get(key.as_bytes())?.write.as_ref()
+        self.keys.get(key)?.write.as_ref()
     }
 
     fn moment(&self) -> Moment {
@@ -299,7 +299,7 @@ impl Update {
 
     /// Takes an own write back.
     fn put_back(&mut self, key: &Key<'_>, write: Option<Write>) {
-        let remembered = self.keys.get_mut(key.as_bytes()).expect("it was written");
+        let remembered = self.keys.get_mut(key).expect("it was written");
         let after = write.as_ref().map_or(0, Write::value_len);
         let before = std::mem::replace(&mut remembered.write, write).map_or(0, |write| write.value_len());
         self.memory.set(self.memory.bytes - before + after);
@@ -309,7 +309,7 @@ impl Update {
     /// to be written changes its length.
     fn room_for(&self, key: &Key<'_>, before: usize, after: usize) -> Result<usize, Error> {
         let limits = &self.point.store.limits;
-        let is_new = !self.keys.contains_key(key.as_bytes());
+        let is_new = self.keys.get(key).is_none();
         limits.check_batch_items(self.keys.len() + usize::from(is_new))?;
         let bytes = self.memory.bytes - before + after + if is_new { key.len() } else { 0 };
         limits.check_batch_bytes(bytes)?;
@@ -329,7 +329,7 @@ impl Update {
         let Update { point, keys, memory, mut tally } = self;
         // What was read is judged by its revision: nothing is read here any more, and nothing kept that the commit replaces.
         drop((point, memory));
-        let has_writes = keys.values().any(|remembered| remembered.write.is_some());
+        let has_writes = keys.iter().any(|(_, remembered)| remembered.write.is_some());
         let committed = match readable {
             Ok(()) if has_writes => commit(store, worker, &keys, &mut tally).map(|committed| committed.revision),
             other => other.map(|()| revision),
@@ -347,7 +347,7 @@ impl Update {
 fn commit(
     store: &Store,
     worker: &mut Worker,
-    keys: &BTreeMap<Key<'_>, Remembered>,
+    keys: &KeyMap<Remembered>,
     tally: &mut Tally,
 ) -> Result<Committed, Error> {
     let is_locked = |remembered: &Remembered| remembered.write.is_some() || !planted::is(Bug::ReadSetUnlocked);

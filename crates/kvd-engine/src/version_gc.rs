@@ -1,6 +1,8 @@
 //! Letting go of versions that nobody reads any more: of keys that were overwritten while somebody read there, of what was
 //! cleared, and of the history of deleted keys. Which versions may go is decided by `index`.
 
+use kvd_types::Database;
+
 use crate::index::ReadPoints;
 use crate::store::{Store, Worker};
 
@@ -13,22 +15,23 @@ pub(crate) fn settle_due(store: &Store, worker: &mut Worker, keys: usize) -> boo
         return false;
     }
     for _ in 0..keys {
-        let Some(hash) = store.settling.pop(store.sequence.oldest_read_point()) else { return false };
-        settle_one(store, worker, hash);
+        let Some((database, hash)) = store.settling.pop(store.sequence.oldest_read_point()) else { return false };
+        settle_one(store, worker, database, hash);
     }
     true
 }
 
 /// Settles the keys with this hash. Without any lock held, unpinned.
-pub(crate) fn settle_one(store: &Store, worker: &mut Worker, hash: u64) {
+pub(crate) fn settle_one(store: &Store, worker: &mut Worker, database: Database, hash: u64) {
+    let index = store.index_of(database);
     let guard = worker.reader.pin();
     let copy = |points: &mut ReadPoints| store.sequence.enter().read_points(points);
-    let left = store.index.settle_hash(hash, &mut worker.points, copy, &guard, &mut worker.trash);
-    let (visible, cleared_at) = (store.sequence.visible(), store.index.cleared_at(&guard));
+    let left = index.settle_hash(hash, &mut worker.points, copy, &guard, &mut worker.trash);
+    let (visible, cleared_at) = (store.sequence.visible(), index.cleared_at(&guard));
     drop(guard);
     // A key of before a clear that may be taken back is to be looked at again.
     if let Some(revision) = left.max((cleared_at > visible).then_some(visible)) {
-        store.settling.note(revision, hash);
+        store.settling.note(revision, database, hash);
     }
     worker.trash.tidy();
 }
@@ -37,11 +40,15 @@ pub(crate) fn settle_one(store: &Store, worker: &mut Worker, hash: u64) {
 /// be taken back, and keys of before it that wait have to wait on.
 fn settle_roots(store: &Store, worker: &mut Worker) -> bool {
     let guard = worker.reader.pin();
-    if store.index.is_settling_due(store.sequence.oldest_read_point(), &guard) {
-        let copy = |points: &mut ReadPoints| store.sequence.enter().read_points(points);
-        store.index.settle_roots(&mut worker.points, copy, &guard, &mut worker.trash);
+    let mut are_seen = true;
+    for index in store.indexes() {
+        if index.is_settling_due(store.sequence.oldest_read_point(), &guard) {
+            let copy = |points: &mut ReadPoints| store.sequence.enter().read_points(points);
+            index.settle_roots(&mut worker.points, copy, &guard, &mut worker.trash);
+        }
+        are_seen &= index.cleared_at(&guard) <= store.sequence.visible();
     }
-    store.index.cleared_at(&guard) <= store.sequence.visible()
+    are_seen
 }
 
 /// Lets go of the history of keys that were deleted so long ago. Without any lock held, unpinned.
@@ -59,10 +66,10 @@ pub(crate) fn forget_some(store: &Store, worker: &mut Worker) -> bool {
 
 fn forget(store: &Store, worker: &mut Worker, kept: usize) -> bool {
     let mut has_forgotten = false;
-    while let Some((revision, hash)) = store.history.pop_deleted(kept, store.depth().forgotten) {
+    while let Some((revision, database, hash)) = store.history.pop_deleted(kept, store.depth().forgotten) {
         // Before its versions go, so that who misses one sees why.
         store.sequence.forget(revision);
-        settle_one(store, worker, hash);
+        settle_one(store, worker, database, hash);
         has_forgotten = true;
     }
     has_forgotten

@@ -4,9 +4,12 @@
 //! # Source
 //! `docs/format.md`, "Batches".
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kvd_types::{ContentType, Effect, Key, Reason, Revision};
+mod decode;
 
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use kvd_types::{ContentType, Database, Effect, Key, Reason, Revision};
+
+pub(crate) use self::decode::{EffectHead, decode_effect, decode_effect_head};
 use crate::batch_size::{BatchSize, TIME_BYTES, TooLarge};
 use crate::journal_space::Reservation;
 
@@ -58,6 +61,8 @@ pub struct Encoded {
     pub(crate) bytes: Bytes,
     /// The large values, shared with whoever else has them: each with where in `bytes` it stands.
     pub(crate) shared: Vec<(usize, Bytes)>,
+    /// Some effect is of another database than 0.
+    pub(crate) has_databases: bool,
 }
 
 /// A commit on its way into the journal.
@@ -122,13 +127,14 @@ impl Encoded {
         effects: impl IntoIterator<Item = &'a Effect<'k>>,
     ) -> (Result<Encoded, TooLarge>, BytesMut) {
         let (mut shared, mut shared_len) = (Vec::new(), 0);
-        let mut count = 0_u32;
+        let (mut count, mut has_databases) = (0_u32, false);
         if let Some(time_ms) = time_ms {
             bytes.put_slice(&[TIME, 0, 0, 0]);
             bytes.put_u64_le(time_ms);
             count += 1;
         }
         for effect in effects {
+            has_databases |= database_of(effect) != Database::ZERO;
             if let Some(value) = encode_effect(&mut bytes, effect) {
                 shared_len += value.len();
                 shared.push((bytes.len(), value));
@@ -136,16 +142,22 @@ impl Encoded {
             count += 1;
         }
         let len = bytes.len() + shared_len;
-        let encoded = Encoded::of_parts(bytes.split().freeze(), shared, len, count);
+        let encoded = Encoded::of_parts(bytes.split().freeze(), shared, len, count, has_databases);
         (BatchSize::of(BATCH_HEAD_BYTES + len).check().map(|()| encoded), bytes)
     }
 
     /// Of `len` bytes together, which have so many effects and what is counted with them.
-    pub(crate) fn of_parts(bytes: Bytes, shared: Vec<(usize, Bytes)>, len: usize, count: u32) -> Encoded {
+    pub(crate) fn of_parts(
+        bytes: Bytes,
+        shared: Vec<(usize, Bytes)>,
+        len: usize,
+        count: u32,
+        has_databases: bool,
+    ) -> Encoded {
         let mut head = [0; BATCH_HEAD_BYTES];
         head[8..12].copy_from_slice(&u32_len(len).to_le_bytes());
         head[12..16].copy_from_slice(&count.to_le_bytes());
-        Encoded { head, bytes, shared }
+        Encoded { head, bytes, shared, has_databases }
     }
 
     /// Effects, and what is counted with them.
@@ -199,6 +211,13 @@ impl Encoded {
     }
 }
 
+pub(crate) fn database_of(effect: &Effect<'_>) -> Database {
+    match effect {
+        Effect::Put { key, .. } | Effect::Delete { key, .. } => key.database(),
+        Effect::Clear(database) => *database,
+    }
+}
+
 /// Returns the value that is to follow, if it is so large that it isn't copied.
 fn encode_effect(to: &mut BytesMut, effect: &Effect<'_>) -> Option<Bytes> {
     match effect {
@@ -215,11 +234,11 @@ fn encode_effect(to: &mut BytesMut, effect: &Effect<'_>) -> Option<Bytes> {
                 Reason::Expired => 1,
                 Reason::Evicted => 2,
             };
-            to.put_slice(&[DELETE, reason, 0, 0]);
+            to.put_slice(&[DELETE, reason, 0, key.database().number()]);
             to.put_u32_le(u32_len(key.len()));
             to.put_slice(key.as_bytes());
         }
-        Effect::Clear(_) => to.put_slice(&[CLEAR, 0, 0, 0]),
+        Effect::Clear(database) => to.put_slice(&[CLEAR, 0, 0, database.number()]),
     }
     None
 }
@@ -247,7 +266,7 @@ fn encode_put_head(
     let content_type = content_type.map_or(&[][..], |content_type| content_type.as_bytes());
     let flags = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
     let content_type_len = u8::try_from(content_type.len()).expect("ContentType has at most 255 bytes");
-    to.put_slice(&[PUT, flags, content_type_len, 0]);
+    to.put_slice(&[PUT, flags, content_type_len, key.database().number()]);
     to.put_u32_le(u32_len(key.len()));
     to.put_u32_le(u32_len(value.len()));
     if let Some(at) = expires_at_ms {
@@ -373,11 +392,11 @@ impl<'a> RawBatch<'a> {
         self.items(values).filter_map(move |item| item.map(effect).transpose())
     }
 
-    /// Whether it has a clear, which is alone in its commit.
+    /// Whether it has a clear, whose commit has clears alone.
     pub(crate) fn has_clear(mut self) -> bool {
         while self.count > 0 {
             match self.next_head() {
-                Ok(Some(EffectHead::Clear)) => return true,
+                Ok(Some(EffectHead::Clear(_))) => return true,
                 // Another effect of the same commit is none either.
                 Ok(Some(_)) if !self.is_entry => return false,
                 Ok(Some(EffectHead::Put { value_len, .. })) if take(&mut self.bytes, value_len).is_ok() => {}
@@ -387,88 +406,6 @@ impl<'a> RawBatch<'a> {
             }
         }
         false
-    }
-}
-
-/// The next effect.
-///
-/// # Errors
-/// What is wrong with it, although its checksum is right.
-pub(crate) fn decode_effect<'a>(values: Values<'_>, from: &mut &'a [u8]) -> Result<Effect<'a>, &'static str> {
-    decode_effect_head(from)?.with_value(|len| take(from, len).map(|value| values.of(value)))
-}
-
-/// An effect as it lies in its batch, but for the value of a put, which follows.
-pub(crate) enum EffectHead<'a> {
-    Put { key: &'a [u8], content_type: &'a [u8], expires_at_ms: Option<u64>, value_len: usize },
-    Delete { key: &'a [u8], reason: Reason },
-    Clear,
-}
-
-impl<'a> EffectHead<'a> {
-    /// None for what is on all keys.
-    pub(crate) fn key(&self) -> Option<&'a [u8]> {
-        match self {
-            EffectHead::Put { key, .. } | EffectHead::Delete { key, .. } => Some(key),
-            EffectHead::Clear => None,
-        }
-    }
-
-    /// The whole effect; `value` is asked for a put's, by its length.
-    pub(crate) fn with_value(
-        self,
-        value: impl FnOnce(usize) -> Result<Bytes, &'static str>,
-    ) -> Result<Effect<'a>, &'static str> {
-        let decode_key = |key: &'a [u8]| Key::new(key).map_err(|_| "a key is too long");
-        match self {
-            EffectHead::Put { key, content_type, expires_at_ms, value_len } => {
-                let key = decode_key(key)?;
-                let content_type = match content_type {
-                    [] => None,
-                    text => Some(ContentType::new(text).map_err(|_| "a content type can't be one")?),
-                };
-                Ok(Effect::Put { key, value: value(value_len)?, content_type, expires_at_ms })
-            }
-            EffectHead::Delete { key, reason } => Ok(Effect::Delete { key: decode_key(key)?, reason }),
-            EffectHead::Clear => Ok(Effect::Clear(kvd_types::Database::ZERO)),
-        }
-    }
-}
-
-/// As `decode_effect`, but for a put's value, which is not looked at.
-pub(crate) fn decode_effect_head<'a>(from: &mut &'a [u8]) -> Result<EffectHead<'a>, &'static str> {
-    let (kind, flags, content_type_len, database) = {
-        let head = take(from, 4)?;
-        (head[0], head[1], head[2] as usize, head[3])
-    };
-    if database != 0 {
-        return Err("an effect is of another database than 0, which only a newer kvd has");
-    }
-    match kind {
-        PUT => {
-            let mut lengths = take(from, 8)?;
-            let (key_len, value_len) = (lengths.get_u32_le() as usize, lengths.get_u32_le() as usize);
-            let expires_at_ms = match flags {
-                0 => None,
-                HAS_EXPIRY => Some(take(from, 8)?.get_u64_le()),
-                other if other & TYPE != 0 => return Err("a value is no string, which only a newer kvd has"),
-                _ => return Err("a put has an unknown flag"),
-            };
-            let (key, content_type) = (take(from, key_len)?, take(from, content_type_len)?);
-            Ok(EffectHead::Put { key, content_type, expires_at_ms, value_len })
-        }
-        DELETE if content_type_len == 0 => {
-            let reason = match flags {
-                0 => Reason::Asked,
-                1 => Reason::Expired,
-                2 => Reason::Evicted,
-                _ => return Err("a delete has an unknown reason"),
-            };
-            let key_len = take(from, 4)?.get_u32_le() as usize;
-            Ok(EffectHead::Delete { key: take(from, key_len)?, reason })
-        }
-        CLEAR if flags == 0 && content_type_len == 0 => Ok(EffectHead::Clear),
-        _ => Err("an effect is of an unknown kind"),
     }
 }
 

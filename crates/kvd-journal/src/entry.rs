@@ -5,9 +5,9 @@
 //! `docs/format.md`, "Entries of a replicated log".
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kvd_types::{Effect, Revision};
+use kvd_types::{Database, Effect, Revision};
 
-use crate::batch::{BATCH_HEAD_BYTES, COMMIT, Encoded, NOTE, RawBatch, Stamp, Values, take};
+use crate::batch::{BATCH_HEAD_BYTES, COMMIT, Encoded, NOTE, RawBatch, Stamp, Values, database_of, take};
 use crate::batch_size::{BatchSize, TooLarge};
 
 /// An entry as the log has it.
@@ -45,7 +45,9 @@ impl Encoded {
         bytes.put_slice(&[NOTE, 0, 0, 0]);
         bytes.put_u32_le(u32::try_from(note.len()).unwrap_or(u32::MAX));
         bytes.put_slice(note);
+        let mut has_databases = false;
         for (revision, commit) in commits {
+            has_databases |= commit.has_databases;
             bytes.put_slice(&[COMMIT, 0, 0, 0]);
             bytes.put_u64_le(revision.0);
             let begin = bytes.len();
@@ -56,7 +58,7 @@ impl Encoded {
         }
         let len = bytes.len() + shared_len;
         BatchSize::of(BATCH_HEAD_BYTES + len).check()?;
-        Ok(Encoded::of_parts(bytes.freeze(), shared, len, count))
+        Ok(Encoded::of_parts(bytes.freeze(), shared, len, count, has_databases))
     }
 
     /// An entry as another member or this one's own disk has it: the bytes of [`to_bytes`](Encoded::to_bytes).
@@ -72,15 +74,23 @@ impl Encoded {
         if !batch.is_entry {
             return Err("an entry has no note");
         }
-        let mut has_begun = false;
+        let (mut has_begun, mut has_databases) = (false, false);
         for item in batch.items(Values::Shared(bytes)) {
-            has_begun |= item?.1.is_none();
+            let (_, effect) = item?;
+            has_begun |= effect.is_none();
+            has_databases |= effect.is_some_and(|effect| database_of(&effect) != Database::ZERO);
             if !has_begun {
                 return Err("an effect of an entry is of no commit");
             }
         }
         let count = (&bytes[12..]).get_u32_le();
-        Ok(Encoded::of_parts(bytes.slice(BATCH_HEAD_BYTES..), Vec::new(), bytes.len() - BATCH_HEAD_BYTES, count))
+        Ok(Encoded::of_parts(
+            bytes.slice(BATCH_HEAD_BYTES..),
+            Vec::new(),
+            bytes.len() - BATCH_HEAD_BYTES,
+            count,
+            has_databases,
+        ))
     }
 
     /// All of it in one piece.

@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvd_types::{Effect, Revision};
+use kvd_types::{Database, Effect, Revision};
 
-use crate::batch::{Encoded, RawBatch, Stamp, Values};
+use crate::batch::{Encoded, RawBatch, Stamp, Values, database_of};
 use crate::entry::LogEntry;
 use crate::error::Error;
 use crate::record::Head;
@@ -83,6 +83,16 @@ impl Group {
                 if is_wanted { visit(stamp, effect) } else { Ok(()) }
             })
         })
+    }
+
+    /// Whether some effect is of another database than 0.
+    pub(crate) fn has_databases(&self) -> Result<bool, Error> {
+        let mut has_databases = false;
+        self.effects(|_, effect| {
+            has_databases |= database_of(&effect) != Database::ZERO;
+            Ok(())
+        })?;
+        Ok(has_databases)
     }
 
     /// Reads all of it, and keeps nothing.

@@ -133,7 +133,7 @@ pub use walk::Place;
 pub use writer::{Policy, Writer};
 
 /// The newest version of the format that this crate reads.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 6;
 
 /// What is written where no history is kept: every kvd reads it.
 const FORMAT_PLAIN: u32 = 1;
@@ -143,6 +143,9 @@ const FORMAT_HISTORY: u32 = 2;
 
 /// What a member of a cluster writes: terms, votes, and segments that take back the end of those before.
 const FORMAT_REPLICATED: u32 = 3;
+
+/// Added to each of these in a file that may have other databases than 0, so that an older kvd refuses it.
+const FORMAT_DATABASES_STEP: u32 = 3;
 
 /// How far revisions jump after an unclean stop, and so how far LAST may run ahead of the disk.
 pub const REVISION_JUMP: u64 = 1 << 24;

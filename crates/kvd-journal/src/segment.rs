@@ -23,6 +23,9 @@ const MAGIC: &[u8; 8] = b"kvdjrnl\0";
 /// A segment that is not ready yet.
 const DRAFT: &str = "journal.new";
 
+/// Where the header of a segment or a snapshot has the lowest byte of its version.
+const VERSION_AT: usize = 8;
+
 /// What a segment says of itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -40,8 +43,10 @@ pub(crate) struct Header {
     pub(crate) base: Revision,
     /// A number that only the file tells.
     pub(crate) secret: u32,
-    /// Of which version of the format its records are.
+    /// Of which version of the format its records are, databases aside: 1 to 3.
     pub(crate) format: u32,
+    /// It may have effects of other databases than 0.
+    pub(crate) has_databases: bool,
 }
 
 impl Header {
@@ -67,6 +72,9 @@ impl Header {
         to.put_u32_le(self.secret);
         let sum = crc32c::crc32c(&bytes[..60]);
         bytes[60..].copy_from_slice(&sum.to_le_bytes());
+        if self.has_databases {
+            bytes[VERSION_AT] = with_databases(self.format);
+        }
         bytes
     }
 
@@ -76,10 +84,11 @@ impl Header {
     /// It is damaged, of a newer format, or can't be read.
     pub(crate) fn read(file: &dyn DiskFile, number: u64) -> Result<Header, Error> {
         let name = name(number);
-        let (format, bytes): (_, [u8; HEADER_BYTES as usize]) = read_header(file, &name, MAGIC)?;
+        let (format, has_databases, bytes): (_, _, [u8; HEADER_BYTES as usize]) = read_header(file, &name, MAGIC)?;
         let mut from = &bytes[12..];
         let header = Header {
             format,
+            has_databases,
             epoch: Epoch(from.get_u32_le()),
             number: from.get_u64_le(),
             size: from.get_u64_le(),
@@ -105,13 +114,23 @@ impl Header {
     }
 }
 
-/// The version of a file's format and its first bytes, with magic, version and checksum looked at. The checksum is in the last
-/// four bytes.
+fn with_databases(format: u32) -> u8 {
+    (format + crate::FORMAT_DATABASES_STEP) as u8
+}
+
+/// Says in the header of a file of this format that it may have other databases than 0. The checksum stays that of the header
+/// before. So one byte changes, and neither a power cut nor a reader can find half of the change.
+pub(crate) fn raise_version(file: &dyn DiskFile, format: u32) -> std::io::Result<()> {
+    file.write_at(VERSION_AT as u64, &mut [IoSlice::new(&[with_databases(format)])])
+}
+
+/// A file's format, whether it may have other databases than 0, and its first bytes, with magic, version and checksum looked at.
+/// The checksum is in the last four bytes.
 pub(crate) fn read_header<const N: usize>(
     file: &dyn DiskFile,
     name: &str,
     magic: &[u8; 8],
-) -> Result<(u32, [u8; N]), Error> {
+) -> Result<(u32, bool, [u8; N]), Error> {
     let mut bytes = [0; N];
     if file.size().map_err(Error::reading("measure", name, 0))? < N as u64 {
         return Err(Error::damaged(name, 0, "it is shorter than its header"));
@@ -121,15 +140,18 @@ pub(crate) fn read_header<const N: usize>(
         return Err(Error::damaged(name, 0, "it does not begin as this kind of file does"));
     }
     // Before the checksum: a newer format may have its own in another place.
-    let found = (&bytes[8..]).get_u32_le();
+    let found = (&bytes[VERSION_AT..]).get_u32_le();
     if found > crate::FORMAT {
         return Err(Error::NewerFormat { file: name.to_owned(), found });
     }
+    let has_databases = found > crate::FORMAT_DATABASES_STEP;
+    let format = if has_databases { found - crate::FORMAT_DATABASES_STEP } else { found };
+    bytes[VERSION_AT] = format as u8; // see `raise_version`
     let (said, sum) = ((&bytes[N - 4..]).get_u32_le(), crc32c::crc32c(&bytes[..N - 4]));
     if found == 0 || said != sum {
         return Err(Error::damaged(name, 0, "the checksum of its header is wrong"));
     }
-    Ok((found, bytes))
+    Ok((format, has_databases, bytes))
 }
 
 /// The name of segment `number`.
@@ -171,6 +193,8 @@ pub(crate) struct Place<'a> {
     pub(crate) entropy: u64,
     /// Of which version of the format its records may be.
     pub(crate) format: u32,
+    /// As in [`Header`].
+    pub(crate) has_databases: bool,
     /// Of a replicated log: so it never goes with an older segment.
     pub(crate) hard_state: Option<&'a HardState>,
 }
@@ -182,10 +206,11 @@ impl<'a> Draft<'a> {
     /// A full disk is told as such; what was made then is gone again.
     pub(crate) fn new(disk: &'a dyn Disk, place: Place<'_>, size: u64) -> Result<Draft<'a>, Error> {
         remove_leftover(disk, DRAFT)?;
-        let Place { epoch, number, previous_end, base, entropy, format, hard_state } = place;
+        let Place { epoch, number, previous_end, base, entropy, format, has_databases, hard_state } = place;
         let size = size + hard_state.map_or(0, |(head, _)| head.record_bytes());
         let secret = record::secret(entropy, number);
-        let header = Header { epoch, number, size, filled: HEADER_BYTES, previous_end, base, secret, format };
+        let header =
+            Header { epoch, number, size, filled: HEADER_BYTES, previous_end, base, secret, format, has_databases };
         let file = disk.create(DRAFT).map_err(Error::growing("create", DRAFT, size))?;
         let mut draft = Draft { disk, file, header };
         let allocated = if planted::is(Bug::UnreservedRoom) {

@@ -76,7 +76,16 @@ impl Start {
     /// Where the segment comes, and what of the last one is copied into it.
     fn place<'a>(&self, hard_state: Option<&'a HardState>) -> (Place<'a>, Range<u64>) {
         let Start { epoch, entropy, format, found, .. } = *self;
-        let first = Place { epoch, number: 1, previous_end: 0, base: Revision(0), entropy, format, hard_state };
+        let first = Place {
+            epoch,
+            number: 1,
+            previous_end: 0,
+            base: Revision(0),
+            entropy,
+            format,
+            has_databases: false,
+            hard_state,
+        };
         let Some((header, end)) = &self.tail else { return (first, 0..0) };
         if self.is_replaced {
             let (number, previous_end) = (header.number + 1, end.offset);
@@ -93,6 +102,7 @@ impl Start {
         if place.base < found {
             // Groups are copied, and stay of their version.
             place.format = place.format.max(header.format);
+            place.has_databases = header.has_databases;
         }
         (place, copied)
     }

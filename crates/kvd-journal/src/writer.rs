@@ -20,7 +20,7 @@ use crate::journal_space::{AHEAD_MAX, Reservation, Room};
 use crate::planted::{self, Bug};
 use crate::record::{self, HEAD_BYTES, Head, Kind};
 use crate::recover::Options;
-use crate::segment::{HardState, Header};
+use crate::segment::{self, HEADER_BYTES, HardState, Header};
 use crate::snapshot::Snapshots;
 use crate::start::Start;
 
@@ -235,6 +235,9 @@ impl Writer {
     /// Writes them as one record, and takes them out of `batches`.
     fn append_group(&mut self, batches: &mut Vec<Batch>, appended: &mut Vec<(Revision, Encoded)>) -> Result<(), Error> {
         assert!(batches[0].term == 0 || self.is_replicated(), "only a replicated log has terms");
+        if !self.segment.has_databases && batches.iter().any(|batch| batch.encoded.has_databases) {
+            self.raise_version()?;
+        }
         let mut gathered = std::mem::take(&mut self.gathered);
         let body = gather(batches.iter().flat_map(|batch| batch.encoded.parts()), &mut gathered);
         let body_len: usize = body.iter().map(|part| part.len()).sum();
@@ -263,6 +266,22 @@ impl Writer {
         if let Some(reserved) = reserved {
             reserved.spend(spent);
         }
+        Ok(())
+    }
+
+    /// Says in the segment's header, durably, that other databases than 0 follow. A new segment would take room that no
+    /// commit has reserved.
+    ///
+    /// # Errors
+    /// As `write`.
+    fn raise_version(&mut self) -> Result<(), Error> {
+        let raised = Header { has_databases: true, ..self.segment };
+        if let Err(error) = segment::raise_version(&*self.file, raised.format) {
+            let error = Error::appending(&raised.name(), HEADER_BYTES)(error);
+            return Err(if error.is_passing() { error } else { self.fail(error) });
+        }
+        self.file.sync().map_err(|error| self.fail(Error::io("sync", &raised.name())(error)))?;
+        self.segment = raised;
         Ok(())
     }
 

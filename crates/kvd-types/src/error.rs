@@ -155,6 +155,12 @@ pub enum Error {
          happened; look before you try again"
     )]
     OutcomeUnknown,
+    /// A write to another database than 0, in a cluster of which some member may know no other.
+    #[error(
+        "databases 1 to 15 take writes only once every member of the cluster runs a kvd that has them; nothing was changed. \
+         Upgrade and start all members, or remove those that are gone"
+    )]
+    OlderMember,
     /// The store is stopping.
     #[error("the store is closed")]
     Closed,
@@ -197,6 +203,7 @@ impl Error {
             Error::MemoryFull { .. } | Error::NeverFits { .. } => "memory-full",
             Error::DiskFull { .. } => "disk-full",
             Error::Shortage => "busy",
+            Error::OlderMember => "unsupported",
             Error::JournalFailed => "journal-failed",
             Error::OutcomeUnknown => "outcome-unknown",
             Error::Closed | Error::Abandoned => "closed",

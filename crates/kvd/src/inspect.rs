@@ -12,7 +12,7 @@ use kvd_journal::{
     Checked, Commit, Content, Disk, Error, Group, History, Inspected, Load, Past, RealDisk, Salvaged, Share, Snapshot,
     Version, What, inspect,
 };
-use kvd_types::{Effect, Epoch, Key, Reason};
+use kvd_types::{Database, Effect, Epoch, Key, Reason};
 
 use crate::daemon::{Home, quoted};
 use crate::say;
@@ -184,7 +184,7 @@ fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {
         What::Entries(entries) => {
             writeln!(out, "{} keys", entries.len())?;
             for entry in entries {
-                let key = shown(entry.key.as_bytes());
+                let key = key_shown(&entry.key);
                 write!(out, "{:26}{key} of revision {}, {} bytes", "", entry.revision, entry.value.len())?;
                 print_end(out, entry.expires_at_ms, &entry.value)?;
             }
@@ -244,7 +244,7 @@ fn print_effect(out: &mut impl Write, effect: &Effect<'_>) -> io::Result<()> {
             print_end(out, *expires_at_ms, value)
         }
         Effect::Delete { key, reason } => writeln!(out, "delete {}{}", key_shown(key), why(*reason)),
-        Effect::Clear(_) => writeln!(out, "clear"),
+        Effect::Clear(database) => writeln!(out, "clear{}", database_shown(*database)),
     }
 }
 
@@ -256,7 +256,11 @@ fn print_end(out: &mut impl Write, expires_at_ms: Option<u64>, value: &[u8]) -> 
 }
 
 fn key_shown(key: &Key<'_>) -> String {
-    shown(key.as_bytes())
+    shown(key.as_bytes()) + &database_shown(key.database())
+}
+
+fn database_shown(database: Database) -> String {
+    if database == Database::ZERO { String::new() } else { format!(" in database {database}") }
 }
 
 /// Quoted, with escapes, and cut where it is long.

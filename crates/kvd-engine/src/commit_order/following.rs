@@ -1,6 +1,6 @@
 //! Commits that another store decides: whose may have a revision, and what becomes of those that were never decided.
 
-use kvd_types::{Error, Revision};
+use kvd_types::{Database, Error, Revision};
 
 use super::{CommitOrder, Seq};
 use crate::planted::{self, Bug};
@@ -50,13 +50,14 @@ impl CommitOrder {
         is_of_now.then_some(is_seen)
     }
 
-    /// What readers don't see never was. `cleared` are the sizes before the first clear of that, if there was one, `delta` is
+    /// What readers don't see never was. `cleared` has the sizes of databases before their first such clear, `delta` is
     /// what has changed beside.
-    pub(crate) fn take_back(&self, cleared: Option<Totals>, delta: &Delta) {
+    pub(crate) fn take_back(&self, cleared: &[(Database, Totals)], delta: &Delta) {
         let mut seq = self.enter();
         let visible = self.visible().0;
         (seq.state.last, seq.state.sealed) = (visible, visible);
-        seq.state.totals = cleared.unwrap_or(seq.state.totals);
+        cleared.iter().for_each(|(database, sizes)| seq.set_sizes(*database, *sizes));
+        seq.state.changed_at = seq.state.changed_at.map(|revision| revision.min(Revision(visible)));
         seq.count(delta);
         self.last.store(visible, Ordering::Release); // pairs with the load in `last`
         // After all is as it was, and before any of these revisions is given again.

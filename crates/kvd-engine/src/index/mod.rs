@@ -15,6 +15,7 @@
 //! by `version`.
 
 mod bucket;
+mod clear;
 mod earliest;
 mod hash;
 mod history;
@@ -47,10 +48,11 @@ pub(crate) use word::{Removal, Word};
 
 use crate::reclaim::{Guard, Trash};
 use crate::sync::{AtomicBool, AtomicPtr, AtomicU64, Mutex, Ordering, lock};
-use kvd_types::{Error, Expiry, Revision};
+use kvd_types::{Database, Expiry, Revision};
 
-/// All records of a store.
+/// All records of a database.
 pub(crate) struct Index {
+    pub(crate) database: Database,
     /// The newest root. Stored under `change`, Release; loaded Acquire.
     root: AtomicPtr<Root>,
     /// Held by a thread that changes the root, or where a root leads.
@@ -96,12 +98,14 @@ pub(crate) struct Seen<'g> {
 
 impl Index {
     /// Empty. One `to_load` waits for so many keys at least, until [`end_loading`](Index::end_loading).
-    pub(crate) fn new(shape: Shape, hash_key: [u64; 2], to_load: Option<u64>) -> Index {
+    pub(crate) fn new(database: Database, shape: Shape, hash_key: [u64; 2], to_load: Option<u64>) -> Index {
         let root = to_load.map_or_else(|| Root::new(shape, false), |keys| Root::to_load(shape, keys));
         Index {
+            database,
             root: AtomicPtr::new(Box::into_raw(root)),
             change: Mutex::new(()),
-            hashing: Hashing::new(hash_key),
+            // A hash of its own: keys that are copied in the order of another database must not fall together here.
+            hashing: Hashing::new([hash_key[0], hash_key[1] ^ u64::from(database.number())]),
             shape,
             expires: AtomicBool::new(false),
             rekeyed: AtomicU64::new(0),
@@ -283,25 +287,6 @@ impl Index {
             }
         }
         left
-    }
-
-    /// Empties the store: `commit` gives the new root its revision inside SEQ, or refuses.
-    pub(crate) fn clear<T>(
-        &self,
-        guard: &Guard<'_>,
-        trash: &mut Trash,
-        commit: impl FnOnce(&Root) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let _change = lock(&self.change);
-        let newest = self.newest(guard);
-        let is_keyed = newest.is_keyed || newest.next(guard).is_some();
-        let root = root::install(&self.root, Root::new(self.shape, is_keyed), guard);
-        let committed = commit(root);
-        self.settled_at.store(u64::MAX, Ordering::Relaxed); // there is a root more: see `is_settling_due`
-        if committed.is_err() {
-            trash.retire(Root::into_garbage(root::undo(&self.root, root), root.index_bytes(guard)));
-        }
-        committed
     }
 
     /// Whether what was cleared may go now, since the oldest read point is not what it was when that was last tried.

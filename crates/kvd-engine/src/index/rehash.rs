@@ -192,7 +192,7 @@ fn lock_of<'l, 'g>(bucket: &Bucket, locks: &'l [Locked<'g>]) -> Option<&'l Locke
 
 #[cfg(test)]
 mod tests {
-    use kvd_types::{Command, Key, Set};
+    use kvd_types::{Command, Database, Key, Set};
 
     use super::*;
     use crate::index::bucket::SLOTS;
@@ -229,7 +229,7 @@ mod tests {
         let mut set = |key: &[u8]| {
             let set = Command::Set(Set::new(Key::new(key.to_vec()).expect("it is short"), "v"));
             engine.execute(&mut worker, &set).expect("there is room");
-            let longest = longest_chain(&engine.store(&worker).index, &worker.reader.pin());
+            let longest = longest_chain(engine.store(&worker).index_of(Database::ZERO), &worker.reader.pin());
             (longest, engine.stats().rekeyed)
         };
         for number in 0..2_000u64 {

@@ -21,7 +21,7 @@ pub(crate) struct Restored<'g> {
 }
 
 impl Index {
-    /// Takes the clears above `visible` back. `data_bytes` is what the store has. Returns the sizes before the first of them.
+    /// Takes the clears above `visible` back. `data_bytes` is what the index has. Returns the sizes before the first of them.
     pub(crate) fn take_clears_back(
         &self,
         visible: Revision,

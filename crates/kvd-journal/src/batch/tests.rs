@@ -7,7 +7,11 @@ use super::*;
 use crate::Place;
 
 fn key() -> impl Strategy<Value = Key<'static>> {
-    vec(any::<u8>(), 0..40).prop_map(|bytes| Key::new(bytes).unwrap())
+    (vec(any::<u8>(), 0..40), database()).prop_map(|(bytes, database)| Key::new(bytes).unwrap().in_database(database))
+}
+
+fn database() -> impl Strategy<Value = Database> {
+    prop_oneof![Just(0), 0u8..16].prop_map(|number| Database::new(number).unwrap())
 }
 
 /// Some are so large that they are not copied.
@@ -30,7 +34,7 @@ pub(crate) fn effect() -> impl Strategy<Value = Effect<'static>> {
         });
     let reason = prop_oneof![Just(Reason::Asked), Just(Reason::Expired), Just(Reason::Evicted)];
     let delete = (key(), reason).prop_map(|(key, reason)| Effect::Delete { key, reason });
-    prop_oneof![4 => put, 2 => delete, 1 => Just(Effect::Clear(kvd_types::Database::ZERO))]
+    prop_oneof![4 => put, 2 => delete, 1 => database().prop_map(Effect::Clear)]
 }
 
 #[test]
@@ -58,6 +62,12 @@ fn short_commits_share_memory_and_long_ones_leave_none() {
     assert!(space.0.capacity() <= SPACE_BYTES, "{}", space.0.capacity());
 }
 
+#[test]
+fn a_database_above_15_is_an_error() {
+    let error = decode_effect(Values::Copied, &mut &[CLEAR, 0, 0, 16][..]).unwrap_err();
+    assert!(error.contains("above 15"), "{error}");
+}
+
 proptest! {
     #[test]
     fn batches_come_back_as_they_were(
@@ -75,7 +85,7 @@ proptest! {
             for (revision, time_ms, effects) in &batches {
                 let batch = RawBatch::next(&mut from).unwrap().unwrap();
                 prop_assert_eq!(batch.stamp, Stamp { revision: Revision(*revision), time_ms: *time_ms });
-                prop_assert_eq!(batch.has_clear(), effects.first() == Some(&Effect::Clear(kvd_types::Database::ZERO)));
+                prop_assert_eq!(batch.has_clear(), matches!(effects.first(), Some(Effect::Clear(_))));
                 let found: Result<Vec<_>, _> = batch.effects(values).map(|found| found.map(|(_, effect)| effect)).collect();
                 prop_assert_eq!(&found.unwrap(), effects);
             }

@@ -5,7 +5,7 @@
 //! `docs/format.md`, "Snapshots with history".
 
 use bytes::{Buf, BufMut, Bytes};
-use kvd_types::{ContentType, Key, Reason, Revision};
+use kvd_types::{ContentType, Database, Key, Reason, Revision};
 
 use super::Entry;
 use crate::batch::take;
@@ -100,7 +100,7 @@ impl History<'_> {
         };
         let count = self.versions.iter().take_while(fits).count();
         let is_cut = self.is_cut || count < self.versions.len();
-        to.put_slice(&[if is_cut { IS_CUT } else { 0 }, 0, 0, 0]);
+        to.put_slice(&[if is_cut { IS_CUT } else { 0 }, self.key.database().number(), 0, 0]);
         to.put_u32_le(u32::try_from(self.key.len()).expect("a key is short"));
         to.put_u32_le(u32::try_from(count).expect("each has more than one byte"));
         to.put_slice(self.key.as_bytes());
@@ -108,14 +108,16 @@ impl History<'_> {
     }
 
     fn decode(from: &mut &[u8]) -> Result<History<'static>, &'static str> {
-        let is_cut = match take(from, 4)? {
-            [0, 0, 0, 0] => false,
-            [IS_CUT, 0, 0, 0] => true,
+        let (is_cut, database) = match *take(from, 4)? {
+            [0, database, 0, 0] => (false, database),
+            [IS_CUT, database, 0, 0] => (true, database),
             _ => return Err("a history has an unknown flag"),
         };
+        let database =
+            Database::new(database).ok_or("a history is of a database above 15, which only a newer kvd has")?;
         let mut lengths = take(from, 8)?;
         let (key_len, count) = (lengths.get_u32_le() as usize, lengths.get_u32_le());
-        let key = Key::new(take(from, key_len)?.to_vec()).map_err(|_| "a key is too long")?;
+        let key = Key::new(take(from, key_len)?.to_vec()).map_err(|_| "a key is too long")?.in_database(database);
         let mut versions: Vec<Version> = Vec::new();
         for _ in 0..count {
             let version = Version::decode(from)?;

@@ -157,6 +157,11 @@ impl Snapshot {
         &self.name
     }
 
+    /// Whether it has keys or effects of other databases than 0.
+    pub fn has_databases(&self) -> bool {
+        self.header.has_databases
+    }
+
     /// Keys in it.
     pub fn entries_count(&self) -> u64 {
         self.sums.entries

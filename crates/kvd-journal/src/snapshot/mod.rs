@@ -86,8 +86,10 @@ pub(crate) struct Header {
     begin: Revision,
     /// A number that only the file tells.
     secret: u32,
-    /// Of which version of the format its records are.
+    /// Of which version of the format its records are, databases aside: 1 to 3.
     format: u32,
+    /// It has keys or effects of other databases than 0.
+    has_databases: bool,
 }
 
 impl Header {
@@ -109,10 +111,11 @@ impl Header {
     }
 
     pub(crate) fn read(file: &dyn DiskFile, name: &str) -> Result<Header, Error> {
-        let (format, bytes): (_, [u8; HEADER_BYTES as usize]) = segment::read_header(file, name, MAGIC)?;
+        let (format, has_databases, bytes): (_, _, [u8; HEADER_BYTES as usize]) =
+            segment::read_header(file, name, MAGIC)?;
         let mut from = &bytes[12..];
         let (epoch, begin) = (Epoch(from.get_u32_le()), Revision(from.get_u64_le()));
-        Ok(Header { epoch, begin, secret: from.get_u32_le(), format })
+        Ok(Header { epoch, begin, secret: from.get_u32_le(), format, has_databases })
     }
 
     /// The file's salt and R0, for readers of its records.

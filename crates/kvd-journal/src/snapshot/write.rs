@@ -4,7 +4,7 @@
 use std::io::IoSlice;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use kvd_types::{Epoch, Revision};
+use kvd_types::{Database, Epoch, Revision};
 
 use super::{DRAFT, Entry, HEADER_BYTES, Header, History, Past, SharedState, Sums, name};
 use crate::disk::{Disk, DiskFile, DiskLock};
@@ -136,7 +136,7 @@ impl Snapshots {
         let file = self.disk.create(DRAFT).map_err(Error::growing("create", DRAFT, HEADER_BYTES))?;
         // Other secrets than those of segments.
         let secret = record::secret(!self.entropy, begin.0);
-        let header = Header { epoch: self.epoch, begin, secret, format };
+        let header = Header { epoch: self.epoch, begin, secret, format, has_databases: false };
         let mut writer = SnapshotWriter {
             snapshots: self.clone(),
             file,
@@ -264,7 +264,7 @@ impl SnapshotWriter {
     pub fn add(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
         assert_eq!(self.keys(), Kind::Entries, "a snapshot has older versions of all keys, or of none");
         entry.encode(&mut self.chunk);
-        self.added()
+        self.added(entry.key.database())
     }
 
     /// Adds a key with its older versions, also one that has no value now. Each key at most once, in any order.
@@ -277,7 +277,7 @@ impl SnapshotWriter {
     pub fn add_history(&mut self, history: &History<'_>) -> Result<(), Error> {
         assert_eq!(self.keys(), Kind::Histories, "a snapshot has older versions of all keys, or of none");
         history.encode(&mut self.chunk);
-        self.added()
+        self.added(history.key.database())
     }
 
     /// What a snapshot with older versions says of revisions, at its end.
@@ -290,7 +290,8 @@ impl SnapshotWriter {
         self.shared = Some(shared);
     }
 
-    fn added(&mut self) -> Result<(), Error> {
+    fn added(&mut self, database: Database) -> Result<(), Error> {
+        self.header.has_databases |= database != Database::ZERO;
         self.count += 1;
         self.sums.entries += 1;
         if self.chunk.len() >= CHUNK_BYTES { self.flush(self.keys()) } else { Ok(()) }
@@ -323,6 +324,7 @@ impl SnapshotWriter {
         let disk = Arc::clone(&self.snapshots.disk);
         if !self.is_copy && !planted::is(Bug::NoTail) {
             read::groups_between(&*disk, self.header.begin, end, &mut |group| {
+                self.header.has_databases = self.header.has_databases || group.has_databases()?;
                 if group.term() != self.term {
                     self.flush(Kind::Group)?;
                     self.term = group.term();
@@ -351,6 +353,11 @@ impl SnapshotWriter {
         let trailer = Head { body_len: sums.len() as u32, ..Head::bare(Kind::Trailer, 0, end, now_ms) };
         self.record(trailer, &sums)?;
         let name = name(end);
+        if self.header.has_databases {
+            // That was not known when the header was written.
+            let written = segment::raise_version(&*self.file, self.header.format);
+            written.map_err(Error::growing("write", DRAFT, HEADER_BYTES))?;
+        }
         self.file.sync().map_err(Error::growing("sync", &name, self.offset))?;
         // One that has this name already is replaced, and what was read of it says nothing of this one.
         locked(&self.snapshots.whole).retain(|revision| *revision != end);
@@ -441,7 +448,7 @@ mod tests {
         let journal = recovery.load(&mut Nothing).unwrap().resume(0).unwrap();
         let mut writer = journal.snapshots().begin(Revision(0)).unwrap();
         for revision in revisions {
-            let mut batch = Encoded::new(&[Effect::Clear(kvd_types::Database::ZERO)]).unwrap();
+            let mut batch = Encoded::new(&[Effect::Clear(Database::ZERO)]).unwrap();
             batch.stamp(Revision(*revision));
             batch.parts().for_each(|part| writer.chunk.extend_from_slice(part));
             (writer.count, writer.first) = (1, Revision(*revision));

@@ -212,6 +212,7 @@ impl Writer {
                 base: self.last,
                 entropy: self.options.entropy,
                 format: self.segment.format,
+                has_databases: self.segment.has_databases,
                 hard_state: self.hard_state.as_ref(),
             };
             let draft = Draft::new(&*disk, place, size)?;

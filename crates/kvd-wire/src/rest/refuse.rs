@@ -8,7 +8,7 @@ use super::code::{
     BUSY, CLOSED, CONFLICT, DISK_FULL, DUPLICATE_KEY, EMPTY_BATCH, FUTURE_REVISION, HISTORY_OFF, JOURNAL_FAILED,
     MEMORY_FULL, NOT_A_NUMBER, NOT_AN_INTEGER, NOT_FOUND, NOT_IN_TRANSACTION, OPERATION_CONDITION, OUTCOME_UNKNOWN,
     OVERFLOW, PRECONDITION_FAILED, SCAN_IN_TRANSACTION, SNAPSHOT_TOO_OLD, STALE_CURSOR, TOO_MANY_TRANSACTIONS,
-    VERSION_DROPPED,
+    UNSUPPORTED, VERSION_DROPPED,
 };
 use super::problem::{ItemProblem, Problem};
 use super::response::Answer;
@@ -65,6 +65,7 @@ impl Answer {
             Error::NeverFits { .. } => Problem::never_fits(detail),
             Error::DiskFull { .. } => Problem::new(DISK_FULL, detail),
             Error::Shortage => Problem::new(BUSY, detail),
+            Error::OlderMember => Problem::new(UNSUPPORTED, detail),
             Error::JournalFailed => Problem::new(JOURNAL_FAILED, detail),
             Error::OutcomeUnknown => Problem::new(OUTCOME_UNKNOWN, detail),
             Error::Closed | Error::Abandoned => Problem::new(CLOSED, detail),

@@ -1,0 +1,36 @@
+//! A map from keys of any database, in which a borrowed key is found without a copy. Knows nothing of the store.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use kvd_types::{Database, Key};
+
+/// Values by key. Each database has its own map, because a lookup by bytes can't tell databases apart.
+pub(crate) struct KeyMap<V>(BTreeMap<Database, BTreeMap<Key<'static>, V>>);
+
+impl<V> KeyMap<V> {
+    pub(crate) fn new() -> KeyMap<V> {
+        KeyMap(BTreeMap::new())
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.values().map(BTreeMap::len).sum()
+    }
+
+    pub(crate) fn get(&self, key: &Key<'_>) -> Option<&V> {
+        self.0.get(&key.database())?.get(key.as_bytes())
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &Key<'_>) -> Option<&mut V> {
+        self.0.get_mut(&key.database())?.get_mut(key.as_bytes())
+    }
+
+    pub(crate) fn entry(&mut self, key: Key<'static>) -> Entry<'_, Key<'static>, V> {
+        self.0.entry(key.database()).or_default().entry(key)
+    }
+
+    /// In the order of keys.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Key<'static>, &V)> {
+        self.0.values().flatten()
+    }
+}

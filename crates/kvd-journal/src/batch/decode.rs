@@ -1,0 +1,90 @@
+//! From the bytes of one effect back to the effect. Knows nothing of the batch or the snapshot around it.
+
+use bytes::{Buf, Bytes};
+use kvd_types::{ContentType, Database, Effect, Key, Reason};
+
+use super::{CLEAR, DELETE, HAS_EXPIRY, PUT, TYPE, Values, take};
+
+/// The next effect.
+///
+/// # Errors
+/// What is wrong with it, although its checksum is right.
+pub(crate) fn decode_effect<'a>(values: Values<'_>, from: &mut &'a [u8]) -> Result<Effect<'a>, &'static str> {
+    decode_effect_head(from)?.with_value(|len| take(from, len).map(|value| values.of(value)))
+}
+
+/// An effect as it lies in its batch, but for the value of a put, which follows.
+pub(crate) enum EffectHead<'a> {
+    Put { database: Database, key: &'a [u8], content_type: &'a [u8], expires_at_ms: Option<u64>, value_len: usize },
+    Delete { database: Database, key: &'a [u8], reason: Reason },
+    Clear(Database),
+}
+
+impl<'a> EffectHead<'a> {
+    /// None for what is on all keys.
+    pub(crate) fn key(&self) -> Option<&'a [u8]> {
+        match self {
+            EffectHead::Put { key, .. } | EffectHead::Delete { key, .. } => Some(key),
+            EffectHead::Clear(_) => None,
+        }
+    }
+
+    /// The whole effect; `value` is asked for a put's, by its length.
+    pub(crate) fn with_value(
+        self,
+        value: impl FnOnce(usize) -> Result<Bytes, &'static str>,
+    ) -> Result<Effect<'a>, &'static str> {
+        let decode_key = |database, key: &'a [u8]| {
+            Key::new(key).map(|key| key.in_database(database)).map_err(|_| "a key is too long")
+        };
+        match self {
+            EffectHead::Put { database, key, content_type, expires_at_ms, value_len } => {
+                let key = decode_key(database, key)?;
+                let content_type = match content_type {
+                    [] => None,
+                    text => Some(ContentType::new(text).map_err(|_| "a content type can't be one")?),
+                };
+                Ok(Effect::Put { key, value: value(value_len)?, content_type, expires_at_ms })
+            }
+            EffectHead::Delete { database, key, reason } => {
+                Ok(Effect::Delete { key: decode_key(database, key)?, reason })
+            }
+            EffectHead::Clear(database) => Ok(Effect::Clear(database)),
+        }
+    }
+}
+
+/// As `decode_effect`, but for a put's value, which is not looked at.
+pub(crate) fn decode_effect_head<'a>(from: &mut &'a [u8]) -> Result<EffectHead<'a>, &'static str> {
+    let (kind, flags, content_type_len, database) = {
+        let head = take(from, 4)?;
+        (head[0], head[1], head[2] as usize, head[3])
+    };
+    let database = Database::new(database).ok_or("an effect is of a database above 15, which only a newer kvd has")?;
+    match kind {
+        PUT => {
+            let mut lengths = take(from, 8)?;
+            let (key_len, value_len) = (lengths.get_u32_le() as usize, lengths.get_u32_le() as usize);
+            let expires_at_ms = match flags {
+                0 => None,
+                HAS_EXPIRY => Some(take(from, 8)?.get_u64_le()),
+                other if other & TYPE != 0 => return Err("a value is no string, which only a newer kvd has"),
+                _ => return Err("a put has an unknown flag"),
+            };
+            let (key, content_type) = (take(from, key_len)?, take(from, content_type_len)?);
+            Ok(EffectHead::Put { database, key, content_type, expires_at_ms, value_len })
+        }
+        DELETE if content_type_len == 0 => {
+            let reason = match flags {
+                0 => Reason::Asked,
+                1 => Reason::Expired,
+                2 => Reason::Evicted,
+                _ => return Err("a delete has an unknown reason"),
+            };
+            let key_len = take(from, 4)?.get_u32_le() as usize;
+            Ok(EffectHead::Delete { database, key: take(from, key_len)?, reason })
+        }
+        CLEAR if flags == 0 && content_type_len == 0 => Ok(EffectHead::Clear(database)),
+        _ => Err("an effect is of an unknown kind"),
+    }
+}
