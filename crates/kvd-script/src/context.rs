@@ -1,0 +1,134 @@
+//! What the Rust functions of one Lua state share, and how their errors reach a script.
+//!
+//! mlua raises a Rust error as a userdata, but scripts expect strings and tables. So a function leaves the real value
+//! in `thrown`, and everything that catches errors passes them through [`Context::caught`].
+
+use std::cell::Cell;
+
+use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, Table, Value};
+
+use crate::fault::{Fault, Outcome, raise};
+use crate::limits::Limits;
+use crate::run::Failure;
+
+pub(crate) const READ_ONLY: &str = "Attempt to modify a readonly table";
+/// The name of our own Lua code, as error messages would show it.
+pub(crate) const OWN_CHUNK: &str = "=kvd_sandbox";
+
+pub(crate) struct Context {
+    pub(crate) limits: Limits,
+    /// Counts the runs, so that a library can tell that its settings are those of an earlier run.
+    pub(crate) run_number: Cell<u64>,
+    /// What `redis.setresp` has chosen in this run.
+    pub(crate) is_resp3: Cell<bool>,
+    /// The state of `math.random`.
+    pub(crate) random: Cell<u64>,
+    /// Maps each read-only proxy to the table behind it.
+    pub(crate) proxies: Table,
+    /// Lua's own `pcall`.
+    pcall: Function,
+    /// The error that a Rust function has raised and nothing has caught yet.
+    thrown: Cell<Value>,
+}
+
+impl Context {
+    pub(crate) fn new(lua: &Lua, memory_bytes_max: usize) -> mlua::Result<Context> {
+        Ok(Context {
+            limits: Limits::new(memory_bytes_max),
+            run_number: Cell::new(0),
+            is_resp3: Cell::new(false),
+            random: Cell::new(0),
+            proxies: lua.create_table()?,
+            pcall: lua.globals().raw_get("pcall")?,
+            thrown: Cell::new(Value::Nil),
+        })
+    }
+
+    pub(crate) fn string(&self, lua: &Lua, bytes: &[u8]) -> Outcome<Value> {
+        self.limits.spend(bytes.len())?;
+        self.limits.make_room(lua, bytes.len())?;
+        Ok(Value::String(lua.create_string(bytes)?))
+    }
+
+    /// Calls a function and returns its first result. `Function::call` would turn an error's value into text.
+    pub(crate) fn invoke(&self, lua: &Lua, function: &Function, arguments: impl IntoLuaMulti) -> Outcome<Value> {
+        let (is_ok, value): (bool, Value) = self.pcall.call((function, arguments))?;
+        // No hook runs in a C function.
+        self.limits.on_hook(lua)?;
+        if is_ok { Ok(value) } else { raise(self.caught(lua, value)?) }
+    }
+
+    /// Turns the fault of the running Rust function into the error that it returns to mlua.
+    #[cold]
+    pub(crate) fn throw(&self, lua: &Lua, fault: Fault) -> Error {
+        let placed = |message: String| {
+            let place = script_line(lua, 1).map(|line| format!("user_script:{line}: ")).unwrap_or_default();
+            lua.create_string(place + &message).map(Value::String)
+        };
+        let value = match fault {
+            Fault::Message(message) => placed(message),
+            Fault::Argument(number, message) => placed(argument_message(lua, number, &message)),
+            Fault::Value(value) => Ok(*value),
+            Fault::Lua(error) => Err(*error),
+            Fault::Breach => Ok(Value::Nil),
+        };
+        match value {
+            Ok(value) => {
+                self.thrown.set(value);
+                Error::external("the script has raised an error")
+            }
+            Err(error) => error,
+        }
+    }
+
+    /// The value that a script may see of a caught error. Fails if the error ends the run.
+    pub(crate) fn caught(&self, lua: &Lua, error: Value) -> Outcome<Value> {
+        self.limits.check()?;
+        match error {
+            Value::Error(error) => match cause(&error) {
+                Error::ExternalError(_) => Ok(self.thrown.take()),
+                Error::MemoryError(_) | Error::StackError => Err(self.limits.end(Failure::Memory)),
+                Error::RuntimeError(text) => self.string(lua, text.lines().next().unwrap_or_default().as_bytes()),
+                other => self.string(lua, other.to_string().as_bytes()),
+            },
+            // Lua's `pcall` tells a failed allocation by this text alone.
+            Value::String(text) if text == "not enough memory" => Err(self.limits.end(Failure::Memory)),
+            Value::String(text) => self.without_own_place(lua, text),
+            other => Ok(other),
+        }
+    }
+
+    fn without_own_place(&self, lua: &Lua, text: LuaString) -> Outcome<Value> {
+        let bytes = text.as_bytes();
+        match memchr::memchr(b' ', &bytes).filter(|_| bytes.starts_with(&OWN_CHUNK.as_bytes()[1..])) {
+            Some(space) => self.string(lua, &bytes[space + 1..]),
+            None => Ok(Value::String(text)),
+        }
+    }
+}
+
+pub(crate) fn cause(error: &Error) -> &Error {
+    match error {
+        Error::CallbackError { cause: inner, .. } | Error::BadArgument { cause: inner, .. } => cause(inner),
+        other => other,
+    }
+}
+
+/// The current line of the function at a level of the call stack, if that function is part of the script.
+pub(crate) fn script_line(lua: &Lua, level: usize) -> Option<usize> {
+    lua.inspect_stack(level, |frame| {
+        frame.current_line().filter(|_| frame.source().source.as_deref() != Some(OWN_CHUNK))
+    })?
+}
+
+fn argument_message(lua: &Lua, number: usize, message: &str) -> String {
+    let called = lua.inspect_stack(0, |frame| {
+        let names = frame.names();
+        Some((names.name?.into_owned(), names.name_what == Some("method")))
+    });
+    let (name, is_method) = called.flatten().unwrap_or_else(|| ("?".to_owned(), false));
+    match number.saturating_sub(usize::from(is_method)) {
+        0 if is_method => format!("calling '{name}' on bad self ({message})"),
+        number => format!("bad argument #{number} to '{name}' ({message})"),
+    }
+}

@@ -1,0 +1,265 @@
+//! One Lua state with its compiled scripts, and the steps of a run. The state is made at the first use. It is dropped
+//! after a breach of a limit, and when compiled scripts take too much of its memory.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value, VmState};
+
+use crate::context::{Context, cause, script_line};
+use crate::convert::{self, Fields};
+use crate::fault::{Fault, Outcome, fail};
+use crate::limits::SMALL_STATE_BYTES_MAX;
+use crate::native::{self, Call, Text, until_nul};
+use crate::run::{Failure, Host, Run};
+use crate::sandbox;
+use crate::script::{Digest, Script};
+
+/// The limit for compiling outside a run.
+const COMPILE_TIME_MAX: Duration = Duration::from_secs(5);
+/// Such a text compiles in a few milliseconds at worst.
+const SHORT_TEXT_BYTES_MAX: usize = 8 << 10;
+/// The compiler gets its text in pieces, and the clock is read between them. Some texts take quadratic time.
+const PIECE_BYTES: usize = 256;
+/// What Lua needs for a string in an array, beside its bytes.
+const ELEMENT_BYTES: usize = 64;
+
+/// Runs scripts on one thread, which needs a stack of 2 MiB.
+pub struct Interpreter {
+    host: Rc<RefCell<dyn Host>>,
+    memory_bytes_max: usize,
+    state: Option<Box<State>>,
+}
+
+impl Interpreter {
+    /// The limit includes the libraries and the compiled scripts, so it should be 512 KiB or more.
+    /// The interpreter borrows the host only while it calls the host.
+    pub fn new(host: Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> Interpreter {
+        // To mlua, 0 means no limit.
+        Interpreter { host, memory_bytes_max: memory_bytes_max.max(1), state: None }
+    }
+
+    /// Checks that a script compiles, and keeps the result. It gives up after 5 s.
+    /// An interpreter of at most 2 MiB must not take long, so it refuses more than 8 KiB with [`Failure::Time`].
+    pub fn compile(&mut self, script: &Script) -> Result<(), Failure> {
+        if self.memory_bytes_max <= SMALL_STATE_BYTES_MAX && script.code().len() > SHORT_TEXT_BYTES_MAX {
+            return Err(Failure::Time);
+        }
+        self.with_state(Instant::now() + COMPILE_TIME_MAX, None, |state| state.function(script).map(drop))
+    }
+
+    /// Runs a script and appends its result to `reply` as RESP. After a failure, `reply` is as it was.
+    pub fn run(&mut self, script: &Script, run: &Run<'_>, reply: &mut Vec<u8>) -> Result<(), Failure> {
+        let start = reply.len();
+        self.with_state(run.deadline, run.stop.clone(), |state| state.run(script, run, reply))
+            .inspect_err(|_| reply.truncate(start))
+    }
+
+    /// The memory that Lua holds now.
+    pub fn memory_bytes(&self) -> usize {
+        self.state.as_ref().map_or(0, |state| state.lua.used_memory())
+    }
+
+    fn with_state(
+        &mut self,
+        mut deadline: Instant,
+        stop: Option<Arc<AtomicBool>>,
+        work: impl FnOnce(&mut State) -> Outcome<()>,
+    ) -> Result<(), Failure> {
+        let mut state = match self.state.take() {
+            Some(state) => state,
+            None => {
+                // Otherwise one time-out could cause the next, and so on.
+                let start = Instant::now();
+                let state = State::new(&self.host, self.memory_bytes_max).map_err(|error| failure(&error))?;
+                deadline += start.elapsed();
+                Box::new(state)
+            }
+        };
+        state.context.limits.start(deadline, stop);
+        let outcome = work(&mut state);
+        if let Some(breach) = state.context.limits.breach() {
+            return Err(breach.clone());
+        }
+        let result = match outcome {
+            Ok(()) => Ok(()),
+            Err(Fault::Message(text)) => Err(Failure::Error(text)),
+            Err(Fault::Lua(error)) => return Err(failure(&error)),
+            Err(_) => Err(Failure::Error("ERR error in error handling".to_owned())),
+        };
+        self.state = state.shrink().then_some(state);
+        result
+    }
+}
+
+fn failure(error: &Error) -> Failure {
+    match cause(error) {
+        Error::MemoryError(_) | Error::StackError => Failure::Memory,
+        other => Failure::Error(format!("ERR {}", printable(other.to_string().as_bytes()))),
+    }
+}
+
+fn printable(text: &[u8]) -> String {
+    String::from_utf8_lossy(&convert::one_line(until_nul(text))).into_owned()
+}
+
+struct State {
+    context: Rc<Context>,
+    fields: Rc<Fields>,
+    /// In the registry, because mlua has room for only 8,000 handles.
+    compiled: HashMap<Digest, RegistryKey>,
+    /// The table behind the proxy of the globals.
+    globals: Table,
+    /// `KEYS` and `ARGV`.
+    input_names: [LuaString; 2],
+    /// Kept alive here, because Lua's parser does not protect the name from the collector.
+    chunk_name: LuaString,
+    /// Lua's own functions of these names.
+    load: Function,
+    tostring: Function,
+    xpcall: Function,
+    /// The handler of uncaught errors. It sets `error_line` while the stack still shows the line.
+    note_line: Function,
+    error_line: Rc<Cell<Option<usize>>>,
+    lua: Lua,
+}
+
+impl State {
+    fn new(host: &Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> mlua::Result<State> {
+        let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
+        let context = Rc::new(Context::new(&lua, memory_bytes_max)?);
+        let fields = Rc::new(Fields::new(&lua)?);
+        let stock = |name: &str| lua.globals().raw_get::<Function>(name);
+        let (load, tostring, xpcall) = (stock("load")?, stock("tostring")?, stock("xpcall")?);
+        let globals = sandbox::build(&lua, &context, &fields, host)?;
+
+        let error_line = Rc::new(Cell::new(None));
+        let line = Rc::clone(&error_line);
+        let note_line = lua.create_function(move |lua, error: Value| {
+            line.set((1..16).find_map(|level| script_line(lua, level)));
+            Ok(error)
+        })?;
+        let input_names = [lua.create_string("KEYS")?, lua.create_string("ARGV")?];
+        let chunk_name = lua.create_string("@user_script")?;
+
+        let hooked = Rc::clone(&context);
+        let triggers = HookTriggers::new().every_nth_instruction(context.limits.instructions_between_hooks());
+        // Coroutines inherit only the global hook.
+        lua.set_global_hook(triggers, move |lua, _| match hooked.limits.on_hook(lua) {
+            Ok(()) => Ok(VmState::Continue),
+            Err(fault) => Err(hooked.throw(lua, fault)),
+        })?;
+        lua.set_memory_limit(memory_bytes_max)?;
+        let compiled = HashMap::new();
+        Ok(State {
+            context,
+            fields,
+            compiled,
+            globals,
+            input_names,
+            chunk_name,
+            load,
+            tostring,
+            xpcall,
+            note_line,
+            error_line,
+            lua,
+        })
+    }
+
+    fn function(&mut self, script: &Script) -> Outcome<Function> {
+        if let Some(key) = self.compiled.get(&script.digest()) {
+            return Ok(self.lua.registry_value(key)?);
+        }
+        let function = self.compile(script.code())?;
+        self.compiled.insert(script.digest(), self.lua.create_registry_value(&function)?);
+        Ok(function)
+    }
+
+    fn compile(&self, code: &[u8]) -> Outcome<Function> {
+        self.context.limits.allow_bytes(code.len())?;
+        // After a space, Lua can't take the text for bytecode.
+        let (text, position) = ([b" ", code].concat(), Cell::new(0));
+        let read = move |call: &Call<'_>| {
+            call.limits.check()?;
+            let end = text.len().min(position.get() + PIECE_BYTES);
+            call.string(&text[position.replace(end)..end])
+        };
+        let read = native::function(&self.lua, &self.context, Box::new(read))?;
+        match self.load.call((read, &self.chunk_name))? {
+            (Some(function), _) => Ok(function),
+            (None, error) => {
+                let text = self.describe(&self.context.caught(&self.lua, error)?)?;
+                fail(format!("ERR Error compiling script (new function): {text}"))
+            }
+        }
+    }
+
+    fn run(&mut self, script: &Script, run: &Run<'_>, reply: &mut Vec<u8>) -> Outcome<()> {
+        let function = self.function(script)?;
+        let context = &self.context;
+        context.run_number.set(context.run_number.get() + 1);
+        context.is_resp3.set(false);
+        // Spreads seeds that are close to each other over the generator's 48 bits.
+        context.random.set(run.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16);
+        self.set_input([run.keys, run.arguments])?;
+        match self.xpcall.call((function, &self.note_line))? {
+            (true, result) => convert::write(context, &self.fields, run, &result, reply),
+            (false, error) => fail(self.uncaught(script, error)?),
+        }
+    }
+
+    fn set_input(&self, lists: [&[&[u8]]; 2]) -> Outcome<()> {
+        let (lua, limits) = (&self.lua, &self.context.limits);
+        let bytes: usize = lists.iter().copied().flatten().map(|string| string.len() + ELEMENT_BYTES).sum();
+        if lua.used_memory() + bytes > limits.idle_bytes_max() {
+            self.collect()?;
+            limits.allow_bytes(lua.used_memory() + bytes)?;
+        }
+        // The input is known to fit. With a limit, mlua would guard each allocation by a slow protected call.
+        // Every failure in between drops the state.
+        lua.set_memory_limit(0)?;
+        for (name, list) in self.input_names.iter().zip(lists) {
+            let table = lua.create_table_with_capacity(list.len(), 0)?;
+            for (index, string) in list.iter().enumerate() {
+                limits.spend(ELEMENT_BYTES + string.len())?;
+                table.raw_set(index + 1, lua.create_string(string)?)?;
+            }
+            self.globals.raw_set(name, table)?;
+        }
+        lua.set_memory_limit(limits.memory_bytes_max)?;
+        Ok(())
+    }
+
+    fn uncaught(&self, script: &Script, error: Value) -> Outcome<String> {
+        let line = self.error_line.take();
+        let text = match self.context.caught(&self.lua, error)? {
+            Value::Table(table) => Text::of(&table.raw_get(&self.fields.err)?)
+                .map_or("ERR unknown error".to_owned(), |text| printable(&text)),
+            other => format!("ERR {}", self.describe(&other)?),
+        };
+        let line = line.map_or("?".to_owned(), |line| line.to_string());
+        Ok(format!("{text} script: {}, on @user_script:{line}.", script.digest()))
+    }
+
+    fn describe(&self, value: &Value) -> Outcome<String> {
+        Ok(printable(&self.tostring.call::<LuaString>(value)?.as_bytes()))
+    }
+
+    /// Frees all that earlier runs have left.
+    fn collect(&self) -> mlua::Result<()> {
+        self.input_names.iter().try_for_each(|name| self.globals.raw_set(name, false))?;
+        self.lua.gc_collect()
+    }
+
+    /// Makes room for the next run. Returns false if only a new state has enough.
+    fn shrink(&self) -> bool {
+        let limits = &self.context.limits;
+        self.lua.used_memory() <= limits.idle_bytes_max()
+            || self.collect().is_ok() && self.lua.used_memory() <= limits.memory_bytes_max / 4
+    }
+}

@@ -1,0 +1,166 @@
+//! Rust functions that scripts call. They read their arguments by the rules of Lua's C library, with its error texts.
+
+use std::ops::Deref;
+use std::rc::Rc;
+
+use mlua::{BorrowedBytes, Function, IntoLuaMulti, Lua, MultiValue, Table, Value};
+
+use crate::context::{Context, READ_ONLY};
+use crate::fault::{Outcome, bad_argument, raise};
+use crate::limits::Limits;
+use crate::number;
+
+type Body<R> = Box<dyn Fn(&Call<'_>) -> Outcome<R>>;
+
+/// Makes a Lua function. The body is boxed so that mlua's generic code exists once for each type of result.
+pub(crate) fn function<R>(lua: &Lua, context: &Rc<Context>, body: Body<R>) -> mlua::Result<Function>
+where
+    R: IntoLuaMulti + 'static,
+{
+    let context = Rc::clone(context);
+    lua.create_function(move |lua, values: MultiValue| {
+        let call = Call { lua, context: &context, limits: &context.limits, values };
+        let outcome = call.limits.spend_values(1 + call.count()).and_then(|()| body(&call));
+        drop(call);
+        outcome.map_err(|fault| context.throw(lua, fault))
+    })
+}
+
+/// A table that is being filled with functions.
+pub(crate) struct Library<'a> {
+    pub(crate) lua: &'a Lua,
+    pub(crate) context: &'a Rc<Context>,
+    pub(crate) table: Table,
+}
+
+impl Library<'_> {
+    pub(crate) fn add<R>(&self, name: &str, body: impl Fn(&Call<'_>) -> Outcome<R> + 'static) -> mlua::Result<()>
+    where
+        R: IntoLuaMulti + 'static,
+    {
+        self.table.raw_set(name, function(self.lua, self.context, Box::new(body))?)
+    }
+}
+
+/// A string, or a number where a string is expected.
+pub(crate) enum Text {
+    String(BorrowedBytes),
+    Number(Vec<u8>),
+}
+
+impl Text {
+    pub(crate) fn of(value: &Value) -> Option<Text> {
+        if let Value::String(string) = value {
+            return Some(Text::String(string.as_bytes()));
+        }
+        let mut digits = Vec::new();
+        number::write(&mut digits, number::of(value)?, number::LUA_DIGITS);
+        Some(Text::Number(digits))
+    }
+}
+
+impl Deref for Text {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Text::String(bytes) => bytes,
+            Text::Number(digits) => digits,
+        }
+    }
+}
+
+/// One call of a Rust function. Its arguments are numbered from 1.
+pub(crate) struct Call<'a> {
+    pub(crate) lua: &'a Lua,
+    pub(crate) context: &'a Rc<Context>,
+    pub(crate) limits: &'a Limits,
+    pub(crate) values: MultiValue,
+}
+
+impl Call<'_> {
+    pub(crate) fn count(&self) -> usize {
+        self.values.len()
+    }
+
+    /// Nil for a missing argument.
+    pub(crate) fn value(&self, at: usize) -> &Value {
+        self.values.get(at - 1).unwrap_or(&Value::Nil)
+    }
+
+    pub(crate) fn any(&self, at: usize) -> Outcome<&Value> {
+        self.values.get(at - 1).map_or_else(|| bad_argument(at, "value expected"), Ok)
+    }
+
+    pub(crate) fn text(&self, at: usize) -> Outcome<Text> {
+        Text::of(self.value(at)).map_or_else(|| self.expected(at, "string"), Ok)
+    }
+
+    /// A number, or the number that a string spells.
+    pub(crate) fn to_number(&self, value: &Value) -> Outcome<Option<f64>> {
+        let Value::String(string) = value else { return Ok(number::of(value)) };
+        self.limits.spend(string.as_bytes().len())?;
+        Ok(self.lua.coerce_number(value.clone())?)
+    }
+
+    pub(crate) fn number(&self, at: usize) -> Outcome<f64> {
+        self.to_number(self.value(at))?.map_or_else(|| self.expected(at, "number"), Ok)
+    }
+
+    /// Clamped to 53 bits, so that sums of positions can't overflow.
+    pub(crate) fn integer(&self, at: usize) -> Outcome<i64> {
+        Ok(number::truncate(self.number(at)?).clamp(-(1 << 53), 1 << 53))
+    }
+
+    pub(crate) fn integer_or(&self, at: usize, default: i64) -> Outcome<i64> {
+        if self.value(at).is_nil() { Ok(default) } else { self.integer(at) }
+    }
+
+    pub(crate) fn function(&self, at: usize) -> Outcome<&Function> {
+        self.value(at).as_function().map_or_else(|| self.expected(at, "function"), Ok)
+    }
+
+    pub(crate) fn table(&self, at: usize) -> Outcome<&Table> {
+        self.value(at).as_table().map_or_else(|| self.expected(at, "table"), Ok)
+    }
+
+    /// The table behind a read-only proxy. A script must never get hold of it.
+    pub(crate) fn behind(&self, table: &Table) -> Outcome<Option<Table>> {
+        if table.has_metatable() { Ok(self.context.proxies.raw_get(table)?) } else { Ok(None) }
+    }
+
+    pub(crate) fn writable_table(&self, at: usize) -> Outcome<&Table> {
+        let table = self.table(at)?;
+        if self.behind(table)?.is_some() { raise(self.string(READ_ONLY.as_bytes())?) } else { Ok(table) }
+    }
+
+    pub(crate) fn string(&self, bytes: &[u8]) -> Outcome<Value> {
+        self.context.string(self.lua, bytes)
+    }
+
+    pub(crate) fn invoke(&self, function: &Function, arguments: impl IntoLuaMulti) -> Outcome<Value> {
+        self.context.invoke(self.lua, function, arguments)
+    }
+
+    fn expected<T>(&self, at: usize, kind: &str) -> Outcome<T> {
+        bad_argument(at, format!("{kind} expected, got {}", self.values.get(at - 1).map_or("no value", type_name)))
+    }
+}
+
+/// What Lua's `type` says.
+pub(crate) fn type_name(value: &Value) -> &'static str {
+    match value {
+        Value::Integer(_) => "number",
+        Value::LightUserData(_) => "userdata",
+        other => other.type_name(),
+    }
+}
+
+pub(crate) fn is_true(value: &Value) -> bool {
+    !matches!(value, Value::Nil | Value::Boolean(false))
+}
+
+/// The part of a string that a C function sees.
+pub(crate) fn until_nul(bytes: &[u8]) -> &[u8] {
+    &bytes[..memchr::memchr(0, bytes).unwrap_or(bytes.len())]
+}

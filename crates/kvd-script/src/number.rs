@@ -1,0 +1,49 @@
+//! Lua's numbers, cut and printed as C does it.
+
+use mlua::Value;
+
+/// The significant digits of `tostring`.
+pub(crate) const LUA_DIGITS: usize = 14;
+/// The significant digits of a command's arguments and of a reply.
+pub(crate) const REDIS_DIGITS: usize = 17;
+
+/// Lua 5.1 has only doubles, but mlua hands whole ones over as integers.
+pub(crate) fn of(value: &Value) -> Option<f64> {
+    match value {
+        Value::Integer(integer) => Some(*integer as f64),
+        Value::Number(number) => Some(*number),
+        _ => None,
+    }
+}
+
+/// Drops the fraction. A number out of range gives the lowest integer, as in Redis on x86-64.
+pub(crate) fn truncate(number: f64) -> i64 {
+    if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
+}
+
+/// Appends what C's `%.*g` prints, for 1 to 17 digits.
+pub(crate) fn write(out: &mut Vec<u8>, number: f64, digits: usize) {
+    if number.is_sign_negative() {
+        out.push(b'-');
+    }
+    let number = number.abs();
+    if !number.is_finite() {
+        return out.extend_from_slice(if number.is_nan() { b"nan" } else { b"inf" });
+    }
+    let whole = number as u64;
+    if whole as f64 == number && whole < 10_u64.pow(digits as u32) {
+        return out.extend_from_slice(itoa::Buffer::new().format(whole).as_bytes());
+    }
+    let scientific = format!("{number:.*e}", digits - 1);
+    let (mantissa, exponent) = scientific.split_once('e').expect("the format has an exponent");
+    let exponent: i32 = exponent.parse().expect("an exponent is a small integer");
+    if (-4..digits as i32).contains(&exponent) {
+        out.extend_from_slice(trimmed(&format!("{number:.*}", (digits as i32 - 1 - exponent) as usize)).as_bytes());
+    } else {
+        out.extend_from_slice(format!("{}e{exponent:+03}", trimmed(mantissa)).as_bytes());
+    }
+}
+
+fn trimmed(decimal: &str) -> &str {
+    if decimal.contains('.') { decimal.trim_end_matches('0').trim_end_matches('.') } else { decimal }
+}

@@ -1,0 +1,53 @@
+-- The functions that catch errors. Each one passes the error through `caught`, which raises again if the run is over.
+local caught = ...
+local error, pcall, rawget, type = error, pcall, rawget, type
+local create, resume = coroutine.create, coroutine.resume
+
+-- Each collection is a whole cycle. Small steps fall behind a script that makes large strings.
+collectgarbage('setstepmul', 0)
+
+local function after_pcall(is_ok, ...)
+  if is_ok then return true, ... end
+  local problem = caught((...))
+  if type(problem) == 'table' and type(rawget(problem, 'err')) == 'string' then return false, problem.err end
+  return false, problem
+end
+
+function _G.pcall(...)
+  return after_pcall(pcall(...))
+end
+
+-- The handler runs after the stack is unwound. Lua's own xpcall could run it inside the hook, where no hook ends it.
+local function after_xpcall(handler, is_ok, ...)
+  if is_ok then return true, ... end
+  local problem = caught((...))
+  for _ = 1, 200 do
+    is_ok, problem = pcall(handler, problem)
+    if is_ok then return false, problem end
+    problem = caught(problem)
+  end
+  return false, 'error in error handling'
+end
+
+function _G.xpcall(body, handler)
+  return after_xpcall(handler, pcall(body))
+end
+
+local function after_resume(is_ok, ...)
+  if is_ok then return true, ... end
+  return false, caught((...))
+end
+
+function coroutine.resume(...)
+  return after_resume(resume(...))
+end
+
+local function after_wrapped(is_ok, ...)
+  if is_ok then return ... end
+  error(caught((...)), 0)
+end
+
+function coroutine.wrap(body)
+  local thread = create(body)
+  return function(...) return after_wrapped(resume(thread, ...)) end
+end

@@ -1,0 +1,67 @@
+//! The globals that a script sees. Every table that outlives a run is hidden behind an empty proxy that refuses
+//! writes, so a script leaves nothing for the next one.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use mlua::{Function, Lua, LuaString, Table, Value};
+
+use crate::context::{Context, OWN_CHUNK, READ_ONLY};
+use crate::convert::Fields;
+use crate::fault::{Outcome, fail};
+use crate::library;
+use crate::native::{self, Call, Text};
+use crate::run::Host;
+
+const LIBRARIES: &str = "bit cjson cmsgpack coroutine math redis string struct table";
+const OTHER_GLOBALS: &str = "_VERSION assert collectgarbage error gcinfo getmetatable ipairs next pairs pcall rawequal \
+                             rawget rawset select setmetatable tonumber tostring type unpack xpcall";
+
+/// Turns a new Lua state into a sandbox. Returns the table behind the proxy of the globals.
+pub(crate) fn build(
+    lua: &Lua,
+    context: &Rc<Context>,
+    fields: &Rc<Fields>,
+    host: &Rc<RefCell<dyn Host>>,
+) -> mlua::Result<Table> {
+    let caught = native::function(lua, context, Box::new(|call| call.context.caught(call.lua, call.value(1).clone())))?;
+    lua.load(include_str!("sandbox.lua")).set_name(OWN_CHUNK).call::<()>(caught)?;
+    library::install(lua, context, fields, host)?;
+
+    let refuse: Function = native::function(lua, context, Box::new(|_| fail::<()>(READ_ONLY)))?;
+    let protect = |table: &Table| -> mlua::Result<Table> {
+        let (proxy, metatable) = (lua.create_table()?, lua.create_table()?);
+        metatable.raw_set("__index", table)?;
+        metatable.raw_set("__newindex", &refuse)?;
+        metatable.raw_set("__metatable", false)?;
+        proxy.set_metatable(Some(metatable))?;
+        context.proxies.raw_set(&proxy, table)?;
+        Ok(proxy)
+    };
+
+    let (all, globals) = (lua.globals(), lua.create_table()?);
+    for name in LIBRARIES.split(' ') {
+        globals.raw_set(name, protect(&all.raw_get(name)?)?)?;
+    }
+    for name in OTHER_GLOBALS.split(' ') {
+        globals.raw_set(name, all.raw_get::<Value>(name)?)?;
+    }
+    let unknown = native::function(lua, context, Box::new(unknown_global))?;
+    globals.set_metatable(Some(lua.create_table_from([("__index", unknown)])?))?;
+
+    let of_strings = lua.type_metatable::<LuaString>().expect("the string library has set a metatable");
+    let shown = lua.create_table_from([("__index", globals.raw_get::<Table>("string")?)])?;
+    of_strings.raw_set("__metatable", protect(&shown)?)?;
+
+    let proxy = protect(&globals)?;
+    globals.raw_set("_G", &proxy)?;
+    lua.set_globals(proxy)?;
+    Ok(globals)
+}
+
+fn unknown_global(call: &Call<'_>) -> Outcome<()> {
+    let Some(name) = Text::of(call.value(2)) else {
+        return fail("Second argument to luaProtectedTableError must be a string or number");
+    };
+    fail(format!("Script attempted to access nonexistent global variable '{}'", String::from_utf8_lossy(&name)))
+}

@@ -1,0 +1,95 @@
+//! The text of a script, its name and its flags. Nothing here needs Lua.
+
+use std::fmt;
+
+/// The SHA-1 of a script's text, by which clients name the script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Digest([u8; 20]);
+
+impl Digest {
+    /// The digest of a text.
+    pub fn of(text: &[u8]) -> Digest {
+        Digest(sha1_smol::Sha1::from(text).digest().bytes())
+    }
+
+    /// Reads 40 hexadecimal digits in any case.
+    pub fn parse(hex: &[u8]) -> Option<Digest> {
+        let hex: &[u8; 40] = hex.try_into().ok()?;
+        let digit = |at: usize| char::from(hex[at]).to_digit(16);
+        let mut bytes = [0; 20];
+        for (index, byte) in bytes.iter_mut().enumerate() {
+            *byte = (digit(2 * index)? * 16 + digit(2 * index + 1)?) as u8;
+        }
+        Some(Digest(bytes))
+    }
+}
+
+impl fmt::Display for Digest {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
+    }
+}
+
+/// A script that all threads can share. Each interpreter compiles it for itself.
+#[derive(Debug)]
+pub struct Script {
+    digest: Digest,
+    text: Box<[u8]>,
+    /// Where the Lua code begins: at the newline of a `#!` line, so that line numbers stay correct.
+    code_start: usize,
+    is_read_only: bool,
+}
+
+impl Script {
+    /// Takes a text, which may begin with a line like `#!lua flags=no-writes`.
+    ///
+    /// # Errors
+    ///
+    /// A Redis error text, if that line is wrong.
+    pub fn new(text: &[u8]) -> Result<Script, String> {
+        let (mut code_start, mut is_read_only) = (0, false);
+        if text.starts_with(b"#!") {
+            code_start = memchr::memchr(b'\n', text).ok_or("ERR Invalid script shebang")?;
+            is_read_only = forbids_writes(&String::from_utf8_lossy(&text[..code_start]))?;
+        }
+        Ok(Script { digest: Digest::of(text), text: text.into(), code_start, is_read_only })
+    }
+
+    /// The digest of the whole text.
+    pub fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    /// The whole text.
+    pub fn text(&self) -> &[u8] {
+        &self.text
+    }
+
+    /// Whether the script has the flag `no-writes`. The host enforces it.
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
+    pub(crate) fn code(&self) -> &[u8] {
+        &self.text[self.code_start..]
+    }
+}
+
+fn forbids_writes(shebang: &str) -> Result<bool, String> {
+    let mut words = shebang.split_ascii_whitespace();
+    if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
+        return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
+    }
+    let mut forbids = false;
+    for word in words {
+        let flags = word.strip_prefix("flags=").ok_or_else(|| format!("ERR Unknown lua shebang option: {word}"))?;
+        for flag in flags.split_terminator(',') {
+            match flag {
+                "no-writes" => forbids = true,
+                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                _ => return Err(format!("ERR Unexpected flag in script shebang: {flag}")),
+            }
+        }
+    }
+    Ok(forbids)
+}

@@ -1,0 +1,98 @@
+//! An interpreter with a host that has a few commands and no data.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use kvd_script::{Failure, Halt, Host, Interpreter, Run, Script};
+
+pub(crate) const SMALL: usize = 1 << 20;
+pub(crate) const LARGE: usize = 16 << 20;
+
+#[derive(Default)]
+pub(crate) struct Recorder {
+    /// Commands and log lines.
+    pub(crate) seen: Vec<String>,
+    stop: Arc<AtomicBool>,
+}
+
+impl Host for Recorder {
+    fn call(&mut self, arguments: &[&[u8]], is_resp3: bool, reply: &mut Vec<u8>) -> Result<(), Halt> {
+        self.seen.push(format!("RESP{} {}", if is_resp3 { 3 } else { 2 }, arguments.join(&b' ').escape_ascii()));
+        match arguments {
+            [b"halt"] => return Err(Halt),
+            [b"ping"] => reply.extend(b"+PONG\r\n"),
+            [b"echo", text] => reply.extend(bulk(text)),
+            [b"raw", resp] => reply.extend(*resp),
+            _ => reply.extend(b"-ERR Unknown Redis command called from script\r\n"),
+        }
+        Ok(())
+    }
+
+    fn allows(&mut self, arguments: &[&[u8]]) -> Result<bool, String> {
+        match arguments[0] {
+            b"ping" => Ok(true),
+            b"stop" => {
+                // Relaxed: the same thread reads the flag.
+                self.stop.store(true, Ordering::Relaxed);
+                Ok(false)
+            }
+            _ => Err("ERR Invalid command passed to redis.acl_check_cmd()".to_owned()),
+        }
+    }
+
+    fn log(&mut self, level: u8, text: &[u8]) {
+        self.seen.push(format!("log {level} {}", text.escape_ascii()));
+    }
+}
+
+pub(crate) struct Rig {
+    pub(crate) interpreter: Interpreter,
+    pub(crate) host: Rc<RefCell<Recorder>>,
+    pub(crate) time: Duration,
+    pub(crate) is_resp3: bool,
+    pub(crate) seed: u64,
+    pub(crate) reply_bytes_max: usize,
+}
+
+impl Rig {
+    pub(crate) fn new(memory_bytes_max: usize) -> Rig {
+        let host = Rc::new(RefCell::new(Recorder::default()));
+        let interpreter = Interpreter::new(host.clone(), memory_bytes_max);
+        Rig { interpreter, host, time: Duration::from_secs(600), is_resp3: false, seed: 0, reply_bytes_max: usize::MAX }
+    }
+
+    pub(crate) fn run(&mut self, text: impl AsRef<[u8]>, arguments: &[&[u8]]) -> Result<Vec<u8>, Failure> {
+        let script = Script::new(text.as_ref()).map_err(Failure::Error)?;
+        self.host.take();
+        let run = Run {
+            keys: &[b"key"],
+            arguments,
+            is_resp3: self.is_resp3,
+            seed: self.seed,
+            deadline: Instant::now() + self.time,
+            stop: Some(Arc::clone(&self.host.borrow().stop)),
+            reply_bytes_max: self.reply_bytes_max,
+        };
+        let mut reply = b"earlier".to_vec();
+        let result = self.interpreter.run(&script, &run, &mut reply);
+        let added = reply.strip_prefix(b"earlier").expect("earlier replies stay");
+        assert_eq!(added.is_empty(), result.is_err());
+        result.map(|()| added.to_vec())
+    }
+
+    /// The reply or the failure as one line, with a space for each line end of RESP.
+    pub(crate) fn show(&mut self, text: &str) -> String {
+        match self.run(text, &[]) {
+            Ok(reply) => String::from_utf8_lossy(&reply).replace("\r\n", " ").trim_end().to_owned(),
+            Err(Failure::Error(error)) => format!("-{error}"),
+            Err(other) => format!("{other:?}"),
+        }
+    }
+}
+
+pub(crate) fn bulk(bytes: &[u8]) -> Vec<u8> {
+    [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat()
+}
