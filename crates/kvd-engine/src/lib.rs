@@ -80,9 +80,10 @@
 //! |---|---|---|---|
 //! | [`Transaction`](kvd_types::Transaction) | the newest commits, locked | on top, then one commit | never |
 //! | [`Update`] | the state of its revision | on top, then one commit | if what an answer told of has changed |
+//! | [`Attempt`] | the newest commits, or the state of its revision | on top, then one commit | if a key that it knows has changed |
 //! | [`View`] | the state of its revision | none | never |
 //!
-//! The first two carry out the same commands by the same code (`overlay`).
+//! The first three carry out the same commands by the same code (`overlay`).
 //!
 //! **Clear** is a commit on the *root*, the one word above the directory, which is to all keys what a node is to one: a new root
 //! {table, before, since} is installed, and gets its revision inside SEQ. A get resolves it first. Every commit looks inside SEQ
@@ -139,6 +140,7 @@
 mod access_log;
 mod admit;
 mod apply;
+mod attempt;
 mod awaited;
 mod batch_transaction;
 mod buffers;
@@ -205,6 +207,7 @@ mod watch;
 mod write;
 
 pub use apply::NotApplied;
+pub use attempt::{Abort, Attempt, Scope};
 pub use awaited::{Awaited, Waiter};
 pub use buffers::Buffers;
 pub use change_feed::{Change, NotKept};

@@ -6,6 +6,7 @@
 //! |---|---|---|
 //! | one-shot transaction (`batch_transaction`) | the newest commits, locked | the commit that holds the locks |
 //! | interactive (`transaction`) | the state of its revision; every look is remembered | a commit that asks for it again |
+//! | `attempt` | the newest commits, or a pinned state; every look is remembered | the same |
 
 use std::borrow::Cow;
 

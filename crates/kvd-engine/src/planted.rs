@@ -30,6 +30,10 @@ pub enum Bug {
     UpdateReadsNewest,
     /// An update does not remember keys it found absent.
     AbsentNotRead,
+    /// An attempt's commit does not check the keys that it found.
+    ReadNotChecked,
+    /// An attempt that clears or swaps databases overlooks other commits there.
+    WholeNotChecked,
     /// Expiry is not checked again inside SEQ.
     NoExpiryRecheck,
     /// A get loads NOW after the slot.

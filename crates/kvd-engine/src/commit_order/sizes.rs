@@ -2,18 +2,10 @@
 
 use kvd_types::{Database, Databases, Error, Revision};
 
-use super::{CommitOrder, Seq};
+use super::Seq;
 use crate::queue::Batch;
 use crate::stats::{Delta, Totals};
 use crate::sync::Ordering;
-
-impl CommitOrder {
-    /// The last commit that changed a database, a clear too. After a start or a take-back it may be a later commit.
-    #[allow(dead_code, reason = "for attempts")]
-    pub(crate) fn changed_at(&self, database: Database) -> Revision {
-        self.enter().state.changed_at[database.index()]
-    }
-}
 
 impl Seq<'_> {
     /// Changes the sizes.

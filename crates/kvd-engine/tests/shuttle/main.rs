@@ -9,6 +9,7 @@
 #![cfg(kvd_shuttle)]
 
 mod alone;
+mod attempts;
 mod batch_transaction;
 mod clears;
 mod client;

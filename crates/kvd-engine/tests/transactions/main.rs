@@ -2,6 +2,7 @@
 //! the answers, the counters, the sizes and what the journal is given are those of a model as simple as can be.
 #![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
+mod attempts;
 mod batch_transaction;
 mod cases;
 mod interactive;
