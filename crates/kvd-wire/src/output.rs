@@ -80,6 +80,20 @@ impl Output {
         self.tail.extend_from_slice(bytes);
     }
 
+    /// Moves the first `len` bytes of another output here. What is shared stays shared.
+    pub fn take_from(&mut self, other: &mut Output, mut len: usize) {
+        assert!(len <= other.len(), "no more is taken than there is");
+        while len > 0 {
+            let some = len.min(other.chunk().len());
+            match other.parts.front() {
+                Some(part) if part.is_shared => self.share(part.bytes.slice(..some)),
+                _ => self.extend(&other.chunk()[..some]),
+            }
+            other.advance(some);
+            len -= some;
+        }
+    }
+
     /// Bytes that lie in the store, as they lie there.
     pub fn share(&mut self, bytes: Bytes) {
         let mut before = self.tail.split().freeze();

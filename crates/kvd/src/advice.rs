@@ -20,7 +20,7 @@ const HARMFUL: [&str; 4] = ["stop", "restart", "salvage", "serve"];
 
 const LOG: &str =
     "the log of `kvd start` is kvd.log in the data directory, which `kvd config show | grep storage.dir` tells";
-const BACKUP: &str = "`kvcli export -f FILE` writes a backup, `kvcli import FILE` sets what is in it";
+const BACKUP: &str = "`kvcli export --db all -f FILE` writes a backup, `kvcli import FILE` sets what is in it";
 const RESTART: &str =
     "a restart takes the flags of before: for others `kvd stop`, then `kvd start` with all that are wanted";
 

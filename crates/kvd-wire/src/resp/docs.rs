@@ -70,6 +70,8 @@ fn categories(record: &Record) -> Vec<&'static str> {
         Group::Connection => "@connection",
         Group::Server => "@admin",
         Group::Transactions => "@transaction",
+        Group::Bitmap => "@bitmap",
+        Group::Scripting => "@scripting",
     };
     let is_admin = record.group == Group::Server;
     [

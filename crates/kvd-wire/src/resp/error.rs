@@ -57,6 +57,26 @@ pub const NO_CHANNEL_PERMISSION: &str = "NOPERM No permissions to access a chann
 /// A name that would break the lines of CLIENT LIST.
 pub const BAD_CLIENT_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 
+/// EVALSHA of a script that is not known.
+pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+/// SCRIPT KILL, and no script takes long.
+pub const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
+/// A script calls a command about the connection or the server.
+pub const NOT_IN_SCRIPT: &str = "ERR This Redis command is not allowed from script";
+/// A script that must not write calls a command that may.
+pub const READ_ONLY_SCRIPT: &str = "ERR Write commands are not allowed from read-only scripts.";
+
+/// A refusal of [`find`](super::commands::find), as a script is told it.
+pub fn in_script(refusal: Refusal) -> Refusal {
+    match &*refusal {
+        text if text.starts_with("ERR unknown ") => "ERR Unknown Redis command called from script".into(),
+        text if text.starts_with("ERR wrong number ") => {
+            "ERR Wrong number of args calling Redis command from script".into()
+        }
+        _ => refusal,
+    }
+}
+
 /// A command is not for this client.
 pub fn no_permission(user: &str, command: &str) -> Refusal {
     format!("NOPERM User {user} has no permissions to run the '{command}' command").into()
@@ -69,7 +89,7 @@ pub fn not_in_multi(name: &str, is_of_data: bool) -> Refusal {
         return REFUSED.into();
     }
     let name = name.to_ascii_uppercase();
-    format!("{REFUSED}: EXEC is one commit of the keys that its commands name; send {name} by itself").into()
+    format!("{REFUSED}: send {name} by itself").into()
 }
 
 /// EXEC itself was refused, and the transaction is gone.

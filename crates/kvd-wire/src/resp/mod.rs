@@ -9,11 +9,12 @@
 //! | `encode` | the shapes of RESP2 and RESP3 |
 //! | `glob`, `number` | patterns and numbers, as Redis reads them |
 //! | `events` | keyspace notifications |
-//! | `lcs` | what two values have in common |
+//! | `bits`, `lcs` | the bits of values; what two values have in common |
 //!
 //! What a connection remembers, and what only a server can answer (INFO, CLIENT, SCAN, ..), is the server's: it gets those as
 //! an [`Action`](commands::Action).
 
+pub mod bits;
 pub mod commands;
 pub mod docs;
 pub mod encode;

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use kvd_types::Database;
 
 use super::parse::LARGE_BYTES;
 
@@ -42,7 +43,7 @@ impl Requests {
     /// The one at this position.
     pub fn get(&self, index: usize) -> Request<'_> {
         let begin = index.checked_sub(1).map_or(0, |before| self.ends[before]);
-        Request { input: &self.input, arguments: &self.arguments[begin..self.ends[index]] }
+        Request { input: &self.input, arguments: &self.arguments[begin..self.ends[index]], database: Database::ZERO }
     }
 
     /// All of them.
@@ -56,6 +57,25 @@ impl Requests {
         self.arguments.clear();
         self.arguments.shrink_to(KEPT_ARGUMENTS);
         self.ends.clear();
+    }
+
+    /// Holds one request with copies of these arguments, and no other. It uses the memory of the one before, if that is free.
+    pub fn only(&mut self, arguments: &[&[u8]]) -> Request<'_> {
+        let mut input = std::mem::take(&mut self.input).try_into_mut().unwrap_or_default();
+        input.clear();
+        input.reserve(arguments.iter().map(|argument| argument.len()).filter(|len| *len < LARGE_BYTES).sum());
+        self.clear();
+        self.arguments.extend(arguments.iter().map(|argument| {
+            // The store keeps a large value's memory: it must not hold that of other arguments.
+            if argument.len() >= LARGE_BYTES {
+                return Argument::Own(Bytes::copy_from_slice(argument));
+            }
+            input.extend_from_slice(argument);
+            Argument::Here(input.len() - argument.len()..input.len())
+        }));
+        self.input = input.freeze();
+        self.ends.push(arguments.len());
+        self.get(0)
     }
 
     /// Adds a request, copied but for its large arguments, which are shared: it holds no read buffer.
@@ -74,9 +94,21 @@ impl Requests {
 pub struct Request<'r> {
     input: &'r Bytes,
     arguments: &'r [Argument],
+    database: Database,
 }
 
 impl<'r> Request<'r> {
+    /// The same request of a client that has selected this database.
+    #[must_use]
+    pub fn in_database(self, database: Database) -> Request<'r> {
+        Request { database, ..self }
+    }
+
+    /// Where its keys are.
+    pub fn database(&self) -> Database {
+        self.database
+    }
+
     /// Arguments, the name included; at least one.
     #[expect(clippy::len_without_is_empty, reason = "it is never empty")]
     pub fn len(&self) -> usize {

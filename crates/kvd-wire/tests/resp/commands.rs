@@ -1,7 +1,9 @@
 //! What each command means to the store, and what is told when its arguments are wrong: a table.
 
 use bytes::Bytes;
-use kvd_types::{Command, Condition, Delete, ExpiryCondition, Key, Modify, Rule, Set, Transfer, Ttl};
+use kvd_types::{
+    Command, Condition, Database, Databases, Delete, ExpiryCondition, Key, Modify, Rule, Set, Transfer, Ttl,
+};
 use kvd_wire::resp::commands::{self, Action, Plan};
 use kvd_wire::resp::reply::Shape;
 
@@ -121,8 +123,8 @@ fn keys_are_counted_moved_and_removed() {
         ("RENAMENX a b", vec![transfer("a", "b", false, false)], Shape::RenamedIfAbsent),
         ("COPY a b", vec![transfer("a", "b", false, true)], Shape::Copied),
         ("COPY a b DB 0 REPLACE", vec![transfer("a", "b", true, true)], Shape::Copied),
-        ("FLUSHALL", vec![Command::Clear], Shape::Ok),
-        ("FLUSHDB ASYNC", vec![Command::Clear], Shape::Ok),
+        ("FLUSHALL", vec![Command::ClearDatabases(Databases::ALL)], Shape::Ok),
+        ("FLUSHDB ASYNC", vec![Command::ClearDatabases(Database::ZERO.into())], Shape::Ok),
     ] {
         assert_eq!(data(line), Ok((commands, shape)), "{line}");
     }
@@ -228,7 +230,7 @@ fn walks_and_the_connection_are_for_the_server() {
     planned("CLIENT LIST ID 1 2", Action::ClientList(Some(vec![1, 2])));
     planned("CLIENT LIST TYPE pubsub", Action::ClientList(Some(vec![])));
     planned("CONFIG SET a 1 b 2", Action::ConfigSet(vec![(b"a", b"1"), (b"b", b"2")]));
-    planned("SELECT 0", Action::Select);
+    planned("SELECT 0", Action::Select(Database::ZERO));
     planned("WATCH a b", Action::Watch(vec![key("a"), key("b")]));
     planned("INFO", Action::Info(vec![]));
     planned("SHUTDOWN NOSAVE", Action::Shutdown);

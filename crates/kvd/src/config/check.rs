@@ -64,6 +64,7 @@ fn check_counts(settings: &Settings) -> Result<(), Problem> {
         ("limits.transactions_max", limits.transactions_max, 1, usize::MAX),
         ("limits.header_bytes_max", limits.header_bytes_max, HEADER_BYTES_MIN, usize::MAX),
         ("limits.connections_max", limits.connections_max, 1, usize::MAX),
+        ("script.memory_max", settings.script.memory_max, MEMORY_BYTES_MIN, usize::MAX),
         ("history.versions", settings.history.versions, 0, HISTORY_VERSIONS_MAX),
         ("watch.retain_bytes", settings.watch.retain_bytes, WATCH_BYTES_MIN, usize::MAX),
         ("storage.snapshot_journal_bytes", settings.storage.snapshot_journal_bytes, SNAPSHOT_BYTES_MIN, usize::MAX),
@@ -98,6 +99,7 @@ fn check_timeouts(settings: &Settings) -> Result<(), Problem> {
     let limits = &settings.limits;
     let timeouts = [
         ("server.stop_timeout", settings.server.stop_timeout),
+        ("script.time_max", settings.script.time_max),
         ("storage.interval", settings.storage.interval),
         ("storage.snapshot_interval", settings.storage.snapshot_interval),
         ("limits.transaction_idle_timeout", limits.transaction_idle_timeout),

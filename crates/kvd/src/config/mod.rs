@@ -38,7 +38,7 @@ pub(crate) use locate::in_memory_dir;
 pub(crate) use paths::{DataDir, data_dir};
 pub(crate) use settings::{
     Cluster, Fsync, History, LISTEN_DEFAULT, Log, LogFormat, LogLevel, Memory, MemoryPolicy, RESP_DEFAULT,
-    ReadsDefault, Tls,
+    ReadsDefault, Script, Tls,
 };
 
 /// Every setting with its meaning and its default, as a file.
@@ -75,6 +75,8 @@ pub(crate) struct Config {
     pub(crate) warnings: Vec<String>,
     /// How data is kept there; none for a store that never touches the disk.
     pub(crate) durability: Option<Durability>,
+    /// The limits of Lua scripts.
+    pub(crate) script: Script,
     /// What is kept of the past of keys.
     pub(crate) history: History,
     /// How much memory is used, and what happens when that is not enough.
@@ -250,6 +252,7 @@ pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError
             snapshot_journal_bytes: settings.storage.snapshot_journal_bytes as u64,
             snapshot_interval: settings.storage.snapshot_interval,
         }),
+        script: settings.script,
         history: settings.history,
         memory: settings.memory,
         watch_bytes: settings.watch.retain_bytes as u64,

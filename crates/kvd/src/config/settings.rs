@@ -23,6 +23,7 @@ pub(crate) const RESP_DEFAULT: &str = "127.0.0.1:6679";
 pub(crate) struct Settings {
     pub(crate) server: Server,
     pub(crate) resp: Resp,
+    pub(crate) script: Script,
     pub(crate) http: Http,
     pub(crate) storage: Storage,
     pub(crate) history: History,
@@ -65,6 +66,18 @@ pub(crate) struct Resp {
     /// Which keyspace notifications are sent.
     #[serde(with = "units::events")]
     pub(crate) notify: Events,
+}
+
+/// The `[script]` table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub(crate) struct Script {
+    /// How long a script may take, with all its repeats.
+    #[serde(with = "units::duration")]
+    pub(crate) time_max: Duration,
+    /// Lua's memory for one script, in bytes.
+    #[serde(with = "units::size")]
+    pub(crate) memory_max: usize,
 }
 
 /// The `[http]` table.
@@ -302,6 +315,12 @@ pub(crate) enum LogFormat {
 impl Default for Resp {
     fn default() -> Self {
         Resp { listen: vec![RESP_DEFAULT.parse().expect("a literal address")], notify: Events::default() }
+    }
+}
+
+impl Default for Script {
+    fn default() -> Self {
+        Script { time_max: Duration::from_secs(5), memory_max: 16 << 20 }
     }
 }
 

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kvd_types::{Command, Database, Forbidden, Grant, Key, Part};
+use kvd_types::{Command, Database, Databases, Forbidden, Grant, Key, Part};
 use kvd_wire::resp::commands::Naming;
 use kvd_wire::resp::error::{NO_AUTH, NO_KEY_PERMISSION, Refusal, no_permission};
 use kvd_wire::resp::{events, glob};
@@ -49,7 +49,7 @@ pub(super) enum Request<'a> {
     Get(Database, &'a [&'a [u8]]),
     /// To have these carried out, in an open transaction too.
     Run(&'a [Command<'a>]),
-    /// To open a transaction, to commit it, or to give it up.
+    /// To open a transaction, to commit it, or to give it up; to run a script. Each command in it is judged when it comes.
     Transaction,
     /// The names of keys that begin so.
     Walk(Database, &'a [u8]),
@@ -67,6 +67,8 @@ pub(super) enum Request<'a> {
     Subscribe(Naming, &'a [&'a [u8]]),
     /// Invalidations of keys. Each is judged when it is sent.
     Track,
+    /// To swap all keys of these databases.
+    Swap(Databases),
     /// Counters, sizes and limits.
     Figures,
     /// Settings, and connections of others.
@@ -176,6 +178,7 @@ impl Known {
                 judge(grant.reads(prefix) || is_about_keys && grant.reads_any(), false)
             }),
             Request::Track => judge(grant.reads_any(), false),
+            Request::Swap(databases) => grant.allows(&Command::ClearDatabases(*databases)).map_err(Some),
             Request::Figures => Ok(()),
             Request::Settings | Request::Control(_) => {
                 if grant.is_admin {
@@ -197,6 +200,7 @@ impl Request<'_> {
                 .any(|command| matches!(command, Command::Clear | Command::ClearDatabases(_)))
                 .then_some("clear"),
             Request::DeletePrefix(_) => Some("delete prefix"),
+            Request::Swap(_) => Some("swap databases"),
             Request::Import => Some("import"),
             Request::Control(action) => Some(action),
             _ => None,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::Response;
 use kvd_engine::{Awaited, Engine, Found, Position, Worker};
-use kvd_types::{Command, Error, Key, Modify, Now, Reply, Rule, Ttl};
+use kvd_types::{Command, Database, Error, Key, Modify, Now, Reply, Rule, Ttl};
 use kvd_wire::rest::body::BeginAnswer;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
@@ -252,8 +252,14 @@ impl Executor {
     }
 
     /// Looks many keys up as readers see them, each by itself, and shows what they hold.
-    pub(super) fn get_many(&self, engine: &Engine, keys: &[&[u8]], mut take: impl FnMut(Option<Found<'_>>)) {
-        self.with_worker(engine, |worker| engine.get_many(worker, keys, |_, found| take(found)));
+    pub(super) fn get_many(
+        &self,
+        engine: &Engine,
+        database: Database,
+        keys: &[&[u8]],
+        mut take: impl FnMut(Option<Found<'_>>),
+    ) {
+        self.with_worker(engine, |worker| engine.get_many_in(worker, database, keys, |_, found| take(found)));
     }
 
     /// Runs one command that takes long: on a thread that serves no connections.
@@ -388,7 +394,7 @@ fn carry_out(
 
 /// Whether a command says when a key goes. The store's time moves in steps: a time to live must not lose what has passed of the
 /// last one, nor a moment that has passed still lie ahead. `has_default`: all that are set have a time to live.
-fn goes_by_time(command: &Command<'_>, has_default: bool) -> bool {
+pub(super) fn goes_by_time(command: &Command<'_>, has_default: bool) -> bool {
     let counts = |ttl: &Ttl| matches!(ttl, Ttl::Ms(_) | Ttl::At(_)) || has_default && *ttl == Ttl::Default;
     match command {
         Command::Set(set) => counts(&set.ttl),

@@ -22,9 +22,10 @@ use super::inside::Inside;
 use super::member::Member;
 use super::reloading::Asker;
 use super::resp::{Channels, Clients};
+use super::resp::{Lanes, Scripts, Threads};
 use super::tls::Tls;
 use super::transactions::Transactions;
-use crate::config::{Address, Config, ReadsDefault};
+use crate::config::{Address, Config, ReadsDefault, Script};
 use crate::daemon::CLUSTER;
 
 /// Shared by all threads of one server.
@@ -37,6 +38,14 @@ pub(super) struct Shared {
     pub(super) clients: Clients,
     /// What they subscribe to.
     pub(super) channels: Channels,
+    /// The limits of scripts.
+    pub(super) script: Script,
+    /// The scripts that clients have sent.
+    pub(super) scripts: Scripts,
+    /// Scripts and other jobs that take long.
+    pub(super) threads: Threads,
+    /// Priority for jobs that are often in conflict.
+    pub(super) lanes: Lanes,
     /// Where RESP is served in the network.
     resp: Vec<SocketAddr>,
     /// What is allowed to come in.
@@ -107,6 +116,10 @@ impl Shared {
             policy: config.policy(),
             clients: Clients::default(),
             channels: Channels::new(config),
+            script: config.script,
+            scripts: Scripts::default(),
+            threads: Threads::default(),
+            lanes: Lanes::default(),
             resp: resp.iter().filter_map(Address::tcp).collect(),
             limits: config.limits.clone(),
             gate: Current::new(Gate::new(&own_hosts, tls.as_ref(), config, &Agreed::default())?),

@@ -4,6 +4,7 @@ mod durable;
 mod hostile;
 mod limits;
 mod loading;
+mod lua;
 mod memory;
 mod messages;
 mod parity;

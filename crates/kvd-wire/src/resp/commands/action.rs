@@ -3,9 +3,11 @@
 use std::fmt;
 
 use bytes::Bytes;
-use kvd_types::Key;
+use kvd_types::{Database, Key};
 
+use super::Eval;
 use super::messages::{Messages, Tracking};
+use crate::resp::bits::{Bits, Operator};
 use crate::resp::encode::Protocol;
 use crate::resp::lcs::Lcs;
 
@@ -20,8 +22,10 @@ pub enum Action<'r> {
     Hello(Hello<'r>),
     /// AUTH: the password, and of whom.
     Auth(Credentials<'r>),
-    /// SELECT of the one database there is.
-    Select,
+    /// SELECT.
+    Select(Database),
+    /// SWAPDB.
+    SwapDb(Database, Database),
     /// READONLY: reads need not be the newest.
     ReadOnly,
     /// READWRITE.
@@ -106,6 +110,20 @@ pub enum Action<'r> {
     RandomKey,
     /// LCS of two values.
     Lcs([Key<'r>; 2], Lcs),
+    /// A command on the bits of one value.
+    Bits(Key<'r>, Bits),
+    /// BITOP: the key that gets the result, and the keys that it is made of.
+    BitOp(Operator, Key<'r>, Vec<Key<'r>>),
+    /// EVAL and its kin.
+    Eval(Eval<'r>),
+    /// SCRIPT LOAD of this text.
+    ScriptLoad(&'r [u8]),
+    /// SCRIPT EXISTS of these SHA-1 sums.
+    ScriptExists(Vec<&'r [u8]>),
+    /// SCRIPT FLUSH.
+    ScriptFlush,
+    /// SCRIPT KILL.
+    ScriptKill,
     /// MULTI.
     Multi,
     /// EXEC.

@@ -1,8 +1,8 @@
 //! Commands on keys, whatever they hold: their arguments, and the store's command that each becomes.
 
-use kvd_types::{Command, Delete, Transfer};
+use kvd_types::{Command, Databases, Delete, Transfer};
 
-use super::{Built, Commands, Plan, Record, integer, is, key, keys_from, one};
+use super::{Built, Commands, Plan, Record, database, integer, is, key, keys_from, one};
 use crate::resp::error;
 use crate::resp::parse::Request;
 use crate::resp::reply::Shape;
@@ -84,33 +84,46 @@ fn transfer<'r>(request: &Request<'r>, replace: bool, shape: Shape) -> Built<'r>
 }
 
 pub(super) fn copy<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    let mut replace = false;
+    let (mut replace, mut target) = (false, request.database());
     let mut at = 3;
     while at < request.len() {
         if is(request.get(at), "replace") {
             replace = true;
         } else if is(request.get(at), "db") && at + 1 < request.len() {
             at += 1;
-            if integer(request, at)? != 0 {
-                return Err(error::DB_OUT_OF_RANGE.into());
-            }
+            target = database(integer(request, at)?)?;
         } else {
             return Err(error::SYNTAX.into());
         }
         at += 1;
     }
-    let (from, to) = (key(request, 1)?, key(request, 2)?);
-    if from == to {
+    to_another(Transfer { from: key(request, 1)?, to: key(request, 2)?.in_database(target), replace, keep: true })
+}
+
+pub(super) fn move_<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    let to = key(request, 1)?.in_database(database(integer(request, 2)?)?);
+    to_another(Transfer { from: key(request, 1)?, to, replace: false, keep: false })
+}
+
+fn to_another(transfer: Transfer<'_>) -> Built<'_> {
+    if transfer.from == transfer.to {
         return Err(error::SAME_OBJECTS.into());
     }
-    one(Command::Transfer(Transfer { from, to, replace, keep: true }), Shape::Copied)
+    one(Command::Transfer(transfer), Shape::Copied)
+}
+
+pub(super) fn flushall<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    flush(request, Databases::ALL)
+}
+
+pub(super) fn flushdb<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    flush(request, request.database().into())
 }
 
 /// Both ways of flushing are one: memory is freed in the background.
-pub(super) fn flush<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    match request.len() {
-        1 => one(Command::Clear, Shape::Ok),
-        2 if is(request.get(1), "async") || is(request.get(1), "sync") => one(Command::Clear, Shape::Ok),
-        _ => Err(error::SYNTAX.into()),
+fn flush<'r>(request: &Request<'r>, databases: Databases) -> Built<'r> {
+    if request.len() > 2 || !request.from(1).all(|word| is(word, "async") || is(word, "sync")) {
+        return Err(error::SYNTAX.into());
     }
+    one(Command::ClearDatabases(databases), Shape::Ok)
 }

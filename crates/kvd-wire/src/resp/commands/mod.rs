@@ -4,17 +4,22 @@
 //! | file | what it owns |
 //! |---|---|
 //! | `table` | one record for each command: COMMAND, its documentation and the dispatch come from it |
-//! | `strings`, `keys`, `expiry`, `messages`, `others` | how arguments become a [`Plan`] |
+//! | `strings`, `keys`, `expiry`, `bits`, `scripts`, `messages`, `others` | how arguments become a [`Plan`] |
+//! | `action` | what only a server can do |
+//! | `missing` | commands on types that kvd doesn't have |
 
 mod action;
+mod bits;
 mod expiry;
 mod keys;
 mod messages;
+mod missing;
 mod others;
+mod scripts;
 mod strings;
 mod table;
 
-use kvd_types::{Command, Key};
+use kvd_types::{Command, Database, Key};
 
 use super::error::{self, Refusal};
 use super::parse::Request;
@@ -22,6 +27,7 @@ use super::reply::Shape;
 
 pub use action::{Action, ClientAttribute, Credentials, Hello, Kill, Scan};
 pub use messages::{Messages, Naming, Tracking, TrackingMode, TrackingOptions};
+pub use scripts::Eval;
 pub use table::RECORDS;
 
 /// Everything that is known of a command. One that belongs to another is named after it: `client|id`.
@@ -126,6 +132,7 @@ impl KeyArguments {
     const TWO: KeyArguments = KeyArguments { first: 1, last: 2, step: 1 };
     const ALL: KeyArguments = KeyArguments { first: 1, last: -1, step: 1 };
     const PAIRS: KeyArguments = KeyArguments { first: 1, last: -1, step: 2 };
+    const FROM_SECOND: KeyArguments = KeyArguments { first: 2, last: -1, step: 1 };
     /// Behind a subcommand.
     const SECOND: KeyArguments = KeyArguments { first: 2, last: 2, step: 1 };
 }
@@ -145,6 +152,10 @@ pub enum Group {
     Server,
     /// Many commands as one.
     Transactions,
+    /// The bits of values.
+    Bitmap,
+    /// Lua scripts.
+    Scripting,
 }
 
 impl Group {
@@ -157,6 +168,8 @@ impl Group {
             Group::Connection => "connection",
             Group::Server => "server",
             Group::Transactions => "transactions",
+            Group::Bitmap => "bitmap",
+            Group::Scripting => "scripting",
         }
     }
 }
@@ -202,7 +215,7 @@ impl Record {
 /// There is none, or it wants another number of arguments.
 pub fn find(request: &Request<'_>) -> Result<&'static Record, Refusal> {
     let name = request.get(0);
-    let mut record = lookup(name, None).ok_or_else(|| error::unknown_command(name, request.from(1)))?;
+    let mut record = lookup(name, None).ok_or_else(|| unknown(request))?;
     if request.len() > 1 && record.flags.has(Flags::CONTAINER) {
         let sub = request.get(1);
         record = lookup(name, Some(sub)).ok_or_else(|| error::unknown_subcommand(record.name, sub))?;
@@ -212,6 +225,11 @@ pub fn find(request: &Request<'_>) -> Result<&'static Record, Refusal> {
         return Err(error::arity(record.name));
     }
     Ok(record)
+}
+
+#[cold]
+fn unknown(request: &Request<'_>) -> Refusal {
+    missing::refusal(request.get(0)).unwrap_or_else(|| error::unknown_command(request.get(0), request.from(1)))
 }
 
 /// Longer than all names, in bytes.
@@ -287,7 +305,13 @@ impl Record {
 
 /// The argument as a key.
 fn key<'r>(request: &Request<'r>, index: usize) -> Result<Key<'r>, Refusal> {
-    Key::new(request.get(index)).map_err(|error| format!("ERR {error}").into())
+    let key = Key::new(request.get(index)).map_err(|error| format!("ERR {error}"))?;
+    Ok(key.in_database(request.database()))
+}
+
+/// The database with this number.
+fn database(number: i64) -> Result<Database, Refusal> {
+    u8::try_from(number).ok().and_then(Database::new).ok_or(error::DB_OUT_OF_RANGE.into())
 }
 
 /// All arguments from `index` on as keys.

@@ -1,6 +1,8 @@
 //! Commands on the connection, the server and transactions, and walks over the keys: how their arguments become an [`Action`].
 
-use super::{Action, Built, ClientAttribute, Credentials, Hello, Kill, Record, Scan, action, integer, is, keys_from};
+use super::{
+    Action, Built, ClientAttribute, Credentials, Hello, Kill, Record, Scan, action, database, integer, is, keys_from,
+};
 use crate::resp::encode::Protocol;
 use crate::resp::error;
 use crate::resp::number;
@@ -104,10 +106,13 @@ pub(super) fn hello<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> 
 }
 
 pub(super) fn select<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    if integer(request, 1)? != 0 {
-        return Err(error::DB_OUT_OF_RANGE.into());
-    }
-    action(Action::Select)
+    action(Action::Select(database(integer(request, 1)?)?))
+}
+
+pub(super) fn swapdb<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    let one = number::integer(request.get(1)).ok_or("ERR invalid first DB index")?;
+    let other = number::integer(request.get(2)).ok_or("ERR invalid second DB index")?;
+    action(Action::SwapDb(database(one)?, database(other)?))
 }
 
 pub(super) fn read_only<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {

@@ -1,7 +1,7 @@
 //! The table of commands, in order of their names: `name arity [flags] keys group since complexity`, then the syntax of the
 //! arguments, a summary, and who reads them. What is not here is an unknown command.
 
-use super::{Flags, Group, KeyArguments, Record, expiry, keys, messages, others, strings};
+use super::{Flags, Group, KeyArguments, Record, bits, expiry, keys, messages, others, scripts, strings};
 
 macro_rules! records {
     ($($name:literal $arity:literal [$($flag:ident)*] $keys:ident $group:ident $since:literal $complexity:literal
@@ -35,6 +35,17 @@ pub static RECORDS: &[Record] = records! {
         "[username] password" "Authenticates the connection." others::auth;
     "bgsave" -1 [ADMIN NOSCRIPT] NONE Server "1.0.0" "O(1)"
         "[SCHEDULE]" "Has a snapshot made, and doesn't wait for it." others::bgsave;
+    "bitcount" -2 [READ] ONE Bitmap "2.6.0" "O(N)"
+        "key [start end [BYTE|BIT]]" "Counts the bits of a value that are set." bits::bitcount;
+    "bitfield" -2 [WRITE DENYOOM] ONE Bitmap "3.2.0" "O(N) with N being the length of the value"
+        "key [GET encoding offset] [OVERFLOW WRAP|SAT|FAIL] [SET encoding offset value] [INCRBY encoding offset increment]"
+        "Reads, sets and increments integers inside a value." bits::bitfield;
+    "bitfield_ro" -2 [READ FAST] ONE Bitmap "6.0.0" "O(1) for each field"
+        "key [GET encoding offset]" "Reads integers inside a value." bits::bitfield;
+    "bitop" -4 [WRITE DENYOOM] FROM_SECOND Bitmap "2.6.0" "O(N)"
+        "operation destkey key..." "Combines values bit by bit, by AND, OR, XOR or NOT, and stores the result." bits::bitop;
+    "bitpos" -3 [READ] ONE Bitmap "2.8.7" "O(N)"
+        "key bit [start [end [BYTE|BIT]]]" "Finds the first bit of a value that is 1, or 0." bits::bitpos;
     "client" -2 [CONTAINER] NONE Connection "2.4.0" "Depends on subcommand."
         "" "A container for client connection commands." others::container;
     "client|caching" 3 [NOSCRIPT LOADING STALE] NONE Connection "6.0.0" "O(1)"
@@ -97,6 +108,14 @@ pub static RECORDS: &[Record] = records! {
         "" "Discards a transaction." others::discard;
     "echo" 2 [LOADING STALE FAST] NONE Connection "1.0.0" "O(1)"
         "message" "Returns the given string." others::echo;
+    "eval" -3 [NOSCRIPT STALE] NONE Scripting "2.6.0" "Depends on the script."
+        "script numkeys [key...] [arg...]" "Runs a Lua script as one transaction." scripts::eval;
+    "eval_ro" -3 [READ NOSCRIPT STALE] NONE Scripting "7.0.0" "Depends on the script."
+        "script numkeys [key...] [arg...]" "Runs a Lua script that must not write." scripts::eval;
+    "evalsha" -3 [NOSCRIPT STALE] NONE Scripting "2.6.0" "Depends on the script."
+        "sha1 numkeys [key...] [arg...]" "Runs a known script as one transaction." scripts::eval;
+    "evalsha_ro" -3 [READ NOSCRIPT STALE] NONE Scripting "7.0.0" "Depends on the script."
+        "sha1 numkeys [key...] [arg...]" "Runs a known script that must not write." scripts::eval;
     "exec" 1 [NOSCRIPT LOADING STALE NOW] NONE Transactions "1.2.0" "Depends on commands in the transaction"
         "" "Executes all commands in a transaction." others::exec;
     "exists" -2 [READ FAST] ALL Generic "1.0.0" "O(N) where N is the number of keys"
@@ -107,12 +126,14 @@ pub static RECORDS: &[Record] = records! {
         "key unix-time-seconds [NX|XX|GT|LT]" "Sets the expiration time of a key to a Unix timestamp." expiry::expireat;
     "expiretime" 2 [READ FAST] ONE Generic "7.0.0" "O(1)"
         "key" "Returns the expiration time of a key as a Unix timestamp." expiry::expiretime;
-    "flushall" -1 [WRITE NO_MULTI] NONE Server "1.0.0" "O(1), memory is freed in the background"
-        "[ASYNC|SYNC]" "Removes all keys." keys::flush;
-    "flushdb" -1 [WRITE NO_MULTI] NONE Server "1.0.0" "O(1), memory is freed in the background"
-        "[ASYNC|SYNC]" "Removes all keys." keys::flush;
+    "flushall" -1 [WRITE] NONE Server "1.0.0" "O(1), memory is freed in the background"
+        "[ASYNC|SYNC]" "Removes all keys of all databases." keys::flushall;
+    "flushdb" -1 [WRITE] NONE Server "1.0.0" "O(1), memory is freed in the background"
+        "[ASYNC|SYNC]" "Removes all keys of the selected database." keys::flushdb;
     "get" 2 [READ FAST] ONE String "1.0.0" "O(1)"
         "key" "Returns the string value of a key." strings::get;
+    "getbit" 3 [READ FAST] ONE Bitmap "2.2.0" "O(1)"
+        "key offset" "Returns one bit of a value." bits::bit;
     "getdel" 2 [WRITE FAST] ONE String "6.2.0" "O(1)"
         "key" "Returns the string value of a key after deleting the key." strings::getdel;
     "getex" -2 [WRITE FAST] ONE String "6.2.0" "O(1)"
@@ -132,7 +153,7 @@ pub static RECORDS: &[Record] = records! {
         "key increment" "Increments the floating point value of a key by a number." strings::incrbyfloat;
     "info" -1 [LOADING STALE] NONE Server "1.0.0" "O(1)"
         "[section...]" "Returns information and statistics about the server." others::info;
-    "keys" 2 [READ NO_MULTI] NONE Generic "1.0.0" "O(N) with N being the number of keys in the database"
+    "keys" 2 [READ] NONE Generic "1.0.0" "O(N) with N being the number of keys in the database"
         "pattern" "Returns all key names that match a pattern." others::keys;
     "lastsave" 1 [LOADING STALE FAST] NONE Server "1.0.0" "O(1)"
         "" "Returns the Unix timestamp of the last snapshot." others::lastsave;
@@ -146,6 +167,8 @@ pub static RECORDS: &[Record] = records! {
         "key [SAMPLES count]" "Estimates the memory usage of a key." keys::memory_usage;
     "mget" -2 [READ FAST] ALL String "1.0.0" "O(N) where N is the number of keys"
         "key..." "Returns the string values of one or more keys, all of one revision." strings::mget;
+    "move" 3 [WRITE FAST] ONE Generic "1.0.0" "O(1)"
+        "key db" "Moves a key to a database that doesn't have it." keys::move_;
     "mset" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"
         "key value [key value...]" "Sets the string values of one or more keys, all or none." strings::mset;
     "msetnx" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"
@@ -197,7 +220,7 @@ pub static RECORDS: &[Record] = records! {
         "[pattern...]" "Ends the subscriptions to these patterns, or to all." messages::punsubscribe;
     "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH NOW] NONE Connection "1.0.0" "O(1)"
         "" "Closes the connection." others::quit;
-    "randomkey" 1 [READ NO_MULTI] NONE Generic "1.0.0" "O(1)"
+    "randomkey" 1 [READ] NONE Generic "1.0.0" "O(1)"
         "" "Returns a random key name from the database." others::randomkey;
     "readonly" 1 [LOADING STALE FAST NO_MULTI] NONE Connection "3.0.0" "O(1)"
         "" "Reads from a member of a cluster may be old from here on." others::read_only;
@@ -213,14 +236,28 @@ pub static RECORDS: &[Record] = records! {
         "" "Returns the replication role: master, without replicas." others::role;
     "save" 1 [ADMIN NOSCRIPT NO_MULTI] NONE Server "1.0.0" "O(N) where N is the total number of keys"
         "" "Has a snapshot made, and waits for it." others::save;
-    "scan" -2 [READ NO_MULTI] NONE Generic "2.8.0" "O(1) for every call. O(N) for a complete iteration"
+    "scan" -2 [READ] NONE Generic "2.8.0" "O(1) for every call. O(N) for a complete iteration"
         "cursor [MATCH pattern] [COUNT count] [TYPE type]" "Iterates over the key names in the database." others::scan;
+    "script" -2 [CONTAINER] NONE Scripting "2.6.0" "Depends on subcommand."
+        "" "A container for commands on known scripts." others::container;
+    "script|exists" -3 [NOSCRIPT] NONE Scripting "2.6.0" "O(N) where N is the number of scripts"
+        "sha1..." "Tells of each script whether it is known." scripts::exists;
+    "script|flush" -2 [NOSCRIPT] NONE Scripting "2.6.0" "O(N) where N is the number of known scripts"
+        "[ASYNC|SYNC]" "Forgets all scripts." scripts::flush;
+    "script|help" 2 [LOADING STALE] NONE Scripting "5.0.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." others::help;
+    "script|kill" 2 [NOSCRIPT] NONE Scripting "2.6.0" "O(1)"
+        "" "Ends all scripts that take long. They change nothing." scripts::kill;
+    "script|load" 3 [NOSCRIPT STALE] NONE Scripting "2.6.0" "O(N) with N being the length of the script"
+        "script" "Makes a script known, and returns its SHA-1." scripts::load;
     "select" 2 [LOADING STALE FAST] NONE Connection "1.0.0" "O(1)"
-        "index" "Changes the selected database. There is one: 0." others::select;
+        "index" "Changes the selected database: 0 to 15." others::select;
     "set" -3 [WRITE DENYOOM] ONE String "1.0.0" "O(1)"
         "key value [NX|XX|IFEQ comparison-value] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"
         "Sets the string value of a key, whatever it was." strings::set;
+    "setbit" 4 [WRITE DENYOOM] ONE Bitmap "2.2.0" "O(N) with N being the length of the value"
+        "key offset value" "Sets one bit of a value, and returns what it was." bits::bit;
     "setex" 4 [WRITE DENYOOM] ONE String "2.0.0" "O(1)"
         "key seconds value" "Sets the string value and expiration time of a key." strings::setex;
     "setnx" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
@@ -245,6 +282,8 @@ pub static RECORDS: &[Record] = records! {
         "channel..." "Subscribes to channels." messages::subscribe;
     "substr" 4 [READ] ONE String "1.0.0" "O(N) where N is the length of the returned string"
         "key start end" "Returns a substring from a string value." strings::getrange;
+    "swapdb" 3 [WRITE] NONE Server "4.0.0" "O(N) where N is the number of keys in both databases"
+        "index1 index2" "Gives each of two databases the keys of the other." others::swapdb;
     "time" 1 [LOADING STALE FAST] NONE Server "2.6.0" "O(1)"
         "" "Returns the server time." others::time;
     "touch" -2 [READ FAST] ALL Generic "3.2.1" "O(N) where N is the number of keys"

@@ -2,16 +2,17 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kvd_engine::{Engine, Position};
-use kvd_types::{Command, Key, Reply, Revision};
+use kvd_types::{Command, Database, Key, Reply, Revision};
 use kvd_wire::resp::commands::{Action, ClientAttribute, Hello, Kill, Messages};
 use kvd_wire::resp::docs;
-use kvd_wire::resp::encode::Protocol;
+use kvd_wire::resp::encode::{Output, Protocol};
 use kvd_wire::resp::error::{self, Refusal};
 use kvd_wire::resp::lcs::{self, Lcs};
+use kvd_wire::resp::parse::Request;
 use kvd_wire::rest::reads::Reads;
 
 use super::connection::Connection;
@@ -33,13 +34,19 @@ impl<'s> Connection<'s> {
         about.active = now;
     }
 
+    pub(super) fn select(&mut self, database: Database) {
+        if std::mem::replace(&mut self.database, database) != database {
+            self.client.about().database = database;
+        }
+    }
+
     pub(super) fn ok(&mut self) {
         self.begin_answer(Position::NONE);
         self.output.simple("OK");
     }
 
     /// Does what a request asks for that is none of the store's commands.
-    pub(super) async fn act(&mut self, action: Action<'_>) -> io::Result<()> {
+    pub(super) async fn act(&mut self, action: Action<'_>, request: Request<'_>) -> io::Result<()> {
         match action {
             Action::Multi => self.multi(),
             Action::Exec => self.exec().await,
@@ -53,6 +60,7 @@ impl<'s> Connection<'s> {
             Action::Reset => {
                 self.forget_transaction();
                 self.stop_listening();
+                self.select(Database::ZERO);
                 self.log_out();
                 self.set_protocol(Protocol::Resp2);
                 self.read_from_now_on(self.session.shared.reads).await;
@@ -75,6 +83,11 @@ impl<'s> Connection<'s> {
             Action::Messages(Messages::Subscribe(naming, names)) => self.subscribe(naming, &names).await,
             Action::Messages(Messages::Unsubscribe(naming, names)) => self.unsubscribe(naming, &names).await?,
             Action::ConfigSet(pairs) if self.session.shared.member().is_some() => self.configure_members(&pairs).await,
+            // Boxed: otherwise each idle connection would keep room for them.
+            Action::Bits(key, bits) if bits.written().is_none() => Box::pin(self.read_bits(key, bits)).await,
+            Action::Bits(..) | Action::BitOp(..) | Action::SwapDb(..) | Action::Eval(_) | Action::ScriptLoad(_) => {
+                Box::pin(self.attempt(request)).await;
+            }
             Action::Save => self.save().await?,
             Action::Shutdown if self.is_forwarded => self.refuse(
                 "ERR another member of the cluster serves this connection, and that one would end: use `kvd stop`",
@@ -119,7 +132,25 @@ impl<'s> Connection<'s> {
             }
             Action::AclWhoami => self.output.bulk(self.login.principal.name().as_bytes()),
             Action::Hello(hello) => self.hello(hello)?,
-            Action::Select | Action::ClientNoEvict | Action::Unwatch => self.output.simple("OK"),
+            Action::Select(database) => {
+                self.select(*database);
+                self.output.simple("OK");
+            }
+            Action::ScriptExists(digests) => {
+                self.enter(&door::Request::Transaction)?;
+                self.output.array(digests.len());
+                digests.iter().for_each(|digest| self.output.integer(shared.scripts.has(digest).into()));
+            }
+            Action::ScriptFlush => {
+                self.enter(&door::Request::Control("script flush"))?;
+                shared.scripts.flush();
+                self.output.simple("OK");
+            }
+            Action::ScriptKill => {
+                self.enter(&door::Request::Control("script kill"))?;
+                if shared.threads.kill() { self.output.simple("OK") } else { self.output.error(error::NOT_BUSY) }
+            }
+            Action::ClientNoEvict | Action::Unwatch => self.output.simple("OK"),
             Action::ClientId => self.output.integer(self.client.id as i64),
             Action::ClientGetName => {
                 let about = self.client.about();
@@ -169,7 +200,7 @@ impl<'s> Connection<'s> {
                 self.output.simple("OK");
             }
             Action::DbSize => match self.enter(&door::Request::Figures)?.loaded() {
-                Some(engine) => self.output.integer(engine.stats().totals.keys as i64),
+                Some(engine) => self.output.integer(engine.stats().databases[self.database.index()].keys as i64),
                 None => self.output.error(error::LOADING),
             },
             Action::Role => {
@@ -182,12 +213,7 @@ impl<'s> Connection<'s> {
             Action::SlowLogGet => self.output.array(0),
             Action::SlowLogLen => self.output.integer(0),
             Action::SlowLogReset => self.output.simple("OK"),
-            Action::Time => {
-                let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-                self.output.array(2);
-                self.output.bulk(now.as_secs().to_string().as_bytes());
-                self.output.bulk(now.subsec_micros().to_string().as_bytes());
-            }
+            Action::Time => tell_time(&mut self.output, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
             Action::LastSave => {
                 let last = self.enter(&door::Request::Figures)?.snapshots.last();
                 self.output.integer((last.made_ms / 1_000) as i64);
@@ -206,10 +232,15 @@ impl<'s> Connection<'s> {
             | Action::Scan(_)
             | Action::RandomKey
             | Action::Lcs(..)
+            | Action::Bits(..)
+            | Action::BitOp(..)
+            | Action::SwapDb(..)
+            | Action::Eval(_)
+            | Action::ScriptLoad(_)
             | Action::Multi
             | Action::Exec
             | Action::Discard
-            | Action::Watch(_) => unreachable!("carried out by `act`, and never queued"),
+            | Action::Watch(_) => unreachable!("carried out by `act`, or on an attempt"),
         }
         Ok(())
     }
@@ -241,20 +272,12 @@ impl<'s> Connection<'s> {
         if !session.executor.is_loaded() {
             return self.refuse(error::LOADING);
         }
-        let (commands, mut read) = ([Command::MultiGet { keys: keys.into(), require_all: false }], None);
-        let engine = match self.enter(&door::Request::Run(&commands)) {
-            Ok(inside) => &inside.opened().engine,
-            Err(refusal) => return self.refuse(&refusal),
-        };
-        let answer = |result, position| read = Some((result, position));
-        session.executor.run_many(engine, &commands, self.unanswered, answer);
-        let (result, position) = read.expect("a command is answered");
-        let mut values = match result {
-            Ok(Reply::MultiGot { entries, .. }) => {
-                entries.into_iter().map(|entry| entry.map_or(Bytes::new(), |entry| entry.value))
+        let (mut values, position) = match self.read(Command::MultiGet { keys: keys.into(), require_all: false }) {
+            Ok((Reply::MultiGot { entries, .. }, position)) => {
+                (entries.into_iter().map(|entry| entry.map_or(Bytes::new(), |entry| entry.value)), position)
             }
             Ok(_) => unreachable!("a multi-get is answered by one"),
-            Err(error) => return self.refuse(&error::refusal(&error)),
+            Err(refusal) => return self.refuse(&refusal),
         };
         let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
         let shared = &session.shared;
@@ -342,6 +365,13 @@ impl<'s> Connection<'s> {
         }
         Ok(())
     }
+}
+
+/// The answer to TIME, so long after 1970.
+pub(super) fn tell_time(output: &mut Output, time: Duration) {
+    output.array(2);
+    output.bulk(time.as_secs().to_string().as_bytes());
+    output.bulk(time.subsec_micros().to_string().as_bytes());
 }
 
 /// What was found to be printable.

@@ -112,7 +112,7 @@ impl Connection<'_> {
                 Rest::Nothing => {}
                 Rest::Long => self.run_long(&mut chunk).await,
                 Rest::Action(action) => {
-                    self.act(action).await?;
+                    self.act(action, request).await?;
                     self.look_again();
                 }
             }
@@ -159,7 +159,7 @@ impl Connection<'_> {
             self.refuse(LOADING);
             return Rest::Nothing;
         }
-        match record.plan(&request) {
+        match record.plan(&request.in_database(self.database)) {
             Ok(Plan::Get(key)) => {
                 if !chunk.commands.is_empty() {
                     self.run_chunk(chunk);
@@ -195,6 +195,17 @@ impl Connection<'_> {
     pub(super) fn refuse(&mut self, text: &str) {
         self.begin_answer(Position::NONE);
         self.output.error(text);
+    }
+
+    /// Runs a read that the answer is yet to be made of. It sees this client's own writes.
+    pub(super) fn read(&self, command: Command<'_>) -> Result<(Reply, Position), Refusal> {
+        let (commands, mut read) = ([command], None);
+        let engine = &self.enter(&door::Request::Run(&commands))?.opened().engine;
+        self.session
+            .executor
+            .run_many(engine, &commands, self.unanswered, |result, position| read = Some((result, position)));
+        let (result, position) = read.expect("a command is answered");
+        Ok((result.map_err(|error| refusal(&error))?, position))
     }
 
     /// Runs what is in the chunk, and empties it.
@@ -249,7 +260,7 @@ impl Connection<'_> {
             Err(_) if gets.len() > 1 => return gets.chunks(1).for_each(|get| self.run_gets(get)),
             Err(refusal) => return self.refuse(&refusal),
         };
-        session.executor.get_many(engine, keys, |found| {
+        session.executor.get_many(engine, self.database, keys, |found| {
             self.begin_answer(Position::NONE);
             match found {
                 Some(found) => match found.value() {

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
 
+use kvd_types::Database;
 use kvd_wire::resp::commands::{Kill, Record};
 use kvd_wire::resp::encode::Protocol;
 use tokio::task::AbortHandle;
@@ -84,6 +85,7 @@ pub(super) struct About {
     pub(super) lib_version: String,
     pub(super) protocol: Protocol,
     pub(super) listening: Listening,
+    pub(super) database: Database,
     /// The newest command.
     pub(super) command: Option<&'static Record>,
     /// When that was; as coarse as the clock of connections.
@@ -115,6 +117,7 @@ impl Client {
             lib_version: String::new(),
             protocol: Protocol::default(),
             listening: Listening::default(),
+            database: Database::ZERO,
             command: None,
             active: now,
             queued: None,
@@ -138,6 +141,7 @@ impl Client {
     fn line(&self, id: u64, now: Instant) -> String {
         let about = locked(&self.about);
         let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
+        let db = about.database;
         let multi = about.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
         let Listening { channels, patterns, tracking_flags, redirect } = about.listening;
         let flag = |is_true, flag| if is_true { flag } else { "" };
@@ -146,7 +150,7 @@ impl Client {
         let flags = if flags.is_empty() { "N" } else { &flags };
         let redirect = if about.listening.is_tracking() { redirect } else { -1 };
         format!(
-            "id={id} addr={} laddr={} name={} age={} idle={} flags={flags} db=0 sub={channels} psub={patterns} ssub=0 \
+            "id={id} addr={} laddr={} name={} age={} idle={} flags={flags} db={db} sub={channels} psub={patterns} ssub=0 \
              multi={multi} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
             shown(self.address),
             shown(self.local),

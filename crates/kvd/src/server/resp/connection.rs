@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use kvd_engine::{Awaited, Position};
-use kvd_types::{Command, Database, Error, RECORD_OVERHEAD_BYTES};
+use kvd_types::{Database, Error, RECORD_OVERHEAD_BYTES};
 use kvd_wire::resp::commands::Record;
 use kvd_wire::resp::encode::{Output, Protocol};
-use kvd_wire::resp::error::{NO_CHANNEL_PERMISSION, Refusal, never_fits, refusal};
+use kvd_wire::resp::error::{Refusal, never_fits, refusal};
 use kvd_wire::resp::parse::{LARGE_BYTES, Parser, ProtocolError};
 use kvd_wire::rest::reads::Reads;
 use tokio::io::AsyncReadExt;
@@ -24,7 +24,7 @@ use super::hand_on::{Left, NO_LEADER};
 use super::login::Login;
 use super::pushes::{Listener, Outbox};
 use super::transaction::{Queue, Watched};
-use super::{Buffers, Session};
+use super::{Buffers, Session, rights};
 use crate::server::blocking::{self, Failed};
 use crate::server::body::{Counted, Reserved};
 use crate::server::caller::Caller;
@@ -250,13 +250,7 @@ impl<'s> Connection<'s> {
     #[inline]
     pub(super) fn enter(&self, request: &door::Request<'_>) -> Result<&'s Inside, Refusal> {
         let entered = self.session.shared.enter(&self.login.principal, request);
-        entered.map_err(|denied| match request {
-            // It may have waited for others, which are newer.
-            door::Request::Run([Command::Clear]) => denied.refusal("flushall", false),
-            door::Request::Run(_) | door::Request::Get(..) => denied.refusal("", true),
-            door::Request::Publish(_) | door::Request::Subscribe(..) => NO_CHANNEL_PERMISSION.into(),
-            _ => denied.refusal(self.newest.map_or("", |record| record.name), false),
-        })
+        entered.map_err(|denied| rights::refusal(&denied, request, self.newest.map_or("", |record| record.name)))
     }
 
     /// The time of connections: as coarse as their limits allow.

@@ -7,6 +7,7 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use kvd_cluster::{Outgoing, Peer, Purpose};
+use kvd_types::Database;
 use kvd_wire::resp::commands::{self, Action, Credentials, Flags, Group, Hello, Plan, Tracking};
 use kvd_wire::resp::encode::Protocol;
 use kvd_wire::resp::parse::Request;
@@ -181,6 +182,9 @@ impl Connection<'_> {
             if !value.is_empty() {
                 push(&mut state, ["CLIENT", "SETINFO", what, value].into_iter().map(str::as_bytes));
             }
+        }
+        if self.database != Database::ZERO {
+            push(&mut state, [b"SELECT", self.database.to_string().as_bytes()].into_iter());
         }
         if !about.name.is_empty() {
             push(&mut state, ["CLIENT", "SETNAME", &about.name].into_iter().map(str::as_bytes));

@@ -120,6 +120,7 @@ fn memory(lines: &mut Lines, about: &About<'_>) {
     lines.field("used_memory_overhead", used.saturating_sub(dataset));
     lines.field("used_memory_dataset", dataset);
     lines.field("used_memory_dataset_perc", format_args!("{:.2}%", 100.0 * dataset as f64 / used.max(1) as f64));
+    lines.field("number_of_cached_scripts", about.shared.scripts.count());
     lines.field("maxmemory", limit);
     lines.field("maxmemory_human", human(limit));
     lines.field("maxmemory_policy", eviction_policy(about.entered));
@@ -201,6 +202,8 @@ fn cluster(lines: &mut Lines, _: &About<'_>) {
 }
 
 fn keyspace(lines: &mut Lines, about: &About<'_>) {
-    let Some(stats) = about.stats.as_ref().filter(|stats| stats.keys > 0) else { return };
-    lines.field("db0", format_args!("keys={},expires={},avg_ttl=0", stats.keys, stats.expires));
+    let Some(engine) = about.entered.loaded() else { return };
+    for (number, totals) in engine.stats().databases.iter().enumerate().filter(|(_, totals)| totals.keys > 0) {
+        lines.field(&format!("db{number}"), format_args!("keys={},expires={},avg_ttl=0", totals.keys, totals.expires));
+    }
 }

@@ -6,7 +6,10 @@
 //! | `connection` | one connection: its bytes in and out, and how long it waits for whom |
 //! | `batch` | what has arrived together, run together |
 //! | `transaction` | MULTI, EXEC, WATCH |
-//! | `walk` | KEYS, SCAN, RANDOMKEY |
+//! | `attempt`, `scripts` | scripts, and other requests that may have to run again; the known scripts |
+//! | `walk`, `pages` | KEYS, SCAN, RANDOMKEY: where they run, and what they find |
+//! | `bits` | reads of bits |
+//! | `rights` | what a command asks the door for |
 //! | `login` | AUTH: who the client is |
 //! | `actions`, `info`, `settings` | what is asked about the connection and the server |
 //! | `subscriptions`, `channels` | SUBSCRIBE and PUBLISH: of one connection, and of all |
@@ -17,7 +20,9 @@
 //! | `clients`, `traffic` | who is connected, and how much goes over the connections |
 
 mod actions;
+mod attempt;
 mod batch;
+mod bits;
 mod channels;
 mod clients;
 mod connection;
@@ -27,7 +32,10 @@ mod info;
 mod login;
 mod mailbox;
 mod notify;
+mod pages;
 mod pushes;
+mod rights;
+mod scripts;
 mod settings;
 mod subscriptions;
 mod tracked;
@@ -55,8 +63,10 @@ use super::shared::Shared;
 use super::stream::Stream;
 use super::timeouts::ConnectionTimer;
 
+pub(super) use attempt::{Lanes, Threads};
 pub(super) use channels::Channels;
 pub(super) use clients::Clients;
+pub(super) use scripts::Scripts;
 
 /// What all RESP connections of one worker share.
 pub(super) struct Session {
@@ -68,6 +78,8 @@ pub(super) struct Session {
     traffic: Arc<traffic::Line>,
     /// Buffers that no connection needs now.
     buffers: RefCell<Vec<Buffers>>,
+    /// Where scripts run.
+    jobs: attempt::Jobs,
 }
 
 /// What a connection needs while something of it is under way; an idle one has none.
@@ -93,6 +105,7 @@ impl Session {
             gate: shared.gate.hold(),
             traffic: shared.clients.traffic.line(),
             buffers: RefCell::default(),
+            jobs: attempt::Jobs::default(),
         }
     }
 

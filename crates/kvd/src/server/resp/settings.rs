@@ -2,6 +2,7 @@
 //! `notify-keyspace-events` can change. Any other may be set to the value that it has.
 
 use kvd_engine::{Engine, MemoryPolicy};
+use kvd_types::Database;
 use kvd_wire::resp::encode::Output;
 use kvd_wire::resp::error::{self, Refusal};
 use kvd_wire::resp::events::Events;
@@ -30,7 +31,7 @@ fn settings(shared: &Shared, inside: &Inside) -> [(&'static str, String); 12] {
     [
         ("appendfsync", text(append_fsync)),
         ("appendonly", text(if is_durable { "yes" } else { "no" })),
-        ("databases", text("1")),
+        ("databases", Database::COUNT.to_string()),
         ("maxclients", shared.limits.connections_max.to_string()),
         ("maxmemory", memory_max(inside).to_string()),
         ("maxmemory-policy", text(eviction_policy(inside))),

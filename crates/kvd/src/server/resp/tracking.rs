@@ -36,7 +36,7 @@ impl Tracker {
         }
     }
 
-    fn note_request(&self, record: &Record, request: &Request<'_>) {
+    pub(super) fn note_request(&self, record: &Record, request: &Request<'_>) {
         if record.flags.has(Flags::READ) {
             record.keys.of(request).for_each(|key| self.note(key));
         }

@@ -6,7 +6,7 @@ use std::slice;
 
 use kvd_engine::Position;
 use kvd_types::{
-    Check, Command, Condition, Error, Key, Limit, LimitExceeded, Limits, Now, OnFailure, Reply, Transaction,
+    Check, Command, Condition, Database, Error, Key, Limit, LimitExceeded, Limits, Now, OnFailure, Reply, Transaction,
 };
 use kvd_wire::resp::commands::{Action, Commands, Flags, Plan, Record};
 use kvd_wire::resp::error::{self, Refusal, never_fits, refusal};
@@ -14,6 +14,7 @@ use kvd_wire::resp::parse::{Request, Requests};
 use kvd_wire::resp::reply::{self, Shape};
 
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
+use super::rights;
 use crate::server::body::{Budget, Reserved};
 use crate::server::door::{self, Principal};
 use crate::server::execute::LONG_WORK_BYTES;
@@ -34,6 +35,8 @@ pub(super) struct Queue<'s> {
     bytes: usize,
     /// What they take in memory.
     kept_bytes: usize,
+    /// Where the next request would run. Known only for a client whose rights are checked.
+    database: Database,
     /// One was refused: EXEC is, too.
     is_spoilt: bool,
     /// What it takes of the memory for all.
@@ -88,21 +91,43 @@ fn check_ops(limits: &Limits, ops: usize) -> Result<(), LimitExceeded> {
 }
 
 /// Whether the client may run this at all: told when it is queued, as in Redis. EXEC asks the door.
-fn check_rights(principal: &Principal, record: &'static Record, request: &Request<'_>) -> Result<(), Refusal> {
+fn check_rights(
+    principal: &Principal,
+    record: &'static Record,
+    request: &Request<'_>,
+    database: &mut Database,
+) -> Result<(), Refusal> {
     if matches!(principal, Principal::Anyone) {
         return Ok(());
     }
-    let outcome = match record.plan(request) {
-        Ok(Plan::Get(key)) => principal.may(&door::Request::Get(key.database(), &[key.as_bytes()])),
-        Ok(Plan::Data(Commands::One(command), _)) => principal.may(&door::Request::Run(&[command])),
-        Ok(Plan::Data(Commands::Several(commands), _)) => principal.may(&door::Request::Run(&commands)),
-        Ok(Plan::Action(Action::Publish { channel, .. })) => {
-            return principal.may(&door::Request::Publish(channel)).map_err(|_| error::NO_CHANNEL_PERMISSION.into());
-        }
-        // What it means is told at EXEC, and who may do it.
-        Ok(Plan::Action(_)) | Err(_) => Ok(()),
-    };
-    outcome.map_err(|denied| denied.refusal(record.name, true))
+    // What is wrong with its arguments is told at EXEC.
+    let Ok(plan) = plan_queued(record, request, database) else { return Ok(()) };
+    rights::check(record, &plan, *database, |request| principal.may(request))
+}
+
+/// What a queued request means in this database. A SELECT changes the database for those that follow.
+fn plan_queued<'r>(
+    record: &'static Record,
+    request: &Request<'r>,
+    database: &mut Database,
+) -> Result<Plan<'r>, Refusal> {
+    let plan = record.plan(&request.in_database(*database))?;
+    if let Plan::Action(Action::Select(selected)) = plan {
+        *database = selected;
+    }
+    Ok(plan)
+}
+
+/// Whether a transaction with this can't name all its reads and writes beforehand.
+fn needs_attempt(plan: &Plan<'_>) -> bool {
+    use Action::{BitOp, Bits, DbSize, Eval, Keys, RandomKey, Scan, ScriptLoad, SwapDb};
+    matches!(
+        plan,
+        Plan::Data(Commands::One(Command::ClearDatabases(_)), _)
+            | Plan::Action(
+                Bits(..) | BitOp(..) | DbSize | Eval(_) | Keys(_) | RandomKey | Scan(_) | ScriptLoad(_) | SwapDb(..)
+            )
+    )
 }
 
 impl<'s> Connection<'s> {
@@ -112,7 +137,8 @@ impl<'s> Connection<'s> {
         }
         let held = self.session.shared.inbound.reserve();
         let (requests, records) = (Requests::default(), Vec::new());
-        let queue = Queue { requests, records, bytes: 0, kept_bytes: 0, is_spoilt: false, held };
+        let queue =
+            Queue { requests, records, bytes: 0, kept_bytes: 0, database: self.database, is_spoilt: false, held };
         self.queue = Some(queue);
         self.client.about().queued = Some(0);
         self.ok();
@@ -152,7 +178,7 @@ impl<'s> Connection<'s> {
             return Ok(());
         }
         check_ops(limits, queue.records.len() + 1).map_err(over)?;
-        check_rights(&self.login.principal, record, request)?;
+        check_rights(&self.login.principal, record, request, &mut queue.database)?;
         let bytes = queue.bytes + request.bytes();
         limits.check_batch_bytes(bytes).map_err(over)?;
         let kept_bytes = queue.kept_bytes + request.kept_bytes();
@@ -217,7 +243,8 @@ impl<'s> Connection<'s> {
         let limits = &session.shared.limits;
         let mut position = self.unanswered;
         for key in keys {
-            if self.watched.conditions.contains_key(key.as_bytes()) {
+            let key = key.into_owned();
+            if self.watched.conditions.contains_key(&key) {
                 continue;
             }
             let bytes = self.watched.bytes + key.len();
@@ -245,7 +272,7 @@ impl<'s> Connection<'s> {
                 Some(Err(error)) => return self.refuse(&refusal(&error)),
                 None => unreachable!("a command is answered"),
             };
-            self.watched.conditions.insert(key.into_owned(), condition);
+            self.watched.conditions.insert(key.clone(), condition);
         }
         self.begin_answer(position);
         self.output.simple("OK");
@@ -266,10 +293,15 @@ impl<'s> Connection<'s> {
         if !session.executor.is_loaded() {
             return self.refuse(error::LOADING);
         }
-        let mut commands = Vec::new();
+        let (mut commands, mut database) = (Vec::new(), self.database);
         let mut elements = Vec::with_capacity(queue.records.len());
         for (record, request) in queue.records.iter().zip(queue.requests.iter()) {
-            let (planned, shape) = match record.plan(&request) {
+            let (planned, shape) = match plan_queued(record, &request, &mut database) {
+                Ok(plan) if needs_attempt(&plan) => {
+                    queue.held.hold(0);
+                    let requests: Vec<_> = queue.requests.iter().collect();
+                    return Box::pin(self.attempt_all(&requests, &checks)).await;
+                }
                 Ok(Plan::Get(key)) => (vec![Command::Get { key }], Shape::Value),
                 Ok(Plan::Data(Commands::One(command), shape)) => (vec![command], shape),
                 Ok(Plan::Data(Commands::Several(several), shape)) => (several, shape),
@@ -334,14 +366,20 @@ impl<'s> Connection<'s> {
                     let next = || replies.next().expect("a transaction has a reply to each of its commands");
                     reply::write(&mut self.output, shape, now, next);
                 }
-                Element::Action(_) if told_bytes >= OUTPUT_BYTES_MAX => self.output.error(TOO_MUCH_TOLD),
-                Element::Action(action) => {
-                    let before = self.output.len();
-                    self.tell_action(&action);
-                    told_bytes += self.output.len() - before;
-                }
+                Element::Action(action) => self.tell_queued(&action, &mut told_bytes),
                 Element::Refused(refusal) => self.output.error(&refusal),
             }
         }
+    }
+
+    /// Answers an action inside of EXEC. `told_bytes` counts such answers.
+    pub(super) fn tell_queued(&mut self, action: &Action<'_>, told_bytes: &mut usize) {
+        // The commands behind a SELECT have run in its database.
+        if *told_bytes >= OUTPUT_BYTES_MAX && !matches!(action, Action::Select(_)) {
+            return self.output.error(TOO_MUCH_TOLD);
+        }
+        let before = self.output.len();
+        self.tell_action(action);
+        *told_bytes += self.output.len() - before;
     }
 }

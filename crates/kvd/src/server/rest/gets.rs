@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use http::HeaderValue;
 use kvd_engine::{Engine, Found};
-use kvd_types::Key;
+use kvd_types::{Database, Key};
 use kvd_wire::output::Output;
 use kvd_wire::rest::plain_get::{Heads, Next, Value};
 use tokio::time::Instant;
@@ -211,14 +211,14 @@ impl Session {
         let mut bytes: [&[u8]; CHUNK] = [&[]; CHUNK];
         bytes.iter_mut().zip(keys).for_each(|(bytes, key)| *bytes = key.as_bytes());
         let bytes = &bytes[..keys.len()];
-        let Ok(inside) = self.shared.enter(principal, &door::Request::Get(kvd_types::Database::ZERO, bytes)) else {
+        let Ok(inside) = self.shared.enter(principal, &door::Request::Get(Database::ZERO, bytes)) else {
             return false;
         };
         let engine = &inside.opened().engine;
         // Taken before the lookup, so a watch from this revision reports the key if it is created later.
         let missing_at = engine.revision();
         self.heads.see(engine, now, |heads| {
-            self.executor.get_many(engine, bytes, |found| match found {
+            self.executor.get_many(engine, Database::ZERO, bytes, |found| match found {
                 Some(found) => answer_value(engine, found, heads, output),
                 None => heads.missing(missing_at, &self.next_problem_id(), output),
             });

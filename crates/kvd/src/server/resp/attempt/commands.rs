@@ -1,0 +1,371 @@
+//! One command on an attempt, for a client or for a script. Both go by the one table of commands, so they get the same answers and
+//! the same refusals.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::{BufMut, Bytes};
+use kvd_engine::{Abort, Attempt, Engine, Position, Scope};
+use kvd_script::{Halt, Host};
+use kvd_types::{Command, Condition, Database, Delete, Error, Key, Modify, Reply, Rule, Set};
+use kvd_wire::resp::bits::{Bits, Operator, Patch};
+use kvd_wire::resp::commands::{self, Action, Commands, Flags, Plan, Record};
+use kvd_wire::resp::encode::{Output, Protocol};
+use kvd_wire::resp::error::{self, Refusal, refusal};
+use kvd_wire::resp::parse::{Request, Requests};
+use kvd_wire::resp::reply::{self, Shape};
+use tracing::{debug, info, warn};
+
+use super::job::{Asker, Job, Stop};
+use crate::server::door::{self, Principal};
+use crate::server::execute::goes_by_time;
+use crate::server::inside::Inside;
+use crate::server::resp::pages::{self, Pages};
+use crate::server::resp::{actions, info, rights};
+use crate::server::shared::Shared;
+
+/// What a message takes beside its bytes while it waits for the commit.
+const MESSAGE_BYTES: usize = 96;
+
+/// Longest text that a script writes into one line of the log, in bytes.
+const LOGGED_BYTES_MAX: usize = 1 << 10;
+
+/// Lines that one run may log.
+const LOGGED_LINES_MAX: usize = 100;
+
+/// The record of a request, and what the request means.
+pub(super) fn plan<'r>(request: &Request<'r>) -> Result<(&'static Record, Plan<'r>), Refusal> {
+    let record = commands::find(request)?;
+    Ok((record, record.plan(request)?))
+}
+
+/// When a run must end.
+pub(super) struct Limit {
+    pub(super) deadline: Instant,
+    /// Ends a run on a separate thread earlier. None on a serving thread.
+    pub(super) stop: Option<Arc<AtomicBool>>,
+}
+
+impl Limit {
+    pub(super) fn scope(&self) -> Scope {
+        if self.stop.is_some() { Scope::Long } else { Scope::Brief }
+    }
+
+    pub(super) fn check(&self) -> Result<(), Stop> {
+        // Relaxed: the flag stands for nothing but itself.
+        let is_stopped = self.stop.as_ref().is_some_and(|stop| stop.load(Ordering::Relaxed));
+        if is_stopped || Instant::now() >= self.deadline { Err(Stop::Time) } else { Ok(()) }
+    }
+}
+
+/// All that the commands of a run work on.
+pub(super) struct Context {
+    shared: Arc<Shared>,
+    engine: Engine,
+    pub(super) attempt: Attempt,
+    pub(super) asker: Asker,
+    pub(super) limit: Limit,
+    /// What is published after the commit.
+    pub(super) messages: Vec<(Bytes, Bytes)>,
+    messages_bytes: usize,
+    /// The script that runs must not write.
+    pub(super) is_read_only: bool,
+    /// Why the script that ran was halted.
+    pub(super) halted: Option<Stop>,
+    /// What TIME has said: it stands still in a run.
+    time: Option<Duration>,
+    /// A command has said when a key goes.
+    goes_by_time: bool,
+    /// Lines that the run has logged.
+    logged: usize,
+    /// A keyed hash of a count gives random numbers.
+    random: (RandomState, u64),
+    /// Memory for a script's call and its answer.
+    call: (Requests, Output),
+}
+
+impl Context {
+    pub(super) fn new(shared: &Arc<Shared>, engine: &Engine, stop: Option<Arc<AtomicBool>>) -> Context {
+        let (principal, protocol) = (Principal::Stranger, Protocol::Resp2);
+        Context {
+            shared: Arc::clone(shared),
+            engine: engine.clone(),
+            attempt: engine.attempt(),
+            asker: Asker { principal, protocol, database: Database::ZERO, tracker: None, is_tracking: false },
+            limit: Limit { deadline: Instant::now(), stop },
+            messages: Vec::new(),
+            messages_bytes: 0,
+            is_read_only: false,
+            halted: None,
+            time: None,
+            goes_by_time: false,
+            logged: 0,
+            random: Default::default(),
+            call: Default::default(),
+        }
+    }
+
+    /// Begins a run. Returns whether the job's checks hold.
+    pub(super) fn begin(&mut self, job: &Job<'_>, asker: Asker) -> Result<bool, Stop> {
+        (self.asker, self.limit.deadline) = (asker, job.deadline);
+        self.entered()?.opened().clock.tick(&self.engine);
+        self.attempt.begin(self.limit.scope())?;
+        job.checks.iter().try_fold(true, |all, check| Ok(all && self.attempt.holds(check)?))
+    }
+
+    pub(super) fn commit(&mut self) -> Result<Position, Stop> {
+        if self.goes_by_time {
+            // A time to live counts from the commit.
+            self.entered()?.opened().clock.tick_for(&self.engine);
+        }
+        if self.asker.is_tracking {
+            // A key may have changed between the read point and its note: no invalidation would tell of that.
+            return Ok(self.attempt.commit_checked()?);
+        }
+        Ok(self.attempt.commit()?)
+    }
+
+    /// Forgets the run, committed or not.
+    pub(super) fn end(&mut self) {
+        self.attempt.discard();
+        self.messages.clear();
+        (self.messages_bytes, self.logged, self.goes_by_time) = (0, 0, false);
+        (self.time, self.asker.tracker) = (None, None);
+    }
+
+    pub(super) fn random(&mut self) -> u64 {
+        self.random.1 += 1;
+        self.random.0.hash_one(self.random.1)
+    }
+
+    /// The refusal of a script that needs more memory.
+    ///
+    /// # Errors
+    /// A separate thread has more.
+    pub(super) fn out_of_memory(&self) -> Result<String, Abort> {
+        self.attempt.check_long()?;
+        Ok(format!(
+            "ERR the script needed more than {} bytes of memory and was ended; it has changed nothing. Work on less at once, or \
+             raise script.memory_max",
+            self.shared.script.memory_max
+        ))
+    }
+
+    /// The server's clock and figures.
+    fn entered(&self) -> Result<&Inside, Stop> {
+        let entered = self.shared.enter(&self.asker.principal, &door::Request::Figures);
+        entered.map_err(|denied| Stop::Refused(denied.refusal("info", false)))
+    }
+
+    /// Asks the door for a command.
+    pub(super) fn enter(&self, record: &Record, plan: &Plan<'_>) -> Result<(), Refusal> {
+        let Asker { principal, database, .. } = &self.asker;
+        rights::check(record, plan, *database, |request| self.shared.enter(principal, request).map(drop))
+    }
+
+    /// Answers a command that the door has let in. Returns false if only the connection can.
+    pub(super) fn run(&mut self, plan: Plan<'_>, output: &mut Output) -> Result<bool, Stop> {
+        match plan {
+            Plan::Get(key) => self.answer(&Command::Get { key }, Shape::Value, output)?,
+            Plan::Data(Commands::One(command), shape) => self.answer(&command, shape, output)?,
+            Plan::Data(Commands::Several(commands), shape) => {
+                let replies: Result<Vec<_>, _> = commands.iter().map(|command| self.execute(command)).collect();
+                let mut replies = replies?.into_iter();
+                reply::write(output, shape, self.attempt.now(), || replies.next().expect("each command has a reply"));
+            }
+            Plan::Action(action) => return self.act(action, output),
+        }
+        Ok(true)
+    }
+
+    fn execute(&mut self, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
+        self.goes_by_time |= goes_by_time(command, self.shared.default_ttl_ms.is_some());
+        self.attempt.execute(&self.engine, command)
+    }
+
+    fn answer(&mut self, command: &Command<'_>, shape: Shape, output: &mut Output) -> Result<(), Abort> {
+        let mut result = Some(self.execute(command)?);
+        reply::write(output, shape, self.attempt.now(), || result.take().expect("one reply is asked for once"));
+        Ok(())
+    }
+
+    fn act(&mut self, action: Action<'_>, output: &mut Output) -> Result<bool, Stop> {
+        match action {
+            Action::Ping(None) => output.simple("PONG"),
+            Action::Ping(Some(text)) | Action::Echo(text) => output.bulk(text),
+            Action::Time => {
+                let time = self.time.get_or_insert_with(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+                actions::tell_time(output, *time);
+            }
+            Action::Info(sections) => output.verbatim(&info::text(&self.shared, self.entered()?, &sections)),
+            Action::Select(database) => {
+                self.asker.database = database;
+                output.simple("OK");
+            }
+            Action::DbSize => output.integer(self.attempt.size(self.asker.database) as i64),
+            Action::SwapDb(one, other) => {
+                self.attempt.swap(one, other)?;
+                output.simple("OK");
+            }
+            Action::Publish { channel, message } => {
+                self.messages_bytes += channel.len() + message.len() + MESSAGE_BYTES;
+                self.attempt.check_work(self.messages_bytes)?;
+                self.shared.limits.check_batch_bytes(self.messages_bytes).map_err(Error::from)?;
+                output.count(self.shared.channels.receivers(channel));
+                self.messages.push((Bytes::copy_from_slice(channel), message));
+            }
+            Action::Bits(key, bits) => self.bits(key, &bits, output)?,
+            Action::BitOp(operator, target, sources) => self.combine(operator, target, sources, output)?,
+            Action::Keys(_) | Action::Scan(_) | Action::RandomKey => self.walk(&action, output)?,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn value(&mut self, read: &Command<'_>) -> Result<Option<Bytes>, Abort> {
+        match self.execute(read)?? {
+            Reply::Got { entry, .. } => Ok(entry.map(|entry| entry.value)),
+            _ => unreachable!("a get is answered as one"),
+        }
+    }
+
+    fn bits(&mut self, key: Key<'_>, bits: &Bits, output: &mut Output) -> Result<(), Abort> {
+        let end = bits.written().map_or(0, |written| written.end);
+        let read = if end == 0 { Command::Get { key: key.borrow() } } else { Command::Peek { key: key.borrow() } };
+        let value = self.value(&read)?;
+        let (len, begin) = (value.as_ref().map_or(0, Bytes::len), output.len());
+        self.attempt.check_work(bits.work_bytes(len))?;
+        let failure =
+            match self.shared.limits.check_value_bytes(end, len).map(|()| bits.answer(value.as_deref(), output)) {
+                Ok(None) => None,
+                Ok(Some(Patch { offset, bytes })) => {
+                    let rule = Rule::SetRange { offset, bytes: bytes.into() };
+                    self.execute(&Command::Modify(Modify { key, rule, condition: Condition::Always }))?.err()
+                }
+                Err(exceeded) => Some(exceeded.into()),
+            };
+        if let Some(error) = failure {
+            output.truncate(begin);
+            output.error(&refusal(&error));
+        }
+        Ok(())
+    }
+
+    /// BITOP.
+    fn combine(
+        &mut self,
+        operator: Operator,
+        target: Key<'_>,
+        sources: Vec<Key<'_>>,
+        output: &mut Output,
+    ) -> Result<(), Stop> {
+        let mut result = None;
+        for key in sources {
+            self.limit.check()?;
+            result = Some(operator.combine(result, &self.value(&Command::Get { key })?.unwrap_or_default()));
+        }
+        let result = result.unwrap_or_default();
+        let len = result.len();
+        let write =
+            if len == 0 { Command::Delete(Delete::new(target)) } else { Command::Set(Set::new(target, result)) };
+        match self.execute(&write)? {
+            Ok(_) => output.count(len),
+            Err(error) => output.error(&refusal(&error)),
+        }
+        Ok(())
+    }
+
+    /// KEYS, SCAN or RANDOMKEY.
+    fn walk(&mut self, action: &Action<'_>, output: &mut Output) -> Result<(), Stop> {
+        let (database, hash) = (self.asker.database, self.random());
+        self.attempt.check_long()?;
+        let (mut pages, goes_on) = (Pages::Attempt(&mut self.attempt), || self.limit.check().is_ok());
+        match action {
+            Action::Keys(pattern) => {
+                pages::tell_keys(output, &pages.matching(database, &self.shared.limits, pattern, goes_on)?);
+            }
+            Action::Scan(scan) => {
+                let (next, keys) = pages.scan(database, scan.cursor, scan.count)?;
+                let keys = match scan.pattern {
+                    _ if scan.is_of_other_type => Vec::new(),
+                    Some(pattern) => pages::described(pattern, keys, goes_on).ok_or(Stop::Time)?,
+                    None => keys,
+                };
+                pages::tell_scan(output, next, &keys);
+            }
+            _ => match pages.random(database, hash)? {
+                Some(key) => output.bulk(key.as_bytes()),
+                None => output.null(),
+            },
+        }
+        // A walk that was broken off has not found all keys.
+        self.limit.check()
+    }
+
+    /// What a script's call means, if the script may make it.
+    fn plan_call<'r>(&self, request: &Request<'r>) -> Result<(&'static Record, Plan<'r>), Refusal> {
+        let record = commands::find(request).map_err(error::in_script)?;
+        if record.flags.has(Flags::NOSCRIPT) {
+            return Err(error::NOT_IN_SCRIPT.into());
+        }
+        if self.is_read_only && (record.flags.has(Flags::WRITE) || record.name == "publish") {
+            return Err(error::READ_ONLY_SCRIPT.into());
+        }
+        let plan = record.plan(request)?;
+        self.enter(record, &plan).map(|()| (record, plan))
+    }
+
+    fn answer_call(&mut self, request: &Request<'_>, output: &mut Output) -> Result<(), Stop> {
+        match self.plan_call(request) {
+            Ok((record, plan)) => {
+                if let Some(tracker) = &self.asker.tracker {
+                    tracker.note_request(record, request);
+                }
+                if !self.run(plan, output)? {
+                    output.error(error::NOT_IN_SCRIPT);
+                }
+            }
+            Err(refusal) => output.error(&refusal),
+        }
+        self.attempt.check_work(output.len())?;
+        if output.len() > self.shared.script.memory_max {
+            return Err(Stop::Refused(self.out_of_memory()?.into()));
+        }
+        Ok(())
+    }
+}
+
+impl Host for Context {
+    fn call(&mut self, arguments: &[&[u8]], is_resp3: bool, reply: &mut Vec<u8>) -> Result<(), Halt> {
+        let (mut requests, mut output) = std::mem::take(&mut self.call);
+        output.set_protocol(if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
+        if let Err(stop) = self.answer_call(&requests.only(arguments).in_database(self.asker.database), &mut output) {
+            self.halted = Some(stop);
+            return Err(Halt);
+        }
+        reply.put(&mut *output);
+        self.call = (requests, output);
+        Ok(())
+    }
+
+    fn allows(&mut self, arguments: &[&[u8]]) -> Result<bool, String> {
+        let Asker { principal, database, .. } = &self.asker;
+        let planned = plan(&self.call.0.only(arguments).in_database(*database));
+        let (record, plan) = planned.map_err(|_| "ERR Invalid command passed to redis.acl_check_cmd()")?;
+        let is_allowed = !record.flags.has(Flags::ADMIN) || principal.may(&door::Request::Settings).is_ok();
+        Ok(is_allowed && rights::check(record, &plan, *database, |request| principal.may(request)).is_ok())
+    }
+
+    fn log(&mut self, level: u8, text: &[u8]) {
+        let text = text[..text.len().min(LOGGED_BYTES_MAX)].escape_ascii();
+        self.logged += 1;
+        match level {
+            _ if self.logged > LOGGED_LINES_MAX => {}
+            0 | 1 => debug!(%text, "a script logs"),
+            2 => info!(%text, "a script logs"),
+            _ => warn!(%text, "a script logs"),
+        }
+    }
+}

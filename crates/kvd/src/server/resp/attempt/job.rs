@@ -1,0 +1,254 @@
+//! One run of some requests on an attempt, from its begin to its commit. Owns what a script that fails means for the others. Knows
+//! nothing of connections, so it runs on any thread.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use bytes::Bytes;
+use kvd_engine::{Abort, Engine, Position, Scope};
+use kvd_script::{Digest, Failure, Interpreter, Run, Script};
+use kvd_types::{Check, Database, Error, Key};
+use kvd_wire::resp::commands::{Action, Eval, Group, Plan, find};
+use kvd_wire::resp::encode::{Output, Protocol};
+use kvd_wire::resp::error::{NO_SCRIPT, Refusal};
+use kvd_wire::resp::parse::Request;
+
+use super::commands::{Context, plan};
+use crate::server::door::Principal;
+use crate::server::resp::KEPT_BYTES_MAX;
+use crate::server::resp::scripts::{Cache, Handle};
+use crate::server::resp::tracking::Tracker;
+use crate::server::shared::Shared;
+
+/// Lua's memory on a serving thread, in bytes. With so little, no single instruction takes long.
+const BRIEF_MEMORY_BYTES: usize = 1 << 20;
+
+/// Requests that take effect together, if the checks hold.
+pub(super) struct Job<'a> {
+    pub(super) requests: &'a [Request<'a>],
+    pub(super) checks: &'a [Check<'static>],
+    pub(super) deadline: Instant,
+}
+
+/// What a job needs to know of its client.
+pub(super) struct Asker {
+    pub(super) principal: Principal,
+    pub(super) protocol: Protocol,
+    pub(super) database: Database,
+    /// It has a cache.
+    pub(super) is_tracking: bool,
+    /// Where it caches what this job reads.
+    pub(super) tracker: Option<Tracker>,
+}
+
+/// A job that has committed.
+pub(super) struct Done {
+    /// What its answers wait for.
+    pub(super) position: Position,
+    /// The keys that it has changed, for a client with a cache.
+    pub(super) written: Vec<Key<'static>>,
+    /// Otherwise no request has run.
+    pub(super) checks_hold: bool,
+    pub(super) output: Output,
+    /// Requests that only the connection can answer: the place of each answer in the output, and the request's index.
+    pub(super) left: Vec<(usize, usize)>,
+    /// Channels, and what is to be published there.
+    pub(super) messages: Vec<(Bytes, Bytes)>,
+    /// The client's, from now on.
+    pub(super) database: Database,
+}
+
+/// Why a run has ended without a commit.
+pub(super) enum Stop {
+    Abort(Abort),
+    /// Its time is over, or no client waits for it any more.
+    Time,
+    /// The client is told this.
+    Refused(Refusal),
+}
+
+impl From<Abort> for Stop {
+    fn from(abort: Abort) -> Stop {
+        Stop::Abort(abort)
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Stop {
+        Stop::Abort(error.into())
+    }
+}
+
+/// Whether one of the requests needs Lua.
+pub(super) fn has_script(requests: &[Request<'_>]) -> bool {
+    requests.iter().any(|request| find(request).is_ok_and(|record| record.group == Group::Scripting))
+}
+
+/// Runs the jobs of one thread.
+pub(super) struct Runner {
+    shared: Arc<Shared>,
+    /// Shared with the interpreter, whose scripts call it.
+    context: Rc<RefCell<Context>>,
+    /// None before the first script.
+    interpreter: Option<Interpreter>,
+    scripts: Cache,
+    /// Memory for the next job's answers.
+    output: Output,
+    /// The same for a script's answer.
+    reply: Vec<u8>,
+}
+
+impl Runner {
+    /// For a serving thread; or for a separate one, which has a flag that stops it.
+    pub(super) fn new(shared: &Arc<Shared>, engine: &Engine, stop: Option<Arc<AtomicBool>>) -> Runner {
+        Runner {
+            shared: Arc::clone(shared),
+            context: Rc::new(RefCell::new(Context::new(shared, engine, stop))),
+            interpreter: None,
+            scripts: Cache::default(),
+            output: Output::default(),
+            reply: Vec::new(),
+        }
+    }
+
+    /// Takes an empty output back.
+    pub(super) fn reuse(&mut self, output: Output) {
+        if output.capacity() <= KEPT_BYTES_MAX {
+            self.output = output;
+        }
+    }
+
+    /// Runs a job once. `may_commit` is asked just before the commit.
+    ///
+    /// # Errors
+    /// Nothing has happened.
+    pub(super) fn run(&mut self, job: &Job<'_>, asker: Asker, may_commit: impl FnOnce() -> bool) -> Result<Done, Stop> {
+        let done = self.try_run(job, asker, may_commit);
+        self.context.borrow_mut().end();
+        done
+    }
+
+    fn try_run(&mut self, job: &Job<'_>, asker: Asker, may_commit: impl FnOnce() -> bool) -> Result<Done, Stop> {
+        let (mut output, mut left) = (std::mem::take(&mut self.output), Vec::new());
+        output.set_protocol(asker.protocol);
+        if self.interpreter.is_none() && has_script(job.requests) {
+            // Before the begin: a shorter attempt has fewer conflicts.
+            self.interpreter();
+        }
+        let checks_hold = self.context.borrow_mut().begin(job, asker)?;
+        for (index, request) in job.requests.iter().enumerate().filter(|_| checks_hold) {
+            if !self.step(request, &mut output)? {
+                left.push((output.len(), index));
+            }
+            let context = self.context.borrow();
+            context.attempt.check_work(output.len())?;
+            self.shared.limits.check_answer(index + 1, output.len()).map_err(Error::from)?;
+            if index + 1 < job.requests.len() {
+                context.limit.check()?;
+            }
+        }
+        if !may_commit() {
+            return Err(Stop::Time);
+        }
+        let mut context = self.context.borrow_mut();
+        let written = if context.asker.is_tracking { context.attempt.written().cloned().collect() } else { Vec::new() };
+        let position = context.commit()?;
+        let (messages, database) = (std::mem::take(&mut context.messages), context.asker.database);
+        Ok(Done { position, written, checks_hold, output, left, messages, database })
+    }
+
+    /// Answers one request. Returns false if only the connection can.
+    fn step(&mut self, request: &Request<'_>, output: &mut Output) -> Result<bool, Stop> {
+        let mut context = self.context.borrow_mut();
+        context.attempt.check_work(request.kept_bytes())?;
+        let planned = plan(&request.in_database(context.asker.database));
+        let ran = match planned.and_then(|(record, plan)| context.enter(record, &plan).map(|()| plan)) {
+            Ok(Plan::Action(Action::Eval(eval))) => {
+                drop(context);
+                self.eval(&eval, output)
+            }
+            Ok(Plan::Action(Action::ScriptLoad(text))) => {
+                drop(context);
+                self.load(text, true).map(|script| output.bulk(script.digest().to_string().as_bytes()))
+            }
+            Ok(plan) => return context.run(plan, output),
+            Err(refusal) => Err(Failure::Error(refusal.into_owned())),
+        };
+        match ran {
+            Ok(()) => {}
+            Err(Failure::Error(text)) => output.error(&text),
+            Err(Failure::Memory) => output.error(&self.context.borrow().out_of_memory()?),
+            Err(Failure::Time | Failure::Stopped) => return Err(Stop::Time),
+            Err(Failure::Halted) => return Err(self.context.borrow_mut().halted.take().expect("a halt has a reason")),
+        }
+        Ok(true)
+    }
+
+    fn interpreter(&mut self) -> &mut Interpreter {
+        self.interpreter.get_or_insert_with(|| {
+            let bytes_max = match self.context.borrow().limit.scope() {
+                Scope::Brief => self.shared.script.memory_max.min(BRIEF_MEMORY_BYTES),
+                Scope::Long => self.shared.script.memory_max,
+            };
+            Interpreter::new(self.context.clone(), bytes_max)
+        })
+    }
+
+    /// The script with this text, which is known from now on. `is_loaded`: by SCRIPT LOAD.
+    fn load(&mut self, text: &[u8], is_loaded: bool) -> Result<Handle, Failure> {
+        let script = match self.scripts.find(&self.shared.scripts, Digest::of(text)) {
+            Some(script) if !is_loaded => return Ok(script),
+            Some(script) => script,
+            None => {
+                let script = Script::new(text).map_err(Failure::Error)?;
+                self.interpreter().compile(&script)?;
+                Rc::new(Arc::new(script))
+            }
+        };
+        self.shared.scripts.add(&script, is_loaded).map_err(Failure::Error)?;
+        Ok(script)
+    }
+
+    /// Runs a script. One that fails has changed nothing.
+    fn eval(&mut self, eval: &Eval<'_>, output: &mut Output) -> Result<(), Failure> {
+        let script = if eval.is_digest {
+            let found = Digest::parse(eval.script).and_then(|digest| self.scripts.find(&self.shared.scripts, digest));
+            found.ok_or_else(|| Failure::Error(NO_SCRIPT.to_owned()))?
+        } else {
+            self.load(eval.script, false)?
+        };
+        let mut context = self.context.borrow_mut();
+        let (database, messages) = (context.asker.database, context.messages.len());
+        context.attempt.mark();
+        context.is_read_only = eval.is_read_only || script.is_read_only();
+        let run = Run {
+            keys: eval.keys(),
+            arguments: eval.arguments(),
+            is_resp3: output.protocol() == Protocol::Resp3,
+            seed: context.random(),
+            deadline: context.limit.deadline,
+            stop: context.limit.stop.clone(),
+            reply_bytes_max: match context.limit.scope() {
+                Scope::Brief => Scope::BRIEF_BYTES_MAX.min(self.shared.script.memory_max),
+                Scope::Long => self.shared.script.memory_max,
+            },
+        };
+        drop(context);
+        let mut reply = std::mem::take(&mut self.reply);
+        let ran = self.interpreter().run(&script, &run, &mut reply);
+        output.extend(&reply);
+        reply.clear();
+        self.reply = reply;
+        let mut context = self.context.borrow_mut();
+        // A script's SELECT ends with the script.
+        context.asker.database = database;
+        if ran.is_err() {
+            context.attempt.back_to_mark();
+            context.messages.truncate(messages);
+        }
+        ran
+    }
+}

@@ -1,0 +1,177 @@
+//! Requests that look before they know what they write: scripts, writes of bits, SWAPDB, and a MULTI with such commands or with
+//! walks. They run on an attempt of the store, so a run that doesn't commit leaves nothing behind and can be repeated. This file
+//! decides where and how often they run.
+//!
+//! | file | what it owns |
+//! |---|---|
+//! | `job` | one run of some requests, with their scripts |
+//! | `commands` | one command on an attempt, for a client or for a script |
+//! | `threads` | runs that take long: their threads, their time limit, SCRIPT KILL |
+//! | `lanes` | priority for a job that is in conflict again and again |
+
+mod commands;
+mod job;
+mod lanes;
+mod threads;
+
+use std::cell::{Cell, RefCell};
+use std::time::{Duration, Instant};
+
+use kvd_engine::{Abort, Engine, Scope};
+use kvd_types::Check;
+use kvd_wire::resp::commands::Plan;
+use kvd_wire::resp::error::{Refusal, refusal};
+use kvd_wire::resp::parse::Request;
+
+use self::job::{Asker, Done, Job, Runner, Stop};
+pub(in crate::server) use self::lanes::Lanes;
+pub(in crate::server) use self::threads::Threads;
+use super::connection::Connection;
+use crate::server::door;
+
+/// How long a job may hold up a serving thread.
+const BRIEF: Duration = Duration::from_millis(1);
+
+/// Brief runs of a job that finds all separate threads busy. The system may have interrupted the first.
+const BRIEF_RUNS_MAX: u32 = 3;
+
+/// Conflicts of brief runs after which a job takes a lane.
+const CONFLICTS_BEFORE_LANE: u32 = 16;
+
+/// Conflicts after which it reads one pinned state: then it is in conflict only if it writes.
+const CONFLICTS_BEFORE_LONG: u32 = 64;
+
+/// What the connections of one worker share for their jobs.
+#[derive(Default)]
+pub(super) struct Jobs {
+    /// None before the first job.
+    runner: RefCell<Option<Runner>>,
+    /// Time in jobs since other connections had a turn.
+    busy: Cell<Duration>,
+}
+
+impl Connection<'_> {
+    /// Runs one request, and answers it.
+    pub(super) async fn attempt(&mut self, request: Request<'_>) {
+        self.answer_job(&[request], &[], false).await;
+    }
+
+    /// The same for EXEC: the requests that were queued, if the checks hold.
+    pub(super) async fn attempt_all(&mut self, requests: &[Request<'_>], checks: &[Check<'static>]) {
+        self.answer_job(requests, checks, true).await;
+    }
+
+    async fn answer_job(&mut self, requests: &[Request<'_>], checks: &[Check<'static>], is_exec: bool) {
+        let mut done = match self.finish(requests, checks).await {
+            Ok(done) => done,
+            Err(refusal) => return self.refuse(&refusal),
+        };
+        self.begin_answer(done.position);
+        done.written.iter().for_each(|key| self.wrote(key, done.position));
+        if !done.checks_hold {
+            return self.output.null_array();
+        }
+        if is_exec {
+            self.output.array(requests.len());
+        }
+        let (mut taken, mut told_bytes) = (0, 0);
+        for (place, index) in done.left {
+            self.output.take_from(&mut done.output, place - taken);
+            taken = place;
+            let Ok((_, Plan::Action(action))) = commands::plan(&requests[index]) else {
+                unreachable!("only actions are left to the connection")
+            };
+            self.tell_queued(&action, &mut told_bytes);
+        }
+        let rest = done.output.len();
+        self.output.take_from(&mut done.output, rest);
+        self.select(done.database);
+        for (channel, message) in done.messages {
+            self.publish_later(channel, message);
+        }
+        if let Some(runner) = &mut *self.session.jobs.runner.borrow_mut() {
+            runner.reuse(done.output);
+        }
+    }
+
+    /// Runs a job until it commits, or can't.
+    async fn finish(&mut self, requests: &[Request<'_>], checks: &[Check<'static>]) -> Result<Done, Refusal> {
+        let engine = &self.enter(&door::Request::Transaction)?.opened().engine;
+        let (shared, jobs) = (&self.session.shared, &self.session.jobs);
+        let time_max = shared.script.time_max;
+        if shared.lanes.any_taken() {
+            Box::pin(shared.lanes.give_way(requests)).await;
+        }
+        let (mut scope, mut conflicts, mut brief_runs) = (Scope::Brief, 0, 0);
+        let (mut end, mut lane) = (None, None);
+        loop {
+            if jobs.busy.get() >= BRIEF {
+                jobs.busy.take();
+                tokio::task::yield_now().await;
+            }
+            let begun = Instant::now();
+            let end = *end.get_or_insert(begun + time_max);
+            let (principal, protocol) = ((*self.login.principal).clone(), self.output.protocol());
+            let asker = Asker {
+                principal,
+                protocol,
+                database: self.database,
+                is_tracking: self.tracking().is_some(),
+                tracker: self.tracker(),
+            };
+            let ran = match scope {
+                _ if begun >= end => Err(Stop::Time),
+                Scope::Brief => self.run_here(engine, &Job { requests, checks, deadline: begun + BRIEF }, asker),
+                Scope::Long => {
+                    let job = Job { requests, checks, deadline: end };
+                    Box::pin(threads::run(shared, engine, &job, asker, lane.take())).await
+                }
+            };
+            let took = begun.elapsed();
+            jobs.busy.set(jobs.busy.get() + took);
+            match ran {
+                Ok(done) => return Ok(done),
+                Err(Stop::Abort(Abort::Conflict(key))) => {
+                    conflicts += 1;
+                    if conflicts >= CONFLICTS_BEFORE_LONG {
+                        scope = Scope::Long;
+                    }
+                    let is_due = scope == Scope::Long || conflicts >= CONFLICTS_BEFORE_LANE;
+                    if let Some(key) = key.filter(|_| is_due && lane.is_none()) {
+                        lane = Box::pin(shared.lanes.take(key.as_bytes(), took, end)).await;
+                    }
+                }
+                Err(Stop::Time) if scope == Scope::Brief => {
+                    brief_runs += 1;
+                    if brief_runs >= BRIEF_RUNS_MAX || shared.threads.has_room() {
+                        scope = Scope::Long;
+                    }
+                }
+                Err(Stop::Abort(Abort::NotBrief)) => scope = Scope::Long,
+                Err(Stop::Time) => return Err(too_late(requests, time_max, conflicts)),
+                Err(Stop::Abort(Abort::Refused(error))) => return Err(refusal(&error)),
+                Err(Stop::Refused(refusal)) => return Err(refusal),
+            }
+        }
+    }
+
+    fn run_here(&self, engine: &Engine, job: &Job<'_>, asker: Asker) -> Result<Done, Stop> {
+        let mut runner = self.session.jobs.runner.borrow_mut();
+        let runner = runner.get_or_insert_with(|| Runner::new(&self.session.shared, engine, None));
+        runner.run(job, asker, || true)
+    }
+}
+
+/// The refusal of a job whose time is over.
+fn too_late(requests: &[Request<'_>], time_max: Duration, conflicts: u32) -> Refusal {
+    let what = if job::has_script(requests) { "script" } else { "request" };
+    let ended =
+        format!("ERR the {what} ran for more than {} s and was ended; nothing has happened", time_max.as_secs_f64());
+    match conflicts {
+        0 => format!("{ended}. Do less at once, or raise script.time_max").into(),
+        _ => {
+            format!("{ended}. Other clients changed its keys {conflicts} times while it ran: try again when they rest")
+                .into()
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Reads of bits outside a transaction. They need only a get, so any member of a cluster answers them. Writes run on an attempt.
+
+use kvd_types::{Command, Key, Reply};
+use kvd_wire::resp::bits::Bits;
+use kvd_wire::resp::encode::Output;
+use kvd_wire::resp::error::Refusal;
+
+use super::connection::Connection;
+use crate::server::blocking;
+use crate::server::execute::LONG_WORK_BYTES;
+
+impl Connection<'_> {
+    pub(super) async fn read_bits(&mut self, key: Key<'_>, bits: Bits) {
+        let (value, position) = match self.read(Command::Get { key }) {
+            Ok((Reply::Got { entry, .. }, position)) => (entry.map(|entry| entry.value), position),
+            Ok(_) => unreachable!("a get is answered as one"),
+            Err(refusal) => return self.refuse(&refusal),
+        };
+        self.begin_answer(position);
+        if bits.work_bytes(value.as_deref().map_or(0, <[u8]>::len)) < LONG_WORK_BYTES {
+            bits.answer(value.as_deref(), &mut self.output);
+            return;
+        }
+        let mut answer = Output::new(self.output.protocol());
+        let answered = blocking::run(move |_| {
+            bits.answer(value.as_deref(), &mut answer);
+            (answer.len(), answer)
+        });
+        match answered.await {
+            Ok((len, mut answer)) => self.output.take_from(&mut answer, len),
+            Err(failed) => self.output.error(&Refusal::from(failed)),
+        }
+    }
+}

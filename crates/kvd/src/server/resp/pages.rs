@@ -1,0 +1,230 @@
+//! The keys that KEYS, SCAN and RANDOMKEY find, page by page, and their answers. Owns how a cursor of SCAN is written: a number,
+//! whose lowest bit names the order of the walk.
+
+use kvd_engine::{Attempt, Engine, View, Worker};
+use kvd_types::{Command, Cursor, Database, Error, Key, LIST_ITEMS_MAX, Limits, List, ListValues, Page, Reply};
+use kvd_wire::resp::encode::Output;
+use kvd_wire::resp::glob;
+
+/// Bits of a hash that a cursor has not: it must fit a signed integer of 64 bits, since some clients take it for one.
+const CURSOR_SHIFT: u32 = 2;
+
+/// The cursor that goes on at `hash`, or a little before it.
+fn cursor_of(hash: u64, is_keyed: bool) -> u64 {
+    (hash >> CURSOR_SHIFT) << 1 | u64::from(is_keyed)
+}
+
+fn hash_of(cursor: u64) -> (u64, bool) {
+    ((cursor >> 1) << CURSOR_SHIFT, cursor & 1 == 1)
+}
+
+/// Where pages of keys come from.
+pub(super) enum Pages<'a> {
+    /// Each page is what readers see at its moment.
+    Visible(&'a Engine, &'a mut Worker),
+    /// All pages are of one revision.
+    View(&'a Engine, &'a mut Worker, View),
+    /// The same, with a long attempt's writes on top.
+    Attempt(&'a mut Attempt),
+}
+
+impl Pages<'_> {
+    fn cursor(&mut self, database: Database, hash: u64) -> Cursor {
+        match self {
+            Pages::Visible(engine, worker) | Pages::View(engine, worker, _) => engine.cursor_in(worker, database, hash),
+            Pages::Attempt(attempt) => attempt.cursor_in(database, hash),
+        }
+    }
+
+    fn list(&mut self, list: &List<'_>) -> Result<Page, Error> {
+        match self {
+            Pages::Visible(engine, worker) => match engine.execute(worker, &Command::List(list.clone()))? {
+                Reply::Page(page) => Ok(page),
+                _ => unreachable!("a list is answered by a page"),
+            },
+            Pages::View(engine, worker, view) => view.list(engine, worker, list),
+            Pages::Attempt(attempt) => attempt.list(list),
+        }
+    }
+
+    fn page(&mut self, database: Database, cursor: Option<Cursor>, limit: usize) -> Result<Page, Error> {
+        self.list(&List { prefix: Key::empty().in_database(database), limit, cursor, values: ListValues::None })
+    }
+
+    /// About `count` keys from `cursor` on, and the cursor to go on with; 0 at the end.
+    pub(super) fn scan(
+        &mut self,
+        database: Database,
+        cursor: u64,
+        count: usize,
+    ) -> Result<(u64, Vec<Key<'static>>), Error> {
+        let (hash, is_keyed) = hash_of(cursor);
+        // From the begin, if the keys were put into another order since.
+        let mut place = Some(self.cursor(database, hash)).filter(|place| cursor != 0 && place.is_keyed == is_keyed);
+        let begin = place.map_or(0, |place| cursor_of(place.next_hash, place.is_keyed));
+        let mut keys = Vec::new();
+        loop {
+            let page = match self.page(database, place, count.min(LIST_ITEMS_MAX)) {
+                // The order has changed just now: all of it again.
+                Err(Error::StaleCursor) if place.is_some() => {
+                    place = None;
+                    keys.clear();
+                    continue;
+                }
+                page => page?,
+            };
+            keys.extend(page.items.into_iter().map(|item| item.key));
+            let Some(next) = page.cursor else { return Ok((0, keys)) };
+            let cursor = cursor_of(next.next_hash, next.is_keyed);
+            // What a cursor has no bits for must not keep the walk in its place.
+            if cursor != begin && cursor != 0 {
+                return Ok((cursor, keys));
+            }
+            place = Some(next);
+        }
+    }
+
+    /// All keys that a pattern describes; no more are looked for when nobody waits for them.
+    pub(super) fn matching(
+        &mut self,
+        database: Database,
+        limits: &Limits,
+        pattern: &[u8],
+        goes_on: impl Fn() -> bool,
+    ) -> Result<Vec<Key<'static>>, Error> {
+        let prefix = glob::literal_prefix(pattern);
+        let mut list = List {
+            // A prefix that is no key is one that no key has.
+            prefix: match Key::new(prefix) {
+                Ok(prefix) => prefix.in_database(database),
+                Err(_) => return Ok(Vec::new()),
+            },
+            limit: LIST_ITEMS_MAX,
+            cursor: None,
+            values: ListValues::None,
+        };
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        loop {
+            let page = self.list(&list)?;
+            let page_keys = page.items.into_iter().map(|item| item.key).collect();
+            let Some(found) = described(pattern, page_keys, &goes_on) else { return Ok(keys) };
+            bytes += found.iter().map(|key| key.len()).sum::<usize>();
+            keys.extend(found);
+            limits.check_batch_bytes(bytes)?;
+            list.cursor = page.cursor;
+            if list.cursor.is_none() || !goes_on() {
+                return Ok(keys);
+            }
+        }
+    }
+
+    /// A key from about anywhere.
+    pub(super) fn random(&mut self, database: Database, hash: u64) -> Result<Option<Key<'static>>, Error> {
+        let (mut place, mut has_wrapped) = (Some(self.cursor(database, hash)), false);
+        loop {
+            let page = match self.page(database, place, 1) {
+                Err(Error::StaleCursor) if place.is_some() => {
+                    place = None;
+                    continue;
+                }
+                page => page?,
+            };
+            if let Some(item) = page.items.into_iter().next() {
+                return Ok(Some(item.key));
+            }
+            match page.cursor {
+                Some(next) => place = Some(next),
+                // Nothing from there to the end: from the begin.
+                None if !has_wrapped => (place, has_wrapped) = (None, true),
+                None => return Ok(None),
+            }
+        }
+    }
+}
+
+/// The keys among these that a pattern describes. None when nobody waits for them any more.
+pub(super) fn described<'k>(pattern: &[u8], keys: Vec<Key<'k>>, goes_on: impl Fn() -> bool) -> Option<Vec<Key<'k>>> {
+    let mut described = Vec::new();
+    for key in keys {
+        if glob::matches_while(pattern, key.as_bytes(), &goes_on)? {
+            described.push(key);
+        }
+    }
+    Some(described)
+}
+
+pub(super) fn tell_keys(output: &mut Output, keys: &[Key<'_>]) {
+    output.array(keys.len());
+    keys.iter().for_each(|key| output.bulk(key.as_bytes()));
+}
+
+pub(super) fn tell_scan(output: &mut Output, cursor: u64, keys: &[Key<'_>]) {
+    output.array(2);
+    output.bulk(cursor.to_string().as_bytes());
+    tell_keys(output, keys);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use kvd_engine::Config;
+    use kvd_types::Set;
+
+    use super::*;
+
+    /// All that a walk shows from `cursor` on.
+    fn rest(engine: &Engine, worker: &mut Worker, mut cursor: u64, shown: &mut BTreeSet<Key<'static>>) {
+        loop {
+            let (next, keys) = Pages::Visible(engine, worker).scan(Database::ZERO, cursor, 10).unwrap();
+            shown.extend(keys);
+            if next == 0 {
+                return;
+            }
+            cursor = next;
+        }
+    }
+
+    #[test]
+    fn a_walk_begins_again_when_the_keys_are_put_into_another_order() {
+        let engine = Engine::open(Config::default());
+        let mut worker = engine.worker();
+        for n in 0..1_000 {
+            let key = Key::new(format!("key:{n}").into_bytes()).unwrap();
+            engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
+        }
+        let mut cursor = 0;
+        for _ in 0..50 {
+            cursor = Pages::Visible(&engine, &mut worker).scan(Database::ZERO, cursor, 10).unwrap().0;
+        }
+        let mut half = BTreeSet::new();
+        rest(&engine, &mut worker, cursor, &mut half);
+        assert!((300..700).contains(&half.len()), "it goes on where it was: {}", half.len());
+
+        engine.rekey(&mut worker);
+        while engine.maintain(&mut worker) {}
+        let mut all = BTreeSet::new();
+        rest(&engine, &mut worker, cursor, &mut all);
+        assert_eq!(all.len(), 1_000);
+        let places: BTreeSet<_> = (0..50_u64)
+            .map(|n| {
+                Pages::Visible(&engine, &mut worker)
+                    .random(Database::ZERO, n.wrapping_mul(0x0123_4567_89ab_cdef))
+                    .unwrap()
+            })
+            .collect();
+        assert!(places.len() > 25 && !places.contains(&None), "{places:?}");
+    }
+
+    #[test]
+    fn a_cursor_is_a_number_that_goes_back_by_less_than_four() {
+        for hash in [0, 1, 3, 4, u64::MAX, u64::MAX - 4, 1 << 63, 0x1234_5678_9abc_def0] {
+            for is_keyed in [false, true] {
+                let cursor = cursor_of(hash, is_keyed);
+                assert!(i64::try_from(cursor).is_ok());
+                let (back, order) = hash_of(cursor);
+                assert!(order == is_keyed && back <= hash && hash - back < 4);
+            }
+        }
+    }
+}

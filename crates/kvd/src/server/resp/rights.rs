@@ -1,0 +1,55 @@
+//! What a command asks the door for, where it is judged before it runs: when it is queued, and on an attempt.
+
+use std::slice;
+
+use kvd_types::{Command, Database, Databases, Delete, Key};
+use kvd_wire::resp::commands::{Action, Commands, Plan, Record};
+use kvd_wire::resp::error::{NO_CHANNEL_PERMISSION, Refusal};
+use kvd_wire::resp::glob::literal_prefix;
+
+use crate::server::door::{Denied, Request};
+
+/// Has `ask` judge all that a command needs of keys and channels. A command about the server asks for itself when it runs.
+///
+/// # Errors
+/// The first denial, in Redis' words.
+pub(super) fn check(
+    record: &Record,
+    plan: &Plan<'_>,
+    database: Database,
+    ask: impl Fn(&Request<'_>) -> Result<(), Denied>,
+) -> Result<(), Refusal> {
+    let ask = |request: Request<'_>| ask(&request).map_err(|denied| refusal(&denied, &request, record.name));
+    let read = |key: &Key<'_>| ask(Request::Get(key.database(), &[key.as_bytes()]));
+    let write = |key: &Key<'_>| ask(Request::Run(&[Command::Delete(Delete::new(key.borrow()))]));
+    let walk = |pattern: &[u8]| ask(Request::Walk(database, literal_prefix(pattern)));
+    match plan {
+        Plan::Get(key) => read(key),
+        Plan::Data(Commands::One(command), _) => ask(Request::Run(slice::from_ref(command))),
+        Plan::Data(Commands::Several(commands), _) => ask(Request::Run(commands)),
+        Plan::Action(action) => match action {
+            Action::Bits(key, bits) if bits.written().is_some() => write(key),
+            Action::Bits(key, _) => read(key),
+            Action::BitOp(_, target, sources) => write(target).and_then(|()| sources.iter().try_for_each(read)),
+            Action::Eval(eval) if !eval.keys().is_empty() => ask(Request::Get(database, eval.keys())),
+            Action::Keys(pattern) => walk(pattern),
+            Action::Scan(scan) => walk(scan.pattern.unwrap_or_default()),
+            Action::RandomKey => walk(b""),
+            Action::SwapDb(one, other) => ask(Request::Swap(Databases::from(*one).with(*other))),
+            Action::Publish { channel, .. } => ask(Request::Publish(channel)),
+            _ => Ok(()),
+        },
+    }
+}
+
+/// The door's denial of a request, for the command with this name.
+pub(super) fn refusal(denied: &Denied, request: &Request<'_>, command: &str) -> Refusal {
+    match request {
+        // A flush may have waited in a chunk for other commands, which are newer.
+        Request::Run([Command::ClearDatabases(Databases::ALL)]) => denied.refusal("flushall", false),
+        Request::Run([Command::ClearDatabases(_)]) => denied.refusal("flushdb", false),
+        Request::Run(_) | Request::Get(..) => denied.refusal("", true),
+        Request::Publish(_) | Request::Subscribe(..) => NO_CHANNEL_PERMISSION.into(),
+        _ => denied.refusal(command, false),
+    }
+}

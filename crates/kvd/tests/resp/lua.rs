@@ -1,0 +1,131 @@
+//! A script is a transaction: no client sees a part of it, none loses a write to it, and one that fails, hangs or is killed leaves
+//! nothing behind and keeps no other client waiting.
+
+use std::thread;
+
+use kvd_testkit::{Answer, RespConnection, Server, resp_request};
+
+fn connect(server: &Server) -> RespConnection {
+    RespConnection::open(server.resp_address())
+}
+
+fn eval(connection: &mut RespConnection, script: &str) -> String {
+    connection.ask(&["EVAL", script, "0"]).to_string()
+}
+
+#[test]
+fn brief_and_long_scripts_on_the_same_keys_lose_no_write_and_show_no_part() {
+    const TRANSFER: &str = "local a = redis.call('get', KEYS[1]) for i = 1, ARGV[1] do end \
+        redis.call('set', KEYS[1], a - 1) return redis.call('incr', KEYS[2]) + a - 1";
+    const SUM: &str = "while redis.call('get', 'a') + redis.call('get', 'b') ~= 0 do end return 0";
+    let server = Server::start_with(&["--set", "server.workers=4", "--set", "script.time_max=50s"]);
+    let mut reader = connect(&server);
+    reader.tell("MSET a 0 b 0");
+    thread::scope(|scope| {
+        for (rounds, pause) in [(300, "0"), (300, "0"), (300, "1000"), (10, "1000000")] {
+            let mut connection = connect(&server);
+            scope.spawn(move || {
+                connection.send(&resp_request(&["EVAL", TRANSFER, "2", "a", "b", pause]).repeat(rounds));
+                (0..rounds).for_each(|_| assert_eq!(connection.read(), Answer::Integer(0)));
+            });
+        }
+        (0..200).for_each(|_| assert_eq!(eval(&mut reader, SUM), "(integer) 0"));
+    });
+    assert_eq!(reader.tell("MGET a b"), r#"["-910", "910"]"#);
+}
+
+#[test]
+fn bits_that_clients_set_in_one_byte_all_stay() {
+    let server = Server::start_with(&["--set", "server.workers=4"]);
+    thread::scope(|scope| {
+        for client in 0..4 {
+            let mut connection = connect(&server);
+            scope.spawn(move || {
+                (0..200).for_each(|n| {
+                    assert_eq!(connection.tell(&format!("SETBIT k {} 1", 4 * n + client)), "(integer) 0")
+                });
+            });
+        }
+    });
+    assert_eq!(connect(&server).tell("BITCOUNT k"), "(integer) 800");
+}
+
+#[test]
+fn a_script_that_fails_leaves_neither_writes_nor_messages() {
+    const HANGS: &str = "ran for more than 0.2 s";
+    for (time_max, end, refusal) in [
+        ("50s", "error('no')", "user_script:1: no"),
+        ("50s", "redis.call('lpush', 'l', 1)", "kvd has no lists"),
+        ("50s", "local s = 'x' while true do s = s .. s end", "raise script.memory_max"),
+        ("50s", "for i = 1, 10001 do redis.pcall('set', i, i) end", "10000"),
+        ("200ms", "while true do pcall(function() while true do end end) end", HANGS),
+        ("200ms", "string.find(('a'):rep(60), ('a?'):rep(60) .. ('a'):rep(60) .. 'b')", HANGS),
+    ] {
+        let server = Server::start_with(&["--set", &format!("script.time_max={time_max}")]);
+        let [mut client, mut subscriber] = [connect(&server), connect(&server)];
+        subscriber.tell("SUBSCRIBE c");
+        let answer = eval(&mut client, &format!("redis.call('set', 'k', 1) redis.call('publish', 'c', 'early') {end}"));
+        assert!(answer.starts_with("(error) ERR") && answer.contains(refusal), "{end}: {answer}");
+        assert_eq!(client.tell("DBSIZE"), "(integer) 0", "{end}");
+        client.tell("PUBLISH c late");
+        assert_eq!(subscriber.read().to_string(), r#"["message", "c", "late"]"#, "{end}");
+    }
+}
+
+#[test]
+fn a_script_that_is_run_twice_publishes_once_and_in_order() {
+    let server = Server::start_with(&["--fsync", "always", "--set", "script.time_max=50s"]);
+    let [mut client, mut subscriber, mut reader] = [(); 3].map(|()| connect(&server));
+    subscriber.tell("SUBSCRIBE c");
+    let script = "redis.call('publish', 'c', redis.call('incr', 'n')) redis.call('keys', '*')";
+    client.send(&[resp_request(&["EVAL", script, "0"]), resp_request(&["PUBLISH", "c", "end"])].concat());
+    assert_eq!(subscriber.read().to_string(), r#"["message", "c", "1"]"#);
+    assert_eq!(reader.tell("GET n"), "\"1\"");
+    assert_eq!(subscriber.read().to_string(), r#"["message", "c", "end"]"#);
+}
+
+#[test]
+fn beside_an_endless_script_its_worker_serves_the_same_key_until_it_is_killed() {
+    let mut server = Server::start_with(&["--set", "server.workers=1", "--set", "script.time_max=1h"]);
+    let [mut endless, mut other] = [connect(&server), connect(&server)];
+    assert!(other.tell("SCRIPT KILL").starts_with("(error) NOTBUSY"));
+    endless.send(&resp_request(&["EVAL", "redis.call('set', KEYS[1], 'lost') while true do end", "1", "k"]));
+    while !other.tell("INFO memory").contains("number_of_cached_scripts:1") {}
+    assert_eq!(other.tell("INCR k"), "(integer) 1");
+    assert_eq!(other.tell(r#"EVAL "redis.call('keys', '*') return redis.call('incr', KEYS[1])" 1 k"#), "(integer) 2");
+    while other.tell("SCRIPT KILL") != "OK" {}
+    assert!(endless.read().to_string().contains("Script killed by user"));
+    assert_eq!(endless.tell("GET k"), "\"2\"");
+    assert!(server.stop().success(), "the script's thread has ended");
+}
+
+#[test]
+fn what_scripts_and_swaps_have_written_survives_a_kill_and_known_scripts_do_not() {
+    let mut server = Server::start_with(&["--fsync", "always"]);
+    let mut client = connect(&server);
+    let digest = client.tell(r#"SCRIPT LOAD "for d = 0, 2 do redis.call('select', d) redis.call('set', 'k', d) end""#);
+    assert_eq!(client.tell(&format!("EVALSHA {digest} 0")), "(nil)");
+    assert_eq!(client.tell("SWAPDB 0 2"), "OK");
+    server.kill();
+    server.restart();
+    let mut client = connect(&server);
+    assert!(client.tell(&format!("EVALSHA {digest} 0")).starts_with("(error) NOSCRIPT"));
+    for database in 0..3 {
+        client.tell(&format!("SELECT {database}"));
+        assert_eq!(client.tell("GET k"), format!("\"{}\"", 2 - database));
+        assert!(client.tell("INFO keyspace").contains(&format!("db{database}:keys=1,expires=0")));
+    }
+}
+
+#[test]
+fn a_flush_of_too_many_keys_refuses_its_whole_transaction_and_the_advice_works() {
+    let server = Server::start_with(&["--set", "limits.transaction_ops_max=3"]);
+    let mut client = connect(&server);
+    let answers =
+        ["MSET a 1 b 2 c 3 d 4", "MULTI", "SET e 5", "FLUSHDB", "EXEC", "SWAPDB 0 1"].map(|line| client.tell(line));
+    assert!(
+        answers[4].ends_with("send the flush by itself") && answers[5].ends_with("raise that limit"),
+        "{answers:?}"
+    );
+    assert_eq!(["DBSIZE", "FLUSHDB", "DBSIZE"].map(|line| client.tell(line)), ["(integer) 4", "OK", "(integer) 0"]);
+}
