@@ -34,7 +34,7 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn new(lua: &Lua, memory_bytes_max: usize) -> mlua::Result<Context> {
         Ok(Context {
-            limits: Limits::new(memory_bytes_max),
+            limits: Limits::new(lua, memory_bytes_max)?,
             run_number: Cell::new(0),
             is_resp3: Cell::new(false),
             random: Cell::new(0),

@@ -253,7 +253,10 @@ impl State {
     /// Frees all that earlier runs have left.
     fn collect(&self) -> mlua::Result<()> {
         self.input_names.iter().try_for_each(|name| self.globals.raw_set(name, false))?;
-        self.lua.gc_collect()
+        self.lua.gc_collect()?;
+        // A collection turns the automatic collector on again.
+        self.lua.gc_stop();
+        Ok(())
     }
 
     /// Makes room for the next run. Returns false if only a new state has enough.

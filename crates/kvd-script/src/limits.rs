@@ -9,13 +9,17 @@
 //! # Memory
 //!
 //! Lua 5.1 does not collect garbage when an allocation fails. So the hook and the Rust functions collect it early.
+//!
+//! Lua's automatic collector is off, because it could start inside the hook. There, Lua 5.1 can underestimate the
+//! registers of the interrupted function, and a collection would free a part of its stack. Our collections run in a
+//! function whose own registers cover those.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use mlua::Lua;
+use mlua::{Function, Lua};
 
 use crate::fault::{Fault, Outcome};
 use crate::run::Failure;
@@ -25,6 +29,8 @@ pub(crate) const SMALL_STATE_BYTES_MAX: usize = 2 << 20;
 const STEPS_BETWEEN_CHECKS: usize = 8192;
 /// What it costs to move a value between Lua and Rust.
 const STEPS_PER_VALUE: usize = 64;
+/// Less garbage is not worth a collection, unless memory is short.
+const GARBAGE_BYTES_MIN: usize = 128 << 10;
 /// How deep the tables of a reply, of JSON and of MessagePack may nest.
 pub(crate) const DEPTH_MAX: usize = 1000;
 /// Half of a thread's usual stack. Lua itself nests at most 200 C calls, which take less.
@@ -38,6 +44,8 @@ pub(crate) struct Limits {
     stop: RefCell<Option<Arc<AtomicBool>>>,
     /// The steps until the clock is read. It stays 0 after a breach.
     steps_left: Cell<usize>,
+    /// Collects garbage, in a frame as wide as that of any Lua function.
+    collector: Function,
     /// The memory in use at which garbage is collected next.
     collect_at_bytes: Cell<usize>,
     /// The buffers of Rust functions that have called back into the script.
@@ -49,24 +57,28 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) fn new(memory_bytes_max: usize) -> Limits {
-        Limits {
+    pub(crate) fn new(lua: &Lua, memory_bytes_max: usize) -> mlua::Result<Limits> {
+        lua.gc_stop();
+        let padding = ",nil".repeat(245);
+        let collector = format!("local gc = collectgarbage return function() gc('collect'{padding}) gc('stop') end");
+        Ok(Limits {
+            collector: lua.load(collector).call(())?,
             memory_bytes_max,
             deadline: Cell::new(Instant::now()),
             stop: RefCell::new(None),
             steps_left: Cell::new(usize::MAX),
-            collect_at_bytes: Cell::new(usize::MAX),
+            collect_at_bytes: Cell::new(2 * GARBAGE_BYTES_MIN),
             held_bytes: Cell::new(0),
             stack_start: Cell::new(0),
             breach: OnceCell::new(),
-        }
+        })
     }
 
     pub(crate) fn start(&self, deadline: Instant, stop: Option<Arc<AtomicBool>>) {
         self.deadline.set(deadline);
         self.stop.replace(stop);
         self.steps_left.set(STEPS_BETWEEN_CHECKS);
-        self.collect_at_bytes.set(self.idle_bytes_max());
+        self.collect_at_bytes.set(self.collect_at_bytes.get().min(self.idle_bytes_max()));
         self.stack_start.set(stack_address());
     }
 
@@ -76,7 +88,7 @@ impl Limits {
     }
 
     pub(crate) fn instructions_between_hooks(&self) -> u32 {
-        if self.memory_bytes_max <= SMALL_STATE_BYTES_MAX { 4 } else { 16 }
+        if self.memory_bytes_max <= SMALL_STATE_BYTES_MAX { 4 } else { 8 }
     }
 
     pub(crate) fn on_hook(&self, lua: &Lua) -> Outcome<()> {
@@ -154,11 +166,13 @@ impl Limits {
     }
 
     fn collect(&self, lua: &Lua) -> Outcome<()> {
+        // The hook can interrupt the collector, and must not start it again.
+        self.collect_at_bytes.set(usize::MAX);
         // A collection fails only for lack of memory or stack.
-        lua.gc_collect().map_err(|_| self.end(Failure::Memory))?;
+        self.collector.call::<()>(()).map_err(|_| self.end(Failure::Memory))?;
         let live = lua.used_memory();
         let free = self.memory_bytes_max.saturating_sub(live);
-        self.collect_at_bytes.set(live + (free / 4).max(self.memory_bytes_max / 64));
+        self.collect_at_bytes.set(live + (free / 4).max(self.memory_bytes_max / 64).min(live.max(GARBAGE_BYTES_MIN)));
         self.check()
     }
 

@@ -3,9 +3,6 @@ local caught = ...
 local error, pcall, rawget, type = error, pcall, rawget, type
 local create, resume = coroutine.create, coroutine.resume
 
--- Each collection is a whole cycle. Small steps fall behind a script that makes large strings.
-collectgarbage('setstepmul', 0)
-
 local function after_pcall(is_ok, ...)
   if is_ok then return true, ... end
   local problem = caught((...))

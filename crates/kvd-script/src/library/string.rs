@@ -16,6 +16,10 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
         let byte = |at| u8::try_from(call.integer(at)?).or_else(|_| bad_argument(at, "invalid value"));
         call.string(&(1..=call.count()).map(byte).collect::<Outcome<Vec<u8>>>()?)
     })?;
+    // Lua's own versions leave garbage of several times the string's size.
+    library.add("lower", |call| call.string(&call.text(1)?.to_ascii_lowercase()))?;
+    library.add("upper", |call| call.string(&call.text(1)?.to_ascii_uppercase()))?;
+    library.add("reverse", |call| call.string(&call.text(1)?.iter().rev().copied().collect::<Vec<u8>>()))?;
     library.table.raw_set("dump", Value::Nil)
 }
 

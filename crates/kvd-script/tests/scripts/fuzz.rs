@@ -67,11 +67,12 @@ fn patterns_match_as_in_lua() {
 fn strings_and_numbers_are_formatted_as_in_lua() {
     let body = "local f, s, x, i, j = unpack(ARGV)
         return show(pcall(s.format, f, i * 1.5, s)) .. table.concat({x + 0}) .. s:rep(i) .. show(s:byte(i, j))
-          .. show(pcall(s.char, i, j * 50)) .. show(math.min(i, j, x), math.max(i, j, x), s:byte(i))";
+          .. show(pcall(s.char, i, j * 50)) .. show(math.min(i, j, x), math.max(i, j, x), s:byte(i))
+          .. s:upper():reverse() .. s:lower()";
     compare_with_lua(body, 1500, |rng| {
         let number = format!("{}e{}", rng.i64(..) >> rng.u32(..64), rng.i32(-25..6)).into_bytes();
         let template = mix(rng, "%|%|%s|%d|%5.2f|%q|%g|%c|-|0|12|.|s|d|z", 5);
-        vec![template, mix(rng, "1|a|\0|\"", 5), number, small_number(rng), small_number(rng)]
+        vec![template, mix(rng, "1|a|B|é|\0|\"", 5), number, small_number(rng), small_number(rng)]
     });
 }
 

@@ -180,3 +180,24 @@ fn deep_nesting_fits_a_stack_of_two_mebibytes() {
     };
     std::thread::Builder::new().stack_size(2 << 20).spawn(test).unwrap().join().unwrap();
 }
+
+/// The hook collects garbage between nested calls, where Lua forgets how many registers the function has.
+#[test]
+fn a_collection_keeps_the_registers_of_a_wide_function() {
+    let script = format!(
+        "local type, ballast, sum = type, ('x'):rep(6e5), 0
+         for round = 1, 400 do
+           coroutine.wrap(function()
+             for i = 1, round % 7 do end
+             type(type(ballast:sub(1, 5e4 + round)))
+             local {} last
+             last = round
+             for i = 1, 4 do end
+             sum = sum + last
+           end)()
+         end
+         return sum",
+        "unused,".repeat(190)
+    );
+    assert_eq!(Rig::new(SMALL).show(&script), ":80200");
+}
