@@ -10,6 +10,9 @@ use anyhow::{Context, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+/// The Lua that mlua compiles into the server. Its source is in a build dependency, which [`linked`] leaves out.
+const LUA_VERSION: &str = "5.1.5";
+
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// The target that the programs are built for
@@ -52,6 +55,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     let metadata =
         output("cargo", &["metadata", "--locked", "--format-version", "1", "--filter-platform", &options.target])?;
     let metadata: Metadata = serde_json::from_str(&metadata)?;
+    let lua_licence = lua_licence(&metadata.packages)?;
     let is_part = |package: &Package| linked.contains(&format!("{} v{}", package.name, package.version));
     let mut parts: Vec<Package> = metadata.packages.into_iter().filter(is_part).collect();
     ensure!(
@@ -65,7 +69,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
 
     let materials = serde_json::to_string_pretty(&materials(&parts)?)?;
     fs::write(options.dir.join("kvd.cdx.json"), materials + "\n")?;
-    fs::write(options.dir.join("licences.txt"), licences(&parts)?)?;
+    fs::write(options.dir.join("licences.txt"), licences(&parts, lua_licence)?)?;
     let sysroot = PathBuf::from(output("rustc", &["--print", "sysroot"])?.trim());
     let copyright = sysroot.join("share/doc/rust/COPYRIGHT-library.html");
     let copied = fs::copy(&copyright, options.dir.join("licences-of-rust.html"));
@@ -93,6 +97,7 @@ fn materials(parts: &[Package]) -> anyhow::Result<Value> {
             output("getconf", &["GNU_LIBC_VERSION"])?.trim().trim_start_matches("glibc "),
             "LGPL-2.1-or-later",
         ),
+        system_part("lua", LUA_VERSION, "MIT"),
         system_part("libgcc", output("gcc", &["-dumpfullversion"])?.trim(), "GPL-3.0-or-later WITH GCC-exception-3.1"),
         system_part(
             "rust",
@@ -122,7 +127,7 @@ fn materials(parts: &[Package]) -> anyhow::Result<Value> {
     }))
 }
 
-/// What comes from the machine that builds: a static program has its C library in it.
+/// A part that is no crate, such as the C library of a static program.
 fn system_part(name: &str, version: &str, licence: &str) -> Value {
     let url = format!("pkg:generic/{name}@{version}");
     json!({
@@ -137,7 +142,7 @@ fn licence(part: &Package) -> anyhow::Result<String> {
 }
 
 /// The licences of all parts, each text once.
-fn licences(parts: &[Package]) -> anyhow::Result<String> {
+fn licences(parts: &[Package], lua_licence: String) -> anyhow::Result<String> {
     let mut of_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut all = String::from("The programs kvd and kvcli have these parts. The texts of their licences follow.\n\n");
     for part in parts {
@@ -147,6 +152,8 @@ fn licences(parts: &[Package]) -> anyhow::Result<String> {
             of_text.entry(text).or_default().push(name.clone());
         }
     }
+    all.push_str(&format!("Lua {LUA_VERSION}: MIT\n"));
+    of_text.insert(lua_licence, vec![format!("Lua {LUA_VERSION}")]);
     all.push_str("the standard library of Rust: MIT OR Apache-2.0, see licences-of-rust.html\n");
     all.push_str("libgcc: GPL-3.0-or-later, with the exception for programs that GCC has linked it with\n");
     all.push_str("the GNU C Library: LGPL-2.1-or-later; `make dist` links the programs with another one\n");
@@ -155,6 +162,18 @@ fn licences(parts: &[Package]) -> anyhow::Result<String> {
         all.push_str(&format!("\n{}\n{}\n\n{text}\n", "=".repeat(80), names.join(", ")));
     }
     Ok(all)
+}
+
+/// Lua has its licence in a comment at the end of `lua.h`.
+fn lua_licence(packages: &[Package]) -> anyhow::Result<String> {
+    let package = packages.iter().find(|package| package.name == "lua-src").context("no package lua-src")?;
+    let path = package.manifest_path.with_file_name(format!("lua-{LUA_VERSION}/lua.h"));
+    let header = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    let comment =
+        header.lines().skip_while(|line| !line.starts_with("* Copyright")).take_while(|line| !line.ends_with("*/"));
+    let lines: Vec<&str> = comment.map(|line| line.trim_start_matches(['*', ' '])).collect();
+    ensure!(!lines.is_empty(), "no licence in {}", path.display());
+    Ok(lines.join("\n"))
 }
 
 /// The texts that a package has about its licence, and about those of what it contains.
