@@ -83,10 +83,11 @@ impl Context {
 
     /// The value that a script may see of a caught error. Fails if the error ends the run.
     pub(crate) fn caught(&self, lua: &Lua, error: Value) -> Outcome<Value> {
+        let thrown = self.thrown.take();
         self.limits.check()?;
         match error {
             Value::Error(error) => match cause(&error) {
-                Error::ExternalError(_) => Ok(self.thrown.take()),
+                Error::ExternalError(_) => Ok(thrown),
                 Error::MemoryError(_) | Error::StackError => Err(self.limits.end(Failure::Memory)),
                 Error::RuntimeError(text) => self.string(lua, text.lines().next().unwrap_or_default().as_bytes()),
                 other => self.string(lua, other.to_string().as_bytes()),

@@ -1,5 +1,5 @@
 //! One Lua state with its compiled scripts, and the steps of a run. The state is made at the first use. It is dropped
-//! after a breach of a limit, and when compiled scripts take too much of its memory.
+//! when a run lacks memory, and when compiled scripts take too much of its memory.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -73,7 +73,7 @@ impl Interpreter {
         let mut state = match self.state.take() {
             Some(state) => state,
             None => {
-                // Otherwise one time-out could cause the next, and so on.
+                // A short script must not time out because it is the first one.
                 let start = Instant::now();
                 let state = State::new(&self.host, self.memory_bytes_max).map_err(|error| failure(&error))?;
                 deadline += start.elapsed();
@@ -82,14 +82,13 @@ impl Interpreter {
         };
         state.context.limits.start(deadline, stop);
         let outcome = work(&mut state);
-        if let Some(breach) = state.context.limits.breach() {
-            return Err(breach.clone());
-        }
-        let result = match outcome {
-            Ok(()) => Ok(()),
-            Err(Fault::Message(text)) => Err(Failure::Error(text)),
-            Err(Fault::Lua(error)) => return Err(failure(&error)),
-            Err(_) => Err(Failure::Error("ERR error in error handling".to_owned())),
+        let result = match (state.context.limits.take_breach(), outcome) {
+            (Some(Failure::Memory), _) => return Err(Failure::Memory),
+            (Some(breach), _) => Err(breach),
+            (None, Ok(())) => Ok(()),
+            (None, Err(Fault::Message(text))) => Err(Failure::Error(text)),
+            (None, Err(Fault::Lua(error))) => return Err(failure(&error)),
+            (None, Err(_)) => Err(Failure::Error("ERR error in error handling".to_owned())),
         };
         self.state = state.shrink().then_some(state);
         result
@@ -221,18 +220,17 @@ impl State {
             limits.allow_bytes(lua.used_memory() + bytes)?;
         }
         // The input is known to fit. With a limit, mlua would guard each allocation by a slow protected call.
-        // Every failure in between drops the state.
         lua.set_memory_limit(0)?;
-        for (name, list) in self.input_names.iter().zip(lists) {
+        let outcome = self.input_names.iter().zip(lists).try_for_each(|(name, list)| {
             let table = lua.create_table_with_capacity(list.len(), 0)?;
             for (index, string) in list.iter().enumerate() {
                 limits.spend(ELEMENT_BYTES + string.len())?;
                 table.raw_set(index + 1, lua.create_string(string)?)?;
             }
-            self.globals.raw_set(name, table)?;
-        }
+            Ok(self.globals.raw_set(name, table)?)
+        });
         lua.set_memory_limit(limits.memory_bytes_max)?;
-        Ok(())
+        outcome
     }
 
     fn uncaught(&self, script: &Script, error: Value) -> Outcome<String> {

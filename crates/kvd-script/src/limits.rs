@@ -1,4 +1,4 @@
-//! The time, memory and stack of a run. A breach is final: every later check fails too.
+//! The time, memory and stack of a run. A breach is final: every later check in the run fails too.
 //!
 //! # Time
 //!
@@ -14,7 +14,7 @@
 //! registers of the interrupted function, and a collection would free a part of its stack. Our collections run in a
 //! function whose own registers cover those.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -52,15 +52,15 @@ pub(crate) struct Limits {
     held_bytes: Cell<usize>,
     /// An address on the stack at the start of the run.
     stack_start: Cell<usize>,
-    /// Never cleared, because the Lua state is dropped after a breach.
-    breach: OnceCell<Failure>,
+    /// Why the run is over.
+    breach: RefCell<Option<Failure>>,
 }
 
 impl Limits {
     pub(crate) fn new(lua: &Lua, memory_bytes_max: usize) -> mlua::Result<Limits> {
         lua.gc_stop();
         let padding = ",nil".repeat(245);
-        let collector = format!("local gc = collectgarbage return function() gc('collect'{padding}) gc('stop') end");
+        let collector = format!("local gc = collectgarbage return function() gc('collect'{padding}) end");
         Ok(Limits {
             collector: lua.load(collector).call(())?,
             memory_bytes_max,
@@ -70,7 +70,7 @@ impl Limits {
             collect_at_bytes: Cell::new(2 * GARBAGE_BYTES_MIN),
             held_bytes: Cell::new(0),
             stack_start: Cell::new(0),
-            breach: OnceCell::new(),
+            breach: RefCell::new(None),
         })
     }
 
@@ -97,13 +97,13 @@ impl Limits {
         if used > self.collect_at_bytes.get() { self.collect(lua) } else { Ok(()) }
     }
 
-    pub(crate) fn breach(&self) -> Option<&Failure> {
-        self.breach.get()
+    pub(crate) fn take_breach(&self) -> Option<Failure> {
+        self.breach.take()
     }
 
     /// Ends the run. The first reason counts.
     pub(crate) fn end(&self, reason: Failure) -> Fault {
-        self.breach.get_or_init(|| reason);
+        self.breach.borrow_mut().get_or_insert(reason);
         self.steps_left.set(0);
         Fault::Breach
     }
@@ -122,7 +122,7 @@ impl Limits {
 
     /// Reads the clock and the stop flag now.
     pub(crate) fn check(&self) -> Outcome<()> {
-        if self.breach().is_some() {
+        if self.breach.borrow().is_some() {
             return Err(Fault::Breach);
         }
         // Relaxed: the flag publishes no other data.
@@ -168,8 +168,11 @@ impl Limits {
     fn collect(&self, lua: &Lua) -> Outcome<()> {
         // The hook can interrupt the collector, and must not start it again.
         self.collect_at_bytes.set(usize::MAX);
-        // A collection fails only for lack of memory or stack.
-        self.collector.call::<()>(()).map_err(|_| self.end(Failure::Memory))?;
+        let collected = self.collector.call::<()>(());
+        // A collection turns the automatic collector on again.
+        lua.gc_stop();
+        // Unless the run is over already, it has failed for lack of memory or stack.
+        collected.map_err(|_| self.end(Failure::Memory))?;
         let live = lua.used_memory();
         let free = self.memory_bytes_max.saturating_sub(live);
         self.collect_at_bytes.set(live + (free / 4).max(self.memory_bytes_max / 64).min(live.max(GARBAGE_BYTES_MIN)));

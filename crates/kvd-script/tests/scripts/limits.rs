@@ -37,6 +37,7 @@ fn no_script_can_catch_the_end_of_its_run() {
             let script = format!("local function f() {body} end {catcher} redis.call('ping')");
             assert_eq!(rig.run(&script, &[]), Err(failure.clone()), "{script}");
             assert!(!rig.host.borrow().seen.concat().contains("ping"), "{script}");
+            assert_eq!(rig.interpreter.memory_bytes() == 0, failure == Failure::Memory, "only that drops the state");
             rig.time = long;
             assert_eq!(rig.show("return 1"), ":1");
         }
