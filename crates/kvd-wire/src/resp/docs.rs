@@ -91,18 +91,24 @@ fn categories(record: &Record) -> Vec<&'static str> {
 /// Where the keys are, in the words that came with Redis 7.
 fn key_specification(output: &mut Output, record: &Record) {
     let KeyArguments { first, last, step } = record.keys;
-    if first == 0 {
+    let is_counted = record.flags.has(Flags::MOVABLE_KEYS);
+    if first == 0 && !is_counted {
         return output.array(0);
     }
     output.array(1);
     output.map(3);
     output.bulk(b"flags");
-    let flags: &[&str] = if record.flags.has(Flags::WRITE) { &["RW", "update"] } else { &["RO", "access"] };
+    let may_write = record.flags.has(Flags::WRITE) || is_counted && !record.flags.has(Flags::READ);
+    let flags: &[&str] = if may_write { &["RW", "update"] } else { &["RO", "access"] };
     simple_set(output, flags);
     output.bulk(b"begin_search");
     pair(output, "type", "index");
-    numbers(output, &[("index", first)]);
+    numbers(output, &[("index", if is_counted { 2 } else { first })]);
     output.bulk(b"find_keys");
+    if is_counted {
+        pair(output, "type", "keynum");
+        return numbers(output, &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
+    }
     pair(output, "type", "range");
     // Counted from the first one.
     numbers(output, &[("lastkey", if last < 0 { last } else { last - first }), ("keystep", step), ("limit", 0)]);

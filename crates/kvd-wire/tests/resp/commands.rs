@@ -159,7 +159,7 @@ fn expiry_is_set_asked_for_and_taken_away() {
 fn wrong_arguments_are_told_in_the_words_of_redis() {
     for (line, refusal) in [
         ("NOSUCH a b", "ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b' "),
-        ("HSET a b c", "ERR unknown command 'HSET', with args beginning with: 'a' 'b' 'c' "),
+        ("NOSUCH a b c", "ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b' 'c' "),
         ("GET", "ERR wrong number of arguments for 'get' command"),
         ("GET a b", "ERR wrong number of arguments for 'get' command"),
         ("MSET a", "ERR wrong number of arguments for 'mset' command"),
@@ -195,9 +195,9 @@ fn wrong_arguments_are_told_in_the_words_of_redis() {
         ("EXPIRE a 9223372036854775807", "ERR invalid expire time in 'expire' command"),
         ("PEXPIRE a 9223372036854775807", "ERR invalid expire time in 'pexpire' command"),
         ("COPY a a", "ERR source and destination objects are the same"),
-        ("COPY a b DB 1", "ERR DB index is out of range"),
+        ("COPY a b DB 16", "ERR DB index is out of range"),
         ("COPY a b WHAT", "ERR syntax error"),
-        ("SELECT 1", "ERR DB index is out of range"),
+        ("SELECT 16", "ERR DB index is out of range"),
         ("SELECT x", "ERR value is not an integer or out of range"),
         ("SCAN x", "ERR invalid cursor"),
         ("SCAN 0 COUNT 0", "ERR syntax error"),

@@ -1,7 +1,7 @@
 //! What COMMAND says: read back, it tells what the table has.
 
 use bytes::Buf;
-use kvd_wire::resp::commands::{RECORDS, lookup};
+use kvd_wire::resp::commands::{Flags, RECORDS, lookup};
 use kvd_wire::resp::docs;
 use kvd_wire::resp::encode::{Output, Protocol};
 
@@ -74,6 +74,6 @@ fn keys_are_where_the_table_says() {
         // A syntax with keys has keys in the table, and the other way round.
         let words: Vec<_> = record.syntax.split([' ', '.', '[', ']']).collect();
         let has_keys = ["key", "key1", "source"].iter().any(|key| words.contains(key));
-        assert_eq!(has_keys, record.keys.first > 0, "{}", record.name);
+        assert_eq!(has_keys, record.keys.first > 0 || record.flags.has(Flags::MOVABLE_KEYS), "{}", record.name);
     }
 }

@@ -105,7 +105,7 @@ fn config_tells_of_the_settings_that_clients_ask_for() {
     let server = Server::start_with(&["--fsync", "always"]);
     let mut connection = open(&server);
     assert_eq!(connection.tell("CONFIG GET append*"), r#"["appendfsync", "always", "appendonly", "yes"]"#);
-    assert_eq!(connection.tell("CONFIG GET databases MAXMEMORY"), r#"["databases", "1", "MAXMEMORY", "0"]"#);
+    assert_eq!(connection.tell("CONFIG GET databases MAXMEMORY"), r#"["databases", "16", "MAXMEMORY", "0"]"#);
     assert_eq!(connection.tell("CONFIG SET maxmemory 0 appendonly yes"), "OK");
     let refused = connection.tell("CONFIG SET maxmemory 100mb");
     assert!(

@@ -85,13 +85,26 @@ impl Flags {
     pub const NO_AUTH: Flags = Flags(1 << 8);
     /// It can't be queued.
     pub const NO_MULTI: Flags = Flags(1 << 9);
+    /// Its second argument says how many keys follow.
+    pub const MOVABLE_KEYS: Flags = Flags(1 << 10);
     /// It is carried out at once after MULTI, too.
-    pub const NOW: Flags = Flags(1 << 10);
+    pub const NOW: Flags = Flags(1 << 11);
     /// It has subcommands.
-    pub const CONTAINER: Flags = Flags(1 << 11);
+    pub const CONTAINER: Flags = Flags(1 << 12);
 
-    const NAMES: [&'static str; 10] =
-        ["write", "readonly", "denyoom", "admin", "noscript", "loading", "stale", "fast", "no_auth", "no_multi"];
+    const NAMES: [&'static str; 11] = [
+        "write",
+        "readonly",
+        "denyoom",
+        "admin",
+        "noscript",
+        "loading",
+        "stale",
+        "fast",
+        "no_auth",
+        "no_multi",
+        "movablekeys",
+    ];
 
     const fn with(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)

@@ -108,13 +108,13 @@ pub static RECORDS: &[Record] = records! {
         "" "Discards a transaction." others::discard;
     "echo" 2 [LOADING STALE FAST] NONE Connection "1.0.0" "O(1)"
         "message" "Returns the given string." others::echo;
-    "eval" -3 [NOSCRIPT STALE] NONE Scripting "2.6.0" "Depends on the script."
+    "eval" -3 [NOSCRIPT STALE MOVABLE_KEYS] NONE Scripting "2.6.0" "Depends on the script."
         "script numkeys [key...] [arg...]" "Runs a Lua script as one transaction." scripts::eval;
-    "eval_ro" -3 [READ NOSCRIPT STALE] NONE Scripting "7.0.0" "Depends on the script."
+    "eval_ro" -3 [READ NOSCRIPT STALE MOVABLE_KEYS] NONE Scripting "7.0.0" "Depends on the script."
         "script numkeys [key...] [arg...]" "Runs a Lua script that must not write." scripts::eval;
-    "evalsha" -3 [NOSCRIPT STALE] NONE Scripting "2.6.0" "Depends on the script."
+    "evalsha" -3 [NOSCRIPT STALE MOVABLE_KEYS] NONE Scripting "2.6.0" "Depends on the script."
         "sha1 numkeys [key...] [arg...]" "Runs a known script as one transaction." scripts::eval;
-    "evalsha_ro" -3 [READ NOSCRIPT STALE] NONE Scripting "7.0.0" "Depends on the script."
+    "evalsha_ro" -3 [READ NOSCRIPT STALE MOVABLE_KEYS] NONE Scripting "7.0.0" "Depends on the script."
         "sha1 numkeys [key...] [arg...]" "Runs a known script that must not write." scripts::eval;
     "exec" 1 [NOSCRIPT LOADING STALE NOW] NONE Transactions "1.2.0" "Depends on commands in the transaction"
         "" "Executes all commands in a transaction." others::exec;
