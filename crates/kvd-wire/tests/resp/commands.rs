@@ -228,7 +228,8 @@ fn walks_and_the_connection_are_for_the_server() {
     planned("KEYS a*", Action::Keys(b"a*"));
     planned("CLIENT ID", Action::ClientId);
     planned("CLIENT LIST ID 1 2", Action::ClientList(Some(vec![1, 2])));
-    planned("CLIENT LIST TYPE pubsub", Action::ClientList(Some(vec![])));
+    planned("CLIENT LIST TYPE replica", Action::ClientList(Some(vec![])));
+    planned("CLIENT LIST TYPE pubsub", Action::ClientListOfType { is_subscriber: true });
     planned("CONFIG SET a 1 b 2", Action::ConfigSet(vec![(b"a", b"1"), (b"b", b"2")]));
     planned("SELECT 0", Action::Select(Database::ZERO));
     planned("WATCH a b", Action::Watch(vec![key("a"), key("b")]));
