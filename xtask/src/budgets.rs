@@ -12,8 +12,8 @@ use anyhow::{Context, ensure};
 
 /// Most bytes of each program as `make install` installs it, without symbols.
 const BYTES_MAX: [(&str, u64); 2] = [("kvd", 16_000_000), ("kvcli", 8_000_000)];
-/// Most crates that both are made of.
-const CRATES_MAX: usize = 230;
+/// Most crates that both are made of. Lua and its binding take 11 of them.
+const CRATES_MAX: usize = 245;
 /// Most milliseconds from the start of `kvcli get` to its end, answer included.
 const START_MS_MAX: f64 = 5.0;
 

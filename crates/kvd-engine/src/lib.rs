@@ -80,7 +80,7 @@
 //! |---|---|---|---|
 //! | [`Transaction`](kvd_types::Transaction) | the newest commits, locked | on top, then one commit | never |
 //! | [`Update`] | the state of its revision | on top, then one commit | if what an answer told of has changed |
-//! | [`Attempt`] | the newest commits, or the state of its revision | on top, then one commit | if a key that it knows has changed |
+//! | [`Attempt`] | the newest commits, or a pinned state | on top, then one commit | if a key that it knows has changed |
 //! | [`View`] | the state of its revision | none | never |
 //!
 //! The first three carry out the same commands by the same code (`overlay`).

@@ -1,5 +1,5 @@
-//! Random commands on an attempt, while others commit. An attempt that commits leaves what its commands would have left one by one
-//! after the others. Commands that were taken back, and an attempt in conflict, leave nothing.
+//! Random commands on an attempt, while others commit. An attempt that commits leaves what its commands would have left one by
+//! one after the others. Commands that were taken back, and an attempt in conflict, leave nothing.
 
 use kvd_engine::{Abort, Config, Engine, Scope};
 use kvd_types::{Command, Entry, Limits, OnFailure, Revision, Transaction};

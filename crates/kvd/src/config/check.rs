@@ -16,6 +16,9 @@ const WORKERS_MAX: usize = 1024;
 /// Every write walks over the versions of its key; who wants more of them wants a log.
 const HISTORY_VERSIONS_MAX: usize = 1_000;
 
+/// With less memory, an interpreter takes only short scripts.
+const SCRIPT_BYTES_MIN: usize = 4 << 20;
+
 /// The HTTP parser's smallest buffer.
 const HEADER_BYTES_MIN: usize = 8 << 10;
 
@@ -64,7 +67,7 @@ fn check_counts(settings: &Settings) -> Result<(), Problem> {
         ("limits.transactions_max", limits.transactions_max, 1, usize::MAX),
         ("limits.header_bytes_max", limits.header_bytes_max, HEADER_BYTES_MIN, usize::MAX),
         ("limits.connections_max", limits.connections_max, 1, usize::MAX),
-        ("script.memory_max", settings.script.memory_max, MEMORY_BYTES_MIN, usize::MAX),
+        ("script.memory_max", settings.script.memory_max, SCRIPT_BYTES_MIN, usize::MAX),
         ("history.versions", settings.history.versions, 0, HISTORY_VERSIONS_MAX),
         ("watch.retain_bytes", settings.watch.retain_bytes, WATCH_BYTES_MIN, usize::MAX),
         ("storage.snapshot_journal_bytes", settings.storage.snapshot_journal_bytes, SNAPSHOT_BYTES_MIN, usize::MAX),

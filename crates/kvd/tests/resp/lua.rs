@@ -1,5 +1,5 @@
-//! A script is a transaction: no client sees a part of it, none loses a write to it, and one that fails, hangs or is killed leaves
-//! nothing behind and keeps no other client waiting.
+//! A script is a transaction: no client sees a part of it, none loses a write to it, and one that fails, hangs or is killed
+//! leaves nothing behind and keeps no other client waiting.
 
 use std::thread;
 

@@ -1,4 +1,5 @@
-//! Redis commands on types that kvd doesn't have. Their refusal names the type, where "unknown command" would leave a user guessing.
+//! Redis commands on types that kvd doesn't have. Their refusal names the type, where "unknown command" would leave a user
+//! guessing.
 
 use super::is;
 use crate::resp::error::Refusal;

@@ -1,5 +1,5 @@
-//! The scripts that a server knows, by their SHA-1. They are no data: after a restart or a failover a client is told NOSCRIPT, and
-//! sends the text again.
+//! The scripts that a server knows, by their SHA-1. They are no data: after a restart or a failover a client is told NOSCRIPT,
+//! and sends the text again.
 
 use std::collections::HashMap;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
-//! One command on an attempt, for a client or for a script. Both go by the one table of commands, so they get the same answers and
-//! the same refusals.
+//! One command on an attempt, for a client or for a script. Both go by the one table of commands, so they get the same answers
+//! and the same refusals.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! One run of some requests on an attempt, from its begin to its commit. Owns what a script that fails means for the others. Knows
-//! nothing of connections, so it runs on any thread.
+//! One run of some requests on an attempt, from its begin to its commit. Owns what a script that fails means for the others.
+//! Knows nothing of connections, so it runs on any thread.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -134,10 +134,6 @@ impl Runner {
     fn try_run(&mut self, job: &Job<'_>, asker: Asker, may_commit: impl FnOnce() -> bool) -> Result<Done, Stop> {
         let (mut output, mut left) = (std::mem::take(&mut self.output), Vec::new());
         output.set_protocol(asker.protocol);
-        if self.interpreter.is_none() && has_script(job.requests) {
-            // Before the begin: a shorter attempt has fewer conflicts.
-            self.interpreter();
-        }
         let checks_hold = self.context.borrow_mut().begin(job, asker)?;
         for (index, request) in job.requests.iter().enumerate().filter(|_| checks_hold) {
             if !self.step(request, &mut output)? {
@@ -190,7 +186,7 @@ impl Runner {
     fn interpreter(&mut self) -> &mut Interpreter {
         self.interpreter.get_or_insert_with(|| {
             let bytes_max = match self.context.borrow().limit.scope() {
-                Scope::Brief => self.shared.script.memory_max.min(BRIEF_MEMORY_BYTES),
+                Scope::Brief => BRIEF_MEMORY_BYTES,
                 Scope::Long => self.shared.script.memory_max,
             };
             Interpreter::new(self.context.clone(), bytes_max)
@@ -232,7 +228,7 @@ impl Runner {
             deadline: context.limit.deadline,
             stop: context.limit.stop.clone(),
             reply_bytes_max: match context.limit.scope() {
-                Scope::Brief => Scope::BRIEF_BYTES_MAX.min(self.shared.script.memory_max),
+                Scope::Brief => Scope::BRIEF_BYTES_MAX,
                 Scope::Long => self.shared.script.memory_max,
             },
         };
