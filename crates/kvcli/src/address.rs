@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use kvd_files::expand;
+use kvd_wire::rest::database::Selection;
 use serde::Deserialize;
 
 use crate::exit::{Exit, Failure};
@@ -71,7 +72,8 @@ pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>)
     // Whoever has logged in there once need not say how again. A URL can be used without the file, as ever.
     let is_same = |_: &str, profile: &Profile| are_among(&url, &profile.url);
     let profile = profiles.and_then(|path| profile::find(&path, is_same).ok().flatten());
-    Ok(Found { url, profile })
+    // Several profiles may share a server, so a URL chooses no database.
+    Ok(Found { url, profile: profile.map(|profile| Profile { db: None, ..profile }) })
 }
 
 /// What is written, in full.
@@ -110,6 +112,21 @@ fn as_written(global: &Global, set: impl Fn(&str) -> Option<OsString>) -> Result
         }
     }
     Ok(DEFAULT_URL.to_owned())
+}
+
+/// The database to work in, if `--db`, `KVD_DB` or the profile names one.
+pub(crate) fn database(
+    global: &Global,
+    profile: Option<&Profile>,
+    variable: impl Fn(&str) -> Option<OsString>,
+) -> Result<Option<Selection>, Failure> {
+    let (source, text) = match (global.db, variable("KVD_DB"), profile.and_then(|profile| profile.db)) {
+        // An empty one is refused: a script that lost its number must not work in database 0.
+        (None, Some(text), _) => ("KVD_DB", text.to_string_lossy().into_owned()),
+        (None, None, Some(number)) => ("`db` of the profile in cli.toml", number.to_string()),
+        (flag, ..) => return Ok(flag),
+    };
+    text.parse().map(Some).map_err(|why| Failure::usage(format!("{source} is {text:?}, but {why}")))
 }
 
 /// The transaction to work in, if one is named.

@@ -31,6 +31,9 @@ struct File {
 pub(crate) struct Profile {
     /// Several of a cluster have commas between.
     pub(crate) url: String,
+    /// The database that commands work in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) db: Option<u8>,
     /// The authority of its certificate, in PEM. Relative paths begin beside the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cacert: Option<PathBuf>,

@@ -86,3 +86,44 @@ fn a_file_that_is_not_whole_is_refused_and_none_is_left_behind() {
     left.sort();
     assert_eq!(left, ["cut", "link", "old", "pipe"]);
 }
+
+#[test]
+fn a_database_is_chosen_by_flag_variable_or_profile_and_a_backup_misses_none_silently() {
+    let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
+    fs::create_dir(home.path().join("kvd")).unwrap();
+    let profiles = format!("[profile.cache]\nurl = '{}'\ndb = 2", server.url());
+    fs::write(home.path().join("kvd/cli.toml"), profiles).unwrap();
+    let script = home.path().join("script");
+    fs::write(&script, "begin\nget a\ncommit\nget a --db 2\nget a\n").unwrap();
+    let warning = "only database 0, and there are keys in database 1, 2: --db all";
+    for (variable, line, code, printed, said) in [
+        (None, "set a=zero", 0, "", ""),
+        (None, "export -q -f backup", 0, "", ""),
+        (Some("1"), "set a=one", 0, "", ""),
+        (None, "--profile cache set a=two", 0, "", ""),
+        (None, "get a", 0, "zero", ""),
+        (Some("1"), "--profile cache get a", 0, "one", ""),
+        (Some("1"), "--db 2 get a", 0, "two", ""),
+        (Some("1"), "shell -q -o tsv", 0, "a\tone\na\ttwo\na\tone\n", ""),
+        (Some(""), "get a", 2, "", "KVD_DB"),
+        (None, "--db 16 get a", 2, "", "0 to 15"),
+        (None, "--db all delete --all --yes", 2, "", "only export and import"),
+        (Some("1"), "delete --all", 2, "", "every key of database 1"),
+        (None, "stats", 0, "\ndatabases.2.keys 1\n", ""),
+        (None, "stats -o table", 0, "2: keys 1,", ""),
+        (None, "export -q -f backup", 0, "", warning),
+        (None, "export --db all -f backup", 0, "", ""),
+        (Some("1"), "delete -q --all --yes", 0, "", ""),
+        (Some("1"), "import backup", 8, "", "choose `all`"),
+        (Some("1"), "import --db all backup", 0, "", ""),
+        (Some("1"), "get a", 0, "one", ""),
+    ] {
+        let mut command = server.launch().command("kvcli");
+        command.env("KVD_URL", server.url()).env("XDG_CONFIG_HOME", home.path()).current_dir(home.path());
+        command.envs(variable.map(|number| ("KVD_DB", number))).stdin(fs::File::open(&script).unwrap());
+        let output = command.args(line.split(' ')).output().unwrap();
+        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        assert_eq!(output.status.code(), Some(code), "{line}: {err}");
+        assert!(out.contains(printed) && err.contains(said) && err.is_empty() == said.is_empty(), "{line}: {out}{err}");
+    }
+}

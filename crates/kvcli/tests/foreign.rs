@@ -18,7 +18,7 @@ fn a_snapshot_of_redis_comes_in_and_what_is_left_out_is_named() {
     let server = Server::start();
     let (_, said, code) = kvcli(&server, &["import", &sample("redis-7.0.rdb")]);
     assert_eq!(code, 8, "{said}");
-    let others = "left out: 1 function library, 2 hash, 2 list, 2 set, 2 sorted set, 1 stream, 1 string in database 3";
+    let others = "left out: 1 function library, 2 hash, 2 list, 2 set, 2 sorted set, 1 stream\n";
     assert!(said.contains(others) && said.contains("--database N"), "{said}");
     let (values, ..) = kvcli(&server, &["get", "greeting,larger,packed"]);
     assert_eq!(values, format!("greeting\thello\nlarger\t9000000000\npacked\t{}\n", "abcabcabd".repeat(10)));
@@ -26,6 +26,12 @@ fn a_snapshot_of_redis_comes_in_and_what_is_left_out_is_named() {
     assert!(ttl.trim().parse::<u64>().unwrap() > 1_000_000_000_000, "until the year 2100: {ttl}");
     assert_eq!(kvcli(&server, &["ttl", "greeting"]).0, "none\n");
 
+    assert_eq!(kvcli(&server, &["--db", "3", "get", "elsewhere"]).0, "1");
+    assert_eq!(kvcli(&server, &["get", "elsewhere"]).2, 1);
+
+    assert_eq!(kvcli(&server, &["import", "--db", "5", &sample("redis-7.0.rdb")]).2, 2);
+    assert_eq!(kvcli(&server, &["import", "--db", "5", "--database", "3", &sample("redis-7.0.rdb")]).2, 8);
+    assert_eq!(kvcli(&server, &["--db", "5", "list"]).0, "elsewhere\n");
     assert_eq!(kvcli(&server, &["import", "--database", "3", &sample("redis-7.0.rdb")]).2, 8);
     assert_eq!(kvcli(&server, &["get", "elsewhere"]).0, "1");
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select};
-use kvd_types::{Delete, Revision, Set};
+use kvd_types::{Delete, Revision, Set, UnknownDatabase};
 use kvd_wire::rest::body::{
     BeginAnswer, ClusterAnswer, DeletePrefixAnswer, HistoryAnswer, IncrementAnswer, InfoAnswer, ItemMeta, ListAnswer,
     MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem, StatsAnswer, TransactionAnswer, TtlAnswer,
@@ -49,6 +49,7 @@ pub struct Exported {
     /// None after an error.
     exported: Option<crate::Exported>,
     revision: Revision,
+    other_databases: Vec<u8>,
     client: Client,
 }
 
@@ -119,6 +120,17 @@ impl Client {
     #[must_use]
     pub fn reading(&self, reads: Reads) -> Client {
         Client { client: self.client.reading(reads), ..self.clone() }
+    }
+
+    /// See [`crate::Client::database`].
+    pub fn database(&self, number: u8) -> Result<Client, UnknownDatabase> {
+        Ok(Client { client: self.client.database(number)?, ..self.clone() })
+    }
+
+    /// See [`crate::Client::all_databases`].
+    #[must_use]
+    pub fn all_databases(&self) -> Client {
+        Client { client: self.client.all_databases(), ..self.clone() }
     }
 
     /// See [`crate::Client::get`].
@@ -276,7 +288,8 @@ impl Client {
     /// See [`crate::Client::export`].
     pub fn export(&self, options: ExportOptions) -> Result<Exported, Error> {
         let exported = self.read(self.client.export(options))?;
-        Ok(Exported { revision: exported.revision(), exported: Some(exported), client: self.clone() })
+        let (revision, other_databases) = (exported.revision(), exported.other_databases().to_vec());
+        Ok(Exported { revision, other_databases, exported: Some(exported), client: self.clone() })
     }
 
     /// See [`crate::Client::import`]. `file` is read on this thread, as fast as the server takes it.
@@ -373,6 +386,11 @@ impl Exported {
     /// See [`crate::Exported::revision`].
     pub fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// See [`crate::Exported::other_databases`].
+    pub fn other_databases(&self) -> &[u8] {
+        &self.other_databases
     }
 }
 

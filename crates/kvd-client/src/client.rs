@@ -13,6 +13,7 @@ use kvd_wire::rest::body::{
     ClusterAnswer, DeletePrefixAnswer, InfoAnswer, ItemMeta, ListAnswer, MultiDeleteAnswer, MultiGetAnswer,
     MultiSetAnswer, StatsAnswer, WhoamiAnswer,
 };
+use kvd_wire::rest::database::Selection;
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::transaction::KVD_TX;
 
@@ -34,6 +35,8 @@ pub struct Client {
     scope: Option<Arc<Scope>>,
     /// How new reads must be in a cluster, if that is said.
     reads: Option<Reads>,
+    /// The database that requests name, if one was chosen.
+    pub(crate) selection: Option<Selection>,
 }
 
 /// What a key holds.
@@ -87,7 +90,7 @@ impl ListOptions {
 
 impl Client {
     pub(crate) fn with(members: Members) -> Client {
-        Client { members, scope: None, reads: None }
+        Client { members, scope: None, reads: None, selection: None }
     }
 
     /// A client of the server at `url`, `http://host:port`. Connects to nothing yet.
@@ -149,6 +152,7 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] with status 412 when the condition does not hold; then nothing has changed.
     pub async fn set_with(&self, set: Set<'_>) -> Result<Written, Error> {
+        self.check_database(set.key.database())?;
         match request::set(set)? {
             OneKey::Direct(request) => self.call(request, answer::written).await,
             OneKey::Batch(request) => self.call(request, answer::written_of_batch).await,
@@ -165,6 +169,7 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] with status 412 when the condition does not hold; then nothing has changed.
     pub async fn delete_with(&self, delete: Delete<'_>) -> Result<Deleted, Error> {
+        self.check_database(delete.key.database())?;
         match request::delete(delete)? {
             OneKey::Direct(request) => self.call(request, answer::deleted).await,
             OneKey::Batch(request) => self.call(request, answer::deleted_of_batch).await,
@@ -182,7 +187,7 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] with status 412 when one condition does not hold, 422 when a key occurs twice.
     pub async fn set_many(&self, sets: Vec<Set<'_>>) -> Result<MultiSetAnswer<'static>, Error> {
-        self.call(request::many(&Command::MultiSet { sets })?, answer::document).await
+        self.call(self.batch(&Command::MultiSet { sets })?, answer::document).await
     }
 
     /// Removes many keys in one change.
@@ -191,7 +196,7 @@ impl Client {
     /// [`Error::Refused`] with status 412 when one condition does not hold, 404 when `require_all` and one key is missing; then
     /// nothing has changed.
     pub async fn delete_many(&self, deletes: Vec<Delete<'_>>, require_all: bool) -> Result<MultiDeleteAnswer, Error> {
-        self.call(request::many(&Command::MultiDelete { deletes, require_all })?, answer::document).await
+        self.call(self.batch(&Command::MultiDelete { deletes, require_all })?, answer::document).await
     }
 
     /// Removes all keys that begin with `prefix`, which is not empty. Many keys go in several changes, one after the other.
@@ -202,7 +207,7 @@ impl Client {
         }
     }
 
-    /// Removes all keys, in one change.
+    /// Removes all keys of the database, in one change.
     pub async fn delete_all(&self) -> Result<DeletePrefixAnswer, Error> {
         self.call(request::delete_all(b"")?, answer::document).await
     }
@@ -275,7 +280,7 @@ impl Client {
 
     /// The same client with every request inside a transaction.
     pub(crate) fn scoped(&self, scope: Arc<Scope>) -> Client {
-        Client { members: self.members.clone(), scope: Some(scope), reads: None }
+        Client { members: self.members.clone(), scope: Some(scope), reads: None, selection: self.selection }
     }
 
     /// A request about data, inside the transaction if there is one.
@@ -289,7 +294,10 @@ impl Client {
         outcome.inspect_err(|error| scope.note(error))
     }
 
-    fn say_reads(&self, outgoing: &mut Outgoing) {
+    fn complete_query(&self, outgoing: &mut Outgoing) {
+        if let Some(selection) = self.selection {
+            selection.ask(&mut outgoing.request);
+        }
         if let Some(reads) = self.reads {
             reads.ask(&mut outgoing.request);
         }
@@ -302,7 +310,7 @@ impl Client {
         read: impl FnOnce(Incoming) -> Result<T, Misread>,
     ) -> Result<T, Error> {
         let is_write = outgoing.is_write;
-        self.say_reads(&mut outgoing);
+        self.complete_query(&mut outgoing);
         let (at, answer) = self.members.send(outgoing).await?;
         read(answer).map_err(|misread| self.error(at, is_write, misread))
     }
@@ -310,11 +318,12 @@ impl Client {
     /// A request whose body is read while it is sent. No transaction has a part in it.
     pub(crate) async fn upload<T>(
         &self,
-        outgoing: Outgoing,
+        mut outgoing: Outgoing,
         body: Upload,
         read: impl FnOnce(Incoming) -> Result<T, Misread>,
     ) -> Result<T, Error> {
         let is_write = outgoing.is_write;
+        self.complete_query(&mut outgoing);
         let at = if self.members.are_several() {
             // The body can be sent once: it goes to a server that is there.
             self.members.send(request::report(Uri::from_static("/readyz"))).await?.0
@@ -331,7 +340,7 @@ impl Client {
             Some(scope) => in_scope(outgoing, scope),
             None => outgoing,
         };
-        self.say_reads(&mut outgoing);
+        self.complete_query(&mut outgoing);
         let (at, answer) = self.members.open(outgoing).await?;
         match answer {
             Ok(answer) => Ok((at, answer)),

@@ -31,7 +31,10 @@ pub enum Error {
     #[error(transparent)]
     KeyTooLong(#[from] KeyTooLong),
     /// A condition that only headers can carry, where there is only a body; or what no request can say. Nothing was sent.
-    #[error("{0}: a condition on several versions, or an absolute expiry in a transaction, stands in no body")]
+    #[error(
+        "{0}: no body holds a condition on several versions, an absolute expiry in a transaction, or a key of another \
+         database than the client's"
+    )]
     NotExpressible(#[from] NoBatchForm),
     /// A prefix is longer than any key. Nothing was sent.
     #[error("a prefix of {prefix_bytes} bytes is longer than any key")]

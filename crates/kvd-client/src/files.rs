@@ -9,7 +9,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
 use kvd_types::{Key, Revision};
 use kvd_wire::rest::body::{Format, ImportAnswer};
-use kvd_wire::rest::export::Export;
+use kvd_wire::rest::export::{Export, KVD_OTHER_DATABASES};
 use kvd_wire::rest::import::Import;
 
 use crate::error::Cause;
@@ -34,11 +34,12 @@ pub struct Exported {
     /// The server that it comes from.
     at: usize,
     revision: Revision,
+    other_databases: Vec<u8>,
     body: Incoming,
 }
 
 impl Client {
-    /// Begins to read all keys with their values, types and expiries, as of one revision.
+    /// Begins to read all keys of the database with their values, types and expiries, as of one revision.
     ///
     /// ```no_run
     /// use kvd_client::ExportOptions;
@@ -54,11 +55,17 @@ impl Client {
     /// ```
     pub async fn export(&self, options: ExportOptions) -> Result<Exported, Error> {
         let ExportOptions { prefix, sorted, format } = options;
-        let export = Export { prefix: Key::new(prefix)?, sorted, format };
+        let export = Export { prefix: Key::new(prefix)?, all_databases: false, sorted, format };
         let (at, answer) = self.open(verbs::export(&export)?).await?;
         let revision = answer::revision(answer.headers());
         let revision = revision.ok_or_else(|| self.not_understood(at, "an export has no Kvd-Revision".to_owned()))?;
-        Ok(Exported { client: self.clone(), at, revision, body: answer.into_body() })
+        let other_databases = match answer.headers().get(KVD_OTHER_DATABASES) {
+            Some(list) => String::from_utf8_lossy(list.as_bytes()).split(',').map(|one| one.trim().parse()).collect(),
+            None => Ok(Vec::new()),
+        };
+        let other_databases =
+            other_databases.map_err(|why| self.not_understood(at, format!("Kvd-Other-Databases: {why}")))?;
+        Ok(Exported { client: self.clone(), at, revision, other_databases, body: answer.into_body() })
     }
 
     /// Sets the keys of a file that was exported, in many changes. No timeout but those of the server: a file takes its time.
@@ -81,6 +88,11 @@ impl Exported {
     /// The one revision all of it is read at.
     pub fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// The databases that have keys and are not in this export. [`Client::all_databases`] leaves none out.
+    pub fn other_databases(&self) -> &[u8] {
+        &self.other_databases
     }
 
     /// The next bytes of the file; none at its end.

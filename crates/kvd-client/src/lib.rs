@@ -69,6 +69,7 @@
 //! | have values go by themselves | [`expire`](Client::expire), [`persist`](Client::persist), [`ttl`](Client::ttl) |
 //! | do several things at once | [`transaction`](Client::transaction) of a [`Txn`] |
 //! | read, decide, write | [`update`](Client::update); to read alone, of one revision, [`view`](Client::view) |
+//! | work in another database than 0 | [`database`](Client::database); for backups [`all_databases`](Client::all_databases) |
 //! | follow changes | [`watch`](Client::watch) |
 //! | walk over keys | [`pages`](Client::pages) |
 //! | put a store into a file, and a file into a store | [`export`](Client::export), [`import`](Client::import) |
@@ -97,6 +98,7 @@ pub mod blocking;
 mod builder;
 mod client;
 mod connector;
+mod database;
 mod error;
 mod files;
 mod members;
@@ -119,13 +121,13 @@ pub use files::{ExportOptions, Exported};
 pub use http::StatusCode;
 pub use kvd_types::{
     Command, Condition, ContentType, Delete, Epoch, Etag, HistoryItem, InvalidContentType, Key, KeyTooLong, ListValues,
-    Modify, Revision, Rule, Set, Ttl,
+    Modify, Revision, Rule, Set, Ttl, UnknownDatabase,
 };
 pub use kvd_wire::rest::body::{
-    BeginAnswer, ClockStats, ClusterAnswer, ClusterMember, DeletePrefixAnswer, DurabilityStats, Format, Found, GetItem,
-    HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits, ItemMeta, ListAnswer, ListItem, MemoryStats,
-    MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, OperationStats, SetItem, StatsAnswer,
-    TransactionAnswer, TtlAnswer, WatchCommit, WatchEvent, WatchLagged, WhoamiAnswer,
+    BeginAnswer, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DeletePrefixAnswer, DurabilityStats, Format,
+    Found, GetItem, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits, ItemMeta, ListAnswer,
+    ListItem, MemoryStats, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, OperationStats, SetItem,
+    StatsAnswer, TransactionAnswer, TtlAnswer, WatchCommit, WatchEvent, WatchLagged, WhoamiAnswer,
 };
 pub use kvd_wire::rest::import::{Import, ImportMode};
 pub use kvd_wire::rest::problem::{ItemProblem, LimitHit, Problem};

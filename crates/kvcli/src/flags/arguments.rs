@@ -175,9 +175,9 @@ pub(crate) struct Import {
     #[arg(long, value_name = "MODE", value_enum, default_value = "upsert")]
     pub(crate) mode: ImportMode,
 
-    /// The database of a Redis snapshot whose strings are taken
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    pub(crate) database: u64,
+    /// Take only this database of a Redis snapshot, into the database of --db [default: each into its own]
+    #[arg(long, value_name = "N")]
+    pub(crate) database: Option<u64>,
 
     /// Pass over so many items at the beginning: an import that failed says how many are done
     #[arg(long, value_name = "N", default_value_t = 0)]

@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use kvd_client::Reads;
+use kvd_wire::rest::database::Selection;
 
 /// What every command takes.
 #[derive(Clone, Debug, Args)]
@@ -14,6 +15,10 @@ pub(crate) struct Global {
     /// The server that ~/.config/kvd/cli.toml has under this name, as [profile.NAME] with a url [default: $KVD_PROFILE]
     #[arg(long, global = true, value_name = "NAME", conflicts_with = "url", help_heading = "Everywhere")]
     pub(crate) profile: Option<String>,
+
+    /// The database, 0 to 15; `all` for export and import [default: $KVD_DB, else the `db` of the profile, else 0]
+    #[arg(long, global = true, value_name = "N", help_heading = "Everywhere")]
+    pub(crate) db: Option<Selection>,
 
     /// Run inside this interactive transaction [default: $KVD_TX]: see `kvcli tx --help`
     #[arg(long, global = true, value_name = "ID", help_heading = "Everywhere")]
@@ -51,6 +56,7 @@ impl Global {
         Global {
             url: self.url,
             profile: self.profile,
+            db: self.db.or(shell.db),
             tx: self.tx,
             read: self.read.or(shell.read),
             output: if says_form { self.output } else { shell.output },

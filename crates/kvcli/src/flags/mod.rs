@@ -299,13 +299,13 @@ Examples:
   kvcli watch order/ --from 41 -o ndjson")]
     Watch(Watch),
 
-    /// Write all keys with their values into a file, as of one revision
+    /// Write all keys of a database with their values into a file, as of one revision
     ///
     /// Or those that begin with PREFIX. Content types and expiries come along. Sorted by key, so that the same data give the same
-    /// file and `diff` tells two apart.
+    /// file and `diff` tells two apart. A backup of every database takes --db all.
     #[command(after_help = "\
 Examples:
-  kvcli export -f backup.ndjson
+  kvcli export --db all -f backup.ndjson
   kvcli export user: | gzip > users.ndjson.gz
   kvcli export --format cbor -f backup.cbor")]
     Export(Export),
@@ -315,6 +315,9 @@ Examples:
     /// In many changes of up to 1,000 keys, each of them whole. Keys that are not in the file stay. An export that was cut off
     /// is refused. After a failure the same import can simply be run again, or go on with --skip. CSV, lines of JSON and what
     /// `get` prints are read as by `set --from`, however long the file is.
+    ///
+    /// Each key goes to the database that the file names. With --db N all keys go to database N; the file must then be of one
+    /// database.
     ///
     /// Of other stores it reads snapshots of Redis and Valkey (RDB), `consul kv export`, `etcdctl get --prefix '' -w json` and
     /// wrangler's bulk files. Keys of other kinds, such as lists, are left out, counted and named, and the exit code is 8.

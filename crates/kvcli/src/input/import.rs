@@ -7,7 +7,7 @@ use std::io::{self, BufRead, Cursor, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_client::Set;
-use kvd_types::Command;
+use kvd_types::{Command, Database};
 use kvd_wire::rest::body::{self, Format};
 use kvd_wire::text::check_line_ends;
 
@@ -34,7 +34,7 @@ pub(crate) fn imported(
     file: &str,
     mut text: Text,
     form: Form,
-    database: u64,
+    database: Option<u64>,
     files: &mut Files,
 ) -> Result<Imported, Failure> {
     let mut head = Vec::new();
@@ -50,7 +50,11 @@ pub(crate) fn imported(
     if form.format.is_none() && rdb::is_one(&head) {
         let left_out = LeftOut::default();
         let items = rdb::items(file.to_owned(), Box::new(Cursor::new(head).chain(text)), database, left_out.clone());
-        return Ok(Imported::Pairs(AsExport { left_out, ..AsExport::new(items) }));
+        return Ok(Imported::Pairs(AsExport {
+            left_out,
+            has_all_databases: database.is_none(),
+            ..AsExport::new(items)
+        }));
     }
     if let (None, Some(dump)) = (form.format, Dump::of(&head)) {
         text.read_to_end(&mut head).map_err(unread)?;
@@ -98,6 +102,8 @@ pub(crate) struct AsExport {
     line: Cursor<Vec<u8>>,
     mistake: Mistake,
     left_out: LeftOut,
+    /// Whether the pairs are those of every database of a Redis snapshot.
+    pub(crate) has_all_databases: bool,
 }
 
 /// What is wrong with a file, once it was found.
@@ -138,7 +144,14 @@ impl Display for LeftOut {
 impl AsExport {
     fn new(items: Items) -> AsExport {
         let line = Cursor::new(b"{\"kvd_export\":1,\"default_ttl\":true}\n".to_vec());
-        AsExport { items, count: Some(0), line, mistake: Mistake::default(), left_out: LeftOut::default() }
+        AsExport {
+            items,
+            count: Some(0),
+            line,
+            mistake: Mistake::default(),
+            left_out: LeftOut::default(),
+            has_all_databases: false,
+        }
     }
 
     /// Where a mistake will be found.
@@ -180,9 +193,13 @@ impl Read for AsExport {
     }
 }
 
-/// An item as it stands in the body of an mset, which is how it stands in an export.
+/// An item as it stands in the body of an mset, with its database as in an export.
 fn line(set: Set<'static>) -> Vec<u8> {
+    let start = match set.key.database() {
+        Database::ZERO => "{".to_owned(),
+        database => format!("{{\"db\":{database},"),
+    };
     let request = body::encode_request(&Command::Set(set), Format::Json).expect("a set has a form in a batch");
-    let item = request.body.strip_prefix(b"{\"items\":[").and_then(|body| body.strip_suffix(b"]}"));
-    [item.expect("the body of one item is its list"), b"\n"].concat()
+    let item = request.body.strip_prefix(b"{\"items\":[{").and_then(|body| body.strip_suffix(b"]}"));
+    [start.as_bytes(), item.expect("the body of one item is its list"), b"\n"].concat()
 }

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, Read as _};
 use std::iter;
 
 use kvd_client::Set;
-use kvd_types::Ttl;
+use kvd_types::{Database, Ttl};
 
 use super::file::{Item, Items, Text, bad};
 use super::import::LeftOut;
@@ -17,8 +17,9 @@ pub(super) fn is_one(head: &[u8]) -> bool {
     [b"REDIS00".as_slice(), b"VALKEY0"].iter().any(|magic| head.starts_with(magic))
 }
 
-/// The strings in one database of a snapshot. What else the file has is counted.
-pub(super) fn items(file: String, text: Text, database: u64, left_out: LeftOut) -> Items {
+/// The strings of a snapshot, each in its database; or those of one `database`, which then name none.
+/// What else the file has is counted.
+pub(super) fn items(file: String, text: Text, database: Option<u64>, left_out: LeftOut) -> Items {
     let mut snapshot = Snapshot {
         input: Input { text, position: 0, sum: 0 },
         is_valkey: false,
@@ -57,6 +58,7 @@ mod opcode {
 
 /// A key with its string.
 struct Found {
+    database: Database,
     key: Vec<u8>,
     value: Vec<u8>,
     expires_at_ms: Option<u64>,
@@ -65,7 +67,8 @@ struct Found {
 impl Found {
     fn into_item(self) -> Result<Item, Failure> {
         let ttl = self.expires_at_ms.map_or(Ttl::None, Ttl::At);
-        Ok(Item { set: Set { ttl, ..Set::new(key(self.key)?, self.value) }, place: None })
+        let key = key(self.key)?.in_database(self.database);
+        Ok(Item { set: Set { ttl, ..Set::new(key, self.value) }, place: None })
     }
 }
 
@@ -74,7 +77,8 @@ struct Snapshot {
     is_valkey: bool,
     /// The database of the keys that follow.
     current: u64,
-    wanted: u64,
+    /// None for all.
+    wanted: Option<u64>,
     left_out: LeftOut,
 }
 
@@ -110,8 +114,12 @@ impl Snapshot {
                         continue;
                     }
                     let value = self.input.text()?;
-                    if self.current == self.wanted {
-                        return Ok(Some(Found { key, value, expires_at_ms }));
+                    let database = match self.wanted {
+                        Some(wanted) => (self.current == wanted).then_some(Database::ZERO),
+                        None => u8::try_from(self.current).ok().and_then(Database::new),
+                    };
+                    if let Some(database) = database {
+                        return Ok(Some(Found { database, key, value, expires_at_ms }));
                     }
                     self.left_out.add(format!("string in database {}", self.current));
                 }
@@ -362,7 +370,7 @@ mod tests {
     type Pairs = Vec<(Vec<u8>, Vec<u8>, Ttl)>;
 
     /// The strings, and what was left out; or what is wrong.
-    fn read(bytes: &[u8], database: u64) -> Result<(Pairs, String), String> {
+    fn read(bytes: &[u8], database: Option<u64>) -> Result<(Pairs, String), String> {
         let left_out = LeftOut::default();
         let items = items("f".into(), Box::new(io::Cursor::new(bytes.to_vec())), database, left_out.clone());
         let pair = |Item { set, .. }: Item| (set.key.as_bytes().to_vec(), set.value.to_vec(), set.ttl);
@@ -372,7 +380,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_of_redis_is_read() {
-        let (mut pairs, left_out) = read(SAMPLE, 0).unwrap();
+        let (mut pairs, left_out) = read(SAMPLE, Some(0)).unwrap();
         pairs.sort_by(|a, b| a.0.cmp(&b.0));
         let pair = |key: &[u8], value: &[u8]| (key.to_vec(), value.to_vec(), Ttl::None);
         let expected = [
@@ -392,9 +400,16 @@ mod tests {
         assert_eq!(pairs, expected);
         let others = "1 function library, 2 hash, 2 list, 2 set, 2 sorted set, 1 stream";
         assert_eq!(left_out, format!("{others}, 1 string in database 3"));
-        let (pairs, left_out) = read(SAMPLE, 3).unwrap();
+        let (pairs, left_out) = read(SAMPLE, Some(3)).unwrap();
         assert_eq!(pairs, [pair(b"elsewhere", b"1")]);
         assert_eq!(left_out, format!("{others}, 11 string in database 0"));
+    }
+
+    #[test]
+    fn a_database_that_kvd_lacks_is_left_out_unless_it_is_asked_for() {
+        let file = b"REDIS0010\xfe\x10\x00\x01k\x01v\xff\0\0\0\0\0\0\0\0";
+        assert_eq!(read(file, None).unwrap(), (vec![], "1 string in database 16".to_owned()));
+        assert_eq!(read(file, Some(16)).unwrap().0.len(), 1);
     }
 
     #[test]
@@ -413,8 +428,8 @@ mod tests {
             let mut bytes = SAMPLE.to_vec();
             bytes[at] ^= with;
             // What no longer begins as a snapshot is not read as one.
-            prop_assert!(at < 7 || read(&bytes, 0).is_err());
-            prop_assert!(read(&SAMPLE[..at], 0).is_err(), "it was cut off");
+            prop_assert!(at < 7 || read(&bytes, None).is_err());
+            prop_assert!(read(&SAMPLE[..at], None).is_err(), "it was cut off");
         }
 
         #[test]
@@ -425,7 +440,7 @@ mod tests {
             changes.iter().for_each(|(at, byte)| bytes[at.index(length)] = *byte);
             bytes.extend([0; 8]);
             bytes.extend(tail);
-            let named = read(&bytes, 0).err().is_none_or(|error| error.starts_with("f"));
+            let named = read(&bytes, None).err().is_none_or(|error| error.starts_with("f"));
             prop_assert!(named, "an error names the file");
         }
     }

@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 
 use kvd_client::{Key, WatchCommit, WatchEvent};
-use kvd_types::Reason;
-use kvd_wire::rest::body::{Format, Message};
+use kvd_types::{Database, Reason};
+use kvd_wire::rest::body::Format;
 use serde_json::{Map, Value};
 
 use super::{document, preview};
@@ -77,8 +77,8 @@ pub(crate) fn change_raw(out: &mut impl Write, commit: &WatchCommit) -> io::Resu
 }
 
 /// A document for each event, with the revision of its commit.
-pub(crate) fn change_lines(out: &mut impl Write, commit: &WatchCommit) -> io::Result<()> {
-    let whole: Map<String, Value> = serde_json::from_slice(&commit.encode(Format::Json, false))?;
+pub(crate) fn change_lines(out: &mut impl Write, database: Database, commit: &WatchCommit) -> io::Result<()> {
+    let whole: Map<String, Value> = serde_json::from_slice(&commit.encode_in(database, Format::Json, false))?;
     let events = whole.get("events").and_then(Value::as_array).into_iter().flatten();
     for event in events {
         let mut fields = Map::from_iter([("revision".to_owned(), commit.revision.0.into())]);
@@ -113,7 +113,7 @@ mod tests {
             "        57  set     a\\t…"
         );
         assert_eq!(shown(|out| change_raw(out, &commit)), "a\tb\nc\n");
-        let lines = shown(|out| change_lines(out, &commit));
+        let lines = shown(|out| change_lines(out, Database::ZERO, &commit));
         assert_eq!(lines.lines().count(), 3);
         assert_eq!(lines.lines().nth(1).unwrap(), r#"{"revision":57,"op":"expire","key":"c"}"#);
     }

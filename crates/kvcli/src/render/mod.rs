@@ -108,6 +108,14 @@ impl Output {
         Ok(())
     }
 
+    /// Says on standard error what nobody may miss, also with --quiet.
+    pub(crate) fn warn(&mut self, message: impl Display) -> io::Result<()> {
+        self.out.flush()?;
+        // A closed standard error is no failure of the command.
+        let _ = writeln!(io::stderr(), "warning: {message}");
+        Ok(())
+    }
+
     /// Says what was made of files that users may not expect.
     pub(crate) fn notes(&mut self, files: &mut Files) -> io::Result<()> {
         files.notes.drain(..).try_for_each(|note| self.note(note))

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use kvd_client::{ClockStats, InfoAnswer, ItemMeta, Key, StatsAnswer};
+use kvd_client::{ClockStats, DatabaseStats, InfoAnswer, ItemMeta, Key, StatsAnswer};
 use serde_json::Value;
 
 use super::heading;
@@ -63,7 +63,7 @@ fn dotted_value(out: &mut impl Write, separator: char, name: &str, value: &Value
 /// `kvcli stats` for people.
 pub(crate) fn stats(stats: &StatsAnswer) -> Vec<Group> {
     let (memory, durability) = (&stats.memory, &stats.durability);
-    vec![
+    let mut groups = vec![
         (
             "Data",
             vec![
@@ -123,7 +123,16 @@ pub(crate) fn stats(stats: &StatsAnswer) -> Vec<Group> {
                 ("system clock", clock(&stats.clock)),
             ],
         ),
-    ]
+    ];
+    if !stats.databases.is_empty() {
+        groups.insert(1, ("Of these, in databases other than 0", stats.databases.iter().map(database).collect()));
+    }
+    groups
+}
+
+fn database((number, held): (&u8, &DatabaseStats)) -> Row {
+    let DatabaseStats { keys, expires, value_bytes, .. } = held;
+    ("database", format!("{number}: keys {keys}, with an expiry {expires}, values {}", size(*value_bytes)))
 }
 
 fn clock(clock: &ClockStats) -> String {

@@ -11,9 +11,10 @@ use anyhow::Context as _;
 use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kvd_client::blocking::Exported;
-use kvd_client::{Error, ExportOptions};
+use kvd_client::{Error, ExportOptions, StatsAnswer};
 use kvd_files::{Draft, expand};
 use kvd_wire::rest::body::{Format, Message as _};
+use kvd_wire::rest::database::Selection;
 use kvd_wire::rest::import::{END_BYTES, format_of, items_at_end};
 
 use super::{Connect, Connection};
@@ -31,6 +32,7 @@ pub(super) fn export(
     output: &mut Output,
     prefix: Vec<u8>,
     arguments: &Export,
+    has_db_flag: bool,
 ) -> Result<Exit, Failure> {
     let client = connection.outside("an export")?;
     let format = if arguments.format == ExportFormat::Cbor { Format::Cbor } else { Format::Json };
@@ -40,7 +42,9 @@ pub(super) fn export(
     }
     let progress = match output.shows_progress() && !is_shown {
         // Lines can be counted, and how many there will be is known of the whole store.
-        true if prefix.is_empty() && format == Format::Json => bar(client.stats()?.keys, "{pos}/{len} keys, {per_sec}"),
+        true if prefix.is_empty() && format == Format::Json => {
+            bar(keys_in(&client.stats()?, connection.selection), "{pos}/{len} keys, {per_sec}")
+        }
         true => styled(ProgressBar::no_length(), SPINNER),
         false => ProgressBar::hidden(),
     };
@@ -48,6 +52,7 @@ pub(super) fn export(
     let is_counted_in_lines = progress.length().is_some();
     let pieces = client.export(ExportOptions { prefix, sorted: !arguments.unsorted, format })?;
     let revision = pieces.revision();
+    let others: Vec<String> = pieces.other_databases().iter().map(u8::to_string).collect();
     let (mut bytes, mut last) = (0, Vec::new());
     let watched = |piece: &[u8]| {
         bytes += piece.len() as u64;
@@ -69,7 +74,23 @@ pub(super) fn export(
     if output.view.is_for_people() {
         output.note(format_args!("exported revision {revision}, {}", ByteSize(bytes)))?;
     }
+    // Without a prefix or --db, the user may take it for a backup of the whole store.
+    if name.is_empty() && !has_db_flag && !others.is_empty() {
+        let (own, others) = (connection.chosen().unwrap_or_default(), others.join(", "));
+        output.warn(format_args!(
+"this export has only database {own}, and there are keys in database {others}: --db all exports every database"
+))?;
+    }
     Ok(Exit::Ok)
+}
+
+/// How many keys the chosen databases have.
+fn keys_in(stats: &StatsAnswer, selection: Option<Selection>) -> u64 {
+    match selection.and_then(Selection::one).unwrap_or_default().number() {
+        _ if selection == Some(Selection::All) => stats.keys,
+        0 => stats.keys.saturating_sub(stats.databases.values().map(|database| database.keys).sum()),
+        number => stats.databases.get(&number).map_or(0, |database| database.keys),
+    }
 }
 
 fn copy(pieces: Exported, to: &mut impl Write, mut watched: impl FnMut(&[u8])) -> Result<(), Failure> {
@@ -116,6 +137,7 @@ pub(super) fn import(
     let path = arguments.file.as_os_str().as_bytes();
     let mut left_out = LeftOut::default();
     let imported = imported(path, &name, text, form, arguments.database, files)?;
+    let has_all_databases = matches!(&imported, Imported::Pairs(pairs) if pairs.has_all_databases);
     let (format, mistake, reader): (_, _, Box<dyn Read + Send>) = match imported {
         Imported::Pairs(pairs) => {
             left_out = pairs.left_out();
@@ -131,6 +153,12 @@ pub(super) fn import(
     output.notes(files)?;
 
     let connection = connect()?;
+    if let Some(target) = connection.chosen().filter(|_| has_all_databases) {
+        return Err(Failure::usage(format!(
+            "{name} may have several databases: say which one goes into database {target}"
+        ))
+        .hint("--database N takes one of them; --db all puts each into its own"));
+    }
     if output.shows_progress() {
         progress.set_draw_target(ProgressDrawTarget::stderr());
         match source.bytes {

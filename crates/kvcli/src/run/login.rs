@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use kvd_client::blocking::Client;
 use kvd_files::{Draft, expand, make_dir};
+use kvd_types::Database;
+use kvd_wire::rest::database::Selection;
 
 use super::server::whoami_line;
 use crate::address;
@@ -29,8 +31,11 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     let directory = address::own_directory(variable)
         .ok_or_else(|| Failure::usage("profiles are in ~/.config/kvd/cli.toml, but HOME is not set"))?;
     let file = |path: &Option<PathBuf>| path.as_deref().map(expand).transpose();
+    let one =
+        |selection: Selection| selection.one().ok_or_else(|| Failure::usage("a profile has one database, not all"));
     let mut profile = Profile {
         url: urls::complete(&login.server),
+        db: global.db.map(one).transpose()?.map(Database::number),
         cacert: file(&login.cacert)?,
         cert: file(&login.cert)?,
         key: file(&login.key)?,

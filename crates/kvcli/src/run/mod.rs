@@ -32,6 +32,8 @@ use clap::CommandFactory as _;
 use kvd_client::Key;
 use kvd_client::blocking::{self, Client};
 use kvd_files::{expand, write_manual};
+use kvd_types::Database;
+use kvd_wire::rest::database::Selection;
 
 use crate::address::{self, Found};
 use crate::credentials;
@@ -117,7 +119,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             transact::txn(&connect()?, output, &script)?
         }
         Command::Tx { command: Tx::Begin { read_only } } => {
-            transact::begin(&Connection::client(&cli.global)?, output, *read_only)?
+            transact::begin(&Connection::outside_of_any(&cli.global)?.client, output, *read_only)?
         }
         Command::Tx { command: Tx::Commit } => transact::commit(&connect()?, output)?,
         Command::Tx { command: Tx::Rollback } => transact::rollback(&connect()?, output)?,
@@ -136,7 +138,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Man { directory } => manual(directory)?,
         Command::Export(arguments) => {
             let prefix = input::prefix(arguments.prefix.as_deref())?;
-            files::export(&connect()?, output, prefix, arguments)?
+            files::export(&connect()?, output, prefix, arguments, cli.global.db.is_some())?
         }
         Command::Import(arguments) => files::import(connect, output, files, arguments)?,
         Command::Stats(arguments) => match arguments.watch {
@@ -169,18 +171,36 @@ fn manual(directory: &Path) -> Result<Exit, Failure> {
 pub(crate) struct Connection {
     pub(crate) client: Client,
     pub(crate) tx: Option<blocking::Tx>,
+    /// The database, if the user has chosen one.
+    pub(crate) selection: Option<Selection>,
+    /// The client inside the transaction, if there is one.
+    current: Client,
+}
+
+/// The same client in the chosen database.
+pub(crate) fn select(client: &Client, selection: Option<Selection>) -> Client {
+    match selection {
+        None => client.clone(),
+        Some(Selection::All) => client.all_databases(),
+        Some(Selection::One(database)) => client.database(database.number()).expect("it is a database's number"),
+    }
 }
 
 impl Connection {
+    pub(crate) fn new(client: &Client, tx: Option<blocking::Tx>, selection: Option<Selection>) -> Connection {
+        let current = select(tx.as_deref().unwrap_or(client), selection);
+        Connection { client: select(client, selection), tx, selection, current }
+    }
+
     pub(crate) fn find(global: &Global) -> Result<Connection, Failure> {
-        let client = Connection::client(global)?;
+        let Connection { client, selection, .. } = Connection::outside_of_any(global)?;
         let tx = address::transaction(global.tx.as_deref(), |name| std::env::var_os(name))?;
         let tx = tx.map(|id| client.within(&id)).transpose()?;
-        Ok(Connection { client, tx })
+        Ok(Connection::new(&client, tx, selection))
     }
 
     /// Outside of any transaction, whatever is named.
-    fn client(global: &Global) -> Result<Client, Failure> {
+    fn outside_of_any(global: &Global) -> Result<Connection, Failure> {
         let variable = |name: &str| std::env::var_os(name);
         let Found { url, profile } = address::find(global, variable)?;
         let mut builder = urls::client(&url);
@@ -191,10 +211,16 @@ impl Connection {
             builder = profile.apply(builder);
         }
         let client = builder.build()?;
-        Ok(Client::new(match global.read {
+        let client = Client::new(match global.read {
             Some(reads) => client.reading(reads),
             None => client,
-        })?)
+        })?;
+        Ok(Connection::new(&client, None, address::database(global, profile.as_ref(), variable)?))
+    }
+
+    /// The database, if the user has chosen a single one.
+    fn chosen(&self) -> Option<Database> {
+        self.selection.and_then(Selection::one)
     }
 
     /// For what has no place in a transaction: to do it elsewhere unasked would be no better than to drop it.
@@ -211,7 +237,7 @@ impl Deref for Connection {
     type Target = Client;
 
     fn deref(&self) -> &Client {
-        self.tx.as_deref().unwrap_or(&self.client)
+        &self.current
     }
 }
 

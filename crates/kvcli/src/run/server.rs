@@ -144,15 +144,18 @@ pub(super) fn whoami_line(whoami: &WhoamiAnswer) -> String {
         let keys = prefixes.iter().map(|prefix| if prefix.is_empty() { "every key" } else { prefix }.to_owned());
         keys.collect::<Vec<_>>().join(", ")
     };
-    let WhoamiAnswer { name, read, write, admin, .. } = whoami;
+    let WhoamiAnswer { name, read, write, admin, databases, .. } = whoami;
     let name = name.as_deref().unwrap_or("nobody in particular: the server asks for no token");
-    match (admin, read.is_empty(), write.is_empty()) {
+    let rights = match (admin, read.is_empty(), write.is_empty()) {
         (true, _, _) => format!("you are {name}, and may do everything"),
         (false, true, true) => format!("you are {name}, and may see the server's figures"),
         (false, false, true) => format!("you are {name}, and may read {}", keys(read)),
         (false, true, false) => format!("you are {name}, and may write {}", keys(write)),
         (false, false, false) => format!("you are {name}, and may read {}, and write {}", keys(read), keys(write)),
-    }
+    };
+    let Some(databases) = databases else { return rights };
+    let numbers: Vec<String> = databases.iter().map(u8::to_string).collect();
+    format!("{rights}, only in database {}", numbers.join(" or "))
 }
 
 pub(super) fn snapshot(client: &Connection, output: &mut Output) -> Result<Exit, Failure> {

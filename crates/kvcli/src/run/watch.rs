@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use kvd_client::{Revision, WatchOptions, Watched};
-use kvd_wire::rest::body::{Format, Message};
+use kvd_wire::rest::body::Format;
 
 use super::Connection;
 use crate::exit::{Exit, Failure};
@@ -16,6 +16,7 @@ pub(super) fn watch(
     prefix: Vec<u8>,
     from: Option<u64>,
 ) -> Result<Exit, Failure> {
+    let database = client.chosen().unwrap_or_default();
     let client = client.outside("a watch")?;
     for event in client.watch(WatchOptions { prefix, from: from.map(Revision) }) {
         let commit = match event? {
@@ -30,8 +31,8 @@ pub(super) fn watch(
         };
         let out = &mut output.out;
         match output.view {
-            View::Json => render::document(out, &commit.encode(Format::Json, false))?,
-            View::Ndjson => render::change_lines(out, &commit)?,
+            View::Json => render::document(out, &commit.encode_in(database, Format::Json, false))?,
+            View::Ndjson => render::change_lines(out, database, &commit)?,
             View::Human | View::Table => render::change_columns(out, output.width, &commit)?,
             View::Piped | View::Tsv => render::change_tsv(out, &commit)?,
             View::Raw => render::change_raw(out, &commit)?,

@@ -104,15 +104,16 @@ pub(super) fn delete_all(
     prefix: &[u8],
     yes: bool,
 ) -> Result<Exit, Failure> {
+    let connection = connect()?;
+    let place = connection.chosen().map_or(String::new(), |database| format!(" of database {database}"));
     let what = match prefix {
-        [] => "every key".to_owned(),
-        _ => format!("every key that begins with `{}`", escape(prefix)),
+        [] => format!("every key{place}"),
+        _ => format!("every key{place} that begins with `{}`", escape(prefix)),
     };
     if !yes && !confirmed(output, &what)? {
         output.note("nothing was deleted")?;
         return Ok(Exit::Ok);
     }
-    let connection = connect()?;
     let client = connection.outside("deleting by prefix")?;
     let answer = if prefix.is_empty() { client.delete_all()? } else { client.delete_prefix(prefix)? };
     match output.view {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use clap::{Arg, Command, CommandFactory as _};
 use kvd_client::blocking::Client;
 use kvd_client::{ListOptions, ListValues};
+use kvd_wire::rest::database::Selection;
 use rustyline::completion::{Completer, Pair};
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
@@ -15,6 +16,7 @@ use rustyline::{Context, Helper};
 use crate::escape::{Form, escape, escape_as};
 use crate::exit::Failure;
 use crate::flags::Cli;
+use crate::run::select;
 use crate::{syntax, urls};
 
 /// Most keys that are offered.
@@ -45,9 +47,9 @@ struct Typed<'l> {
 }
 
 impl Completion {
-    pub(super) fn new(url: &str) -> Result<Self, Failure> {
+    pub(super) fn new(url: &str, selection: Option<Selection>) -> Result<Self, Failure> {
         let client = urls::client(url).connect_timeout(PATIENCE).request_timeout(PATIENCE).build()?;
-        Ok(Completion { commands: commands(), client: Client::new(client)? })
+        Ok(Completion { commands: commands(), client: select(&Client::new(client)?, selection) })
     }
 
     /// Keys that begin with `prefix`, in the form of an argument or exactly as they are.

@@ -10,19 +10,22 @@ use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
 use anyhow::Context as _;
 use kvd_client::Mode;
 use kvd_client::blocking::{Client, Tx};
+use kvd_wire::rest::database::Selection;
 
 use crate::address;
 use crate::exit::{Exit, Failure};
 use crate::flags::{self, Cli, Command, Global};
 use crate::input::{Files, TextReader, Words};
 use crate::render::Output;
-use crate::run::{Connection, run};
+use crate::run::{Connection, run, select};
 
 /// What lasts from line to line.
 struct Shell<'g> {
     /// The flags that the shell was started with.
     global: &'g Global,
     client: Client,
+    /// The database of lines that name none.
+    selection: Option<Selection>,
     /// The open transaction, in which commands run.
     tx: Option<Tx>,
 }
@@ -39,8 +42,8 @@ enum Line {
 /// Carries out what is typed, or a script.
 pub(crate) fn shell(global: &Global, output: &mut Output) -> Result<Exit, Failure> {
     let url = address::find(global, |name| std::env::var_os(name))?.url;
-    let Connection { client, tx } = Connection::find(global)?;
-    let mut shell = Shell { global, client, tx };
+    let Connection { client, tx, selection, .. } = Connection::find(global)?;
+    let mut shell = Shell { global, client, selection, tx };
     let outcome =
         if io::stdin().is_terminal() { terminal::converse(&mut shell, &url, output) } else { shell.script(output) };
     shell.leave(output)?;
@@ -119,7 +122,8 @@ impl Shell<'_> {
                 Err(Failure::usage("a transaction is open already").hint("end it first, by `commit` or `rollback`"))
             }
             Command::Tx { command: flags::Tx::Begin { read_only } } => {
-                self.tx = Some(self.client.begin(if *read_only { Mode::ReadOnly } else { Mode::ReadWrite })?);
+                let client = select(&self.client, cli.global.db);
+                self.tx = Some(client.begin(if *read_only { Mode::ReadOnly } else { Mode::ReadWrite })?);
                 Ok(Exit::Ok)
             }
             _ => run(cli, output, &mut Files::of_shell(), &|| self.connection(&cli.global)),
@@ -137,7 +141,7 @@ impl Shell<'_> {
             Some(id) => Some(self.client.within(id)?),
             None => self.tx.clone(),
         };
-        Ok(Connection { client: self.client.clone(), tx })
+        Ok(Connection::new(&self.client, tx, global.db.or(self.selection)))
     }
 
     /// Leaves nothing open that was begun here.

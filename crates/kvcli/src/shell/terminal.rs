@@ -30,7 +30,7 @@ pub(super) fn converse(shell: &mut Shell<'_>, url: &str, output: &mut Output) ->
     // A line that begins with a space is not kept, as in other shells: it may hold a secret.
     let config = Config::builder().completion_type(CompletionType::List).history_ignore_space(true).build();
     let mut editor = Editor::with_config(config).map_err(unreadable)?;
-    editor.set_helper(Some(Completion::new(url)?));
+    editor.set_helper(Some(Completion::new(url, shell.selection)?));
     let mut history = history_file();
     if let Some(path) = &history
         && let Err(error) = load(&mut editor, path)

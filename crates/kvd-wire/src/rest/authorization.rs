@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 
 use bytes::Bytes;
 use http::Response;
-use kvd_types::{Grant, Revision};
+use kvd_types::{Database, Grant, Revision};
 
 use super::body::WhoamiAnswer;
 use super::problem::Problem;
@@ -65,7 +65,11 @@ impl Answer {
         let (read, read_b64) = texts(&grant.reads);
         let (write, write_b64) = texts(&grant.writes);
         let (name, admin) = (name.map(str::to_owned), grant.is_admin);
-        self.message(revision, &WhoamiAnswer { name, read, read_b64, write, write_b64, admin, expires_at_ms })
+        let databases = grant.databases.map(|databases| databases.iter().map(Database::number).collect());
+        self.message(
+            revision,
+            &WhoamiAnswer { name, read, read_b64, write, write_b64, databases, admin, expires_at_ms },
+        )
     }
 }
 

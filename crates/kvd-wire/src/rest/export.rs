@@ -2,21 +2,27 @@
 //! nothing of where keys come from, or of the reader.
 
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, VARY, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderMap, HeaderValue, Response};
-use kvd_types::{Epoch, Key, Now, PageItem, Revision};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use kvd_types::{Database, Databases, Epoch, Key, Now, PageItem, Revision};
 
 use super::body::{Format, encode_begin_record, encode_end_record, encode_item};
 use super::caching::KEEP_NOTHING;
+use super::database::Selection;
 use super::negotiate;
 use super::problem::Problem;
 use super::query::{Query, push_key};
 use super::response::{KVD_REVISION, KVD_STORE};
+
+/// The header that lists the databases which have keys and are not in an export.
+pub const KVD_OTHER_DATABASES: HeaderName = HeaderName::from_static("kvd-other-databases");
 
 /// What a request wants of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Export<'a> {
     /// Only keys that begin with this.
     pub prefix: Key<'a>,
+    /// The keys of every database, not only of the prefix's.
+    pub all_databases: bool,
     /// In the order of the keys' bytes, and without the revision in the first record: the same data give the same bytes.
     pub sorted: bool,
     /// A line for each record, or a sequence of CBOR items.
@@ -24,7 +30,7 @@ pub struct Export<'a> {
 }
 
 impl<'a> Export<'a> {
-    /// The path and query that ask for this, for clients; the format stands in `Accept`.
+    /// The path and query that ask for this, for clients; the format stands in `Accept`, and `Selection::ask` adds the database.
     pub fn url(&self) -> String {
         let mut url = String::from("/v1/export?");
         push_key(&mut url, "prefix", self.prefix.as_bytes());
@@ -34,10 +40,20 @@ impl<'a> Export<'a> {
         url
     }
 
-    pub(super) fn read(query: &mut Query<'a>, headers: &HeaderMap) -> Result<Export<'a>, Problem> {
+    pub(super) fn read(
+        selection: Option<Selection>,
+        query: &mut Query<'a>,
+        headers: &HeaderMap,
+    ) -> Result<Export<'a>, Problem> {
         let format = negotiate::sequence_format(headers)?;
         let prefix = query.take_key("prefix", "prefix_b64")?.unwrap_or(Key::empty());
-        Ok(Export { prefix, sorted: query.take_sort()?, format })
+        let prefix = prefix.in_database(selection.and_then(Selection::one).unwrap_or_default());
+        Ok(Export { prefix, all_databases: selection == Some(Selection::All), sorted: query.take_sort()?, format })
+    }
+
+    /// The databases whose keys are wanted.
+    pub fn databases(&self) -> Databases {
+        if self.all_databases { Databases::ALL } else { self.prefix.database().into() }
     }
 
     /// The same, outliving its request.
@@ -45,11 +61,11 @@ impl<'a> Export<'a> {
         Export { prefix: self.prefix.into_owned(), ..self }
     }
 
-    /// The head of the answer: what follows is the state at `revision` of the store `epoch`.
+    /// The head of the answer: what follows is the state at `revision` of the store `epoch`, which has keys in `used`.
     ///
     /// # Panics
     /// Never: hexadecimal digits are a header's value.
-    pub fn head(&self, epoch: Epoch, revision: Revision) -> Response<()> {
+    pub fn head(&self, epoch: Epoch, revision: Revision, used: Databases) -> Response<()> {
         let mut response = Response::new(());
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(self.format.sequence_type()));
@@ -58,6 +74,11 @@ impl<'a> Export<'a> {
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.insert(KVD_STORE, epoch.to_string().parse().expect("hexadecimal digits are a header's value"));
         headers.insert(KVD_REVISION, HeaderValue::from(revision.0));
+        let is_left_out = |database: &Database| !self.databases().contains(*database);
+        let others: Vec<String> = used.iter().filter(is_left_out).map(|database| database.to_string()).collect();
+        if !others.is_empty() {
+            headers.insert(KVD_OTHER_DATABASES, others.join(",").parse().expect("digits and commas"));
+        }
         response
     }
 }
@@ -74,7 +95,7 @@ impl ExportText {
     /// Writes the first record.
     pub fn begin(export: &Export<'_>, revision: Revision, to: &mut Vec<u8>) -> ExportText {
         let text = ExportText { format: export.format, items: 0 };
-        text.push(encode_begin_record(export.format, (!export.sorted).then_some(revision)), to);
+        text.push(encode_begin_record(export.format, (!export.sorted).then_some(revision), export.all_databases), to);
         text
     }
 

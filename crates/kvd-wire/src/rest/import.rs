@@ -7,7 +7,7 @@
 //! ```
 
 use http::HeaderMap;
-use kvd_types::{Condition, Set, Ttl};
+use kvd_types::{Condition, Database, Set, Ttl};
 use memchr::memchr;
 
 use super::body::{Format, Record, decode_begin_record, decode_record, item_end, items_of_end};
@@ -97,6 +97,10 @@ pub struct ImportReader {
     items: u64,
     /// What items get that have no expiry.
     ttl: Ttl,
+    /// The database that takes all items; none where each goes to its own.
+    target: Option<Database>,
+    /// With a target: the database that the first item names.
+    source: Option<Database>,
     state: State,
 }
 
@@ -123,7 +127,13 @@ pub struct Read<'b> {
 impl ImportReader {
     /// At the beginning of the file.
     pub fn new(import: Import) -> ImportReader {
-        ImportReader { import, records: 0, items: 0, ttl: Ttl::None, state: State::Begin }
+        ImportReader { import, records: 0, items: 0, ttl: Ttl::None, target: None, source: None, state: State::Begin }
+    }
+
+    /// The same reader, which puts all items into `target` if there is one.
+    #[must_use]
+    pub fn with_target(self, target: Option<Database>) -> ImportReader {
+        ImportReader { target, ..self }
     }
 
     /// Items that were read, those among them that were to be skipped.
@@ -195,13 +205,18 @@ impl ImportReader {
         }
         match self.state {
             State::Begin => {
-                self.ttl = decode_begin_record(self.import.format, record)?;
+                let (ttl, all_databases) = decode_begin_record(self.import.format, record)?;
+                if let Some(target) = self.target.filter(|_| all_databases) {
+                    return Err(refuse_merge("the file is an export of all databases", target));
+                }
+                self.ttl = ttl;
                 self.state = State::Items;
                 Ok(None)
             }
             State::Items => match decode_record(self.import.format, record, self.items, self.ttl)? {
                 Record::Item(set) => {
                     let set = self.under_mode(set)?;
+                    let set = self.in_target(set)?;
                     self.items += 1;
                     Ok((self.items > self.import.skip).then_some(set))
                 }
@@ -222,6 +237,16 @@ impl ImportReader {
                 Err(Problem::new(INVALID_ITEM, "something follows the last record, which says that it is that"))
             }
         }
+    }
+
+    fn in_target<'b>(&mut self, set: Set<'b>) -> Result<Set<'b>, Problem> {
+        let Some(target) = self.target else { return Ok(set) };
+        let named = set.key.database();
+        let source = *self.source.get_or_insert(named);
+        if named != source {
+            return Err(refuse_merge(&format!("the file has items of databases {source} and {named}"), target));
+        }
+        Ok(Set { key: set.key.in_database(target), ..set })
     }
 
     fn under_mode<'b>(&self, set: Set<'b>) -> Result<Set<'b>, Problem> {
@@ -252,6 +277,12 @@ impl ImportReader {
         let detail = format!("{unit} {}: {}", self.records + 1, problem.detail());
         problem.with_detail(detail)
     }
+}
+
+/// Keys of the same name would overwrite each other.
+fn refuse_merge(why: &str, target: Database) -> Problem {
+    let advice = "choose `all` as the database, and each item goes to its own";
+    Problem::new(INVALID_ITEM, format!("{why}, which can't be merged into database {target}: {advice}"))
 }
 
 /// The next record's length, without and with what ends it.

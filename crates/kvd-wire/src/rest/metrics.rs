@@ -4,7 +4,7 @@
 use std::fmt::{Display, Write};
 use std::time::Duration;
 
-use super::body::{ClusterAnswer, StatsAnswer};
+use super::body::{ClusterAnswer, DatabaseStats, StatsAnswer};
 
 /// The media type of the text.
 ///
@@ -27,6 +27,7 @@ pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: Option<&ClusterA
     text.one("kvd_key_bytes", GAUGE, "Sum of the lengths of all keys that have a value.", stats.key_bytes);
     text.one("kvd_value_bytes", GAUGE, "Sum of the lengths of all current values.", stats.value_bytes);
     text.one("kvd_revision", GAUGE, "The newest commit.", stats.revision);
+    text.databases(stats);
 
     let ops = &stats.ops;
     text.family("kvd_operations_total", COUNTER, "Keys that were read, given a value, or named in deletes.");
@@ -81,6 +82,23 @@ const COUNTER: &str = "counter";
 struct Text(String);
 
 impl Text {
+    /// Each database other than 0 that has keys.
+    fn databases(&mut self, stats: &StatsAnswer) {
+        if stats.databases.is_empty() {
+            return;
+        }
+        let mut each = |name, help, figure: fn(&DatabaseStats) -> u64| {
+            self.family(name, GAUGE, help);
+            for (number, database) in &stats.databases {
+                self.sample(name, &[("db", &number.to_string())], figure(database));
+            }
+        };
+        each("kvd_database_keys", "Keys of a database other than 0.", |database| database.keys);
+        each("kvd_database_expiring_keys", "Its keys that have an expiry.", |database| database.expires);
+        each("kvd_database_key_bytes", "Sum of the lengths of its keys.", |database| database.key_bytes);
+        each("kvd_database_value_bytes", "Sum of the lengths of its values.", |database| database.value_bytes);
+    }
+
     /// What one member knows of its cluster.
     fn cluster(&mut self, ClusterAnswer { member, members, term }: &ClusterAnswer) {
         let leader = members.iter().find(|member| member.role == "leader").map(|leader| leader.id);

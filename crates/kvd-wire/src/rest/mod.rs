@@ -9,6 +9,7 @@ pub mod body;
 pub mod caching;
 pub mod code;
 pub mod condition;
+pub mod database;
 mod etag;
 pub mod export;
 mod head;

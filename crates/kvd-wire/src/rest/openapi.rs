@@ -7,7 +7,7 @@ use http::Method;
 use serde_json::{Map, Value, json};
 
 use super::route_path::Path;
-use super::routes::{Answer, Body, ROUTES, Record, Route, Shows};
+use super::routes::{Answer, Body, DbField, ROUTES, Record, Route, Shows};
 
 static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(build().to_string()));
 
@@ -86,8 +86,14 @@ fn operation(record: &Record, name: &str, named: &[&str], is_head: bool) -> Valu
     let fields = record.fields.iter().filter(|field| !(is_head && matches!(**field, "Range" | "IfRange")));
     let in_transaction = record.is_in_transaction.then_some(&"Tx");
     let reads = record.is_read.then_some(&"Read");
-    let fields: Vec<Value> =
-        named.iter().chain(fields).chain(reads).chain(in_transaction).map(|field| of("parameters", field)).collect();
+    let db = record.db.map(|field| match field {
+        DbField::Keys => &"Db",
+        DbField::Begin => &"TxDb",
+        DbField::Export => &"ExportDb",
+        DbField::Import => &"ImportDb",
+    });
+    let fields = named.iter().chain(fields).chain(reads).chain(in_transaction).chain(db);
+    let fields: Vec<Value> = fields.map(|field| of("parameters", field)).collect();
     let answers = record.answers.iter().filter(|answer| !(is_head && answer.shows == Shows::Part));
     let mut responses: Map<String, Value> =
         answers.map(|answer| (answer.status.to_string(), response(answer, &record.method, is_head))).collect();

@@ -3,6 +3,7 @@
 //! keys are read in `one_key`.
 
 use std::borrow::Cow;
+use std::fmt::Display;
 use std::str::FromStr;
 
 use base64::Engine as _;
@@ -46,10 +47,19 @@ pub fn into_target(url: String) -> (String, Option<(HeaderName, HeaderValue)>) {
     }
 }
 
-/// The header with a request's query, where that stands there.
-pub(super) fn in_header<B>(request: &mut Request<B>) -> Option<&mut HeaderValue> {
-    let is_there = request.uri().query() == Some(IN_HEADER);
-    request.headers_mut().get_mut(KVD_QUERY).filter(|_| is_there)
+/// Adds a field to the query of a client's request, in the URL or in the header.
+pub(super) fn add_field<B>(request: &mut Request<B>, name: &str, value: impl Display) {
+    let is_in_header = request.uri().query() == Some(IN_HEADER);
+    if let Some(long) = request.headers_mut().get_mut(KVD_QUERY).filter(|_| is_in_header) {
+        let query = [long.as_bytes(), format!("&{name}={value}").as_bytes()].concat();
+        *long = HeaderValue::try_from(query).expect("a header and visible ASCII");
+        return;
+    }
+    let uri = request.uri();
+    let mark = if uri.query().is_some() { '&' } else { '?' };
+    let (url, long) = into_target(format!("{uri}{mark}{name}={value}"));
+    *request.uri_mut() = url.parse().expect("a URL and visible ASCII");
+    request.headers_mut().extend(long);
 }
 
 /// The query of a request, from the URL or from the header.

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use http::header::HeaderValue;
 use http::{HeaderMap, Method, Request, Uri};
 use kvd_types::Revision;
 
@@ -65,19 +64,9 @@ impl Reads {
 
     /// Has a client's request read so, if it reads.
     pub fn ask<B>(self, request: &mut Request<B>) {
-        if read(request.method(), request.uri(), request.headers()).is_none() {
-            return;
+        if read(request.method(), request.uri(), request.headers()).is_some() {
+            query::add_field(request, FIELD, self);
         }
-        if let Some(long) = query::in_header(request) {
-            let query = [long.as_bytes(), format!("&{FIELD}={self}").as_bytes()].concat();
-            *long = HeaderValue::try_from(query).expect("a header and visible ASCII");
-            return;
-        }
-        let uri = request.uri();
-        let mark = if uri.query().is_some() { '&' } else { '?' };
-        let (url, long) = query::into_target(format!("{uri}{mark}{FIELD}={self}"));
-        *request.uri_mut() = url.parse().expect("a URL and visible ASCII");
-        request.headers_mut().extend(long);
     }
 }
 

@@ -5,7 +5,7 @@ mod about;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Uri};
-use kvd_types::{Command, Condition, ContentType, Delete, Key, Limit, Limits, Set, Ttl};
+use kvd_types::{Command, Condition, ContentType, Database, Delete, Key, Limit, Limits, Set, Ttl};
 
 pub(super) use about::{
     cluster, create_tokens, healthz, info, lead, metrics, openapi, readyz, reload, remove, revoke_token, snapshot,
@@ -15,6 +15,7 @@ pub(super) use about::{
 use super::body::{self, Bounds, Format, Verb};
 use super::code::{BAD_HEADER, BAD_KEY, BAD_QUERY, NO_SUCH_ROUTE, NOT_IMPLEMENTED, UNSUPPORTED};
 use super::condition::{self, if_range_tag};
+use super::database::Selection;
 use super::export::Export;
 use super::head::Head;
 use super::history::Rollback;
@@ -80,8 +81,8 @@ pub enum Operation<'a> {
     Watch(Watch<'a>),
     /// `GET /v1/export`
     Export(Export<'a>),
-    /// `POST /v1/import`; the body is the file, and never in memory as a whole.
-    Import(Import),
+    /// `POST /v1/import`; the body is the file, and never in memory as a whole. A database takes all its items.
+    Import(Import, Option<Database>),
     /// `GET /v1/stats`
     Stats,
     /// `GET /metrics`: the same as Prometheus reads it.
@@ -153,6 +154,8 @@ impl<'a> Put<'a> {
 /// A transaction that is to be opened, and waits for its mode.
 #[derive(Debug)]
 pub struct Begin {
+    /// The only database that its requests may name; none for any.
+    pub database: Option<Database>,
     format: Format,
 }
 
@@ -172,6 +175,7 @@ pub struct Batch {
     verb: Verb,
     format: Format,
     bounds: Bounds,
+    database: Database,
 }
 
 impl Batch {
@@ -181,7 +185,8 @@ impl Batch {
     /// # Errors
     /// 400 when it is not JSON or CBOR at all, 422 when it is no such batch, 413 when it has too many items.
     pub fn command<'b>(&self, body: &'b [u8], answer: &mut Answer) -> Result<Command<'b>, Problem> {
-        let (command, array) = body::decode_request(self.verb, self.format, body, self.bounds)?;
+        let (mut command, array) = body::decode_request(self.verb, self.format, body, self.bounds)?;
+        command.select(self.database);
         answer.array = array;
         Ok(command)
     }
@@ -194,6 +199,7 @@ pub(super) struct Asked<'a, 'h> {
     head: Head<'h>,
     headers: &'h HeaderMap,
     query: Query<'a>,
+    selection: Option<Selection>,
     answer: Answer,
     limits: &'h Limits,
 }
@@ -271,7 +277,8 @@ pub fn parse<'a>(
     }
     let is_read = record.is_read && transaction.is_none();
     let answer = Answer { head: *method == Method::HEAD, is_read, reads, ..Answer::default() };
-    let mut asked = Asked { method, named, head, headers, query, answer, limits };
+    let selection = query.take_selection(record.db)?;
+    let mut asked = Asked { method, named, head, headers, query, selection, answer, limits };
     let operation = (record.read)(&mut asked)?;
     asked.query.finish()?;
     if transaction.is_some() && matches!(operation, Operation::Run(Command::GetAt { .. })) {
@@ -284,9 +291,19 @@ pub fn parse<'a>(
 type Read<'a> = Result<Operation<'a>, Problem>;
 
 impl<'a> Asked<'a, '_> {
+    fn database(&self) -> Database {
+        self.selection.and_then(Selection::one).unwrap_or_default()
+    }
+
+    fn run(&self, mut command: Command<'a>) -> Read<'a> {
+        command.select(self.database());
+        Ok(Operation::Run(command))
+    }
+
     fn key(&mut self) -> Result<Key<'a>, Problem> {
         match std::mem::replace(&mut self.named, Named::Nothing) {
-            Named::Key(key) => key.map_err(|why| Problem::new(BAD_KEY, format!("the key in the URL: {why}"))),
+            Named::Key(Ok(key)) => Ok(key.in_database(self.database())),
+            Named::Key(Err(why)) => Err(Problem::new(BAD_KEY, format!("the key in the URL: {why}"))),
             _ => Err(Problem::internal()),
         }
     }
@@ -321,7 +338,7 @@ impl<'a> Asked<'a, '_> {
             return Err(Problem::new(BAD_HEADER, "the conditions of a batch stand in its items, as `if`"));
         }
         let format = self.message_format()?;
-        Ok(Operation::Batch(Batch { verb, format, bounds: Bounds::from(self.limits) }))
+        Ok(Operation::Batch(Batch { verb, format, bounds: Bounds::from(self.limits), database: self.database() }))
     }
 }
 
@@ -392,7 +409,8 @@ pub(super) fn transact<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
 pub(super) fn list<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     asked.answers_message(Format::Json)?;
     asked.answer.base64 = asked.query.take_base64()?;
-    Ok(Operation::Run(asked.query.take_list()?))
+    let list = asked.query.take_list()?;
+    asked.run(list)
 }
 
 pub(super) fn delete_prefix<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
@@ -400,7 +418,10 @@ pub(super) fn delete_prefix<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     if asked.head.if_match.is_some() || asked.head.if_none_match.is_some() {
         return Err(Problem::new(BAD_HEADER, "keys that are deleted by their prefix take no condition"));
     }
-    Ok(asked.query.take_deletion()?.map_or(Operation::Run(Command::Clear), Operation::DeletePrefix))
+    match asked.query.take_deletion()? {
+        Some(prefix) => Ok(Operation::DeletePrefix(prefix.in_database(asked.database()))),
+        None => asked.run(Command::Clear),
+    }
 }
 
 pub(super) fn ttl<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
@@ -442,7 +463,7 @@ pub(super) fn rollback<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
 }
 
 pub(super) fn begin<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
-    Ok(Operation::Begin(Begin { format: asked.message_format()? }))
+    Ok(Operation::Begin(Begin { database: asked.selection.and_then(Selection::one), format: asked.message_format()? }))
 }
 
 pub(super) fn commit<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
@@ -455,14 +476,14 @@ pub(super) fn abort<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
 }
 
 pub(super) fn watch<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
-    Watch::read(&mut asked.query, asked.headers).map(Operation::Watch)
+    Watch::read(asked.database(), &mut asked.query, asked.headers).map(Operation::Watch)
 }
 
 pub(super) fn export<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
-    Export::read(&mut asked.query, asked.headers).map(Operation::Export)
+    Export::read(asked.selection, &mut asked.query, asked.headers).map(Operation::Export)
 }
 
 pub(super) fn import<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     asked.answers_message(Format::Json)?;
-    Import::read(&mut asked.query, asked.headers).map(Operation::Import)
+    Ok(Operation::Import(Import::read(&mut asked.query, asked.headers)?, asked.selection.and_then(Selection::one)))
 }

@@ -28,6 +28,8 @@ pub(super) struct Record {
     pub(super) is_local: bool,
     /// It says how new what it reads must be.
     pub(super) is_read: bool,
+    /// What the query field `db` means here; none where it is refused.
+    pub(super) db: Option<DbField>,
     /// Query fields and headers that it knows, by their names in components.json.
     pub(super) fields: &'static [&'static str],
     pub(super) answers: &'static [Answer],
@@ -35,6 +37,19 @@ pub(super) struct Record {
     pub(super) refusals: &'static [u16],
     /// What a request asks for.
     pub(super) read: for<'a, 'h> fn(&mut Asked<'a, 'h>) -> Result<Operation<'a>, Problem>,
+}
+
+/// The meanings of the query field `db`.
+#[derive(Clone, Copy)]
+pub(super) enum DbField {
+    /// The database of the request's keys.
+    Keys,
+    /// The only database of an open transaction.
+    Begin,
+    /// The database to export, or all.
+    Export,
+    /// The database that takes all items of a file.
+    Import,
 }
 
 /// What a request brings.
@@ -116,6 +131,7 @@ const fn record(
         is_open,
         is_local,
         is_read,
+        db: None,
         fields,
         answers,
         refusals,
@@ -131,6 +147,11 @@ impl Record {
 
     const fn in_transaction(mut self) -> Record {
         self.is_in_transaction = true;
+        self.db(DbField::Keys)
+    }
+
+    const fn db(mut self, field: DbField) -> Record {
+        self.db = Some(field);
         self
     }
 
@@ -240,6 +261,7 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/txn"),
         records: &[record(Method::POST, "txn", "checks and operations as one commit", request::transact)
+            .db(DbField::Keys)
             .with(Body::Message("Transaction"))
             .fields(&["Enc"])
             .answers(&[done("TransactionResult")], &[409, 412, 422, 507])],
@@ -253,6 +275,7 @@ pub(super) static ROUTES: &[Route] = &[
                 .fields(&["Prefix", "Sort", "Delimiter", "Limit", "Cursor", "Values", "Enc"])
                 .answers(&[done("Page")], &[409, 410, 422]),
             record(Method::DELETE, "deletePrefix", "all keys that begin so, or all there are", request::delete_prefix)
+                .db(DbField::Keys)
                 .fields(&["Deletion"])
                 .answers(&[done("Deleted")], &[507]),
         ],
@@ -287,12 +310,14 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Key("/v1/history/", "/v1/history64/"),
         records: &[record(Method::GET, "history", "the versions that are kept", request::history)
+            .db(DbField::Keys)
             .read()
             .answers(&[done("History")], &[404, 409])],
     },
     Route {
         path: Path::Key("/v1/rollback/", "/v1/rollback64/"),
         records: &[record(Method::POST, "rollback", "an old value becomes a new version", request::rollback)
+            .db(DbField::Keys)
             .with(Body::Message("RollbackTo"))
             .fields(&["IfMatch", "IfNoneMatch"])
             .answers(&[answer(200, "Done", Shows::Message("Written", &["ETag"]))], &[404, 409, 410, 412, 422, 507])],
@@ -300,6 +325,7 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/tx"),
         records: &[record(Method::POST, "begin", "open a transaction", request::begin)
+            .db(DbField::Begin)
             .with(Body::Message("Begin"))
             .answers(&[answer(201, "Open", Shows::Message("Begun", &["Location"]))], &[422, 429])],
     },
@@ -316,12 +342,14 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/watch"),
         records: &[record(Method::GET, "watch", "commits as they come, and those before", request::watch)
+            .db(DbField::Keys)
             .fields(&["Watched", "From", "LastEventId", "Enc"])
             .answers(&[answer(200, "A stream", Shows::Other(&[("text/event-stream", "Text")], STREAM))], &[410])],
     },
     Route {
         path: Path::Exact("/v1/export"),
         records: &[record(Method::GET, "export", "all keys as a file, as of one revision", request::export)
+            .db(DbField::Export)
             .read()
             .fields(&["Prefix", "Sort"])
             .answers(&[answer(200, "The file", Shows::Other(FILE, EXPORT))], &[410, 429])],
@@ -329,6 +357,7 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/import"),
         records: &[record(Method::POST, "import", "set the keys of such a file", request::import)
+            .db(DbField::Import)
             .with(Body::File)
             .fields(&["Mode", "Skip"])
             .answers(&[done("Imported")], &[422, 507])],
@@ -447,7 +476,7 @@ const FILE: &[(&str, &str)] = &[("application/x-ndjson", "Text"), ("application/
 
 /// Headers of answers without an end.
 const STREAM: &[&str] = &["Kvd-Store", "Kvd-Revision", "X-Accel-Buffering", "X-Content-Type-Options"];
-const EXPORT: &[&str] = &["Kvd-Store", "Kvd-Revision", "Vary", "X-Content-Type-Options"];
+const EXPORT: &[&str] = &["Kvd-Store", "Kvd-Revision", "Kvd-Other-Databases", "Vary", "X-Content-Type-Options"];
 
 /// The methods that any route takes.
 pub(super) const TAKEN: [Method; 5] = [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];

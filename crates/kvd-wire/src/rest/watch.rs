@@ -11,7 +11,7 @@ use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use kvd_types::{Effect, Epoch, Etag, Key, Revision};
+use kvd_types::{Database, Effect, Epoch, Etag, Key, Revision};
 
 use super::body::{EventWire, Format, Message, WatchEvent, WatchLagged, encode};
 use super::caching::KEEP_NOTHING;
@@ -54,7 +54,18 @@ pub enum Filter<'a> {
 }
 
 impl Filter<'_> {
-    /// Whether `key` is one of them.
+    /// The database that is watched.
+    pub fn database(&self) -> Database {
+        let (Filter::Prefix(key) | Filter::Key(key)) = self;
+        key.database()
+    }
+
+    /// Whether an effect changes that database.
+    pub fn has_database_of(&self, effect: &Effect<'_>) -> bool {
+        database_of(effect) == self.database()
+    }
+
+    /// Whether a key of that database is one of them.
     pub fn matches(&self, key: &[u8]) -> bool {
         match self {
             Filter::Prefix(prefix) => key.starts_with(prefix.as_bytes()),
@@ -72,7 +83,7 @@ impl Filter<'_> {
 }
 
 impl<'a> Watch<'a> {
-    /// The path and query that ask for this, for clients.
+    /// The path and query that ask for this, for clients; `Selection::ask` adds the database.
     pub fn url(&self) -> String {
         let mut url = String::from("/v1/watch?");
         match &self.filter {
@@ -88,13 +99,13 @@ impl<'a> Watch<'a> {
         url
     }
 
-    pub(super) fn read(query: &mut Query<'a>, headers: &HeaderMap) -> Result<Watch<'a>, Problem> {
+    pub(super) fn read(database: Database, query: &mut Query<'a>, headers: &HeaderMap) -> Result<Watch<'a>, Problem> {
         negotiate::check_accepts(headers, EVENT_STREAM)?;
         let key = query.take_key("key", "key_b64")?;
         let prefix = query.take_key("prefix", "prefix_b64")?;
         let filter = match (key, prefix) {
-            (Some(key), None) => Filter::Key(key),
-            (None, prefix) => Filter::Prefix(prefix.unwrap_or(Key::empty())),
+            (Some(key), None) => Filter::Key(key.in_database(database)),
+            (None, prefix) => Filter::Prefix(prefix.unwrap_or(Key::empty()).in_database(database)),
             (Some(_), Some(_)) => return Err(Problem::new(BAD_QUERY, "`key` and `prefix` exclude each other")),
         };
         let base64 = query.take_base64()?;
@@ -102,6 +113,13 @@ impl<'a> Watch<'a> {
         // Who comes back asks the same URL again, and says how far it had come.
         let from = last_event_id(headers)?.map(|seen| Revision(seen.0.saturating_add(1))).or(from);
         Ok(Watch { filter, from, base64 })
+    }
+}
+
+fn database_of(effect: &Effect<'_>) -> Database {
+    match effect {
+        Effect::Put { key, .. } | Effect::Delete { key, .. } => key.database(),
+        Effect::Clear(database) => *database,
     }
 }
 
@@ -216,7 +234,10 @@ impl CommitText {
             write(to, format_args!("id: {revision}\nevent: commit\ndata: {{\"revision\":{revision},\"events\":["));
         }
         let event = WatchEvent::new(effect, self.etag);
-        to.extend_from_slice(&encode(Format::Json, &EventWire::without_value(&event, Format::Json)));
+        to.extend_from_slice(&encode(
+            Format::Json,
+            &EventWire::without_value(&event, database_of(effect), Format::Json),
+        ));
         if matches!(effect, Effect::Put { .. }) {
             // Its last brace comes after the value.
             to.pop();

@@ -1,7 +1,7 @@
 //! An export is a file that people keep and trust: what it held must come back, whatever the keys and values, and a file that was
 //! cut, mended by hand or put together must be refused with its line, never taken for less than it is.
 
-use kvd_types::{Condition, Entry, Expiry, Key, Now, PageItem, Revision, Set, Ttl};
+use kvd_types::{Condition, Databases, Entry, Expiry, Key, Now, PageItem, Revision, Set, Ttl};
 use kvd_wire::rest::body::Format;
 use kvd_wire::rest::export::{Export, ExportText};
 use kvd_wire::rest::import::{Import, ImportMode, ImportReader, Read, format_of, items_at_end};
@@ -14,7 +14,7 @@ use crate::strategies::{entries, formats, keys};
 use crate::support::{EPOCH, key, refusal, status_and_code, with_request};
 
 fn written(items: &[(Key<'static>, Entry)], sorted: bool, format: Format) -> Vec<u8> {
-    let (export, mut file) = (Export { prefix: Key::empty(), sorted, format }, Vec::new());
+    let (export, mut file) = (Export { prefix: Key::empty(), all_databases: false, sorted, format }, Vec::new());
     let mut text = ExportText::begin(&export, Revision(57), &mut file);
     for (key, entry) in items.iter().cloned() {
         text.item(PageItem { key, entry }, Now::at(1_000_000), &mut file);
@@ -215,7 +215,7 @@ fn a_refusal_says_how_many_items_are_done() {
 fn what_a_client_asks_for_is_what_is_understood() {
     for prefix in [key(""), key("user/&é"), key(b"\x00\xff")] {
         for (sorted, format) in [(false, Format::Json), (true, Format::Cbor)] {
-            let asked = Export { prefix: prefix.clone(), sorted, format };
+            let asked = Export { prefix: prefix.clone(), all_databases: false, sorted, format };
             let accept = [("accept", format.sequence_type())];
             with_request(&format!("GET {}", asked.url()), &accept, |request| {
                 let Operation::Export(export) = request.unwrap().operation else { panic!("no export") };
@@ -226,7 +226,7 @@ fn what_a_client_asks_for_is_what_is_understood() {
     for mode in [ImportMode::Upsert, ImportMode::Insert, ImportMode::Replace] {
         let asked = Import { mode, skip: 7, format: Format::Cbor };
         with_request(&format!("POST {}", asked.url()), &[("content-type", "application/cbor-seq")], |request| {
-            let Operation::Import(import) = request.unwrap().operation else { panic!("no import") };
+            let Operation::Import(import, None) = request.unwrap().operation else { panic!("no import") };
             assert_eq!(import, asked);
         });
     }
@@ -246,7 +246,7 @@ fn the_format_is_negotiated_and_nothing_is_guessed() {
         with_request("GET /v1/export", accept, |request| {
             let Operation::Export(export) = request.unwrap().operation else { panic!("no export") };
             assert_eq!(export.format, format, "{accept:?}");
-            let head = export.head(EPOCH, Revision(57));
+            let head = export.head(EPOCH, Revision(57), Databases::NONE);
             assert_eq!(head.headers()["content-type"], format.sequence_type());
             assert_eq!(head.headers()["kvd-revision"], "57");
         });

@@ -3,6 +3,7 @@
 mod answers;
 mod batches;
 mod conditions;
+mod databases;
 mod files;
 mod history;
 mod hostile;

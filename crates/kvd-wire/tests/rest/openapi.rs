@@ -293,10 +293,14 @@ fn every_problem_code_stands_with_its_status() {
 fn the_figures_of_the_server_are_those_it_answers() {
     fn compare(schema: &Value, answer: &Value, path: &str) {
         let Some(answer) = answer.as_object() else { return };
+        if let Some(each) = schema.get("additionalProperties").filter(|each| each.is_object()) {
+            return answer.values().for_each(|value| compare(each, value, path));
+        }
         let properties = schema["properties"].as_object().unwrap_or_else(|| panic!("{path} has no properties"));
         assert_eq!(properties.keys().collect::<BTreeSet<_>>(), answer.keys().collect(), "{path}");
         answer.iter().for_each(|(name, value)| compare(&properties[name], value, &format!("{path}.{name}")));
     }
-    let stats: Value = serde_json::from_slice(&StatsAnswer::default().encode(Format::Json, false)).unwrap();
+    let stats = StatsAnswer { databases: [(1, Default::default())].into(), ..StatsAnswer::default() };
+    let stats: Value = serde_json::from_slice(&stats.encode(Format::Json, false)).unwrap();
     compare(&document()["components"]["schemas"]["Stats"], &stats, "stats");
 }

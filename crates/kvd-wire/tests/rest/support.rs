@@ -88,7 +88,7 @@ pub(crate) fn operation_name(operation: &Operation<'_>) -> &'static str {
         Operation::Readyz => "readyz",
         Operation::Snapshot { .. } => "snapshot",
         Operation::Export(_) => "export",
-        Operation::Import(_) => "import",
+        Operation::Import(..) => "import",
         Operation::OpenApi => "openapi",
         Operation::Options => "options",
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use kvd_types::Database;
 
 use super::{WhichArgs, duration};
 
@@ -18,6 +19,7 @@ Examples:
   kvd token create ops --admin
   kvd token create worker --read=config/ --write=jobs/ --ttl 90d
   kvd token create reader --read          every key
+  kvd token create cache --write --db 1,2
   kvd token create prometheus > /etc/prometheus/kvd.token")]
     Create {
         #[command(flatten)]
@@ -85,6 +87,10 @@ pub(crate) struct NewToken {
     /// It may read and write keys that begin with PREFIX, or every key. Repeatable
     #[arg(long, value_name = "PREFIX", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     pub(crate) write: Vec<String>,
+
+    /// --read and --write apply only in these databases, such as 1,2 [default: in all]
+    #[arg(long, value_name = "N", value_delimiter = ',', conflicts_with = "admin")]
+    pub(crate) db: Vec<Database>,
     /// It may do everything: also clear the store, read settings, and end the server
     #[arg(long)]
     pub(crate) admin: bool,

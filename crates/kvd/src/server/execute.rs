@@ -13,6 +13,7 @@ use http::Response;
 use kvd_engine::{Awaited, Engine, Found, Position, Worker};
 use kvd_types::{Command, Database, Error, Key, Modify, Now, Reply, Rule, Ttl};
 use kvd_wire::rest::body::BeginAnswer;
+use kvd_wire::rest::database::check_within;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::request::{Batch, Begin};
@@ -158,9 +159,9 @@ impl Executor {
         let since = self.reign();
         let inside = self.shared.enter(principal, &Request::Transaction)?;
         let engine = inside.engine()?;
-        let is_short = body.len() < LONG_WORK_BYTES;
+        let (database, is_short) = (begin.database, body.len() < LONG_WORK_BYTES);
         let mode = if is_short { begin.mode(&body) } else { blocking::run(move |_| begin.mode(&body)).await? }?;
-        let begun = inside.transactions.begin(engine, mode, principal.owner());
+        let begun = inside.transactions.begin(engine, mode, database, principal.owner());
         let begun = begun.map_err(|error| answer.refuse_whole(error))?;
         // It reads the newest commits, and a power cut could take them back.
         self.reach(begun.position, Reads::Linearizable, since).await?;
@@ -387,6 +388,9 @@ fn carry_out(
         None => Ok(engine.execute(worker, command)),
         Some(name) => {
             let mut lease = shared.inside.transactions.lease(name, remembered_bytes(command))?;
+            if let Some(database) = lease.database() {
+                check_within(database, command)?;
+            }
             Ok(lease.execute(engine, worker, command))
         }
     }

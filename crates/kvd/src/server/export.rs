@@ -9,13 +9,16 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use kvd_engine::{Awaited, Buffers, Engine, SHARED_BYTES, View, Waiter, Worker};
-use kvd_types::{Command, Cursor, Error, KEY_BYTES_CEILING, Key, List, ListValues, Page, PageItem, Reply};
+use kvd_types::{Command, Cursor, Database, Error, KEY_BYTES_CEILING, Key, List, ListValues, Page, PageItem, Reply};
 use kvd_wire::rest::export::{Export, ExportText};
+use kvd_wire::rest::problem::Problem;
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 use tokio::time::{Interval, interval};
 use tracing::warn;
 
 use super::body::{Counted, counted};
+use super::door::{Principal, Request};
+use super::shared::Shared;
 use super::timeouts::{LOOK_PERIOD, Streaming};
 
 /// Bytes from which on a piece is handed to the client. One large value may exceed them alone.
@@ -53,6 +56,7 @@ const FRAME_BYTES_MAX: usize = 256 << 10;
 pub(super) struct Exporter {
     engine: Engine,
     view: View,
+    /// Its prefix is in the database that is being read.
     export: Export<'static>,
     /// None before the first piece.
     text: Option<ExportText>,
@@ -84,12 +88,28 @@ pub(super) struct Piece {
     rest: Option<Exporter>,
 }
 
+/// The store, for a client that may read every database of the export.
+pub(super) fn enter<'s>(shared: &'s Shared, principal: &Principal, export: &Export<'_>) -> Result<&'s Engine, Problem> {
+    for other in export.databases().iter().filter(|database| *database != export.prefix.database()) {
+        shared.enter(principal, &Request::Export(&export.prefix.borrow().in_database(other)))?;
+    }
+    shared.enter(principal, &Request::Export(&export.prefix))?.engine()
+}
+
+impl Source {
+    /// At the start of the prefix's database.
+    fn new(export: &Export<'_>) -> Source {
+        let first = Key::empty().in_database(export.prefix.database());
+        match export.sorted {
+            false => Source::Index { page: Vec::new().into_iter(), next: Some(Next::First) },
+            true => Source::Sorted { keys: Vec::new().into_iter(), next: Some(first) },
+        }
+    }
+}
+
 impl Exporter {
     pub(super) fn new(engine: &Engine, view: View, export: Export<'static>, buffers: &Buffers) -> Exporter {
-        let source = match export.sorted {
-            false => Source::Index { page: Vec::new().into_iter(), next: Some(Next::First) },
-            true => Source::Sorted { keys: Vec::new().into_iter(), next: Some(Key::empty()) },
-        };
+        let source = Source::new(&export);
         let totals = engine.stats().totals;
         let all_bytes = totals.key_bytes as usize + totals.keys as usize * KEY_OVERHEAD_BYTES;
         let share = engine.memory_limit().map_or(u64::MAX, |(max, _)| max / LIMIT_SHARE);
@@ -120,6 +140,18 @@ impl Exporter {
     }
 
     fn next(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<PageItem>, Error> {
+        loop {
+            if let Some(item) = self.next_in_database(worker, awaited)? {
+                return Ok(Some(item));
+            }
+            let is_later = |database: &Database| *database > self.export.prefix.database();
+            let Some(database) = self.export.databases().iter().find(is_later) else { return Ok(None) };
+            self.export.prefix = self.export.prefix.clone().in_database(database);
+            self.source = Source::new(&self.export);
+        }
+    }
+
+    fn next_in_database(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<PageItem>, Error> {
         loop {
             match &mut self.source {
                 Source::Index { page, next } => {
@@ -344,7 +376,7 @@ mod tests {
             engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
         }
         let begin = |sorted| {
-            let export = Export { prefix: Key::empty(), sorted, format: Format::Json };
+            let export = Export { prefix: Key::empty(), all_databases: false, sorted, format: Format::Json };
             Exporter::new(&engine, engine.view().unwrap(), export, &buffers)
         };
         let waiter = Waiter::default();
@@ -366,7 +398,7 @@ mod tests {
             let key = Key::new(vec![begin; KEY_BYTES_CEILING]).unwrap();
             engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
         }
-        let export = Export { prefix: Key::empty(), sorted: true, format: Format::Json };
+        let export = Export { prefix: Key::empty(), all_databases: false, sorted: true, format: Format::Json };
         let mut exporter = Exporter::new(&engine, engine.view().unwrap(), export, &buffers);
         let waiter = Waiter::default();
         let awaited = waiter.awaited();

@@ -8,7 +8,7 @@ use http::Response;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use kvd_engine::{Engine, Position, Worker};
-use kvd_types::{Command, Error, OnFailure, Reply, Set, Transaction, Ttl};
+use kvd_types::{Command, Database, Error, OnFailure, Reply, Set, Transaction, Ttl};
 use kvd_wire::rest::body::ImportAnswer;
 use kvd_wire::rest::import::{Import, ImportReader, Read};
 use kvd_wire::rest::problem::Problem;
@@ -53,7 +53,7 @@ struct Importer {
     position: Position,
 }
 
-/// Imports the file that is `body`.
+/// Imports the file that is `body`: all of it into `target`, or each item into the database that it names.
 ///
 /// # Errors
 /// What is wrong with the file, or with the store; the problem says how many items are done.
@@ -62,12 +62,13 @@ pub(super) async fn import(
     executor: &Executor,
     principal: &Principal,
     import: Import,
+    target: Option<Database>,
     answer: &Answer,
     body: &mut Incoming,
 ) -> Result<Response<Bytes>, Problem> {
     let since = executor.reign();
     let engine = shared.enter(principal, &Request::Import)?.engine()?;
-    let reader = ImportReader::new(import);
+    let reader = ImportReader::new(import).with_target(target);
     let (done, position) = (ImportAnswer { revision: engine.revision(), ..ImportAnswer::default() }, Position::NONE);
     let (on_thread, answering) = (engine.clone(), answer.clone());
     let importer = Importer {

@@ -5,8 +5,10 @@ use std::fs;
 
 use kvd_cluster::Leader;
 use kvd_engine::{Engine, MemoryPolicy, Pause};
+use kvd_types::{Database, Databases};
 use kvd_wire::rest::body::{
-    ClockStats, DurabilityStats, InfoAnswer, InfoLimits, MemoryStats, OperationStats, StatsAnswer, WatchStats,
+    ClockStats, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits, MemoryStats, OperationStats, StatsAnswer,
+    WatchStats,
 };
 use kvd_wire::rest::problem::Problem;
 
@@ -45,6 +47,11 @@ pub(super) fn readiness(shared: &Shared) -> Result<Option<String>, Problem> {
 pub(super) fn stats(shared: &Shared, engine: &Engine) -> StatsAnswer {
     let stats = engine.stats();
     let (operations, totals) = (&stats.operations, &stats.totals);
+    let others = Database::all().zip(&stats.databases).skip(1).filter(|(_, held)| held.keys > 0);
+    let databases = others.map(|(database, held)| {
+        let (keys, expires, key_bytes, value_bytes) = (held.keys, held.expires, held.key_bytes, held.value_bytes);
+        (database.number(), DatabaseStats { keys, expires, key_bytes, value_bytes })
+    });
     StatsAnswer {
         keys: totals.keys,
         expires: totals.expiring,
@@ -85,7 +92,14 @@ pub(super) fn stats(shared: &Shared, engine: &Engine) -> StatsAnswer {
         revision: stats.revision.0,
         durability: durability(shared, engine),
         clock: clock(shared.inside.opened()),
+        databases: databases.collect(),
     }
+}
+
+/// The databases that have keys.
+pub(super) fn used_databases(engine: &Engine) -> Databases {
+    let held = engine.stats().databases;
+    Database::all().filter(|database| held[database.index()].keys > 0).collect()
 }
 
 fn clock(opened: &Opened) -> ClockStats {

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Buffers, Engine, Position, Update, View, Worker};
-use kvd_types::{Command, Error, Limit, LimitExceeded, Limits, Reply, Revision, Transaction};
+use kvd_types::{Command, Database, Error, Limit, LimitExceeded, Limits, Reply, Revision, Transaction};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::transaction::{Mode, TransactionId};
 
@@ -75,6 +75,8 @@ enum Slot {
 
 struct Open {
     kind: Kind,
+    /// The only database that its requests may name; none for any.
+    database: Option<Database>,
     begun: Instant,
     /// What it remembers, in bytes.
     bytes: usize,
@@ -109,7 +111,7 @@ struct Kept {
 /// A transaction that is to be committed.
 pub(super) enum Committing {
     /// Not yet.
-    Leased(Lease),
+    Leased(Box<Lease>),
     /// It was, and the answer may not have arrived.
     Ended(Arc<Outcome>),
 }
@@ -155,7 +157,13 @@ impl Transactions {
     ///
     /// # Errors
     /// As many are open as there may be; the store is closed.
-    pub(super) fn begin(&self, engine: &Engine, mode: Mode, owner: Owner) -> Result<Begun, Error> {
+    pub(super) fn begin(
+        &self,
+        engine: &Engine,
+        mode: Mode,
+        database: Option<Database>,
+        owner: Owner,
+    ) -> Result<Begun, Error> {
         let mut bytes = [0; 16];
         getrandom::fill(&mut bytes).expect("the system gave random numbers when the server started");
         let name = Name { id: TransactionId(u128::from_be_bytes(bytes)), owner };
@@ -175,7 +183,7 @@ impl Transactions {
         });
         let (revision, position, kind) = begun?;
         let now = Instant::now();
-        let open = Open { kind, begun: now, bytes: OVERHEAD_BYTES };
+        let open = Open { kind, database, begun: now, bytes: OVERHEAD_BYTES };
         let mut table = self.table();
         table.bytes += open.bytes;
         table.open.insert(name, Slot::Idle { open, since: now });
@@ -215,7 +223,7 @@ impl Transactions {
         let mut table = self.table();
         match table.outcomes.get(&name) {
             Some(kept) => Ok(Committing::Ended(Arc::clone(&kept.outcome))),
-            None => self.lease_from(&mut table, name, 0).map(Committing::Leased),
+            None => self.lease_from(&mut table, name, 0).map(Box::new).map(Committing::Leased),
         }
     }
 
@@ -311,6 +319,11 @@ impl Lease {
     /// What the transaction remembers, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The database that the transaction was opened for, if any.
+    pub(super) fn database(&self) -> Option<Database> {
+        self.open.as_ref().and_then(|open| open.database)
     }
 
     /// Carries out one command.
@@ -423,7 +436,7 @@ mod tests {
     fn commit(transactions: &Arc<Transactions>, engine: &Engine, count: usize) -> Vec<Name> {
         let mut worker = engine.worker();
         let mut commit = || {
-            let name = transactions.begin(engine, Mode::ReadWrite, Owner::default()).unwrap().name;
+            let name = transactions.begin(engine, Mode::ReadWrite, None, Owner::default()).unwrap().name;
             let Ok(Committing::Leased(lease)) = transactions.commit(name) else { panic!("it was not committed yet") };
             lease.commit(engine, &mut worker);
             name

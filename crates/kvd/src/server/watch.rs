@@ -176,6 +176,10 @@ impl Events {
         let (begin, has_begun) = (to.len(), writing.text.has_begun());
         let mut place = writing.place;
         while let Some(effect) = commit.next_effect(&mut place, |key| self.shown.filter.matches(key)) {
+            if !self.shown.filter.has_database_of(&effect) {
+                writing.place = place;
+                continue;
+            }
             let mut is_written = false;
             // A full frame ends before an effect, not after the last one: then the event is whole.
             while !is_written && to.len() < FRAME_BYTES {

@@ -86,8 +86,11 @@ fn tell(loaded: &Loaded, which: &Which, command: &TokenCommand, path: &Path) -> 
 impl NewToken {
     fn token(&self, hash: Hash) -> anyhow::Result<Token> {
         let bytes = |prefixes: &[String]| prefixes.iter().map(|prefix| prefix.clone().into_bytes()).collect();
-        let grant =
-            Grant { reads: bytes(&self.read), writes: bytes(&self.write), is_admin: self.admin, databases: None };
+        let databases = (!self.db.is_empty()).then(|| self.db.iter().copied().collect());
+        let grant = Grant { reads: bytes(&self.read), writes: bytes(&self.write), is_admin: self.admin, databases };
+        if databases.is_some() && !grant.reads_any() {
+            bail!("--db gives no right by itself: add --read or --write");
+        }
         let now = SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")?;
         let expires = self.ttl.map(|ttl| now.checked_add(ttl).context("--ttl is too long")).transpose()?;
         // In whole seconds, as the file has it.
@@ -136,11 +139,15 @@ fn describe(token: &Token) -> String {
             rights.map(|(right, prefixes)| format!("{right} {}", keys(prefixes))).collect::<Vec<_>>().join("; ")
         }
     };
+    let place = grant.databases.map_or(String::new(), |databases| {
+        let numbers: Vec<String> = databases.iter().map(|database| database.to_string()).collect();
+        format!("; only in database {}", numbers.join(" or "))
+    });
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     let end = match (expires_ms, token.left_ms(now_ms)) {
         (Some(expires_ms), Some(0)) => format!("; ended {}", date(*expires_ms)),
         (Some(expires_ms), _) => format!("; until {}", date(*expires_ms)),
         (None, _) => String::new(),
     };
-    format!("{name}  {rights}{end}")
+    format!("{name}  {rights}{place}{end}")
 }

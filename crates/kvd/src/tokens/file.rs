@@ -11,7 +11,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kvd_files::{Draft, make_shared_dir};
-use kvd_types::Grant;
+use kvd_types::{Database, Databases, Grant, UnknownDatabase};
 use kvd_wire::text::decode_utf8;
 use serde::{Deserialize, Serialize};
 use toml::value::Datetime;
@@ -47,6 +47,9 @@ struct Entry {
     write: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     write_b64: Vec<String>,
+    /// None for all. A version without databases refuses this field, so it never widens the token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    databases: Option<Vec<u8>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     admin: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -122,6 +125,7 @@ impl Entry {
             read_b64,
             write,
             write_b64,
+            databases: token.grant.databases.map(|databases| databases.iter().map(Database::number).collect()),
             admin: token.grant.is_admin,
             expires: token.expires_ms.map(|expires_ms| date(expires_ms).parse().expect("a date of RFC 3339")),
         }
@@ -131,7 +135,9 @@ impl Entry {
         let hash = hash_of(&self.sha256).context("sha256 is that of the secret, in 64 hexadecimal digits")?;
         let reads = from_texts(self.read, &self.read_b64).context("read_b64")?;
         let writes = from_texts(self.write, &self.write_b64).context("write_b64")?;
-        let grant = Grant { reads, writes, is_admin: self.admin, databases: None };
+        let databases = self.databases.as_deref().map(databases_of).transpose().context("databases")?;
+        ensure!(!self.admin || databases.is_none(), "an admin may use every database: remove admin or databases");
+        let grant = Grant { reads, writes, is_admin: self.admin, databases };
         let expires_ms = self.expires.map(|expires| {
             let time = humantime::parse_rfc3339(&expires.to_string());
             let time = time.context("expires is a time in UTC, such as 2027-06-30T00:00:00Z")?;
@@ -139,6 +145,11 @@ impl Entry {
         });
         Ok(Token::new(name, hash, grant, expires_ms.transpose()?))
     }
+}
+
+fn databases_of(numbers: &[u8]) -> anyhow::Result<Databases> {
+    ensure!(!numbers.is_empty(), "name at least one, or remove the line for all databases");
+    numbers.iter().map(|number| Ok(Database::new(*number).ok_or(UnknownDatabase)?)).collect()
 }
 
 fn hash_of(hex: &str) -> Option<Hash> {
@@ -209,6 +220,9 @@ mod tests {
             (&format!("[token.a]\nsha256 = '{sha256}'\n[token.b]\nsha256 = '{sha256}'"), "a and b have the same"),
             (&format!("[token.'a b']\nsha256 = '{sha256}'"), "can't be the name of a token"),
             (&format!("[token.default]\nsha256 = '{sha256}'"), "can't be the name of a token"),
+            (&format!("[token.a]\nsha256 = '{sha256}'\ndatabases = [16]"), "databases: a database is a number"),
+            (&format!("[token.a]\nsha256 = '{sha256}'\ndatabases = []"), "name at least one"),
+            (&format!("[token.a]\nsha256 = '{sha256}'\ndatabases = [1]\nadmin = true"), "remove admin or"),
             ("[tokens.a]", "tokens"),
         ] {
             let error = format!("{:#}", parse(text).unwrap_err());

@@ -11,8 +11,15 @@ use crate::support::{ask, begin, json};
 const OF_HTTP: [&str; 5] = ["connection", "content-length", "content-type", "date", "transfer-encoding"];
 
 /// Said only where there is something to say.
-const OPTIONAL: [&str; 6] =
-    ["kvd-ttl", "preference-applied", "allow", "retry-after", "accept-encoding", "www-authenticate"];
+const OPTIONAL: [&str; 7] = [
+    "kvd-other-databases",
+    "kvd-ttl",
+    "preference-applied",
+    "allow",
+    "retry-after",
+    "accept-encoding",
+    "www-authenticate",
+];
 
 /// What a value has in an answer that shows one, or none.
 const OF_VALUES: [&str; 3] = ["content-security-policy", "cross-origin-resource-policy", "x-content-type-options"];

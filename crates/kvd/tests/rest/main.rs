@@ -7,6 +7,7 @@ mod browsers;
 mod caches;
 mod conditions;
 mod counters;
+mod databases;
 mod deleting;
 mod documented;
 mod expiry;

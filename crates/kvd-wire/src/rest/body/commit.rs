@@ -4,12 +4,13 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use kvd_types::{ContentType, Effect, Etag, Key, Reason, Revision};
+use kvd_types::{ContentType, Database, Effect, Etag, Key, Reason, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{InvalidMessage, decode_answer, encode};
 use super::field::{Base64, EtagText, MediaType, Plain, RevisionDef, pair, unpair};
 use super::{Format, Message};
+use crate::rest::database::shown;
 
 /// One commit, of which a watch shows what is on its keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +44,7 @@ pub enum WatchEvent<'a> {
         /// Why it went.
         reason: Reason,
     },
-    /// No key has a value from now on.
+    /// No key of the watched database has a value from now on.
     Cleared,
 }
 
@@ -62,6 +63,8 @@ pub struct WatchLagged {
 pub(in crate::rest) struct EventWire<'a> {
     #[serde(borrow)]
     op: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    db: Option<u8>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     key: Option<Plain<'a>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -112,10 +115,15 @@ impl<'a> WatchEvent<'a> {
 
 impl<'a> EventWire<'a> {
     /// All but the value.
-    pub(in crate::rest) fn without_value(event: &'a WatchEvent<'_>, format: Format) -> EventWire<'a> {
+    pub(in crate::rest) fn without_value(
+        event: &'a WatchEvent<'_>,
+        database: Database,
+        format: Format,
+    ) -> EventWire<'a> {
+        let db = shown(database);
         let named = |op: &'static str, key: &'a Key<'_>| {
             let (key, key_b64) = pair(key.as_bytes(), format, false);
-            EventWire { op: Cow::Borrowed(op), key, key_b64, ..EventWire::default() }
+            EventWire { op: Cow::Borrowed(op), db, key, key_b64, ..EventWire::default() }
         };
         match event {
             WatchEvent::Set { key, etag, content_type, expires_at_ms, value } => EventWire {
@@ -129,12 +137,12 @@ impl<'a> EventWire<'a> {
                 let (_, op) = REMOVALS.iter().find(|(known, _)| known == reason).expect("the table has all reasons");
                 named(op, key)
             }
-            WatchEvent::Cleared => EventWire { op: Cow::Borrowed(CLEAR), ..EventWire::default() },
+            WatchEvent::Cleared => EventWire { op: Cow::Borrowed(CLEAR), db, ..EventWire::default() },
         }
     }
 
-    fn new(event: &'a WatchEvent<'_>, format: Format, base64: bool) -> EventWire<'a> {
-        let wire = EventWire::without_value(event, format);
+    fn new(event: &'a WatchEvent<'_>, database: Database, format: Format, base64: bool) -> EventWire<'a> {
+        let wire = EventWire::without_value(event, database, format);
         let WatchEvent::Set { value, .. } = event else { return wire };
         let (value, value_b64) = pair(value, format, base64);
         EventWire { value, value_b64, ..wire }
@@ -167,10 +175,17 @@ fn lacks(what: &str) -> InvalidMessage {
     InvalidMessage::invalid("#/events", format!("an event lacks {what}"))
 }
 
+impl WatchCommit {
+    /// As a watch of this database shows it.
+    pub fn encode_in(&self, database: Database, format: Format, base64: bool) -> Vec<u8> {
+        let events = self.events.iter().map(|event| EventWire::new(event, database, format, base64)).collect();
+        encode(format, &CommitWire { revision: self.revision.0, events })
+    }
+}
+
 impl Message for WatchCommit {
     fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        let events = self.events.iter().map(|event| EventWire::new(event, format, base64)).collect();
-        encode(format, &CommitWire { revision: self.revision.0, events })
+        self.encode_in(Database::ZERO, format, base64)
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {

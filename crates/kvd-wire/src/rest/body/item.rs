@@ -109,6 +109,9 @@ impl<'a> KeyWire<'a> {
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SetWire<'a> {
+    /// Only in the records of a file.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub(super) db: Option<u64>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     key: Option<Plain<'a>>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -143,7 +146,7 @@ impl<'a> SetWire<'a> {
             Ttl::At(at_ms) => (None, Some(at_ms)),
             ttl => (TtlText::of(ttl)?, None),
         };
-        Ok(SetWire { key, key_b64, value, value_b64, content_type, condition, ttl, expires_at_ms })
+        Ok(SetWire { db: None, key, key_b64, value, value_b64, content_type, condition, ttl, expires_at_ms })
     }
 
     /// The same, with its value in base64.
@@ -153,6 +156,10 @@ impl<'a> SetWire<'a> {
     }
 
     pub(super) fn into_set(self, place: Place) -> Result<Set<'a>, Problem> {
+        if self.db.is_some() {
+            let detail = "only the items of an export name a database; a batch names one for all its items, as `?db=N`";
+            return Err(Problem::invalid_item(place.pointer("/db"), detail));
+        }
         let key = place.key(self.key, self.key_b64)?;
         let value = place.value(self.value, self.value_b64)?;
         let content_type = self.content_type.and_then(MediaType::stored);

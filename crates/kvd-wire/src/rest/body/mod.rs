@@ -40,8 +40,8 @@ pub use commit::{WatchCommit, WatchEvent, WatchLagged};
 pub use history::{HistoryAnswer, encode_rollback};
 pub use record::ImportAnswer;
 pub use report::{
-    ClockStats, ClusterAnswer, ClusterMember, DurabilityStats, InfoAnswer, InfoLimits, MemoryStats, OperationStats,
-    ReloadAnswer, StatsAnswer, WatchStats, WhoamiAnswer,
+    ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits, MemoryStats,
+    OperationStats, ReloadAnswer, StatsAnswer, WatchStats, WhoamiAnswer,
 };
 pub use request::{BatchRequest, NoBatchForm, encode_request};
 pub use transaction::encode_begin;

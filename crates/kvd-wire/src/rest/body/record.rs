@@ -1,7 +1,7 @@
 //! What an export consists of: its first record, one for each key, and its last. The same items as an mset takes, each by itself,
 //! so that a file is never held as a whole. Where one record ends and the next begins is `import`'s business.
 
-use kvd_types::{Condition, Entry, KEY_BYTES_CEILING, Key, Now, Revision, Set, Ttl};
+use kvd_types::{Condition, Database, Entry, KEY_BYTES_CEILING, Key, Now, Revision, Set, Ttl, UnknownDatabase};
 use serde::{Deserialize, Serialize};
 
 use super::Format;
@@ -9,6 +9,7 @@ use super::codec::{InvalidMessage, decode, encode};
 use super::field::{Object, RevisionDef, True, present};
 use super::item::{Place, SetWire};
 use crate::rest::code::{INVALID_ITEM, MALFORMED_BODY};
+use crate::rest::database::shown;
 use crate::rest::problem::Problem;
 use crate::text;
 
@@ -40,6 +41,9 @@ struct BeginWire {
     /// Items without an expiry get that of the store, as by a set.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     default_ttl: bool,
+    /// Lets an import into one database refuse the file before it sets anything.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    all_databases: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -50,11 +54,9 @@ struct EndWire {
 }
 
 /// The first record.
-pub(in crate::rest) fn encode_begin_record(format: Format, revision: Option<Revision>) -> Vec<u8> {
-    encode(
-        format,
-        &BeginWire { kvd_export: VERSION, revision: revision.map(|revision| revision.0), default_ttl: false },
-    )
+pub(in crate::rest) fn encode_begin_record(format: Format, revision: Option<Revision>, all_databases: bool) -> Vec<u8> {
+    let revision = revision.map(|revision| revision.0);
+    encode(format, &BeginWire { kvd_export: VERSION, revision, default_ttl: false, all_databases })
 }
 
 /// One key and what it holds.
@@ -62,7 +64,8 @@ pub(in crate::rest) fn encode_item(format: Format, key: Key<'_>, entry: Entry, n
     let Entry { value, content_type, expiry, revision: _ } = entry;
     let ttl = expiry.map_or(Ttl::Default, |expiry| Ttl::At(now.wall_ms_at(expiry)));
     let set = Set { key, value, content_type, ttl, condition: Condition::Always };
-    let wire = SetWire::of(&set, format).expect("an item without a condition can be written");
+    let mut wire = SetWire::of(&set, format).expect("an item without a condition can be written");
+    wire.db = shown(set.key.database()).map(u64::from);
     let is_long_as_text = format == Format::Json && text_bytes(&set.value) > base64_bytes(&set.value);
     encode(format, &if is_long_as_text { wire.with_base64(&set.value) } else { wire })
 }
@@ -93,11 +96,11 @@ pub(in crate::rest) enum Record<'b> {
     End(u64),
 }
 
-/// Reads the first record: what items get that have no expiry.
-pub(in crate::rest) fn decode_begin_record(format: Format, record: &[u8]) -> Result<Ttl, Problem> {
+/// Reads the first record: what items get that have no expiry, and whether the file is an export of all databases.
+pub(in crate::rest) fn decode_begin_record(format: Format, record: &[u8]) -> Result<(Ttl, bool), Problem> {
     match decode::<Object<BeginWire>>(format, record) {
-        Ok(Object(BeginWire { kvd_export: VERSION, default_ttl, .. })) => {
-            Ok(if default_ttl { Ttl::Default } else { Ttl::None })
+        Ok(Object(BeginWire { kvd_export: VERSION, default_ttl, all_databases, .. })) => {
+            Ok((if default_ttl { Ttl::Default } else { Ttl::None }, all_databases))
         }
         Ok(Object(BeginWire { kvd_export, .. })) => {
             let detail = format!("the file is of version {kvd_export}, and this server reads version {VERSION}");
@@ -124,10 +127,13 @@ pub(in crate::rest) fn decode_record(
 ) -> Result<Record<'_>, Problem> {
     let place = Place { array: "items", index: index as usize, key_bytes_max: KEY_BYTES_CEILING };
     match decode::<Object<SetWire<'_>>>(format, record) {
-        Ok(Object(item)) => {
+        Ok(Object(mut item)) => {
+            let database = u8::try_from(item.db.take().unwrap_or(0)).ok().and_then(Database::new);
+            let database =
+                database.ok_or_else(|| Problem::invalid_item(place.pointer("/db"), UnknownDatabase.to_string()))?;
             let set = item.into_set(place)?;
             let ttl = if set.ttl == Ttl::Default { ttl } else { set.ttl };
-            Ok(Record::Item(Set { ttl, ..set }))
+            Ok(Record::Item(Set { key: set.key.in_database(database), ttl, ..set }))
         }
         Err(why) => match decode::<Object<EndWire>>(format, record) {
             Ok(Object(EndWire { items, .. })) => Ok(Record::End(items)),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::codec::{InvalidMessage, decode_answer, encode};
 use super::field::{Base64, EtagText, Plain, pair, present, unpair};
 use super::{Format, Message};
+use crate::rest::database::shown;
 use crate::rest::problem::{ItemProblem, LimitHit, Parts, Problem};
 
 /// What stands before the code in a problem's type.
@@ -42,6 +43,8 @@ struct ItemWire<'a> {
     pointer: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    db: Option<u8>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     key: Option<Plain<'a>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -107,6 +110,7 @@ impl<'a> ItemWire<'a> {
         ItemWire {
             pointer: item.pointer.as_deref().map(Cow::Borrowed),
             detail: item.detail.as_deref().map(Cow::Borrowed),
+            db: item.key.as_ref().map(Key::database).and_then(shown),
             key,
             key_b64,
             have: item.have.map(|have| have.map(EtagText)),

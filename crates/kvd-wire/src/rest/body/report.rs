@@ -2,6 +2,7 @@
 //! units; the figures come from the server.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use kvd_types::{LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limits, URL_BYTES_MAX};
 use serde::{Deserialize, Serialize};
@@ -60,6 +61,39 @@ pub struct StatsAnswer {
     /// How the system clock is doing.
     #[serde(default)]
     pub clock: ClockStats,
+    /// By number, each database other than 0 that has keys. The figures above are sums over all databases.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "by_number")]
+    pub databases: BTreeMap<u8, DatabaseStats>,
+}
+
+/// A map whose keys are numbers, written as text in CBOR as in JSON.
+mod by_number {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::{BTreeMap, DatabaseStats};
+
+    pub(super) fn serialize<S: Serializer>(map: &BTreeMap<u8, DatabaseStats>, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_map(map.iter().map(|(number, stats)| (number.to_string(), stats)))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<u8, DatabaseStats>, D::Error> {
+        let map = BTreeMap::<String, DatabaseStats>::deserialize(from)?;
+        map.into_iter().map(|(number, stats)| Ok((number.parse().map_err(Error::custom)?, stats))).collect()
+    }
+}
+
+/// What one database holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseStats {
+    /// Keys that have a value.
+    pub keys: u64,
+    /// Keys that have an expiry.
+    pub expires: u64,
+    /// Sum of the lengths of its keys.
+    pub key_bytes: u64,
+    /// Sum of the lengths of its current values.
+    pub value_bytes: u64,
 }
 
 /// How the system clock is doing.
@@ -178,6 +212,9 @@ pub struct WhoamiAnswer {
     /// As `read_b64`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub write_b64: Vec<String>,
+    /// The databases in which these rights apply; none for all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub databases: Option<Vec<u8>>,
     /// Whether everything is allowed.
     pub admin: bool,
     /// When the token ends, in milliseconds since 1970; null for never.

@@ -38,7 +38,7 @@ use crate::server::caller::Caller;
 use crate::server::current::Held;
 use crate::server::door::{self, Known, Principal};
 use crate::server::execute::Executor;
-use crate::server::export::{Exported, Exporter};
+use crate::server::export::{self, Exported, Exporter};
 use crate::server::gate::Gate;
 use crate::server::import::import;
 use crate::server::member::{self, Member};
@@ -303,7 +303,9 @@ impl Session {
                 let export = self.export(&principal, export, answer, connection);
                 return socket.while_there(head.version == Version::HTTP_11, export).await;
             }
-            Operation::Import(file) => import(&self.shared, &self.executor, &principal, file, &answer, body).await,
+            Operation::Import(file, db) => {
+                import(&self.shared, &self.executor, &principal, file, db, &answer, body).await
+            }
             Operation::Put(put) => {
                 let (value, reserved) = self.read_body(body, Limit::ValueBytes, &mut principal, changes).await?;
                 // A large value is not copied: from here on it is the store's, and what it needs is counted there.
@@ -448,9 +450,9 @@ impl Session {
         let reads = answer.reads(self.shared.reads);
         self.executor.has(reads).await?;
         let since = self.executor.reign();
-        let engine = self.shared.enter(principal, &door::Request::Export(&export.prefix))?.engine()?;
+        let engine = export::enter(&self.shared, principal, &export)?;
         let view = engine.view().map_err(|error| answer.refuse_whole(error))?;
-        let head = export.head(engine.epoch(), view.revision());
+        let head = export.head(engine.epoch(), view.revision(), status::used_databases(engine));
         if answer.is_head() {
             return Ok(self.whole(head.map(|()| Bytes::new())));
         }

@@ -1,0 +1,120 @@
+//! Which database a request is about: the query field `db`, both directions.
+
+use std::fmt;
+use std::str::FromStr;
+
+use http::Request;
+use kvd_types::{Command, Database, Databases, Key, UnknownDatabase};
+
+use super::code::BAD_QUERY;
+use super::problem::Problem;
+use super::query::{self, Query, digits};
+use super::routes::{DbField, Route};
+
+/// The query field.
+const FIELD: &str = "db";
+
+/// What `db` says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Selection {
+    /// A number.
+    One(Database),
+    /// `all`, which only export and import take.
+    All,
+}
+
+impl FromStr for Selection {
+    type Err = UnknownDatabase;
+
+    fn from_str(text: &str) -> Result<Selection, UnknownDatabase> {
+        match text {
+            "all" => Ok(Selection::All),
+            _ => digits(text.as_bytes()).and_then(Database::new).map(Selection::One).ok_or(UnknownDatabase),
+        }
+    }
+}
+
+impl fmt::Display for Selection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Selection::One(database) => database.fmt(f),
+            Selection::All => f.write_str("all"),
+        }
+    }
+}
+
+impl Selection {
+    /// The database, if it is a single one.
+    pub fn one(self) -> Option<Database> {
+        match self {
+            Selection::One(database) => Some(database),
+            Selection::All => None,
+        }
+    }
+
+    /// Adds `db` to a client's request, if its route takes it. A route's default is left out, so a plain GET stays plain.
+    pub fn ask<B>(self, request: &mut Request<B>) {
+        let record = Route::find(request.uri().path()).and_then(|(route, _)| route.record(request.method()));
+        let default = match record.and_then(|record| record.db) {
+            None => return,
+            Some(DbField::Keys | DbField::Export) => Selection::One(Database::ZERO),
+            Some(DbField::Begin | DbField::Import) => Selection::All,
+        };
+        if self != default {
+            query::add_field(request, FIELD, self);
+        }
+    }
+}
+
+impl Query<'_> {
+    /// What `db` says, on a route that takes it.
+    pub(super) fn take_selection(&mut self, field: Option<DbField>) -> Result<Option<Selection>, Problem> {
+        let Some(text) = field.and_then(|_| self.take(FIELD)) else { return Ok(None) };
+        let takes_all = matches!(field, Some(DbField::Export | DbField::Import));
+        let more = match String::from_utf8_lossy(&text).parse() {
+            Ok(Selection::All) if !takes_all => "; only export and import take `all`",
+            Ok(selection) => return Ok(Some(selection)),
+            Err(UnknownDatabase) if takes_all => ", or `all`",
+            Err(UnknownDatabase) => "",
+        };
+        Err(Problem::new(BAD_QUERY, format!("`{FIELD}`: {UnknownDatabase}{more}")))
+    }
+}
+
+/// The field `db` of an answer. Database 0 is never named.
+pub(super) fn shown(database: Database) -> Option<u8> {
+    (database != Database::ZERO).then_some(database.number())
+}
+
+/// The databases that a command reads or writes.
+pub fn of_command(command: &Command<'_>) -> Databases {
+    match command {
+        Command::MultiGet { keys, .. } => keys.iter().map(Key::database).collect(),
+        Command::MultiSet { sets } => sets.iter().map(|set| set.key.database()).collect(),
+        Command::MultiDelete { deletes, .. } => deletes.iter().map(|delete| delete.key.database()).collect(),
+        Command::Transfer(transfer) => Databases::from(transfer.from.database()).with(transfer.to.database()),
+        Command::Transaction(transaction) => {
+            let commands = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());
+            let checked = transaction.checks.iter().map(|check| check.key.database());
+            commands.flat_map(|command| of_command(command).iter()).chain(checked).collect()
+        }
+        Command::List(list) => list.prefix.database().into(),
+        Command::ListSorted(list) => list.prefix.database().into(),
+        Command::Clear => Database::ZERO.into(),
+        Command::ClearDatabases(databases) => *databases,
+        of_one_key => of_one_key.single_key().map(Key::database).into_iter().collect(),
+    }
+}
+
+/// Checks a command of a transaction that was opened for one database.
+///
+/// # Errors
+/// 400 when the command is about another database.
+pub fn check_within(database: Database, command: &Command<'_>) -> Result<(), Problem> {
+    let Some(other) = of_command(command).iter().find(|named| *named != database) else { return Ok(()) };
+    let detail = format!(
+        "the transaction was opened for database {database}, and this request is for database {other}: name database \
+         {database} in each of its requests"
+    );
+    Err(Problem::new(BAD_QUERY, detail))
+}
