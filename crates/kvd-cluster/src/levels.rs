@@ -72,3 +72,28 @@ fn notes(level: u32) -> Vec<Note> {
     let made_up = (level == LEVEL).then_some(Note::MadeUp);
     [Note::Level(level)].into_iter().chain(made_up).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use kvd_engine::{Config, Engine};
+    use kvd_journal::{LogEntry, SharedState};
+    use kvd_types::{Command, Database, Error, Key, Revision, Set};
+
+    use super::*;
+    use crate::entry::from_log;
+    use crate::note::{DATABASES_LEVEL, Known};
+
+    #[test]
+    fn other_databases_take_writes_once_all_members_know_them() {
+        let engine = Engine::open(Config::default());
+        let shared = SharedState { revision: Revision(0), note: Known::default().to_bytes() };
+        let helm = Helm::new(engine.clone(), Arc::default(), Revision(0), &shared, Known::default(), Box::new(|_| {}));
+        let set = Command::Set(Set::new(Key::empty().in_database(Database::new(1).unwrap()), "v"));
+        for level in 1..=DATABASES_LEVEL {
+            assert_eq!(engine.execute(&mut engine.worker(), &set), Err(Error::OlderMember));
+            let entry = LogEntry { index: Revision(level.into()), term: 1, encoded: Note::Level(level).entry([]) };
+            helm.apply(&from_log(entry).unwrap()).unwrap();
+        }
+        engine.execute(&mut engine.worker(), &set).unwrap();
+    }
+}

@@ -14,8 +14,15 @@ const KEYS: u64 = 12;
 const WRITERS: u64 = 3;
 const WRITES: u64 = 1_500;
 
+/// Three numbers in a row have one name, in three databases.
 fn key(number: u64) -> Key<'static> {
-    Key::new(format!("k{number}").into_bytes()).unwrap()
+    let database = Database::new([0, 1, 15][number as usize % 3]).unwrap();
+    Key::new(format!("k{}", number / 3).into_bytes()).unwrap().in_database(database)
+}
+
+/// Two keys of two databases, which are only written together.
+fn pair() -> [Key<'static>; 2] {
+    [key(KEYS), key(KEYS + 1)]
 }
 
 /// What a key holds: a revision is that of the commit, in both stores.
@@ -46,12 +53,11 @@ fn follow(watch: &mut Watch, to: &Engine, worker: &mut Worker, mut applied: impl
 /// One of many kinds of writes, by a number that looks random.
 fn write(engine: &Engine, worker: &mut Worker, number: u64) {
     let (key, text) = (key(number % KEYS), number.to_string());
-    let set = |name: &'static str| Set::new(Key::new(name.as_bytes()).unwrap(), text.clone());
     let command = match number / KEYS % 6 {
         0 => Command::Delete(Delete::new(key)),
         1 => Command::Set(Set { ttl: Ttl::At(1_000_000 + number % 1_000), ..Set::new(key, vec![1; 20_000]) }),
         2 => Command::Modify(Modify { key, rule: Rule::Append { bytes: "+".into() }, condition: Condition::Always }),
-        3 => Command::MultiSet { sets: vec![set("left"), set("right")] },
+        3 => Command::MultiSet { sets: pair().map(|key| Set::new(key, text.clone())).to_vec() },
         _ => Command::Set(Set::new(key, text.clone())),
     };
     engine.execute(worker, &command).unwrap();
@@ -76,7 +82,7 @@ fn a_follower_equals_the_store_at_every_revision() {
             .collect();
         scope.spawn(|| {
             let mut worker = to.worker();
-            let pair = ["left", "right"].map(|name| Key::new(name.as_bytes()).unwrap());
+            let pair = pair();
             // Relaxed: the end alone is told, a turn later is as good.
             while !is_over.load(Ordering::Relaxed) {
                 let read = Command::MultiGet { keys: pair.to_vec(), require_all: false };
@@ -118,23 +124,27 @@ fn a_follower_equals_the_store_at_every_revision() {
     }
     let sizes = |engine: &Engine| {
         let totals = engine.stats().totals;
-        (totals.keys, totals.expiring, totals.key_bytes, totals.value_bytes)
+        (totals.keys, totals.expiring, totals.key_bytes, totals.value_bytes, engine.stats().databases)
     };
     assert_eq!(sizes(&from), sizes(&to));
 }
 
 /// Every key with what it holds and when it goes by the system clock.
-fn all(engine: &Engine) -> BTreeMap<Vec<u8>, (Revision, Vec<u8>, Option<u64>)> {
-    let list = List { prefix: Key::empty(), limit: 1_000, cursor: None, values: ListValues::Full };
-    let Ok(Reply::Page(page)) = engine.execute(&mut engine.worker(), &Command::List(list)) else {
-        panic!("it is refused")
+fn all(engine: &Engine) -> BTreeMap<Key<'static>, (Revision, Vec<u8>, Option<u64>)> {
+    let items = |database| {
+        let list =
+            List { prefix: Key::empty().in_database(database), limit: 1_000, cursor: None, values: ListValues::Full };
+        let Ok(Reply::Page(page)) = engine.execute(&mut engine.worker(), &Command::List(list)) else {
+            panic!("it is refused")
+        };
+        assert_eq!(page.cursor, None);
+        page.items
     };
-    assert_eq!(page.cursor, None);
     let held = |item: PageItem| {
         let expires_at = item.entry.expiry.map(|expiry| engine.now().wall_ms_at(expiry));
-        (item.key.as_bytes().to_vec(), (item.entry.revision, item.entry.value.to_vec(), expires_at))
+        (item.key, (item.entry.revision, item.entry.value.to_vec(), expires_at))
     };
-    page.items.into_iter().map(held).collect()
+    Database::all().flat_map(items).map(held).collect()
 }
 
 #[test]
@@ -166,6 +176,8 @@ fn what_time_memory_and_a_clear_remove_is_followed() {
     }
     assert!(from.stats().operations.evicted > 0);
     from.execute(&mut worker, &Command::Clear).unwrap();
+    equal(1..100);
+    from.execute(&mut worker, &Command::ClearDatabases(Databases::ALL)).unwrap();
     from.execute(&mut worker, &Command::Set(Set::new(key(1), "v"))).unwrap();
     equal(1..2);
 }
@@ -181,12 +193,7 @@ fn a_commit_that_does_not_fit_changes_nothing() {
     assert_eq!(apply(1, &[put(), delete(2)]), Err(NotApplied::Diverged));
     assert_eq!((engine.revision(), engine.stats().totals.keys), (Revision(0), 0));
     assert_eq!(
-        [
-            apply(1, &[put()]),
-            apply(2, &[delete(1)]),
-            apply(3, &[put()]),
-            apply(4, &[Effect::Clear(kvd_types::Database::ZERO)])
-        ],
+        [apply(1, &[put()]), apply(2, &[delete(1)]), apply(3, &[put()]), apply(4, &[Effect::Clear(key(1).database())])],
         [const { Ok(()) }; 4]
     );
     assert_eq!((engine.revision(), engine.stats().totals.keys), (Revision(4), 0));

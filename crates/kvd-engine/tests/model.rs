@@ -4,21 +4,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kvd_engine::{Config, Engine, Operations, Worker};
+use kvd_engine::{Config, DatabaseTotals, Engine, Operations, Worker};
 use kvd_types::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 #[derive(Default)]
 struct Model {
-    entries: BTreeMap<Vec<u8>, Entry>,
+    entries: BTreeMap<Key<'static>, Entry>,
+    /// The databases that ever had a key.
+    written: Databases,
     revision: u64,
     operations: Operations,
 }
 
 impl Model {
     fn holds(&self, key: &Key<'_>, condition: &Condition) -> bool {
-        let entry = self.entries.get(key.as_bytes());
+        let entry = self.entries.get(key);
         let tagged = |tags: &[Etag], entry: &Entry| tags.iter().any(|tag| tag.revision == entry.revision);
         match condition {
             Condition::Always => true,
@@ -35,7 +37,7 @@ impl Model {
         let failed = items.iter().enumerate().filter(|(_, (key, condition))| !self.holds(key, condition));
         let failures: Vec<_> = failed
             .map(|(index, (key, _))| {
-                let have = self.entries.get(key.as_bytes());
+                let have = self.entries.get(*key);
                 ItemFailure { index, have: have.map(|entry| Etag { epoch: Epoch(0), revision: entry.revision }) }
             })
             .collect();
@@ -48,15 +50,17 @@ impl Model {
         self.operations.sets += sets.len() as u64;
         let revision = Revision(self.revision);
         let insert = |set: &Set<'_>| {
+            self.written = self.written.with(set.key.database());
             let entry =
                 Entry { value: set.value.clone(), content_type: set.content_type.clone(), expiry: None, revision };
-            self.entries.insert(set.key.as_bytes().to_vec(), entry).is_some()
+            self.entries.insert(set.key.borrow().into_owned(), entry).is_some()
         };
         sets.iter().map(insert).filter(|replaced| *replaced).count()
     }
 
     fn remove(&mut self, deletes: &[Delete<'_>]) -> usize {
-        let found = deletes.iter().filter(|delete| self.entries.remove(delete.key.as_bytes()).is_some()).count();
+        let found =
+            deletes.iter().filter(|delete| self.entries.remove(&delete.key.borrow().into_owned()).is_some()).count();
         self.revision += u64::from(found > 0);
         self.operations.deletes += deletes.len() as u64;
         self.operations.delete_misses += (deletes.len() - found) as u64;
@@ -64,7 +68,7 @@ impl Model {
     }
 
     fn read(&mut self, key: &Key<'_>) -> Option<Entry> {
-        let entry = self.entries.get(key.as_bytes()).cloned();
+        let entry = self.entries.get(key).cloned();
         *(if entry.is_some() { &mut self.operations.hits } else { &mut self.operations.misses }) += 1;
         entry
     }
@@ -126,7 +130,7 @@ impl Model {
                 self.judge(&deletes.iter().map(|delete| (&delete.key, &delete.condition)).collect::<Vec<_>>())?;
                 let mut seen = BTreeSet::new();
                 let is_missing = |item: &usize| {
-                    let key = deletes[*item].key.as_bytes();
+                    let key = &deletes[*item].key;
                     !seen.insert(key) || !self.entries.contains_key(key)
                 };
                 let missing: Vec<usize> = (0..deletes.len()).filter(is_missing).collect();
@@ -145,30 +149,44 @@ impl Model {
             Command::Peek { .. } | Command::Modify(_) | Command::Transfer(_) | Command::Transaction(_) => {
                 unreachable!("`transactions` has a model of these")
             }
-            Command::Clear => {
-                let deleted = self.entries.len() as u64;
-                self.entries.clear();
-                self.revision += 1;
-                self.operations.deletes += deleted;
-                Ok(Reply::Cleared { revision: Revision(self.revision), deleted })
-            }
+            Command::Clear => Ok(self.clear(Database::ZERO.into())),
+            Command::ClearDatabases(databases) => Ok(self.clear(*databases)),
         }
+    }
+
+    fn clear(&mut self, databases: Databases) -> Reply {
+        let deleted = self.entries.extract_if(.., |key, _| databases.contains(key.database())).count() as u64;
+        self.revision +=
+            u64::from(self.written.with(Database::ZERO).iter().any(|database| databases.contains(database)));
+        self.operations.deletes += deleted;
+        Reply::Cleared { revision: Revision(self.revision), deleted }
+    }
+
+    fn totals(&self) -> [DatabaseTotals; Database::COUNT] {
+        let mut all = [DatabaseTotals::default(); Database::COUNT];
+        for (key, entry) in &self.entries {
+            let totals = &mut all[key.database().index()];
+            totals.keys += 1;
+            totals.key_bytes += key.len() as u64;
+            totals.value_bytes += entry.value.len() as u64;
+        }
+        all
     }
 }
 
 /// All pages of a walk, in byte order of the keys. Fails if a page is too long or of another revision.
-fn walk(engine: &Engine, worker: &mut Worker, prefix: &[u8], limit: usize) -> Vec<(Vec<u8>, Entry)> {
+fn walk(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, limit: usize) -> Vec<(Key<'static>, Entry)> {
     let mut items = Vec::new();
     let mut cursor = None;
     loop {
-        let prefix = Key::new(prefix).unwrap();
+        let prefix = prefix.borrow();
         let list = List { prefix, limit, cursor, values: ListValues::Full };
         let Ok(Reply::Page(page)) = engine.execute(worker, &Command::List(list)) else {
             panic!("a list is never refused")
         };
         assert!(page.items.len() <= limit);
         assert_eq!(page.revision, engine.revision());
-        items.extend(page.items.into_iter().map(|item| (item.key.as_bytes().to_vec(), item.entry)));
+        items.extend(page.items.into_iter().map(|item| (item.key, item.entry)));
         cursor = page.cursor;
         if cursor.is_none() {
             break;
@@ -179,7 +197,11 @@ fn walk(engine: &Engine, worker: &mut Worker, prefix: &[u8], limit: usize) -> Ve
 }
 
 fn key() -> impl Strategy<Value = Key<'static>> {
-    (0u8..12).prop_map(|n| Key::new(vec![b'k'; usize::from(n)]).unwrap())
+    (0usize..6, database()).prop_map(|(len, database)| Key::new(vec![b'k'; len]).unwrap().in_database(database))
+}
+
+fn database() -> impl Strategy<Value = Database> {
+    prop::sample::select(&[0, 0, 1, 15]).prop_map(|number| Database::new(number).unwrap())
 }
 
 fn condition() -> impl Strategy<Value = Condition> {
@@ -221,6 +243,7 @@ fn command() -> impl Strategy<Value = Command<'static>> {
         4 => (vec(delete(), 0..5), any::<bool>())
             .prop_map(|(deletes, require_all)| Command::MultiDelete { deletes, require_all }),
         1 => Just(Command::Clear),
+        1 => vec(database(), 0..4).prop_map(|databases| Command::ClearDatabases(databases.into_iter().collect())),
     ]
 }
 
@@ -241,11 +264,15 @@ proptest! {
             prop_assert_eq!(stats.totals.key_bytes, model.entries.keys().map(|key| key.len() as u64).sum::<u64>());
             let value_bytes = model.entries.values().map(|entry| entry.value.len() as u64).sum::<u64>();
             prop_assert_eq!(stats.totals.value_bytes, value_bytes);
+            prop_assert_eq!(stats.databases, model.totals());
         }
         for (prefix, limit) in [(&b""[..], 3), (b"kkkk", 1), (b"x", 10)] {
-            let expected: Vec<_> = model.entries.range(prefix.to_vec()..).filter(|(key, _)| key.starts_with(prefix))
-                .map(|(key, entry)| (key.clone(), entry.clone())).collect();
-            prop_assert_eq!(walk(&engine, &mut worker, prefix, limit), expected);
+            for database in Database::all() {
+                let expected: Vec<_> = model.entries.clone().into_iter()
+                    .filter(|(key, _)| key.database() == database && key.as_bytes().starts_with(prefix)).collect();
+                let prefix = Key::new(prefix).unwrap().in_database(database);
+                prop_assert_eq!(walk(&engine, &mut worker, &prefix, limit), expected);
+            }
         }
     }
 }

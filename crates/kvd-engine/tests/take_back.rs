@@ -10,8 +10,10 @@ use rand::{RngExt, SeedableRng};
 const KEYS: u64 = 12;
 const STORES: u64 = 600;
 
+/// Three numbers in a row have one name, in three databases.
 fn key(number: u64) -> Key<'static> {
-    Key::new(format!("k{number}").into_bytes()).unwrap()
+    let database = Database::new([0, 1, 15][number as usize % 3]).unwrap();
+    Key::new(format!("k{}", number / 3).into_bytes()).unwrap().in_database(database)
 }
 
 fn any_command(random: &mut StdRng) -> Command<'static> {
@@ -21,13 +23,14 @@ fn any_command(random: &mut StdRng) -> Command<'static> {
     };
     let (one, key) = (set(), set().key);
     match random.random_range(0..20) {
-        0 => Command::Clear,
+        0 => Command::ClearDatabases(Databases::ALL),
+        19 => Command::ClearDatabases(Databases::from(key.database()).with(one.key.database())),
         1..6 => Command::Delete(Delete::new(key)),
         6..9 => Command::MultiDelete {
             deletes: (0..KEYS / 2).map(|at| Delete::new(self::key(at))).collect(),
             require_all: false,
         },
-        9..12 => Command::MultiSet { sets: (0..KEYS / 3).map(|at| Set::new(self::key(at * 3), "many")).collect() },
+        9..12 => Command::MultiSet { sets: (0..KEYS / 3).map(|at| Set::new(self::key(at * 2), "many")).collect() },
         _ => Command::Set(one),
     }
 }
@@ -40,7 +43,14 @@ fn everything(engine: &Engine, worker: &mut Worker) -> Vec<String> {
     let at = |revision: u64| (0..KEYS).map(move |at| Command::GetAt { key: key(at), revision: Revision(revision) });
     let older: Vec<_> = revisions.flat_map(at).map(|command| engine.execute(worker, &command)).collect();
     let totals = engine.stats().totals;
-    let sizes = (totals.keys, totals.expiring, totals.key_bytes, totals.value_bytes, totals.record_bytes);
+    let sizes = (
+        totals.keys,
+        totals.expiring,
+        totals.key_bytes,
+        totals.value_bytes,
+        totals.record_bytes,
+        engine.stats().databases,
+    );
     // With history, how early a node goes that nobody needs depends on when it was looked at.
     let held = if engine.history_versions() > 0 { None } else { Some(totals.history_bytes) };
     let all = newest.into_iter().chain(older).map(|found| format!("{found:?}"));

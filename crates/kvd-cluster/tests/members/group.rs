@@ -9,7 +9,7 @@ use kvd_cluster::{Cluster, Peer, Settings, found, join};
 use kvd_engine::{Config, Engine, Schedule};
 use kvd_journal::{Disk, Error, Options, Policy};
 use kvd_testkit::disk::SimDisk;
-use kvd_types::{Command, Epoch, Key, Reply, Revision, Set};
+use kvd_types::{Command, Database, Epoch, Key, Reply, Revision, Set};
 
 use crate::network::{Network, address};
 use crate::time;
@@ -170,8 +170,11 @@ impl Group {
     }
 }
 
+/// `name@3` is a key of database 3.
 fn key(name: &str) -> Key<'static> {
-    Key::new(name.as_bytes().to_vec()).unwrap()
+    let (name, database) =
+        name.split_once('@').map_or((name, Database::ZERO), |(name, at)| (name, at.parse().unwrap()));
+    Key::new(name.as_bytes().to_vec()).unwrap().in_database(database)
 }
 
 /// Writes by a member, and waits until that is decided.

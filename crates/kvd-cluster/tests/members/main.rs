@@ -51,6 +51,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
     let leader = group.leader().await;
     let behind = [1, 2, 3].into_iter().find(|id| *id != leader).unwrap();
     group.stop(behind).await;
+    write(&group.running[&leader].engine, "key@1", "by snapshot").await.unwrap();
     for round in 0..3 {
         for number in 0..40 {
             write(&group.running[&leader].engine, "key", &format!("{round} {number}")).await.unwrap();
@@ -59,10 +60,13 @@ async fn a_member_far_behind_gets_a_snapshot() {
     }
     let names = group.names(leader);
     time::until("a log without its begin", async || (group.names(leader) != names).then_some(())).await;
+    write(&group.running[&leader].engine, "key@15", "by log").await.unwrap();
     let revision = write(&group.running[&leader].engine, "key", "newest").await.unwrap();
     group.start(behind).await;
     assert!(read(&group.running[&behind].engine, "key").is_none());
     time::until("another member's snapshot", async || (group.reopen().await > 0).then_some(())).await;
     group.settle().await;
-    assert_eq!(read_at(&group.running[&behind].engine, "key", revision).as_deref(), Some("newest"));
+    for (name, value) in [("key", "newest"), ("key@1", "by snapshot"), ("key@15", "by log")] {
+        assert_eq!(read_at(&group.running[&behind].engine, name, revision).as_deref(), Some(value));
+    }
 }

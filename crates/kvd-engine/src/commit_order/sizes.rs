@@ -59,3 +59,28 @@ impl Seq<'_> {
         (revision, keys - self.state.totals.keys)
     }
 }
+
+#[cfg(all(test, not(any(kvd_loom, kvd_shuttle))))]
+mod tests {
+    use kvd_types::{Command, Delete, Key, Set};
+
+    use super::*;
+    use crate::{Config, Engine};
+
+    #[test]
+    fn a_commit_is_refused_once_a_database_that_it_relies_on_has_changed() {
+        let engine = Engine::open(Config::default());
+        let (mut worker, mut other) = (engine.worker(), engine.worker());
+        let one = Database::new(1).unwrap();
+        let set = |database| Command::Set(Set::new(Key::empty().in_database(database), "v"));
+        for change in [set(one), set(one), Command::ClearDatabases(one.into())] {
+            worker.unchanged = Some((one.into(), engine.last()));
+            (0..2).for_each(|_| drop(engine.execute(&mut worker, &set(Database::ZERO)).unwrap()));
+            engine.execute(&mut other, &change).unwrap();
+            for refused in [set(Database::ZERO), Command::Delete(Delete::new(Key::new(b"absent").unwrap()))] {
+                assert_eq!(engine.execute(&mut worker, &refused), Err(Error::Conflict { keys: Vec::new() }));
+            }
+            assert_eq!(engine.parts().sequence.changed_at(one), engine.last());
+        }
+    }
+}

@@ -13,6 +13,7 @@ mod attempts;
 mod batch_transaction;
 mod clears;
 mod client;
+mod databases;
 mod durable;
 mod eviction;
 mod history;

@@ -5,6 +5,7 @@
 mod attempts;
 mod batch_transaction;
 mod cases;
+mod databases;
 mod interactive;
 mod model;
 mod room;

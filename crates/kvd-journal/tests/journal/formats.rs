@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kvd_journal::{
-    Batch, Commit, Content, Disk, Encoded, EntryCommit, History, Inspected, Jump, Options, Past, Policy, Purpose,
-    Recovery, SharedState, Version, What, Writer, entries_between, inspect,
+    Batch, Commit, Content, Disk, Encoded, Entry, EntryCommit, History, Inspected, Jump, Options, Past, Policy,
+    Purpose, Recovery, SharedState, Version, What, Writer, entries_between, inspect, salvage,
 };
 use kvd_testkit::disk::SimDisk;
-use kvd_types::{ContentType, Effect, Reason, Revision};
+use kvd_types::{ContentType, Database, Effect, Reason, Revision};
 
 use crate::support::{self, Commits, Store, delete, entry, key, options, put};
 
@@ -53,7 +53,7 @@ fn plain() -> SimDisk {
     for (key, version) in &store.replica.state {
         snapshot.add(&entry(key, version)).unwrap();
     }
-    store.commit(&[Effect::Clear(kvd_types::Database::ZERO)]);
+    store.commit(&[Effect::Clear(Database::ZERO)]);
     store.commit(&[put("last", "1")]);
     store.writer.sync().unwrap();
     snapshot.finish(store.last, store.writer.durable(), 1_700_000_001_000).unwrap();
@@ -271,4 +271,118 @@ fn format_3_opens() {
         (3, 2, "a round".to_owned(), vec![commit(2, put("a", "again")), commit(3, delete("a"))]),
     ];
     assert_eq!(found, expected);
+}
+
+/// Commits in other databases than 0.
+fn commits_in_databases() -> [Vec<Effect<'static>>; 3] {
+    let [one, last] = [1, 15].map(|number| Database::new(number).unwrap());
+    let put = |database| Effect::Put {
+        key: key("a").in_database(database),
+        value: "v".into(),
+        content_type: None,
+        expires_at_ms: None,
+    };
+    [
+        vec![put(one)],
+        vec![put(last), Effect::Delete { key: key("a").in_database(one), reason: Reason::Asked }],
+        vec![Effect::Clear(Database::ZERO), Effect::Clear(one)],
+    ]
+}
+
+fn recovery(disk: &SimDisk, format: u32) -> Recovery {
+    let recovery = Recovery::open(Arc::new(disk.clone()), options_of(3)).unwrap();
+    match format {
+        1 => recovery,
+        2 => recovery.keep_history(),
+        _ => recovery.replicate(),
+    }
+}
+
+/// Appends those commits to a directory of format 1, 2 or 3.
+fn append_in_databases(disk: &SimDisk, format: u32) -> Writer {
+    let mut writer = recovery(disk, format).load(&mut Commits::default()).unwrap().resume(1_700_000_003_000).unwrap();
+    for effects in commits_in_databases() {
+        let revision = Revision(writer.last().0 + 1);
+        let mut encoded = Encoded::at((format == 2).then_some(1_700_000_003_000), &effects).unwrap();
+        if format == 3 {
+            // As a follower gets it.
+            encoded = Encoded::parse(&Encoded::entry(b"a round", [(revision, &encoded)]).unwrap().to_bytes()).unwrap();
+        }
+        let reservation = writer.room().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
+        let term = if format == 3 { 2 } else { 0 };
+        writer.append(vec![Batch { revision, term, encoded, reservation }], 1_700_000_003_000).unwrap();
+    }
+    writer.sync().unwrap();
+    writer
+}
+
+/// Everything that databases add to format 1, 2 or 3. The snapshot has the first commit as a key, the others as its tail.
+fn with_databases(format: u32) -> SimDisk {
+    let disk = SimDisk::new();
+    let writer = append_in_databases(&disk, format);
+    let (snapshots, revision) = (writer.snapshots(), Revision(1));
+    let begun = match format {
+        1 => snapshots.begin(revision),
+        2 => snapshots.begin_with_history(revision),
+        _ => snapshots.begin_replicated(revision, false),
+    };
+    let mut snapshot = begun.unwrap();
+    let Effect::Put { key, value, content_type, expires_at_ms } = commits_in_databases()[0].remove(0) else {
+        panic!("a put comes first")
+    };
+    if format == 2 {
+        let version = Version { revision, time_ms: None, content: Content::Put { value, content_type, expires_at_ms } };
+        snapshot.add_history(&History { key, versions: vec![version], is_cut: false }).unwrap();
+    } else {
+        snapshot.add(&Entry { key, value, content_type, expires_at_ms, revision }).unwrap();
+    }
+    if format == 3 {
+        snapshot.set_shared(SharedState { revision: writer.last(), note: "one member".into() });
+    }
+    snapshot.finish(writer.last(), writer.durable(), 1_700_000_004_000).unwrap();
+    writer.close(1_700_000_005_000).unwrap();
+    disk
+}
+
+/// The effects of each commit that a start replays.
+fn replayed(disk: &SimDisk, format: u32) -> Vec<Vec<Effect<'static>>> {
+    let mut found = Commits::default();
+    recovery(disk, format).load(&mut found).unwrap();
+    found.commits.into_iter().map(|commit| commit.effects).collect()
+}
+
+/// The versions of the files whose names end so.
+fn versions(disk: &SimDisk, end: &str) -> Vec<u32> {
+    disk.names().iter().filter(|name| name.ends_with(end)).map(|name| u32::from(disk.bytes(name)[8])).collect()
+}
+
+#[test]
+fn formats_4_to_6_are_written_to_the_byte_and_open() {
+    for format in 1..=3 {
+        is_kept(format + 3, &with_databases(format));
+        let disk = fixtures(format + 3);
+        assert_eq!(versions(&disk, ""), [format + 3; 2]);
+        assert_eq!(replayed(&disk, format), commits_in_databases()[1..]);
+    }
+}
+
+#[test]
+fn an_older_directory_takes_other_databases_and_keeps_what_it_has() {
+    for format in 1..=3 {
+        let disk = fixtures(format);
+        let mut expected = replayed(&disk, format);
+        expected.extend(commits_in_databases());
+        drop(append_in_databases(&disk, format));
+        assert_eq!(versions(&disk, ".journal"), [format, format, format + 3]);
+        assert_eq!(replayed(&disk, format), expected);
+    }
+}
+
+#[test]
+fn a_salvaged_journal_keeps_its_databases_and_its_version() {
+    let (from, to) = (SimDisk::new(), SimDisk::new());
+    drop(append_in_databases(&from, 1));
+    salvage(&from, Arc::new(to.clone()), 7).unwrap();
+    assert_eq!(versions(&to, ""), [4]);
+    assert_eq!(replayed(&to, 1), commits_in_databases());
 }

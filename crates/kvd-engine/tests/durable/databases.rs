@@ -1,0 +1,213 @@
+//! Several databases on a disk that loses power, fails and fills up: every key comes back in its own database, and a commit over
+//! several comes back whole. A file with another database than 0 says so in its version; no other file changes.
+
+use std::collections::BTreeSet;
+
+use kvd_engine::{Config, Engine, SnapshotRun, Worker};
+use kvd_journal::{Error as JournalError, Policy, What, inspect};
+use kvd_testkit::crash::{self, Ended};
+use kvd_testkit::disk::{Geometry, SimDisk};
+use kvd_testkit::durability::{Oracle, State, Version};
+use kvd_testkit::sweep::sweep;
+use kvd_types::*;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::life::{open, open_with, options};
+
+const KEYS: u8 = 12;
+
+/// Three numbers in a row have one name, in three databases.
+fn key(number: u8) -> Key<'static> {
+    let database = Database::new([0, 1, 15][usize::from(number % 3)]).unwrap();
+    Key::new(vec![number / 3]).unwrap().in_database(database)
+}
+
+/// The oracle has one key space, in which a key is its number.
+fn effect(number: u8, value: Option<Vec<u8>>) -> Effect<'static> {
+    let key = Key::new(vec![number]).unwrap();
+    match value {
+        Some(value) => Effect::Put { key, value: value.into(), content_type: None, expires_at_ms: None },
+        None => Effect::Delete { key, reason: Reason::Asked },
+    }
+}
+
+/// What a store holds, for the oracle.
+fn state(engine: &Engine, worker: &mut Worker) -> State {
+    let (mut state, mut counts) = (State::new(), [0; Database::COUNT]);
+    for number in 0..KEYS {
+        let Ok(Reply::Got { entry, .. }) = engine.execute(worker, &Command::Get { key: key(number) }) else {
+            panic!("a get is not refused")
+        };
+        if let Some(Entry { value, revision, .. }) = entry {
+            state.insert(vec![number], Version { revision, value, content_type: None, expires_at_ms: None });
+            counts[key(number).database().index()] += 1;
+        }
+    }
+    assert_eq!(engine.stats().databases.map(|totals| totals.keys), counts);
+    state
+}
+
+/// A file that has another database than 0, and that an older kvd would not refuse by its version.
+fn unmarked_file(disk: &SimDisk) -> Option<String> {
+    let database = |effect: &Effect<'_>| match effect {
+        Effect::Put { key, .. } | Effect::Delete { key, .. } => key.database(),
+        Effect::Clear(database) => *database,
+    };
+    let names = disk.names().into_iter().filter(|name| name.ends_with(".journal") || name.ends_with(".snapshot"));
+    names.filter(|name| disk.bytes(name)[8] <= 3).find(|name| {
+        let mut found = BTreeSet::from([Database::ZERO]);
+        inspect(disk, name, &mut |part| match part.what {
+            What::Group { batches, .. } => found.extend(batches.iter().flat_map(|batch| &batch.effects).map(database)),
+            What::Entries(entries) => found.extend(entries.iter().map(|entry| entry.key.database())),
+            What::Histories(histories) => found.extend(histories.iter().map(|history| history.key.database())),
+            _ => {}
+        })
+        .unwrap();
+        found.len() > 1
+    })
+}
+
+#[derive(Clone)]
+struct Workload {
+    random: SmallRng,
+    policy: Policy,
+    geometry: Geometry,
+    history: usize,
+    steps: usize,
+}
+
+impl Workload {
+    /// A write, and what it does if it becomes a commit.
+    fn write(&mut self) -> (Command<'static>, Vec<Effect<'static>>) {
+        let random = &mut self.random;
+        let numbers: BTreeSet<u8> = (0..random.random_range(1..4)).map(|_| random.random_range(0..KEYS)).collect();
+        let numbers = numbers.iter().copied();
+        match random.random_range(0..6) {
+            0 => {
+                let databases: Databases = numbers.map(|number| key(number).database()).collect();
+                let cleared = (0..KEYS).filter(|number| databases.contains(key(*number).database()));
+                (Command::ClearDatabases(databases), cleared.map(|number| effect(number, None)).collect())
+            }
+            1 => {
+                let deletes = numbers.clone().map(key).map(Delete::new).collect();
+                (
+                    Command::MultiDelete { deletes, require_all: false },
+                    numbers.map(|number| effect(number, None)).collect(),
+                )
+            }
+            _ => {
+                let value = vec![random.random::<u8>(); random.random_range(0..400)];
+                let sets = numbers.clone().map(|number| Set::new(key(number), value.clone())).collect();
+                (Command::MultiSet { sets }, numbers.map(|number| effect(number, Some(value.clone()))).collect())
+            }
+        }
+    }
+}
+
+/// Begins a snapshot, walks one bucket of it, or ends it.
+fn go_on(engine: &Engine, worker: &mut Worker, run: Option<SnapshotRun>) -> Result<Option<SnapshotRun>, JournalError> {
+    let Some(mut run) = run else { return engine.begin_snapshot(worker) };
+    if run.advance(worker, 1)? { Ok(Some(run)) } else { run.finish(0).map(|_| None) }
+}
+
+impl crash::Workload for Workload {
+    type Oracle = Oracle;
+
+    fn new(seed: u64) -> Workload {
+        let mut random = SmallRng::seed_from_u64(seed);
+        let policy = [Policy::Always, Policy::Off][random.random_range(0..2)];
+        let (page, sector) = [(64, 16), (4096, 512)][random.random_range(0..2)];
+        let steps = random.random_range(5..30);
+        Workload { random, policy, geometry: Geometry { page, sector }, history: seed as usize % 2, steps }
+    }
+
+    fn geometry(&self) -> Geometry {
+        self.geometry
+    }
+
+    fn live(&mut self, disk: &SimDisk, oracle: &mut Oracle) -> Result<(), Ended> {
+        let ended = |error: JournalError| match error {
+            JournalError::DiskFull { .. } => Ended::Full,
+            _ if disk.is_dead() || disk.has_failed() => Ended::Dead,
+            error => Ended::Broken(error.to_string()),
+        };
+        if let Some(name) = unmarked_file(&disk.fork()) {
+            return Err(Ended::Broken(format!("{name} has an older version than its content")));
+        }
+        let config = Config { history: self.history, ..Config::default() };
+        let threads = [1, 1, 1, 3][self.random.random_range(0..4)];
+        // On a copy first: the oracle must know what a start has found, also if the power goes before that start ends.
+        let copy = disk.copy();
+        copy.set_capacity(u64::MAX);
+        let (engine, report) = open_with(config.clone(), &copy, options(self.policy), 0, threads).unwrap();
+        assert_eq!(report.snapshots_damaged, []);
+        oracle.recovered(report.last, &state(&engine, &mut engine.worker())).map_err(Ended::Broken)?;
+        if self.steps == 0 {
+            return Ok(());
+        }
+        let (engine, _) = open_with(config, disk, options(self.policy), 0, threads).map_err(ended)?;
+        let durability = || engine.durability().expect("it has a journal");
+        if durability().durable < engine.last() {
+            return Err(Ended::Full);
+        }
+        oracle.resumed(engine.last()).map_err(Ended::Broken)?;
+        let (mut worker, mut snapshot) = (engine.worker(), None);
+        for _ in 0..self.steps {
+            match self.random.random_range(0..20) {
+                _ if durability().is_full => return Err(Ended::Full),
+                0 => engine.rekey(&mut worker),
+                1..4 => engine.flush(0).map(drop).map_err(ended)?,
+                4..10 => snapshot = go_on(&engine, &mut worker, snapshot).map_err(ended)?,
+                _ => {
+                    let ((command, effects), before) = (self.write(), engine.last());
+                    match engine.execute(&mut worker, &command) {
+                        Ok(_) if engine.last() > before => oracle.tried(engine.last(), effects),
+                        Ok(_) | Err(Error::DiskFull { .. }) => {}
+                        Err(_) if disk.is_dead() || disk.has_failed() => return Err(Ended::Dead),
+                        Err(error) => return Err(Ended::Broken(error.to_string())),
+                    }
+                }
+            }
+            oracle.acknowledged(durability().durable);
+        }
+        Ok(())
+    }
+
+    fn idle(&self) -> Workload {
+        Workload { steps: 0, ..self.clone() }
+    }
+}
+
+#[test]
+fn all_databases_survive_every_crash() {
+    let told = sweep("images of several databases", "KVD_CRASH_IMAGES", 4_000, crash::workload::<Workload>);
+    println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
+}
+
+#[test]
+fn databases_that_were_never_written_leave_no_trace_in_the_files() {
+    let files = |commands: &[Command<'_>]| {
+        let disk = SimDisk::new();
+        let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
+        let mut worker = engine.worker();
+        let set = [Command::Set(Set::new(key(0), "v"))];
+        for command in set.iter().chain(commands).chain(&set) {
+            engine.execute(&mut worker, command).unwrap();
+        }
+        let mut run = engine.begin_snapshot(&mut worker).unwrap();
+        while run.is_some() {
+            run = go_on(&engine, &mut worker, run).unwrap();
+        }
+        disk.names().iter().map(|name| disk.bytes(name)).collect::<Vec<_>>()
+    };
+    let looks = [
+        Command::Get { key: key(1) },
+        Command::Delete(Delete::new(key(1))),
+        Command::Transfer(Transfer { from: key(1), to: key(2), replace: true, keep: false }),
+        Command::List(List { prefix: key(2), limit: 1, cursor: None, values: ListValues::Full }),
+        Command::ClearDatabases(key(1).database().into()),
+        Command::ClearDatabases(Databases::ALL),
+    ];
+    assert!(files(&looks) == files(&[Command::Clear]));
+}

@@ -1,0 +1,87 @@
+//! Commits over two databases beside a clear: each comes whole before it or whole after it. Knows nothing of roots.
+
+use kvd_engine::{Bug, Visibility};
+use kvd_types::{Command, Database, Databases, Key, OnFailure, Reply, Revision, Set, Transaction};
+
+use crate::client::{Client, key, open, spawn};
+use crate::run::{catches, passes};
+
+/// One name in two databases.
+fn both() -> [Key<'static>; 2] {
+    [0, 1].map(|number| key(1).in_database(Database::new(number).unwrap()))
+}
+
+fn commit(client: &mut Client, command: &Command<'_>) -> Revision {
+    client.engine.execute(&mut client.worker, command).unwrap();
+    client.worker.position().revision()
+}
+
+fn set(client: &mut Client, keys: [Key<'_>; 2]) -> Revision {
+    commit(client, &Command::MultiSet { sets: keys.map(|key| Set::new(key, "v")).to_vec() })
+}
+
+/// Which of the two keys are there, read under their locks or without.
+fn found(client: &mut Client, is_locked: bool) -> [bool; 2] {
+    let mut read = Command::MultiGet { keys: both().to_vec(), require_all: false };
+    if is_locked {
+        let (checks, commands) = (Vec::new(), vec![read]);
+        read = Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort });
+    }
+    let reply = match client.engine.execute(&mut client.worker, &read).unwrap() {
+        Reply::Transaction { mut replies, .. } => replies.remove(0).unwrap(),
+        reply => reply,
+    };
+    let Reply::MultiGot { entries, .. } = reply else { panic!("{reply:?} answers no multi-get") };
+    [entries[0].is_some(), entries[1].is_some()]
+}
+
+/// The writers name the keys in opposite orders.
+fn writers_beside_a_clear_of_the_second() {
+    let engine = open(Visibility::Immediate, 1);
+    let mut client = Client::new(&engine);
+    set(&mut client, both());
+    let [first, second] = both();
+    let clear = Command::ClearDatabases(second.database().into());
+    let writers = [both(), [second, first]].map(|keys| spawn(&engine, |client| set(client, keys)));
+    let cleared = commit(&mut client, &clear);
+    let is_back = writers.map(|writer| writer.join().unwrap()).iter().any(|written| *written > cleared);
+    assert_eq!(found(&mut client, false), [true, is_back]);
+    assert_eq!(engine.stats().databases[1].keys, u64::from(is_back));
+}
+
+fn the_first_write_beside_a_clear_of_all() {
+    let engine = open(Visibility::Immediate, 1);
+    let mut client = Client::new(&engine);
+    let writer = spawn(&engine, |client| set(client, both()));
+    let cleared = commit(&mut client, &Command::ClearDatabases(Databases::ALL));
+    let is_back = writer.join().unwrap() > cleared;
+    assert_eq!(found(&mut client, false), [is_back; 2]);
+}
+
+fn readers_beside_a_clear_of_all() {
+    let engine = open(Visibility::Immediate, 1);
+    let mut client = Client::new(&engine);
+    set(&mut client, both());
+    let readers = [false, true].map(|is_locked| spawn(&engine, move |client| found(client, is_locked)));
+    commit(&mut client, &Command::ClearDatabases(Databases::ALL));
+    for [first, second] in readers.map(|reader| reader.join().unwrap()) {
+        assert_eq!(first, second);
+    }
+}
+
+#[test]
+fn a_commit_over_two_databases_is_not_lost_in_a_cleared_one() {
+    passes(writers_beside_a_clear_of_the_second);
+    catches(Bug::OtherRootsNotChecked, writers_beside_a_clear_of_the_second);
+}
+
+#[test]
+fn a_clear_of_all_takes_a_database_that_just_got_its_first_key() {
+    passes(the_first_write_beside_a_clear_of_all);
+    catches(Bug::NewDatabaseNotCleared, the_first_write_beside_a_clear_of_all);
+}
+
+#[test]
+fn no_reader_sees_half_of_a_clear() {
+    passes(readers_beside_a_clear_of_all);
+}

@@ -1,0 +1,166 @@
+//! Keys of one name in several databases never meet: not in transactions, lists, history, the sweep or eviction. A commit over
+//! two databases is one commit, and waits for no other in a circle.
+
+use kvd_engine::{Config, Engine, MemoryPolicy};
+use kvd_types::*;
+
+fn database(number: u8) -> Database {
+    Database::new(number).unwrap()
+}
+
+fn key(number: u8, name: &str) -> Key<'static> {
+    Key::new(name.as_bytes().to_vec()).unwrap().in_database(database(number))
+}
+
+fn run(engine: &Engine, command: Command<'_>) -> Result<Reply, Error> {
+    engine.execute(&mut engine.worker(), &command)
+}
+
+fn set(engine: &Engine, key: Key<'_>, value: &str) {
+    run(engine, Command::Set(Set::new(key, value.to_owned()))).unwrap();
+}
+
+fn get(engine: &Engine, key: Key<'_>) -> Option<String> {
+    let mut value = None;
+    engine.get_many_in(&mut engine.worker(), key.database(), &[key.as_bytes()], |_, found| {
+        value = found.map(|found| String::from_utf8(found.value().to_vec()).unwrap());
+    });
+    value
+}
+
+fn transfer(from: u8, to: u8) -> Command<'static> {
+    Command::Transfer(Transfer { from: key(from, "k"), to: key(to, "k"), replace: false, keep: false })
+}
+
+#[test]
+fn a_key_that_moves_both_ways_is_always_in_one_database() {
+    let engine = &Engine::open(Config::default());
+    set(engine, key(1, "k"), "v");
+    run(engine, transfer(1, 2)).unwrap();
+    assert_eq!([1, 2].map(|number| get(engine, key(number, "k"))), [None, Some("v".into())]);
+    std::thread::scope(|scope| {
+        for (from, to) in [(1, 2), (2, 1)] {
+            scope.spawn(move || {
+                for _ in 0..2_000 {
+                    run(engine, transfer(from, to)).unwrap();
+                    let both = Command::MultiGet { keys: vec![key(from, "k"), key(to, "k")], require_all: false };
+                    let Ok(Reply::MultiGot { entries, .. }) = run(engine, both) else { panic!("it is refused") };
+                    assert_eq!(entries.iter().flatten().count(), 1);
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn an_update_is_in_conflict_only_with_the_database_that_it_has_read() {
+    for (cleared, is_conflict) in [(0, false), (1, true), (2, false)] {
+        let engine = Engine::open(Config::default());
+        let mut worker = engine.worker();
+        (0..3).for_each(|number| set(&engine, key(number, "k"), "old"));
+        let (view, mut update) = (engine.view().unwrap(), engine.update().unwrap());
+        update.set(Set::new(key(2, "k"), "own")).unwrap();
+        assert_eq!(update.get(&engine, &mut worker, &key(1, "k")).unwrap().unwrap().value, "old");
+        assert_eq!(update.get(&engine, &mut worker, &key(2, "k")).unwrap().unwrap().value, "own");
+        run(&engine, Command::ClearDatabases(database(cleared).into())).unwrap();
+        let conflict = is_conflict.then(|| Error::Conflict { keys: vec![key(1, "k")] });
+        assert_eq!(update.commit(&engine, &mut worker).err(), conflict);
+        for number in 0..3 {
+            assert_eq!(view.get(&engine, &mut worker, &key(number, "k")).unwrap().unwrap().value, "old");
+        }
+        assert!(engine.stats().totals.history_bytes > 0);
+        drop(view);
+        while engine.maintain(&mut worker) {}
+        assert_eq!(engine.stats().totals.history_bytes, 0, "what the view has kept goes in every database");
+    }
+}
+
+#[test]
+fn cursors_and_kept_names_serve_their_own_database_alone() {
+    let engine = Engine::open(Config::default());
+    for (number, name) in [(1, "a"), (1, "c"), (2, "a"), (2, "b/1"), (2, "c")] {
+        set(&engine, key(number, name), "v");
+    }
+    let cursor = Some(engine.cursor_in(&mut engine.worker(), database(1), 0));
+    let values = ListValues::Full;
+    let list = |number| run(&engine, Command::List(List { prefix: key(number, ""), limit: 9, cursor, values }));
+    assert!(matches!(list(1), Ok(Reply::Page(page)) if page.items.len() == 2));
+    assert_eq!(list(2), Err(Error::StaleCursor));
+    let sorted = |number, after, rest| {
+        let list = ListSorted { prefix: key(number, ""), delimiter: Some(key(0, "/")), after, rest, limit: 1, values };
+        let Ok(Reply::SortedPage(page)) = run(&engine, Command::ListSorted(list)) else { panic!("it is refused") };
+        page
+    };
+    let first = sorted(1, None, None);
+    assert_eq!(first.items[0].key, key(1, "a"));
+    assert_eq!(sorted(2, first.after.clone(), first.rest).prefixes, [key(2, "b/")]);
+    assert_eq!(sorted(1, first.after, first.rest).items[0].key, key(1, "c"));
+}
+
+#[test]
+fn a_clear_ends_the_history_of_its_own_database_alone() {
+    let engine = Engine::open(Config { history: 3, ..Config::default() });
+    for (number, value) in [(1, "one"), (2, "two"), (1, "new"), (2, "new")] {
+        set(&engine, key(number, "k"), value);
+    }
+    run(&engine, Command::ClearDatabases(database(2).into())).unwrap();
+    let to = Revision(2);
+    let back =
+        |number| run(&engine, Command::Rollback(Rollback { key: key(number, "k"), to, condition: Condition::Always }));
+    assert_eq!(back(0), Err(Error::NoVersion { revision: to }));
+    assert_eq!(back(2), Err(Error::VersionDropped { revision: to }));
+    back(1).unwrap();
+    assert_eq!(get(&engine, key(1, "k")).unwrap(), "one");
+}
+
+#[test]
+fn one_round_of_the_sweep_goes_through_every_database() {
+    let engine = Engine::open(Config { segment_buckets_max: 1, ..Config::default() });
+    let mut worker = engine.worker();
+    for (number, ttl) in [(0, Ttl::None), (3, Ttl::Ms(5)), (4, Ttl::Ms(50)), (15, Ttl::Ms(5))] {
+        for name in 0..50 {
+            run(&engine, Command::Set(Set { ttl, ..Set::new(key(number, &name.to_string()), "v") })).unwrap();
+        }
+    }
+    engine.rekey(&mut worker);
+    while engine.maintain(&mut worker) {}
+    engine.tick(10);
+    engine.sweep(&mut worker, 1);
+    while !engine.has_swept_all() {
+        engine.sweep(&mut worker, 1);
+    }
+    let left = [0, 3, 4, 15].map(|number| engine.stats().databases[number]).map(|left| (left.keys, left.expires));
+    assert_eq!(left, [(50, 0), (0, 0), (50, 50), (0, 0)]);
+}
+
+#[test]
+fn eviction_takes_unused_keys_of_any_database_and_spares_a_small_busy_one() {
+    const MAX: u64 = 1 << 20;
+    let engine =
+        Engine::open(Config { memory_bytes_max: MAX, memory_policy: MemoryPolicy::Evict, ..Config::default() });
+    let value = "v".repeat(1_000);
+    set(&engine, key(2, "busy"), &value);
+    for (number, count) in [(1, 800), (9, 4_000)] {
+        for name in 0..count {
+            set(&engine, key(number, &name.to_string()), &value);
+            assert!(get(&engine, key(2, "busy")).is_some());
+            // As a server does: it fits the counts of uses to the number of keys.
+            engine.maintain(&mut engine.worker());
+        }
+    }
+    let stats = engine.stats();
+    assert!(stats.totals.memory_bytes() <= MAX, "{stats:?}");
+    assert!(stats.databases[1].keys < 80 && stats.databases[9].keys > 700, "{stats:?}");
+}
+
+#[test]
+fn while_other_databases_are_refused_nothing_of_a_commit_happens() {
+    let engine = Engine::open(Config::default());
+    engine.allow_databases(false);
+    set(&engine, key(0, "k"), "v");
+    assert_eq!(run(&engine, transfer(0, 1)), Err(Error::OlderMember));
+    assert_eq!(run(&engine, Command::Set(Set::new(key(1, "k"), "v"))), Err(Error::OlderMember));
+    assert_eq!(get(&engine, key(1, "k")), None);
+    let cleared = run(&engine, Command::ClearDatabases(Databases::ALL));
+    assert_eq!(cleared, Ok(Reply::Cleared { revision: Revision(2), deleted: 1 }));
+}
