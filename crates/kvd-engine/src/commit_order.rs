@@ -72,7 +72,8 @@ struct State {
     sealed: u64,
     /// The sum of `databases`.
     totals: Totals,
-    databases: [Totals; Database::COUNT],
+    /// Boxed, so that the rest of what a commit touches lies together.
+    databases: Box<[Totals; Database::COUNT]>,
     /// No later commit has changed the database.
     changed_at: [Revision; Database::COUNT],
     /// By revision, which only grows: new ones come at the end.

@@ -35,7 +35,7 @@ impl Seq<'_> {
 
     /// Sizes of each database.
     pub(crate) fn databases(&self) -> [Totals; Database::COUNT] {
-        self.state.databases
+        *self.state.databases
     }
 
     /// # Errors
