@@ -205,6 +205,10 @@ impl World {
                     brings
                 };
                 let brought = writes.iter().map(&mut brings).sum();
+                // An expired key that is set and deleted again is not changed: it stays until the sweep.
+                for (key, expired) in self.model.stored.iter().filter(|(key, _)| self.model.alive(**key).is_none()) {
+                    model.stored.entry(*key).or_insert_with(|| expired.clone());
+                }
                 self.execute(&Command::Transaction(transaction), brought, |now| *now = model);
             }
             Step::MultiSet(items) => {
