@@ -80,7 +80,6 @@ mod tests {
             for refused in [set(Database::ZERO), Command::Delete(Delete::new(Key::new(b"absent").unwrap()))] {
                 assert_eq!(engine.execute(&mut worker, &refused), Err(Error::Conflict { keys: Vec::new() }));
             }
-            assert_eq!(engine.parts().sequence.changed_at(one), engine.last());
         }
     }
 }

@@ -32,7 +32,7 @@ proptest! {
             prop_assert_eq!(encoded.note(), &note);
             prop_assert_eq!(encoded.commits(), commits.clone());
         }
-        let has_clear = commits.iter().any(|commit| commit.effects.contains(&Effect::Clear(kvd_types::Database::ZERO)));
+        let has_clear = commits.iter().flat_map(|commit| &commit.effects).any(|effect| matches!(effect, Effect::Clear(_)));
         prop_assert_eq!(RawBatch::next(&mut &bytes[..]).unwrap().unwrap().has_clear(), has_clear);
     }
 
