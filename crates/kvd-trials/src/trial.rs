@@ -16,7 +16,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::Faults;
 use crate::clients::writes::Written;
-use crate::clients::{Ground, conditions, expiry, registers, transactions, writes};
+use crate::clients::{Ground, conditions, expiry, registers, scripts, transactions, writes};
 use crate::faults::Group;
 use crate::lab::Lab;
 use crate::summary::{self, Part};
@@ -32,6 +32,8 @@ pub(crate) struct Outcome {
     pub(crate) faults: Vec<String>,
     pub(crate) acknowledged: u64,
     pub(crate) unknown: u64,
+    /// Acknowledged by scripts: counts, and writes under the lock.
+    pub(crate) scripted: (usize, usize),
     /// In which no write was answered.
     pub(crate) longest_pause: Duration,
 }
@@ -65,9 +67,11 @@ pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
         let (outcome, flaw) = one(&group, seed);
         let (faults, pause) = (outcome.faults.join(", "), outcome.longest_pause.as_secs_f32());
         let (acknowledged, unknown) = (outcome.acknowledged, outcome.unknown);
+        let (counts, locks) = outcome.scripted;
         let end = flaw.as_deref().unwrap_or("all is right");
         anstream::println!(
-            "seed {seed}: {faults}; {acknowledged} writes, {unknown} unknown, no answer for {pause:.1} s: {end}"
+            "seed {seed}: {faults}; {acknowledged} writes, {unknown} unknown, {counts} counts, {locks} locks, \
+             no answer for {pause:.1} s: {end}"
         );
         part.runs += 1;
         part.acknowledged += acknowledged;
@@ -98,7 +102,7 @@ pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
 /// One run. Returns what was wrong, if anything.
 fn one(group: &Group, seed: u64) -> (Outcome, Option<String>) {
     let mut random = SmallRng::seed_from_u64(seed);
-    during(group, seed, |group, outcome| {
+    during(group, seed, group.which == Which::Kvd, |group, outcome| {
         for _ in 0..random.random_range(1..4) {
             outcome.faults.push(group.fail(&mut random));
             pass(Duration::from_millis(random.random_range(0..800)));
@@ -107,7 +111,12 @@ fn one(group: &Group, seed: u64) -> (Outcome, Option<String>) {
 }
 
 /// Has clients ask while something happens to the members. Returns what was wrong, if anything.
-pub(crate) fn during(group: &Group, seed: u64, happen: impl FnOnce(&Group, &mut Outcome)) -> (Outcome, Option<String>) {
+pub(crate) fn during(
+    group: &Group,
+    seed: u64,
+    has_scripts: bool,
+    happen: impl FnOnce(&Group, &mut Outcome),
+) -> (Outcome, Option<String>) {
     let ground = Ground {
         which: group.which,
         addresses: group.lab.machines.iter().map(|machine| machine.address()).collect(),
@@ -136,6 +145,8 @@ pub(crate) fn during(group: &Group, seed: u64, happen: impl FnOnce(&Group, &mut 
         let conditional: Vec<_> = own(3).map(|id| scope.spawn(move || conditions::ask(ground, id))).collect();
         let several: Vec<_> = own(4).map(|id| scope.spawn(move || transactions::ask(ground, id))).collect();
         let expiring: Vec<_> = own(5).map(|id| scope.spawn(move || expiry::ask(ground, id))).collect();
+        let scripting: Vec<_> =
+            ids(6).filter(|_| has_scripts).map(|id| scope.spawn(move || scripts::ask(ground, id))).collect();
         let watching = is_kvd.then(|| scope.spawn(move || conditions::watch(ground, from)));
 
         pass(Duration::from_millis(500));
@@ -165,6 +176,10 @@ pub(crate) fn during(group: &Group, seed: u64, happen: impl FnOnce(&Group, &mut 
             }
             let told = watching.join().expect("as above");
             checks.push(told.and_then(|told| conditions::check(ground, &told, &conditional)));
+        }
+        if has_scripts {
+            let told = scripting.into_iter().map(|client| client.join().expect("as above")).collect();
+            checks.push(scripts::check(ground, told).map(|scripted| outcome.scripted = scripted));
         }
         checks.push(linearizable::check(&history).map_err(|violation| violation.to_string()));
         checks.push(linearizable::check(&conditional).map_err(|violation| violation.to_string()));

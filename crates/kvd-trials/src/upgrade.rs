@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::{bail, ensure};
 use kvd_testkit::Network;
 
+use crate::clients::scripts;
 use crate::faults::Group;
 use crate::lab::Lab;
 use crate::summary;
@@ -32,8 +33,9 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     let mut acknowledged = 0;
     for (seed, version) in later.iter().enumerate() {
         let is_last = seed + 1 == later.len();
+        let has_scripts = scripts::are_known(group.lab.machines[0].address()).map_err(anyhow::Error::msg)?;
         group.bin_dir.clone_from(version);
-        let (outcome, flaw) = during(&group, seed as u64, |group, outcome| {
+        let (outcome, flaw) = during(&group, seed as u64, has_scripts, |group, outcome| {
             // Those that follow first: the one that leads hands over before it stops.
             let leader = group.leader();
             let order = (0..3).filter(|at| Some(*at) != leader).chain(leader);
@@ -55,7 +57,12 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         }
         acknowledged += outcome.acknowledged;
         let pause = outcome.longest_pause.as_secs_f32();
-        anstream::println!("{}: {} writes, no answer for {pause:.1} s", version.display(), outcome.acknowledged);
+        let (counts, locks) = outcome.scripted;
+        anstream::println!(
+            "{}: {} writes, {counts} counts, {locks} locks, no answer for {pause:.1} s",
+            version.display(),
+            outcome.acknowledged
+        );
     }
     if let Some(text) = &options.logs {
         ensure!(group.logs(text), "no member has logged {text:?}");

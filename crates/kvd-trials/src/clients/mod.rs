@@ -7,10 +7,13 @@
 //! | `conditions` | the same by REST, with conditions and deletes | linearizable; a watch tells each commit once, in order |
 //! | `transactions` | read and write several keys at once | strictly serializable |
 //! | `expiry` | set keys for some seconds | they go in time, and don't come back |
+//! | `scripts` | count, and take a lock, by scripts | one holder at a time; no number is lost or given twice (`counts`) |
 
 pub(crate) mod conditions;
+mod counts;
 pub(crate) mod expiry;
 pub(crate) mod registers;
+pub(crate) mod scripts;
 pub(crate) mod transactions;
 pub(crate) mod writes;
 

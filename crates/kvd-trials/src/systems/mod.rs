@@ -1,7 +1,7 @@
 //! What is tried: how a member is started on a machine, and what clients say to it.
 
 mod etcd;
-mod resp;
+pub(crate) mod resp;
 
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -18,21 +18,49 @@ const NOTHING_DONE: [&str; 7] =
 /// A client of one server.
 pub(crate) struct Resp {
     address: SocketAddr,
+    database: u8,
     connection: Option<BufReader<TcpStream>>,
+}
+
+/// A script that returns a number.
+pub(crate) struct Script {
+    pub(crate) text: &'static str,
+    /// What SCRIPT LOAD answers to the text.
+    pub(crate) sha1: &'static str,
 }
 
 /// An answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// OK, or a number.
+    /// OK.
     Done,
+    Number(i64),
     Value(Option<String>),
     Error(String),
 }
 
 impl Resp {
     pub(crate) fn new(address: SocketAddr) -> Resp {
-        Resp { address, connection: None }
+        Resp { address, database: 0, connection: None }
+    }
+
+    pub(crate) fn in_database(self, database: u8) -> Resp {
+        Resp { database, connection: None, ..self }
+    }
+
+    /// Runs a script as libraries do: by its digest, and by its text if the server does not know the digest.
+    pub(crate) fn eval(&mut self, script: &Script, keys: &[&str], arguments: &[&str]) -> Result<i64, Failure> {
+        let count = keys.len().to_string();
+        let mut ask = |name, script| self.ask(&[[&[name, script, count.as_str()], keys, arguments].concat()]).remove(0);
+        let answer = match ask("EVALSHA", script.sha1)? {
+            Answer::Error(text) if text.starts_with("NOSCRIPT") => ask("EVAL", script.text)?,
+            answer => answer,
+        };
+        match answer {
+            Answer::Number(number) => Ok(number),
+            Answer::Error(text) => Err(failure(text)),
+            other => panic!("a script that returns a number was answered with {other:?}"),
+        }
     }
 
     fn open(&mut self) -> io::Result<&mut BufReader<TcpStream>> {
@@ -41,7 +69,14 @@ impl Resp {
             stream.set_nodelay(true)?;
             stream.set_read_timeout(Some(TIMEOUT))?;
             stream.set_write_timeout(Some(TIMEOUT))?;
-            self.connection = Some(BufReader::new(stream));
+            let mut connection = BufReader::new(stream);
+            if self.database != 0 {
+                connection.get_mut().write_all(format!("SELECT {}\r\n", self.database).as_bytes())?;
+                if let Answer::Error(text) = read(&mut connection)? {
+                    return Err(io::Error::other(text));
+                }
+            }
+            self.connection = Some(connection);
         }
         Ok(self.connection.as_mut().expect("it was just opened"))
     }
@@ -78,7 +113,8 @@ fn read(connection: &mut BufReader<TcpStream>) -> io::Result<Answer> {
     }
     let rest = line.trim_end().get(1..).unwrap_or_default();
     match line.as_bytes()[0] {
-        b'+' | b':' => Ok(Answer::Done),
+        b'+' => Ok(Answer::Done),
+        b':' => rest.parse().map(Answer::Number).map_err(io::Error::other),
         b'-' => Ok(Answer::Error(rest.to_owned())),
         b'$' if rest == "-1" => Ok(Answer::Value(None)),
         b'$' => {
@@ -107,7 +143,7 @@ impl Client for Resp {
         let done = |answer| match answer? {
             Answer::Done => Ok(()),
             Answer::Error(text) => Err(failure(text)),
-            Answer::Value(_) => Err(Failure::Unknown("a value".to_owned())),
+            Answer::Value(_) | Answer::Number(_) => Err(Failure::Unknown("a value".to_owned())),
         };
         answers.into_iter().map(done).collect()
     }
@@ -116,7 +152,7 @@ impl Client for Resp {
         match self.ask(&[vec!["GET", key]]).remove(0)? {
             Answer::Value(value) => Ok(value),
             Answer::Error(text) => Err(Failure::Refused(text)),
-            Answer::Done => Err(Failure::Refused("no value".to_owned())),
+            Answer::Done | Answer::Number(_) => Err(Failure::Refused("no value".to_owned())),
         }
     }
 }

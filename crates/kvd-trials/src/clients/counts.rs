@@ -1,0 +1,63 @@
+//! Whether the numbers that a counter gave out fit together. Judges by the order of events alone, never by time.
+
+/// A number, with the ticks of the logical clock before its request and after its answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Count {
+    pub(crate) number: i64,
+    pub(crate) asked: u64,
+    pub(crate) answered: u64,
+}
+
+/// What clients were told by a counter that starts at 1.
+#[derive(Default)]
+pub(crate) struct Counts {
+    pub(crate) given: Vec<Count>,
+    /// Requests that may have taken a number.
+    pub(crate) unknown: usize,
+}
+
+impl Counts {
+    pub(crate) fn add(&mut self, other: Counts) {
+        self.given.extend(other.given);
+        self.unknown += other.unknown;
+    }
+
+    /// A lost count shows as a number that comes twice or too late. A request that ran twice shows as a number that is too high.
+    pub(crate) fn check(mut self, name: &str) -> Result<(), String> {
+        self.given.sort_by_key(|count| count.number);
+        let requests = (self.given.len() + self.unknown) as i64;
+        let (mut previous, mut last_asked) = (0, 0);
+        for Count { number, asked, answered } in self.given {
+            if !(1..=requests).contains(&number) {
+                return Err(format!("{name} gave {number} after {requests} requests"));
+            }
+            if number == previous {
+                return Err(format!("{name} gave {number} twice"));
+            }
+            if answered < last_asked {
+                return Err(format!("{name} went back after {number}"));
+            }
+            (previous, last_asked) = (number, last_asked.max(asked));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_and_repeated_counts_are_found_and_unknown_outcomes_are_allowed() {
+        for (given, unknown, flaw) in [
+            ([(2, 1, 3), (1, 2, 4)], 0, None),
+            ([(1, 1, 2), (3, 3, 4)], 1, None),
+            ([(1, 1, 2), (3, 3, 4)], 0, Some("it gave 3 after 2 requests")),
+            ([(1, 1, 3), (1, 2, 4)], 9, Some("it gave 1 twice")),
+            ([(5, 1, 2), (4, 3, 4)], 9, Some("it went back after 5")),
+        ] {
+            let given = given.map(|(number, asked, answered)| Count { number, asked, answered }).to_vec();
+            assert_eq!(Counts { given, unknown }.check("it").err().as_deref(), flaw);
+        }
+    }
+}

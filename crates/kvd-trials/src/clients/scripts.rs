@@ -1,0 +1,147 @@
+//! A counter in database 1 and a lock in database 0, both made of scripts, at any member.
+//!
+//! The lock gives out fencing tokens and guards a sum, which its holder reads with one request and writes with another. A slow
+//! holder loses its lease and writes nothing, which is no flaw.
+
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+
+use super::counts::{Count, Counts};
+use super::{Ground, unique};
+use crate::systems::resp::{Resp, Script};
+use crate::systems::{Client as _, Failure};
+
+/// Reads and writes in two commands, so that only the script makes them atomic.
+const COUNT: Script = Script {
+    text: "local count = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], count) return count",
+    sha1: "5572d0fdaaba7cc3cb77ec3ea4d034c1d46704a8",
+};
+
+/// Returns the fencing token, or 0 if another client has the lock.
+const ACQUIRE: Script = Script {
+    text: "return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', 1000) and redis.call('incr', KEYS[2]) or 0",
+    sha1: "1cda3091b18570c1dacd00124915816bb2b66f5f",
+};
+
+/// Writes the sum and returns the newest fencing token, or returns 0 if the lease is over.
+const RELEASE: Script = Script {
+    text: "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
+           redis.call('set', KEYS[3], ARGV[2]) redis.call('del', KEYS[1]) return tonumber(redis.call('get', KEYS[2]))",
+    sha1: "7fea0f1f64689a11fdde6b6d908ada26665d7920",
+};
+
+/// How long a mended, idle cluster may take to count once and to grant the lock once.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// What clients were told.
+#[derive(Default)]
+pub(crate) struct Told {
+    counter: Counts,
+    tokens: Counts,
+    sums: Counts,
+    /// The token of a holder, and another one that was the newest while it held the lock.
+    overlap: Option<(i64, i64)>,
+    last_failure: Option<Failure>,
+}
+
+fn connect(address: Ipv4Addr, database: u8) -> Resp {
+    Resp::new((address, 6679).into()).in_database(database)
+}
+
+/// Whether the version of this member knows scripts.
+pub(crate) fn are_known(address: Ipv4Addr) -> Result<bool, String> {
+    match connect(address, 1).get("probe") {
+        Ok(_) => Ok(true),
+        // Scripts and databases came in the same version.
+        Err(Failure::Refused(text)) if text.contains("DB index is out of range") => Ok(false),
+        Err(failure) => Err(format!("{address} does not answer: {failure:?}")),
+    }
+}
+
+/// Counts and locks until the run is over.
+pub(crate) fn ask(ground: &Ground, id: u32) -> Told {
+    ask_until(ground, id, |_| ground.is_over())
+}
+
+fn ask_until(ground: &Ground, id: u32, is_done: impl Fn(&Told) -> bool) -> Told {
+    let mut random = SmallRng::seed_from_u64(id.into());
+    let mut any = |database| connect(ground.any(&mut random), database);
+    let (mut counting, mut locking) = (any(1), any(0));
+    let (mut told, mut round) = (Told::default(), 0);
+    while !is_done(&told) {
+        round += 1;
+        if let Err(failure) = count(ground, &mut counting, &mut told.counter) {
+            (counting, told.last_failure) = (any(1), Some(failure));
+        }
+        if let Err(failure) = add_under_lock(ground, &mut locking, &unique(id, round).to_string(), &mut told) {
+            (locking, told.last_failure) = (any(0), Some(failure));
+        }
+        ground.pause();
+    }
+    told
+}
+
+/// Sends a request that may take a number, and notes its outcome.
+fn take(
+    ground: &Ground,
+    counts: &mut Counts,
+    request: impl FnOnce() -> Result<Option<i64>, Failure>,
+) -> Result<Option<i64>, Failure> {
+    let asked = ground.clock.tick();
+    let outcome = request();
+    match outcome {
+        Ok(Some(number)) => counts.given.push(Count { number, asked, answered: ground.clock.tick() }),
+        Err(Failure::Unknown(_)) => counts.unknown += 1,
+        Ok(None) | Err(Failure::Refused(_)) => {}
+    }
+    outcome
+}
+
+fn count(ground: &Ground, client: &mut Resp, counts: &mut Counts) -> Result<(), Failure> {
+    let key = format!("{}s/counter", ground.prefix);
+    take(ground, counts, || client.eval(&COUNT, &[&key], &[]).map(Some)).map(drop)
+}
+
+fn add_under_lock(ground: &Ground, client: &mut Resp, owner: &str, told: &mut Told) -> Result<(), Failure> {
+    let names = ["lock", "token", "sum"].map(|name| format!("{}s/{name}", ground.prefix));
+    let keys = names.each_ref().map(String::as_str);
+    let acquire = || client.eval(&ACQUIRE, &keys[..2], &[owner]).map(|token| (token != 0).then_some(token));
+    let Some(token) = take(ground, &mut told.tokens, acquire)? else { return Ok(()) };
+    let sum = client.get(keys[2])?.map_or(0, |sum| sum.parse::<i64>().expect("only holders write there")) + 1;
+    let release = || {
+        let newest = client.eval(&RELEASE, &keys, &[owner, &sum.to_string()])?;
+        if newest != 0 && newest != token {
+            told.overlap = Some((token, newest));
+        }
+        Ok((newest != 0).then_some(sum))
+    };
+    take(ground, &mut told.sums, release).map(drop)
+}
+
+/// Checks what the clients were told. Returns how many counts and how many writes under the lock were acknowledged.
+pub(crate) fn check(ground: &Ground, clients: Vec<Told>) -> Result<(usize, usize), String> {
+    // One more client shows a loss of the last counts. It also fails a run in which no script ever worked.
+    let begun = Instant::now();
+    let has_both = |told: &Told| !told.counter.given.is_empty() && !told.sums.given.is_empty();
+    let mut all = ask_until(ground, 0, |told| has_both(told) || begun.elapsed() > PATIENCE);
+    if !has_both(&all) {
+        return Err(format!("the counter or the lock does not work after all was mended: {:?}", all.last_failure));
+    }
+    for told in clients {
+        all.counter.add(told.counter);
+        all.tokens.add(told.tokens);
+        all.sums.add(told.sums);
+        all.overlap = all.overlap.or(told.overlap);
+    }
+    if let Some((token, newest)) = all.overlap {
+        return Err(format!("the holder of token {token} wrote while the lock's newest token was {newest}"));
+    }
+    let acknowledged = (all.counter.given.len(), all.sums.given.len());
+    all.counter.check("the counter")?;
+    all.tokens.check("the lock's counter of tokens")?;
+    all.sums.check("the sum under the lock")?;
+    Ok(acknowledged)
+}
