@@ -1,6 +1,6 @@
 //! `cargo xtask test-clients`: the clients that people use with Redis, against the real server. redis-cli and redis-py run
-//! scripted sessions, redis-benchmark its tests, in RESP2 and RESP3, then some of them over TLS; none may see an error. Installs
-//! what is missing.
+//! scripted sessions, redis-benchmark its tests, in RESP2 and RESP3, then some of them over TLS; none may see an error. A lock,
+//! a limiter and a subscriber of three libraries must work. Installs what is missing.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -14,7 +14,9 @@ use serde::Deserialize;
 use crate::packages;
 
 /// The newest protocol needs a client that speaks it, which Debian's package does not.
-const REDIS_PY: &str = "redis>=5,<9";
+const PACKAGES: [&str; 3] = ["redis>=5,<9", "limits==5.8.0", "coredis==5.7.0"];
+
+const LIBRARIES: &str = "crates/kvd/tests/clients/three_libraries.py";
 
 const SESSIONS: &str = "crates/kvd/tests/clients/redis_py.py";
 
@@ -55,6 +57,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     redis_cli(&server)?;
     let url = format!("redis://127.0.0.1:{}", server.port());
     finished(Command::new(&python).args(["-W", "ignore", SESSIONS, &url]), "redis-py")?;
+    finished(Command::new(&python).args(["-W", "ignore", LIBRARIES, &url]), LIBRARIES)?;
     for more in [&["-P", "1"][..], &["-P", "16"], &["-P", "64", "-r", "10000", "-3"], &["-c", "200", "-d", "4096"]] {
         redis_benchmark(&server, more)?;
     }
@@ -64,19 +67,19 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A Python that has redis-py.
+/// A Python that has the libraries.
 fn python(work: &Path) -> anyhow::Result<PathBuf> {
     let environment = work.join("python");
     let python = environment.join("bin/python");
     let has_client = |python: &Path| {
         let asked = Command::new(python)
-            .args(["-c", "import redis; assert int(redis.__version__.split('.')[0]) >= 5"])
+            .args(["-c", "import coredis, limits, redis; assert int(redis.__version__.split('.')[0]) >= 5"])
             .output();
         asked.is_ok_and(|output| output.status.success())
     };
     if !has_client(&python) {
         finished(Command::new("python3").args(["-m", "venv"]).arg(&environment), "python3 -m venv")?;
-        finished(Command::new(&python).args(["-m", "pip", "install", "--quiet", REDIS_PY]), "pip")?;
+        finished(Command::new(&python).args(["-m", "pip", "install", "--quiet"]).args(PACKAGES), "pip")?;
     }
     Ok(python)
 }

@@ -149,7 +149,7 @@ def server(r):
     for field in ("redis_version", "used_memory", "connected_clients", "role", "uptime_in_seconds", "keyspace_hits"):
         assert field in info, f"INFO lacks {field}"
     assert info["db0"]["keys"] == r.dbsize()
-    expect(r.config_get("databases"), {"databases": "1"})
+    expect(r.config_get("databases"), {"databases": "16"})
     expect(r.config_set("maxmemory", 0), True)
     expect(r.client_setname("me"), True)
     assert r.client_getname() in ("me", b"me")
@@ -160,8 +160,9 @@ def server(r):
     assert abs(r.time()[0] - time.time()) < 100
     expect(r.save(), True)
     assert abs(r.lastsave().timestamp() - time.time()) < 100
-    raises(redis.ResponseError, "unknown command", r.execute_command, "HSET", "h", "f", "v")
-    raises(redis.ResponseError, "DB index is out of range", r.execute_command, "SELECT", 7)
+    raises(redis.ResponseError, "unknown command", r.execute_command, "NOSUCH")
+    raises(redis.ResponseError, "kvd has no hashes", r.hset, "h", "f", "v")
+    raises(redis.ResponseError, "DB index is out of range", r.execute_command, "SELECT", 16)
 
 
 def main():
