@@ -18,7 +18,7 @@ FISH := share/fish/vendor_completions.d
 SHARED := bin lib/systemd/system lib/sysusers.d share/man/man1 $(BASH) $(ZSH) $(FISH)
 
 .DEFAULT_GOAL := build
-.PHONY: build run stop test test-clients test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-compare bench-cluster cluster-faults cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
+.PHONY: build run stop test test-clients test-libraries test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-compare bench-redis bench-cluster cluster-faults cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
 
 build: ## Build kvd and kvcli for use
 	$(CARGO) build --release --locked -p kvd -p kvcli
@@ -58,9 +58,13 @@ test: ## Run all tests; needs nothing but cargo
 	$(CARGO) test --locked --workspace --doc
 
 # Not part of `make test`, which needs nothing but cargo. It builds the same programs, so after `make test` nothing is left to build.
-test-clients: ## Run redis-cli, redis-py, redis-benchmark, curl and openssl against the server; installs what is missing
+test-clients: ## Run redis-cli, redis-py, a lock, a limiter, a subscriber, redis-benchmark, curl and openssl against the server; installs what is missing
 	$(CARGO) build --locked --workspace --bins
 	$(CARGO) --locked xtask test-clients --bin-dir $(TARGET_DIR)/debug
+
+test-libraries: has-python3 ## Compare libraries' tests on kvd and redis-server, all or SUITE=NAME; installs them; takes some 6 minutes
+	$(CARGO) build --locked --workspace --bins
+	python3 -B crates/kvd/tests/clients/libraries/run.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-libraries $(SUITE)
 
 test-browser: ## Have a page of another site try to reach the server, in Chromium, which must be installed
 	@command -v chromium >/dev/null || { echo "make test-browser needs chromium: apt-get install chromium"; exit 1; }
@@ -166,6 +170,10 @@ bench-alloc: ## Compare allocators, in memory and speed; takes 15 minutes and a 
 
 bench-compare: build ## Compare the server with redis-server, memcached and fasthttp; installs them and wrk from Debian's packages; takes some 20 minutes, 4 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- compare --bin-dir $(BIN)
+
+# BIN_DIR names binaries that are built already. OLDER names an older kvd, which takes part in GET.
+bench-redis: has-python3 has-redis-server $(if $(BIN_DIR),,build) ## Compare scripts, bits, messages and GET with redis-server; takes 3 minutes and a quiet machine
+	python3 bench/beside_redis.py --bin-dir $(or $(BIN_DIR),$(BIN)) $(if $(OLDER),--older $(OLDER))
 
 budgets: build ## Check the sizes of kvd and kvcli, and how fast kvcli starts; its time wants a quiet machine
 	$(CARGO) --locked xtask budgets --bin-dir $(BIN)

@@ -1,0 +1,115 @@
+"""Installs libraries and their tests below one directory, through the ordinary clients of their registries."""
+
+import functools
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+
+
+def output(*command, **options):
+    done = subprocess.run(command, capture_output=True, text=True, **options)
+    if done.returncode != 0:
+        sys.exit(f"error: {' '.join(map(str, command))} failed:\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def debian(package, *probe):
+    """Installs a package unless the command `probe` succeeds."""
+    if shutil.which(probe[0]) and subprocess.run(probe, capture_output=True).returncode == 0:
+        return
+    command = f"apt-get update && apt-get install --yes --no-install-recommends {package}"
+    if os.geteuid() != 0:
+        sys.exit(f"error: {package} is missing; as root: {command}")
+    print(f"installing: {command}", flush=True)
+    output("sh", "-c", command)
+
+
+def once(directory, wanted, fill):
+    """Fills an empty directory, unless an earlier run has completely filled it with what is `wanted`."""
+    stamp = directory / "installed"
+    if not stamp.exists() or stamp.read_text() != wanted:
+        print(f"installing {directory}", flush=True)
+        if directory.exists():
+            shutil.rmtree(directory)
+        directory.mkdir(parents=True)
+        fill(directory)
+        stamp.write_text(wanted)
+    return directory
+
+
+@functools.cache
+def python(work):
+    """Returns a Python that has all of requirements.txt."""
+
+    def fill(directory):
+        debian("python3-venv", sys.executable, "-c", "import venv, ensurepip")
+        output(sys.executable, "-m", "venv", directory)
+        output(directory / "bin/pip", "install", "--no-compile", "--requirement", HERE / "requirements.txt")
+
+    return once(work / "python", (HERE / "requirements.txt").read_text(), fill) / "bin/python"
+
+
+def python_version(package):
+    lines = (HERE / "requirements.txt").read_text().splitlines()
+    return dict(line.split("==") for line in lines if not line.startswith("#"))[package]
+
+
+def python_source(work, package, fixtures):
+    """Returns the unpacked source distribution, with `fixtures` added to its conftest.py."""
+    pinned = f"{package}=={python_version(package)}"
+
+    def fill(directory):
+        output(python(work), "-m", "pip", "download", "--no-deps", "--no-binary", package, pinned, cwd=directory)
+        output("tar", "--strip-components=1", "--no-same-owner", "-xf", *directory.glob("*.tar.gz"), cwd=directory)
+        if fixtures:
+            with open(directory / "tests/conftest.py", "a") as conftest:
+                conftest.write(fixtures)
+
+    return once(work / "sources" / package, pinned + fixtures, fill)
+
+
+@functools.cache
+def node(work):
+    """Returns a directory that has all of package.json, and the scenarios."""
+    if not shutil.which("npm") or int(output("node", "--version")[1:].split(".")[0]) < 20:
+        sys.exit("error: this suite needs Node.js 20 or later, with npm")
+
+    def fill(directory):
+        shutil.copy(HERE / "package.json", directory)
+        output("npm", "install", "--ignore-scripts", "--no-audit", "--no-fund", cwd=directory)
+
+    directory = once(work / "node", (HERE / "package.json").read_text(), fill)
+    for scenario in HERE.glob("*.mjs"):
+        shutil.copy(scenario, directory)
+    return directory
+
+
+def node_version(package):
+    return json.loads((HERE / "package.json").read_text())["dependencies"][package]
+
+
+def phpredis(work):
+    """Returns the version of the distribution's phpredis, and its unpacked source package."""
+    debian("php-cli php-redis", "php", "--ri", "redis")
+    version = output("php", "-r", "echo phpversion('redis');")
+
+    def fill(directory):
+        # Few machines list source packages. A private list leaves apt's configuration as it is.
+        offers = output("apt-cache", "madison", "php-redis").split("|")
+        if len(offers) < 3:
+            sys.exit("error: apt knows no php-redis; as root: apt-get update")
+        mirror, section = offers[2].split()[:2]
+        (directory / "sources.list").write_text(f"deb-src {mirror} {section.replace('/', ' ')}\n")
+        (directory / "lists/partial").mkdir(parents=True)
+        places = {"Etc::sourcelist": "sources.list", "Etc::sourceparts": "none", "State::lists": "lists", "Cache": "."}
+        apt = ["apt-get", *(f"-oDir::{name}={directory / place}" for name, place in places.items())]
+        output(*apt, "update")
+        output(*apt, "source", "--download-only", "php-redis", cwd=directory)
+        output("tar", "--no-same-owner", "-xf", *directory.glob("*.orig.tar.*"), cwd=directory)
+
+    return version, once(work / "sources/phpredis", version, fill) / f"redis-{version}"

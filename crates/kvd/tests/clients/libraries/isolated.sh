@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# Starts a server and runs tests against it: isolated.sh SERVER DIRECTORY PORT COMMAND... SERVER is redis-server or the path of kvd.
+# The suites have fixed ports and flush what they find there. So they get a network that has nothing but its own loopback.
+# They also get process ids of their own, which ends all servers and workers with this script.
+set -euo pipefail
+[ $$ = 1 ] || exec unshare --map-root-user --net --pid --kill-child --mount-proc bash "$0" "$@"
+server=$1 directory=$2 port=$3
+shift 3
+ip link set lo up
+
+start_redis() {
+    redis-server --port "$1" --dir "$directory" --save '' --logfile "redis-$1.log" &
+    until redis-cli -p "$1" ping >/dev/null 2>&1; do kill -0 $!; done
+}
+
+if [ "$server" = redis-server ]; then
+    start_redis "$port"
+else
+    KVD_CONFIG=/dev/null "$server" start --data-dir "$directory/data" --listen 127.0.0.1:0 --resp "127.0.0.1:$port"
+fi
+[ -z "${BROKER_PORT:-}" ] || start_redis "$BROKER_PORT"
+
+# Failed tests are in the report. The exit status says whether the tests ran to their end and the server survived them.
+"$@" || [ $? = 1 ]
+[ "$(redis-cli -p "$port" ping)" = PONG ]

@@ -1,0 +1,162 @@
+"""Runs the tests of libraries against redis-server and against kvd, and compares the results test by test."""
+
+import argparse
+import collections
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from xml.etree import ElementTree
+
+import install
+from suites import KNOWN, SUITES
+
+PART_SECONDS_MAX = 600
+
+# Clients drop the "ERR" in front.
+MISSING_TYPE = re.compile(r"kvd has no (hashes|sets|lists|sorted sets|streams)")
+
+Result = collections.namedtuple("Result", "state text")
+NOT_RUN = Result("not run", "")
+
+
+class Broken(Exception):
+    """A part has not run to its end."""
+
+
+def read_junit(report):
+    results = {}
+    for case in ElementTree.parse(report).iter("testcase"):
+        name = f"{case.get('classname')}.{case.get('name')}"
+        failures = case.findall("failure") + case.findall("error")
+        if failures:
+            # A test whose clean-up fails too is in the report twice.
+            texts = [f"{failure.get('message')}\n{failure.text}" for failure in failures]
+            results[name] = Result("failed", results.get(name, NOT_RUN).text + "\n".join(texts))
+        else:
+            results.setdefault(name, Result("passed" if case.find("skipped") is None else "skipped", ""))
+    return results
+
+
+def read_php(log):
+    text = log.read_text()
+    states = re.findall(r"^(test\w+) .*?\[(PASSED|FAILED|SKIPPED)\]", text, re.MULTILINE | re.DOTALL)
+    return {name: Result(state.lower(), "\n".join(re.findall(rf".*\({name}\).*", text))) for name, state in states}
+
+
+def run(part, server, directory, work):
+    """Runs a part against a new server, and returns the results by the names of the tests."""
+    directory.mkdir(parents=True)
+    report, log = directory / "report.xml", directory / "output.log"
+    # Nothing else is inherited: a variable of the user could name another server.
+    environment = {
+        "PATH": os.environ["PATH"],
+        "HOME": directory,
+        "LANG": "C.UTF-8",
+        "SERVER_URL": f"redis://127.0.0.1:{part.port}",
+        "PYTHONPYCACHEPREFIX": work / "bytecode",
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+        **part.environment,
+    }
+    tests = [str(word).replace("{report}", str(report)) for word in part.command]
+    command = ["bash", install.HERE / "isolated.sh", server, directory, str(part.port), *tests]
+    with open(log, "w") as file:
+        streams = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file}
+        try:
+            subprocess.run(command, cwd=part.directory, env=environment, timeout=PART_SECONDS_MAX, check=True, **streams)
+        except subprocess.SubprocessError as error:
+            raise Broken(f"the tests or their server did not end in order: see {log}") from error
+    if part.runner != "php" and not report.exists():
+        raise Broken(f"the tests wrote no report: see {log}")
+    return read_php(log) if part.runner == "php" else read_junit(report)
+
+
+def judge(part, tests):
+    """Sorts the tests, each with its results from redis-server and from kvd, into a line of the summary."""
+    line = collections.defaultdict(dict, tests=len(tests), pass_on_both=0)
+    for name, (redis, kvd) in tests.items():
+        missing = MISSING_TYPE.search(kvd.text)
+        function = name.split("[")[0].split(".")[-1]
+        known = next((reason for reason, shown, names in KNOWN if function in names and shown in kvd.text), None)
+        first_line = kvd.text.partition("\n")[0]
+        if kvd.state == "passed":
+            kind = "pass_on_both" if redis.state == "passed" else f"pass_on_kvd_{redis.state}_on_redis"
+            line[kind] = line.get(kind, 0) + 1
+        elif kvd.state == redis.state == "skipped":
+            line["skipped_on_both"] = line.get("skipped_on_both", 0) + 1
+        elif missing:
+            line["missing_types"][missing[1]] = line["missing_types"].get(missing[1], 0) + 1
+        elif first_line and first_line == redis.text.partition("\n")[0] and not part.is_scenario:
+            line["fail_alike_on_both"][name] = first_line[:200]
+        elif known:
+            line["known"][known] = line["known"].get(known, 0) + 1
+        else:
+            line["unexplained"][name] = f"redis-server: {redis.state}, kvd: {kvd.state} {first_line[:200]}"
+    if not any(kvd.state == "passed" for _, kvd in tests.values()):
+        line["unexplained"]["all"] = "no test passed against kvd"
+    return line
+
+
+def run_on_both(part, kvd, directory, work):
+    with ThreadPoolExecutor() as pool:
+        sides = list(pool.map(lambda server: run(part, server, directory / Path(server).name, work), ("redis-server", kvd)))
+    return {name: [side.get(name, NOT_RUN) for side in sides] for name in sides[0] | sides[1]}
+
+
+def compare(suite, part, kvd, work):
+    directory = work / "runs" / suite / part.name
+    if directory.exists():
+        shutil.rmtree(directory)
+    try:
+        tests = run_on_both(part, kvd, directory, work)
+        line = judge(part, tests)
+        # Many tests of libraries race against a clock, and now and then fail on either server. The summary names each repeat.
+        if not part.is_scenario and (failed := line.get("unexplained", {}).keys() & tests):
+            again = run_on_both(part, kvd, directory / "again", work)
+            line = judge(part, tests | {name: again[name] for name in failed & again.keys()}) | {"repeated": sorted(failed)}
+    except Broken as error:
+        line = {"unexplained": {"all": str(error)}}
+    by_name = ("fail_alike_on_both", "unexplained", "repeated")
+    counts = [f"{kind.replace('_', ' ')}: {len(n) if kind in by_name else n}" for kind, n in line.items()]
+    details = "".join(f"\n    {name}: {what}" for name, what in line.get("unexplained", {}).items())
+    print(f"{suite} {part.name}: {', '.join(counts)}{details}", flush=True)
+    origin = "scenarios written for kvd" if part.is_scenario else "the library's own tests"
+    return {"suite": suite, "version": part.version, "part": part.name, "origin": origin, **line}
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("suites", nargs="*", help=f"default: all of {', '.join(SUITES)}")
+    parser.add_argument("--bin-dir", type=Path, default="target/debug", help="where kvd is")
+    parser.add_argument("--work", type=Path, default="target/test-libraries", help="where libraries and logs go")
+    parser.add_argument("--summary", type=Path, default="docs/bench/libraries.json", help="written by a run of all suites")
+    parser.add_argument("--jobs", type=int, default=3, help="parts that run at once; most of their time is waiting")
+    options = parser.parse_args()
+    kvd, work = (options.bin_dir / "kvd").resolve(), options.work.resolve()
+    if unknown := set(options.suites) - set(SUITES):
+        parser.error(f"there is no suite {unknown.pop()}; choose from {', '.join(SUITES)}")
+    if not kvd.exists():
+        parser.error(f"{kvd} is missing: build it, or give --bin-dir")
+    install.debian("redis-server", "redis-server", "--version")
+    install.debian("iproute2", "ip", "-V")
+    if subprocess.run(["unshare", "--map-root-user", "--net", "true"]).returncode != 0:
+        sys.exit("error: the suites need networks of their own: allow user namespaces, or run this as root")
+
+    parts = [(suite, part) for suite in dict.fromkeys(options.suites or SUITES) for part in SUITES[suite](work)]
+    with ThreadPoolExecutor(options.jobs) as pool:
+        lines = list(pool.map(lambda entry: compare(*entry, kvd, work), parts))
+    if not options.suites:
+        redis = re.search(r"v=(\S+)", install.output("redis-server", "--version"))[1]
+        summary = {"kvd": install.output(kvd, "--version").strip(), "redis-server": redis, "parts": lines}
+        options.summary.write_text(json.dumps(summary, indent=1) + "\n")
+    if count := sum(len(line.get("unexplained", ())) for line in lines):
+        sys.exit(f"error: {count} results are not explained; the logs are in {work / 'runs'}")
+    print(f"{sum(line['tests'] for line in lines)} tests, no unexplained difference")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,162 @@
+"""Which tests of which library are run, and the differences that are known. Each suite installs what it needs and returns its parts."""
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import install
+
+# Tests that may fail against kvd although no type is missing: the reason, a text that the failure must show, and their names.
+KNOWN = [
+    (
+        "an invalidation can arrive after the writer's answer; with redis-server too, but less often",
+        "'bar' in [b'barbar'",
+        ["test_get_from_given_cache"],
+    ),
+    (
+        "kvd lacks the shard channels of Redis Cluster",
+        "SSUBSCRIBE",
+        [
+            "test_ignore_all_subscribe_messages",
+            "test_ignore_individual_subscribe_messages",
+            "test_published_message_to_shard_channel",
+            "test_pubsub_shardchannels",
+            "test_push_handler_sharded_pubsub",
+            "test_resubscribe_to_shard_channels_on_reconnection",
+            "test_shard_channel_message_handler",
+            "test_shard_channel_publish",
+            "test_shard_channel_subscribe_unsubscribe",
+            "test_sub_unsub_all_resub_shard_channels",
+            "test_sub_unsub_resub_shard_channels",
+            "test_subscribe_property_with_shard_channels",
+            "test_unicode_shard_channel_message_handler",
+        ],
+    ),
+]
+
+
+@dataclass
+class Part:
+    """One process of tests, with a server of its own."""
+
+    name: str
+    version: str
+    runner: str
+    directory: Path
+    command: list
+    # Scenarios are written for kvd. All other tests are the library's own.
+    is_scenario: bool = False
+    port: int = 6379
+    environment: dict = field(default_factory=dict)
+
+
+def pytest_command(work, *arguments):
+    plugins = ["pytest_asyncio.plugin", "pytest_mock", "pytest_timeout"]
+    options = ["-oaddopts=", "-ocache_dir={report}.cache", "-ofilterwarnings=ignore", "--timeout=60", "--tb=short"]
+    options += [f"-p{plugin}" for plugin in plugins]
+    return [install.python(work), "-m", "pytest", "--junitxml={report}", *options, *arguments]
+
+
+def pytest(work, package, name, *arguments, fixtures="", **more):
+    directory = install.python_source(work, package, fixtures)
+    return Part(name, install.python_version(package), "pytest", directory, pytest_command(work, *arguments), **more)
+
+
+def python_scenarios(work, package, group):
+    command = pytest_command(work, f"scenarios.py::{group}")
+    return Part("scenarios", install.python_version(package), "pytest", install.HERE, command, is_scenario=True)
+
+
+def node_scenarios(work, package, file):
+    command = ["node", "--test", "--test-timeout=120000", "--test-reporter=junit", "--test-reporter-destination={report}", file]
+    return Part("scenarios", install.node_version(package), "node", install.node(work), command, is_scenario=True)
+
+
+def redis_py(work):
+    def part(name, protocol, *tests):
+        return pytest(work, "redis", f"{name}-resp{protocol}", f"--protocol={protocol}", "-m", "not onlycluster", *tests)
+
+    for protocol in (2, 3):
+        for name in ("lock", "pipeline", "scripting", "pubsub"):
+            yield part(name, protocol, f"tests/test_{name}.py")
+    yield part("asyncio", 3, *(f"tests/test_asyncio/test_{name}.py" for name in ("lock", "pipeline", "scripting")))
+    yield part("cache", 3, "tests/test_cache.py::TestCache")
+    yield python_scenarios(work, "redis", "TestRedisPy")
+
+
+def django_redis(work):
+    # Django reads its settings once in a process. The other settings need sentinels or a socket, or only encode values differently.
+    for name, settings in (("default", "sqlite"), ("herd", "sqlite_herd"), ("sharded", "sqlite_sharding")):
+        chosen = f"[{settings}] or [{settings}- or -{settings}]"
+        if name == "sharded":
+            # This client has no sorted sets, whatever the server.
+            chosen = f"({chosen}) and not sorted_sets"
+        yield pytest(work, "django-redis", name, "-pxdist.plugin", "-k", chosen, "tests")
+    yield python_scenarios(work, "django-redis", "TestDjangoRedis")
+
+
+def dogpile(work):
+    # With the variable, a server that doesn't work fails the tests. Without it they are skipped.
+    tests = ["tests/cache/test_redis_backend.py", "-k", "not RedisConnectionTest"]
+    yield pytest(work, "dogpile.cache", "backend", *tests, environment={"DOGPILE_REDIS_PORT": "6379"})
+
+
+def aiocache(work):
+    yield pytest(work, "aiocache", "acceptance", "-m", "redis", "tests/acceptance")
+
+
+# The tests of `limits` ask Docker for a server, which is running already.
+NO_DOCKER = """
+
+@pytest.fixture(scope="session")
+def docker_services():
+    import types
+
+    return types.SimpleNamespace(start=lambda name: None)
+"""
+
+
+def limits(work):
+    options = ["-ppytest_lazy_fixtures.plugin", "-m", "redis", "-k", "not uds"]
+    for name, tests in (
+        ("sync", ["tests/test_storage.py", "tests/test_strategy.py"]),
+        ("async", ["tests/aio/test_storage.py", "tests/aio/test_strategy.py"]),
+        ("concurrency", ["tests/integration"]),
+    ):
+        yield pytest(work, "limits", name, *options, *tests, fixtures=NO_DOCKER, port=7379)
+
+
+def celery(work):
+    # The server under test stores the results. The broker needs lists, so it is always a redis-server.
+    environment = {
+        "BROKER_PORT": "6380",
+        "TEST_BROKER": "redis://127.0.0.1:6380",
+        "TEST_BACKEND": "redis://127.0.0.1:6379/1",
+        "C_FORCE_ROOT": "1",
+    }
+    canvas = [f"t/integration/test_canvas.py::test_{name}" for name in ("link_error", "result_set", "group")]
+    # These test the worker's log and its control messages, and fail with redis-server too.
+    tasks = ["t/integration/test_tasks.py", "-k", "not test_trace_log_arguments and not test_revoked_by_headers_complex_canvas"]
+    for name, tests in (("tasks", tasks), ("canvas", canvas)):
+        yield pytest(work, "celery", name, "-pcelery.contrib.pytest", *tests, environment=environment)
+
+
+def php_sessions(work):
+    version, directory = install.phpredis(work)
+    command = ["php", "tests/TestRedis.php", "--nocolors", "--test", "testSession"]
+    # Without arguments, the processes that the tests start look for a module that was built in the source tree.
+    yield Part("sessions", version, "php", directory, command, environment={"TEST_PHP_ARGS": "-q"})
+
+
+# The slowest come first. npm's packages have no tests, so those libraries get scenarios.
+SUITES = {
+    "celery": celery,
+    "php-sessions": php_sessions,
+    "limits": limits,
+    "django-redis": django_redis,
+    "dogpile.cache": dogpile,
+    "aiocache": aiocache,
+    "redis-py": redis_py,
+    "rate-limiter-flexible": lambda work: [node_scenarios(work, "rate-limiter-flexible", "flexible.mjs")],
+    "express-rate-limit": lambda work: [node_scenarios(work, "express-rate-limit", "express.mjs")],
+    "node-redis": lambda work: [node_scenarios(work, "redis", "node_redis.mjs")],
+}
