@@ -30,6 +30,9 @@ use crate::stats::{self, Tally};
 use crate::store::{Engine, Store, Worker};
 use crate::{admit, batch_transaction, condition, read};
 
+const NO_ROOM_TOGETHER: &str = "the scripts and transactions that run now hold more than memory.max or \
+    limits.transactions_bytes_max together; nothing has happened: try again";
+
 /// How much an attempt may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
@@ -50,7 +53,7 @@ impl Scope {
 /// Why an attempt has ended without a commit. Nothing has happened.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Abort {
-    /// Another commit has changed this key, or a database that was read whole. Run it again.
+    /// Another commit has changed this key, or a database that was read whole; or the read point had to go. Run it again.
     Conflict(Option<Key<'static>>),
     /// It needs [`Scope::Long`].
     NotBrief,
@@ -62,6 +65,7 @@ impl From<Error> for Abort {
     fn from(error: Error) -> Abort {
         match error {
             Error::Conflict { keys } => Abort::Conflict(keys.into_iter().next()),
+            Error::SnapshotTooOld { .. } => Abort::Conflict(None),
             error => Abort::Refused(error),
         }
     }
@@ -80,6 +84,8 @@ pub struct Attempt {
     keys: Keys,
     /// Databases of which `keys` has every key. Any other commit there is a conflict.
     whole: Databases,
+    /// Keys of each database, when the attempt first asked.
+    sizes: Option<[u64; Database::COUNT]>,
     /// What the store counts of `keys`, in bytes.
     counted: usize,
     /// What the commit counts.
@@ -101,6 +107,7 @@ impl Engine {
             pinned: None,
             keys: Keys::default(),
             whole: Databases::NONE,
+            sizes: None,
             counted: 0,
             tally: Tally::default(),
             marked: Tally::default(),
@@ -113,13 +120,13 @@ impl Attempt {
     /// Begins anew.
     ///
     /// # Errors
-    /// The store is closed, or has no read point left for a long attempt.
+    /// The store is closed.
     pub fn begin(&mut self, scope: Scope) -> Result<(), Abort> {
         self.discard();
         let store = self.engine.parts();
         store.check_open()?;
         let sequence = &store.sequence;
-        self.pinned = (scope == Scope::Long).then(|| sequence.pin(true)).transpose()?;
+        self.pinned = (scope == Scope::Long).then(|| sequence.pin_last());
         (self.begun, self.now) = match &self.pinned {
             Some(pinned) => (Position::new(pinned.reign, pinned.revision), pinned.now),
             // In this order: the time is not before that of any commit that is read.
@@ -132,6 +139,7 @@ impl Attempt {
     pub fn discard(&mut self) {
         self.release();
         self.keys.clear();
+        self.sizes = None;
         (self.whole, self.tally, self.abort) = (Databases::NONE, Tally::default(), None);
     }
 
@@ -167,7 +175,7 @@ impl Attempt {
     /// Carries out a command that names its keys, or a clear. The inner error is the command's own, which has changed nothing.
     ///
     /// # Errors
-    /// The attempt is over.
+    /// The attempt is over: discard it.
     pub fn execute(&mut self, engine: &Engine, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
         let store = engine.store(&self.worker);
         match command {
@@ -188,7 +196,7 @@ impl Attempt {
     /// Whether a condition is true of what the store has. The commit checks that it stays so.
     ///
     /// # Errors
-    /// The attempt is over.
+    /// The attempt is over: discard it.
     pub fn holds(&mut self, check: &Check<'_>) -> Result<bool, Abort> {
         let at = self.know(&check.key)?;
         Ok(condition::holds(&check.condition, self.keys.all()[at].below.as_ref(), self.engine.epoch()))
@@ -306,14 +314,19 @@ impl Attempt {
         if needed > most {
             return Err(Error::NeverFits { needed, most }.into());
         }
-        self.count(bytes);
-        Ok(())
+        let all_max = most.min(limits.transactions_bytes_max as u64);
+        if self.count(bytes) > all_max {
+            Err(Error::NotInTransaction { what: NO_ROOM_TOGETHER }.into())
+        } else {
+            Ok(())
+        }
     }
 
-    fn count(&mut self, bytes: usize) {
-        let change = (bytes as u64).wrapping_sub(self.counted as u64);
-        self.engine.parts().transactions_bytes.fetch_add(change, Ordering::Relaxed); // a count that stands for nothing else
-        self.counted = bytes;
+    /// Returns what all attempts remember then, in bytes.
+    fn count(&mut self, bytes: usize) -> u64 {
+        let change = (bytes as u64).wrapping_sub(std::mem::replace(&mut self.counted, bytes) as u64);
+        // Relaxed: a count that stands for nothing else.
+        self.engine.parts().attempts_bytes.fetch_add(change, Ordering::Relaxed).wrapping_add(change)
     }
 
     /// Ends the attempt inside a command. The error only ends that command: `execute` tells the reason.

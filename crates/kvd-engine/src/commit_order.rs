@@ -249,6 +249,11 @@ impl CommitOrder {
         self.pin_at(false, false, |_| self.visible().0).expect("calls are not counted")
     }
 
+    /// The same at LAST, for one attempt.
+    pub(crate) fn pin_last(&self) -> Arc<Pinned> {
+        self.pin_at(false, true, |state| state.last).expect("attempts are not counted")
+    }
+
     /// None for a transaction too many.
     fn pin_at(&self, is_transaction: bool, at_last: bool, revision: impl Fn(&State) -> u64) -> Option<Arc<Pinned>> {
         // All memory comes from outside SEQ, and what is left over goes back there.

@@ -61,6 +61,8 @@ pub(crate) struct Store {
     /// What open updates remember, in bytes. Each adds what it learns, and takes it away at its end. The standard library's also
     /// under a model checker: it orders nothing, and would only multiply the schedules.
     pub(crate) transactions_bytes: atomic::AtomicU64,
+    /// The same of long attempts. The memory limit does not count it: an attempt that fails must not have evicted keys.
+    pub(crate) attempts_bytes: atomic::AtomicU64,
     pub(crate) default_ttl_ms: Option<u64>,
     /// Where the next sweep begins: a database and a hash. The standard library's mutex also under a model checker: it orders
     /// nothing.
@@ -179,6 +181,7 @@ impl Engine {
             remainders: Remainders::new(config.buffers.clone()),
             buffers: config.buffers,
             transactions_bytes: atomic::AtomicU64::new(0),
+            attempts_bytes: atomic::AtomicU64::new(0),
             default_ttl_ms: config.default_ttl_ms,
             sweep_from: Mutex::default(),
             registry: Registry::default(),

@@ -7,7 +7,9 @@ use kvd_types::{
 
 use super::keys::Known;
 use super::{Abort, Attempt};
+use crate::memory::Memory;
 use crate::moment::End;
+use crate::mutation::Demand;
 use crate::overlay::{Overlay, PENDING, Write};
 use crate::read;
 
@@ -16,6 +18,9 @@ const TOO_MANY_TO_CLEAR: &str = "a flush inside a transaction or a script delete
 
 const TOO_MANY_TO_SWAP: &str = "a swap of databases moves at most limits.transaction_ops_max keys, and there are more; \
     nothing has happened: raise that limit";
+
+const NO_ROOM_TO_SWAP: &str = "a swap of databases needs free memory for a second copy of their keys and values; nothing has \
+    happened: raise memory.max";
 
 impl Attempt {
     /// As [`Engine::cursor_in`](crate::Engine::cursor_in).
@@ -45,12 +50,13 @@ impl Attempt {
     }
 
     /// How many keys a database has, with own writes on top.
-    pub fn size(&self, database: Database) -> u64 {
+    pub fn size(&mut self, database: Database) -> u64 {
+        let sizes = *self.sizes.get_or_insert_with(|| self.engine.stats().databases.map(|totals| totals.keys));
         let known = || self.keys.all().iter().filter(|known| known.key.database() == database);
         let is_alive =
             |known: &&Known| known.write.as_ref().map_or(known.below.is_some(), |write| write.is_alive(self.moment()));
-        let stored = self.engine.stats().databases[database.index()].keys;
-        let unknown = stored.saturating_sub(known().filter(|known| known.below.is_some()).count() as u64);
+        let unknown =
+            sizes[database.index()].saturating_sub(known().filter(|known| known.below.is_some()).count() as u64);
         known().filter(is_alive).count() as u64 + if self.whole.contains(database) { 0 } else { unknown }
     }
 
@@ -63,19 +69,28 @@ impl Attempt {
     /// Gives each of two databases the keys of the other.
     ///
     /// # Errors
-    /// The attempt is over.
+    /// The attempt is over: discard it.
     pub fn swap(&mut self, one: Database, other: Database) -> Result<(), Abort> {
         if one == other {
             return Ok(());
         }
-        for PageItem { key, entry } in self.take_all(Databases::from(one).with(other), TOO_MANY_TO_SWAP)? {
+        let items = self.take_all(Databases::from(one).with(other), TOO_MANY_TO_SWAP)?;
+        let demand =
+            items.iter().fold(Demand::NONE, |demand, item| demand.put_at_most(&item.key, item.entry.value.len()));
+        let store = self.engine.parts();
+        let memory = Memory::of(store, &mut self.worker.reader);
+        // The commit would make room by evicting the keys that it is to move.
+        if memory.used - memory.leaving() + demand.memory_bytes > store.memory_max.get() {
+            return Err(Error::NotInTransaction { what: NO_ROOM_TO_SWAP }.into());
+        }
+        for PageItem { key, entry } in items {
             let target = if key.database() == one { other } else { one };
             let key = key.in_database(target);
             let at = self.keys.find(&key).unwrap_or_else(|| self.keys.add(key, None));
             let Entry { value, content_type, expiry, .. } = entry;
             self.keys.write(at, Write::Put { value, content_type, end: End::Copied(expiry), is_stored: false });
         }
-        self.check_size().inspect_err(|abort| self.abort = Some(abort.clone()))
+        self.check_size()
     }
 
     /// Deletes every key of these databases, and returns them. `too_many` is the refusal.

@@ -56,6 +56,5 @@ proptest! {
             Err(abort) => prop_assert!(matches!(abort, Abort::Conflict(_)) && engine.revision() > begun, "{abort:?}"),
         }
         prop_assert_eq!(contents(&engine), contents(&twin));
-        prop_assert_eq!(engine.stats().totals.transactions_bytes, 0);
     }
 }

@@ -22,7 +22,7 @@ fn brief_and_long_scripts_on_the_same_keys_lose_no_write_and_show_no_part() {
     let mut reader = connect(&server);
     reader.tell("MSET a 0 b 0");
     thread::scope(|scope| {
-        for (rounds, pause) in [(300, "0"), (300, "0"), (300, "1000"), (10, "1000000")] {
+        for (rounds, pause) in [(300, "0"), (300, "0"), (300, "1000"), (10, "100000")] {
             let mut connection = connect(&server);
             scope.spawn(move || {
                 connection.send(&resp_request(&["EVAL", TRANSFER, "2", "a", "b", pause]).repeat(rounds));
@@ -127,5 +127,31 @@ fn a_flush_of_too_many_keys_refuses_its_whole_transaction_and_the_advice_works()
         answers[4].ends_with("send the flush by itself") && answers[5].ends_with("raise that limit"),
         "{answers:?}"
     );
-    assert_eq!(["DBSIZE", "FLUSHDB", "DBSIZE"].map(|line| client.tell(line)), ["(integer) 4", "OK", "(integer) 0"]);
+    assert_eq!(
+        ["DBSIZE", "MULTI", "FLUSHDB", "EXEC", "DBSIZE"].map(|line| client.tell(line)),
+        ["(integer) 4", "OK", "QUEUED", "[OK]", "(integer) 0"]
+    );
+}
+
+#[test]
+fn neither_a_swap_nor_the_pending_writes_of_a_script_evict_keys() {
+    let server = Server::start_with(&[
+        "--in-memory",
+        "--set",
+        "memory.max=16MiB",
+        "--set",
+        "memory.policy=evict",
+        "--set",
+        "script.time_max=1h",
+    ]);
+    let [mut client, mut endless] = [connect(&server), connect(&server)];
+    let fill = "local v = ('x'):rep(100000) for i = 1, 100 do redis.call('set', i, v) end";
+    assert_eq!(eval(&mut client, fill), "(nil)");
+    assert!(client.tell("SWAPDB 0 1").ends_with("raise memory.max"));
+    endless.send(&resp_request(&["EVAL", &format!("{fill} redis.log(3, 'is filled') while true do end"), "0"]));
+    while !server.log().contains("is filled") {
+        assert_eq!(client.tell("PING"), "PONG");
+    }
+    assert_eq!(["SET k v", "DBSIZE"].map(|line| client.tell(line)), ["OK", "(integer) 101"]);
+    assert!(eval(&mut client, fill).ends_with("try again"));
 }

@@ -148,9 +148,10 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     (
         "transaction",
         "w",
-        r#"bitop not k b, swapdb 0 1, eval "redis.call('publish','b','')" 0, multi then flushdb then exec"#,
+        r#"bitop not k b, swapdb 0 1, eval "redis.call('publish','b','')" 0, multi then flushdb then dbsize then exec"#,
     ),
-    ("control", "", "script|flush, script|kill"),
+    ("transaction", "", "script|flush"),
+    ("control", "", "script|kill"),
     ("", "nrpw", "script|help"),
     ("walk", "rw", "keys *, randomkey, scan 0"),
     ("walk", "rpw", "keys a*, scan 0 match k?"),

@@ -85,7 +85,13 @@ impl<'s> Connection<'s> {
             Action::ConfigSet(pairs) if self.session.shared.member().is_some() => self.configure_members(&pairs).await,
             // Boxed: otherwise each idle connection would keep room for them.
             Action::Bits(key, bits) if bits.written().is_none() => Box::pin(self.read_bits(key, bits)).await,
-            Action::Bits(..) | Action::BitOp(..) | Action::SwapDb(..) | Action::Eval(_) | Action::ScriptLoad(_) => {
+            Action::Bits(..)
+            | Action::BitOp(..)
+            | Action::SwapDb(..)
+            | Action::Eval(_)
+            | Action::ScriptLoad(_)
+            | Action::ScriptExists(_)
+            | Action::ScriptFlush => {
                 Box::pin(self.attempt(request)).await;
             }
             Action::Save => self.save().await?,
@@ -134,16 +140,6 @@ impl<'s> Connection<'s> {
             Action::Hello(hello) => self.hello(hello)?,
             Action::Select(database) => {
                 self.select(*database);
-                self.output.simple("OK");
-            }
-            Action::ScriptExists(digests) => {
-                self.enter(&door::Request::Transaction)?;
-                self.output.array(digests.len());
-                digests.iter().for_each(|digest| self.output.integer(shared.scripts.has(digest).into()));
-            }
-            Action::ScriptFlush => {
-                self.enter(&door::Request::Control("script flush"))?;
-                shared.scripts.flush();
                 self.output.simple("OK");
             }
             Action::ScriptKill => {
@@ -237,6 +233,8 @@ impl<'s> Connection<'s> {
             | Action::SwapDb(..)
             | Action::Eval(_)
             | Action::ScriptLoad(_)
+            | Action::ScriptExists(_)
+            | Action::ScriptFlush
             | Action::Multi
             | Action::Exec
             | Action::Discard

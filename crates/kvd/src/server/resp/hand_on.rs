@@ -13,7 +13,7 @@ use kvd_wire::resp::encode::Protocol;
 use kvd_wire::resp::parse::Request;
 use kvd_wire::rest::authorization::Claim;
 use kvd_wire::rest::reads::Reads;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 
 use super::connection::Connection;
 use crate::server::caller::Caller;
@@ -158,7 +158,7 @@ impl Connection<'_> {
             if let Some(refusal) = passed.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))? {
                 self.socket.write_all(&refusal).await?;
                 self.socket.shutdown().await?;
-                return Err(io::Error::other("the member that leads does not know the client"));
+                return Err(io::Error::other("the member that leads refuses the client's token or database"));
             }
         }
         Ok(Some((leader, upstream)))
@@ -219,19 +219,18 @@ impl Connection<'_> {
     }
 }
 
-/// Reads answers that are not for the client, up to the mark; or the first one, if it is a refusal.
-async fn pass(upstream: &mut Outgoing) -> io::Result<Option<Vec<u8>>> {
+/// Reads answers that are not for the client, up to the mark; or up to the first refusal, which it returns.
+async fn pass(upstream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Vec<u8>>> {
     let mut read = Vec::new();
     // Nothing follows it before more is asked.
     while !read.ends_with(&[MARK, b"\r\n"].concat()) {
         if upstream.read_buf(&mut read).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if read[0] == b'-'
-            && let Some(end) = read.iter().position(|byte| *byte == b'\n')
-        {
-            read.truncate(end + 1);
-            return Ok(Some(read));
+        // An older leader refuses SELECT. If that were passed over, the client would write to database 0.
+        let mut lines = read.split_inclusive(|byte| *byte == b'\n');
+        if let Some(refusal) = lines.find(|line| line.starts_with(b"-") && line.ends_with(b"\n")) {
+            return Ok(Some(refusal.to_vec()));
         }
     }
     Ok(None)
@@ -244,4 +243,18 @@ async fn pass(upstream: &mut Outgoing) -> io::Result<Option<Vec<u8>>> {
 pub(super) async fn refuse(client: &mut Stream) -> io::Result<()> {
     client.write_all(format!("-{NO_LEADER}\r\n").as_bytes()).await?;
     client.shutdown().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refusal_behind_other_answers_is_not_passed_over() {
+        let refusal = b"-ERR DB index is out of range\r\n".as_slice();
+        for (answer, expected) in [(refusal, Some(refusal)), (b"+OK\r\n", None)] {
+            let answers = [b"+OK\r\n", answer, b"$32\r\n", MARK, b"\r\n"].concat();
+            assert_eq!(pass(&mut &answers[..]).await.unwrap().as_deref(), expected);
+        }
+    }
 }

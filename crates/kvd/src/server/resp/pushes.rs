@@ -156,11 +156,11 @@ impl<'s> Connection<'s> {
                 // Tracking has ended here, and the feed tells the others.
                 (_, None) => {}
             }
-        }
-        post.wake();
-        // A subscriber on this thread must not count as slow because it had no turn.
-        if post.backlog_bytes > WRITE_BYTES {
-            tokio::task::yield_now().await;
+            // A subscriber must not count as slow because it had no turn.
+            if std::mem::take(&mut post.backlog_bytes) > WRITE_BYTES {
+                post.wake();
+                tokio::task::yield_now().await;
+            }
         }
     }
 

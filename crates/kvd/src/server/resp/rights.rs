@@ -9,7 +9,7 @@ use kvd_wire::resp::glob::literal_prefix;
 
 use crate::server::door::{Denied, Request};
 
-/// Has `ask` judge all that a command needs of keys and channels. A command about the server asks for itself when it runs.
+/// Has `ask` judge all that a command needs on an attempt. A command that the connection answers asks for itself.
 ///
 /// # Errors
 /// The first denial, in Redis' words.
@@ -34,6 +34,7 @@ pub(super) fn check(
             Action::Eval(eval) if !eval.keys().is_empty() => ask(Request::Get(database, eval.keys())),
             Action::Keys(pattern) => walk(pattern),
             Action::Scan(scan) => walk(scan.pattern.unwrap_or_default()),
+            Action::ScriptFlush => ask(Request::Control("script flush")),
             Action::RandomKey => walk(b""),
             Action::SwapDb(one, other) => ask(Request::Swap(Databases::from(*one).with(*other))),
             Action::Publish { channel, .. } => ask(Request::Publish(channel)),

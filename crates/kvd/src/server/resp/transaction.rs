@@ -119,14 +119,20 @@ fn plan_queued<'r>(
 }
 
 /// Whether a transaction with this can't name all its reads and writes beforehand.
-fn needs_attempt(plan: &Plan<'_>) -> bool {
-    use Action::{BitOp, Bits, DbSize, Eval, Keys, RandomKey, Scan, ScriptLoad, SwapDb};
+fn needs_attempt(action: &Action<'_>) -> bool {
     matches!(
-        plan,
-        Plan::Data(Commands::One(Command::ClearDatabases(_)), _)
-            | Plan::Action(
-                Bits(..) | BitOp(..) | DbSize | Eval(_) | Keys(_) | RandomKey | Scan(_) | ScriptLoad(_) | SwapDb(..)
-            )
+        action,
+        Action::Bits(..)
+            | Action::BitOp(..)
+            | Action::DbSize
+            | Action::Eval(_)
+            | Action::Keys(_)
+            | Action::RandomKey
+            | Action::Scan(_)
+            | Action::ScriptLoad(_)
+            | Action::ScriptExists(_)
+            | Action::ScriptFlush
+            | Action::SwapDb(..)
     )
 }
 
@@ -297,11 +303,6 @@ impl<'s> Connection<'s> {
         let mut elements = Vec::with_capacity(queue.records.len());
         for (record, request) in queue.records.iter().zip(queue.requests.iter()) {
             let (planned, shape) = match plan_queued(record, &request, &mut database) {
-                Ok(plan) if needs_attempt(&plan) => {
-                    queue.held.hold(0);
-                    let requests: Vec<_> = queue.requests.iter().collect();
-                    return Box::pin(self.attempt_all(&requests, &checks)).await;
-                }
                 Ok(Plan::Get(key)) => (vec![Command::Get { key }], Shape::Value),
                 Ok(Plan::Data(Commands::One(command), shape)) => (vec![command], shape),
                 Ok(Plan::Data(Commands::Several(several), shape)) => (several, shape),
@@ -325,9 +326,20 @@ impl<'s> Connection<'s> {
         }
         // As outside of MULTI: large values are the store's from here on, and counted there.
         queue.held.hold(0);
-        let transaction = Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue };
+        let clears = commands.iter().any(|command| matches!(command, Command::ClearDatabases(_)));
+        // A flush alone is an ordinary clear, which has neither conflicts nor a limit.
+        if clears && commands.len() + checks.len() > 1
+            || elements.iter().any(|element| matches!(element, Element::Action(action) if needs_attempt(action)))
+        {
+            let requests: Vec<_> = queue.requests.iter().collect();
+            return Box::pin(self.attempt_all(&requests, &checks)).await;
+        }
         let is_long = queue.requests.iter().map(|request| request.short_bytes()).sum::<usize>() >= LONG_WORK_BYTES;
-        let command = Command::Transaction(transaction);
+        let command = if clears {
+            commands.remove(0)
+        } else {
+            Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
+        };
         let engine = match self.enter(&door::Request::Run(slice::from_ref(&command))) {
             Ok(inside) => &inside.opened().engine,
             Err(refusal) => return self.refuse(&refusal),
@@ -350,7 +362,7 @@ impl<'s> Connection<'s> {
         }
         match result {
             Ok(Reply::Transaction { replies, .. }) => self.tell(elements, replies, self.session.executor.now()),
-            Ok(_) => unreachable!("a transaction is answered as one"),
+            Ok(cleared) => self.tell(elements, vec![Ok(cleared)], self.session.executor.now()),
             Err(Error::PreconditionFailed { .. }) => self.output.null_array(),
             Err(error) => self.output.error(&refusal(&error)),
         }

@@ -216,6 +216,14 @@ impl Context {
                 output.count(self.shared.channels.receivers(channel));
                 self.messages.push((Bytes::copy_from_slice(channel), message));
             }
+            Action::ScriptExists(digests) => {
+                output.array(digests.len());
+                digests.iter().for_each(|digest| output.integer(self.shared.scripts.has(digest).into()));
+            }
+            Action::ScriptFlush => {
+                self.shared.scripts.flush();
+                output.simple("OK");
+            }
             Action::Bits(key, bits) => self.bits(key, &bits, output)?,
             Action::BitOp(operator, target, sources) => self.combine(operator, target, sources, output)?,
             Action::Keys(_) | Action::Scan(_) | Action::RandomKey => self.walk(&action, output)?,

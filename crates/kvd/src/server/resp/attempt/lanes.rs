@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use kvd_types::{Database, Key};
 use kvd_wire::resp::commands::{Action, Plan};
 use kvd_wire::resp::parse::Request;
 use tokio::sync::{Mutex, MutexGuard};
@@ -42,8 +43,8 @@ impl Default for Lanes {
 }
 
 impl Lanes {
-    fn of(&self, key: &[u8]) -> &Mutex<()> {
-        &self.lanes[self.hasher.hash_one(key) as usize % LANES]
+    fn of(&self, database: Database, key: &[u8]) -> &Mutex<()> {
+        &self.lanes[self.hasher.hash_one((database, key)) as usize % LANES]
     }
 
     pub(super) fn any_taken(&self) -> bool {
@@ -51,16 +52,16 @@ impl Lanes {
     }
 
     /// Waits for the jobs that have the lanes of the keys that these requests declare.
-    pub(super) async fn give_way(&self, requests: &[Request<'_>]) {
+    pub(super) async fn give_way(&self, database: Database, requests: &[Request<'_>]) {
         for request in requests {
             match plan(request) {
-                Ok((_, Plan::Action(Action::Eval(eval)))) => {
+                Ok((_, Plan::Action(Action::Eval(eval)))) if !eval.is_read_only => {
                     for key in eval.keys() {
-                        drop(self.of(key).lock().await);
+                        drop(self.of(database, key).lock().await);
                     }
                 }
                 Ok((_, Plan::Action(Action::Bits(key, _) | Action::BitOp(_, key, _)))) => {
-                    drop(self.of(key.as_bytes()).lock().await);
+                    drop(self.of(database, key.as_bytes()).lock().await);
                 }
                 _ => {}
             }
@@ -68,10 +69,10 @@ impl Lanes {
     }
 
     /// The lane of a key, for a job whose last run took so long. None if the job's time is over first.
-    pub(super) async fn take(&self, key: &[u8], took: Duration, end: Instant) -> Option<Lane<'_>> {
+    pub(super) async fn take(&self, key: &Key<'_>, took: Duration, end: Instant) -> Option<Lane<'_>> {
         self.takers.fetch_add(1, Ordering::Relaxed); // no partner: a hint
         let mut lane = Lane { takers: &self.takers, held: None, lease: 2 * took + LEASE_SLACK };
-        lane.held = Some(timeout_at(end.into(), self.of(key).lock()).await.ok()?);
+        lane.held = Some(timeout_at(end.into(), self.of(key.database(), key.as_bytes()).lock()).await.ok()?);
         Some(lane)
     }
 }

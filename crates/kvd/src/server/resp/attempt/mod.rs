@@ -22,6 +22,7 @@ use kvd_types::Check;
 use kvd_wire::resp::commands::Plan;
 use kvd_wire::resp::error::{Refusal, refusal};
 use kvd_wire::resp::parse::Request;
+use tokio::time::timeout;
 
 use self::job::{Asker, Done, Job, Runner, Stop};
 pub(in crate::server) use self::lanes::Lanes;
@@ -99,11 +100,13 @@ impl Connection<'_> {
         let engine = &self.enter(&door::Request::Transaction)?.opened().engine;
         let (shared, jobs) = (&self.session.shared, &self.session.jobs);
         let time_max = shared.script.time_max;
+        let (mut end, mut lane) = (None, None);
         if shared.lanes.any_taken() {
-            Box::pin(shared.lanes.give_way(requests)).await;
+            end = Some(Instant::now() + time_max);
+            // After half of its time it runs all the same.
+            Box::pin(timeout(time_max / 2, shared.lanes.give_way(self.database, requests))).await.unwrap_or(());
         }
         let (mut scope, mut conflicts, mut brief_runs) = (Scope::Brief, 0, 0);
-        let (mut end, mut lane) = (None, None);
         loop {
             if jobs.busy.get() >= BRIEF {
                 jobs.busy.take();
@@ -138,7 +141,7 @@ impl Connection<'_> {
                     }
                     let is_due = scope == Scope::Long || conflicts >= CONFLICTS_BEFORE_LANE;
                     if let Some(key) = key.filter(|_| is_due && lane.is_none()) {
-                        lane = Box::pin(shared.lanes.take(key.as_bytes(), took, end)).await;
+                        lane = Box::pin(shared.lanes.take(&key, took, end)).await;
                     }
                 }
                 Err(Stop::Time) if scope == Scope::Brief => {
