@@ -145,3 +145,24 @@ fn subscribers_do_not_hold_up_a_stop() {
     assert!(server.stop().success());
     assert!(listener.is_closed());
 }
+
+#[test]
+fn a_monitor_sees_each_request_on_one_line_and_no_secret() {
+    let server = Server::start();
+    let [mut monitor, mut client] = [(); 2].map(|()| RespConnection::open(server.resp_address()));
+    assert_eq!([monitor.tell("MONITOR"), monitor.tell("MONITOR")], ["OK", "OK"]);
+    for line in
+        ["SELECT 2", "AUHT secret", "AUTH secret", r#"SET k "it's\r\n""#, &format!("ECHO {}", "x".repeat(9_000))]
+    {
+        client.tell(line);
+    }
+    for (database, end) in [
+        (0, r#""SELECT" "2""#),
+        (2, r#""AUTH" "(redacted)""#),
+        (2, r#""SET" "k" "it's\r\n""#),
+        (2, r#"x" "(truncated)""#),
+    ] {
+        let line = monitor.read().to_string();
+        assert!(line.contains(&format!(" [{database} 127.0.0.1:")) && line.ends_with(end), "{line}");
+    }
+}

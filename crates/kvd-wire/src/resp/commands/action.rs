@@ -84,6 +84,8 @@ pub enum Action<'r> {
     ConfigSet(Vec<(&'r [u8], &'r [u8])>),
     /// DBSIZE.
     DbSize,
+    /// MONITOR.
+    Monitor,
     /// ROLE.
     Role,
     /// SLOWLOG GET.

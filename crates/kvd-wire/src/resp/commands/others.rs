@@ -36,6 +36,7 @@ plain! {
     discard Discard;
     exec Exec;
     lastsave LastSave;
+    monitor Monitor;
     multi Multi;
     quit Quit;
     randomkey RandomKey;

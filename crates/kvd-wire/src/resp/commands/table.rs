@@ -167,6 +167,8 @@ pub static RECORDS: &[Record] = records! {
         "key [SAMPLES count]" "Estimates the memory usage of a key." keys::memory_usage;
     "mget" -2 [READ FAST] ALL String "1.0.0" "O(N) where N is the number of keys"
         "key..." "Returns the string values of one or more keys, all of one revision." strings::mget;
+    "monitor" 1 [ADMIN NOSCRIPT LOADING STALE NO_MULTI] NONE Server "1.0.0" "O(1)"
+        "" "Shows the requests of all clients as they arrive." others::monitor;
     "move" 3 [WRITE FAST] ONE Generic "1.0.0" "O(1)"
         "key db" "Moves a key to a database that doesn't have it." keys::move_;
     "mset" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"

@@ -151,7 +151,7 @@ const COMMANDS: &[(&str, &str, &str)] = &[
         r#"bitop not k b, swapdb 0 1, eval "redis.call('publish','b','')" 0, multi then flushdb then dbsize then exec"#,
     ),
     ("transaction", "", "script|flush"),
-    ("control", "", "script|kill"),
+    ("control", "", "monitor, script|kill"),
     ("", "nrpw", "script|help"),
     ("walk", "rw", "keys *, randomkey, scan 0"),
     ("walk", "rpw", "keys a*, scan 0 match k?"),

@@ -94,6 +94,7 @@ impl<'s> Connection<'s> {
             | Action::ScriptFlush => {
                 Box::pin(self.attempt(request)).await;
             }
+            Action::Monitor => self.monitor(),
             Action::Save => self.save().await?,
             Action::Shutdown if self.is_forwarded => self.refuse(
                 "ERR another member of the cluster serves this connection, and that one would end: use `kvd stop`",
@@ -235,6 +236,7 @@ impl<'s> Connection<'s> {
             | Action::ScriptLoad(_)
             | Action::ScriptExists(_)
             | Action::ScriptFlush
+            | Action::Monitor
             | Action::Multi
             | Action::Exec
             | Action::Discard

@@ -16,6 +16,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::mailbox::Mailbox;
+use super::monitor::Monitors;
 use super::traffic::Traffic;
 use crate::server::shared::Shared;
 use crate::server::timeouts::ConnectionTimer;
@@ -36,6 +37,7 @@ pub(in crate::server) struct Clients {
     /// Where this member's IDs begin.
     first_id: OnceLock<u64>,
     pub(super) traffic: Traffic,
+    pub(super) monitors: Monitors,
 }
 
 /// One connection, as others see it.
@@ -167,7 +169,7 @@ impl Client {
 }
 
 /// An address as CLIENT LIST has it.
-fn shown(address: Option<SocketAddr>) -> String {
+pub(super) fn shown(address: Option<SocketAddr>) -> String {
     address.map_or("unix:0".to_owned(), |address| address.to_string())
 }
 

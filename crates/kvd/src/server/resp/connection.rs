@@ -94,7 +94,7 @@ pub(super) struct Connection<'s> {
     pub(super) listener: Option<Box<Listener<'s>>>,
     /// What others are told when the answers leave.
     pub(super) outbox: Outbox,
-    /// It follows, is relaxed or listens: one flag, so that other connections pay one branch for a request.
+    /// It follows, is relaxed, listens or is monitored: one flag, so that other connections pay one branch for a request.
     pub(super) is_unusual: bool,
     /// It ends when what is to be sent was sent.
     pub(super) is_ending: bool,
@@ -329,7 +329,8 @@ impl<'s> Connection<'s> {
     }
 
     pub(super) fn note_unusual(&mut self) {
-        self.is_unusual = self.follows || self.is_relaxed || self.listener.is_some();
+        self.is_unusual =
+            self.follows || self.is_relaxed || self.listener.is_some() || self.session.shared.clients.monitors.any();
     }
 
     /// Whether the newest answer waits for a position.

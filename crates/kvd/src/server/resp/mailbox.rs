@@ -29,6 +29,8 @@ const KEPT_PLACES: usize = 32;
 pub(super) enum Content {
     /// A message of a channel.
     Message(Push),
+    /// A request, for a monitor.
+    Line(String),
     /// An invalidation for a connection that tracks, with the commit that caused it, if any.
     Invalidation(Option<Box<[u8]>>, Option<Revision>),
     /// An invalidation that another connection has redirected.
@@ -145,6 +147,7 @@ impl<'s> Post<'s> {
         let bytes = size_of::<Letter>()
             + match &content {
                 Content::Message(push) => push.bytes(),
+                Content::Line(line) => line.capacity(),
                 Content::Invalidation(key, _) | Content::Redirected(key) => key.as_ref().map_or(0, |key| key.len()),
             };
         let sums = [&self.shared.buffers, &self.shared.channels.letter_bytes];

@@ -15,6 +15,7 @@
 //! | `subscriptions`, `channels` | SUBSCRIBE and PUBLISH: of one connection, and of all |
 //! | `tracking`, `tracked` | CLIENT TRACKING, likewise |
 //! | `feed`, `notify` | from commits to invalidations and keyspace notifications; which of those are sent |
+//! | `monitor` | MONITOR |
 //! | `mailbox`, `pushes` | what waits to be pushed to a connection, and when it leaves |
 //! | `hand_on` | connections that another member of the cluster serves |
 //! | `clients`, `traffic` | who is connected, and how much goes over the connections |
@@ -31,6 +32,7 @@ mod hand_on;
 mod info;
 mod login;
 mod mailbox;
+mod monitor;
 mod notify;
 mod pages;
 mod pushes;

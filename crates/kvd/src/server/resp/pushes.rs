@@ -16,6 +16,7 @@ use super::channels::Receiver;
 use super::clients::Listening;
 use super::connection::Connection;
 use super::mailbox::{Content, Post};
+use super::monitor::Monitor;
 use super::subscriptions::Subscriptions;
 use super::tracking::Tracking;
 
@@ -25,11 +26,12 @@ const WRITE_BYTES: usize = 64 << 10;
 const RIGHTS_CHANGED: &str =
     "ERR the rights of this connection changed while it subscribed or tracked keys; connect again";
 
-/// What a connection has while it subscribes or tracks keys.
+/// What a connection has while it subscribes, tracks keys or monitors.
 pub(super) struct Listener<'s> {
     pub(super) receiver: Arc<Receiver>,
     pub(super) subscriptions: Subscriptions<'s>,
     pub(super) tracking: Option<Tracking>,
+    pub(super) monitor: Option<Monitor<'s>>,
 }
 
 /// What a connection has to tell others.
@@ -59,13 +61,20 @@ impl<'s> Connection<'s> {
         self.listener.get_or_insert_with(|| {
             let receiver =
                 Arc::new(Receiver { mailbox: self.client.mailbox(), principal: (*self.login.principal).clone() });
-            Box::new(Listener { subscriptions: Subscriptions::new(shared, &receiver), receiver, tracking: None })
+            Box::new(Listener {
+                subscriptions: Subscriptions::new(shared, &receiver),
+                receiver,
+                tracking: None,
+                monitor: None,
+            })
         })
     }
 
     /// Brings CLIENT LIST up to date, and drops a listener that has nothing to hear.
     pub(super) fn listener_changed(&mut self) {
-        self.listener.take_if(|listener| listener.subscriptions.total() == 0 && listener.tracking.is_none());
+        self.listener.take_if(|listener| {
+            listener.subscriptions.total() == 0 && listener.tracking.is_none() && listener.monitor.is_none()
+        });
         self.client.about().listening = self.listener.as_ref().map_or_else(Listening::default, |listener| Listening {
             channels: listener.subscriptions.count(Naming::Channel),
             patterns: listener.subscriptions.count(Naming::Pattern),
@@ -95,8 +104,11 @@ impl<'s> Connection<'s> {
         })
     }
 
-    /// Looks at a listener's request before it runs, and notes the keys that it reads.
+    /// Looks at a request before it runs: shows it to monitors, and notes the keys that a listener reads.
     pub(super) fn screen<'r>(&mut self, request: &Request<'r>) -> Screened<'r> {
+        if self.session.shared.clients.monitors.any() {
+            self.show_to_monitors(request);
+        }
         if self.listener.is_none() {
             return Screened::Run;
         }
@@ -180,6 +192,7 @@ impl<'s> Connection<'s> {
             for letter in &letters {
                 match &letter.content {
                     Content::Message(push) => self.output.pushed(push),
+                    Content::Line(line) => self.output.simple(line),
                     Content::Invalidation(key, revision) => self.invalidate(&mut post, key.as_deref(), *revision),
                     Content::Redirected(key) => self.write_invalidation(key.as_deref(), true),
                 }

@@ -1,0 +1,90 @@
+//! MONITOR: connections that are shown the requests of all clients. Owns what a line shows, and what it never does: a secret.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
+
+use kvd_wire::resp::commands::{self, Flags};
+use kvd_wire::resp::parse::Request;
+
+use super::clients::{locked, shown};
+use super::connection::Connection;
+use super::mailbox::{Content, Mailbox, Post};
+use crate::server::door;
+
+/// What a line shows of a request, in bytes.
+const SHOWN_BYTES_MAX: usize = 4 << 10;
+
+/// The monitors of a server.
+#[derive(Default)]
+pub(super) struct Monitors {
+    /// By connection ID.
+    mailboxes: Mutex<BTreeMap<u64, Arc<Mailbox>>>,
+    /// Spares all connections that lock while there is no monitor.
+    any: AtomicBool,
+}
+
+/// A connection's place among them, until it is dropped.
+pub(super) struct Monitor<'s>(&'s Monitors, u64);
+
+impl Monitors {
+    pub(super) fn any(&self) -> bool {
+        self.any.load(Ordering::Relaxed) // no partner: the lock guards the list
+    }
+
+    fn change(&self, change: impl FnOnce(&mut BTreeMap<u64, Arc<Mailbox>>)) {
+        let mut mailboxes = locked(&self.mailboxes);
+        change(&mut mailboxes);
+        self.any.store(!mailboxes.is_empty(), Ordering::Relaxed); // under the lock
+    }
+}
+
+impl Drop for Monitor<'_> {
+    fn drop(&mut self) {
+        self.0.change(|mailboxes| drop(mailboxes.remove(&self.1)));
+    }
+}
+
+impl Connection<'_> {
+    pub(super) fn monitor(&mut self) {
+        if let Err(refusal) = self.enter(&door::Request::Control("monitor")) {
+            return self.refuse(&refusal);
+        }
+        let (monitors, id) = (&self.session.shared.clients.monitors, self.client.id);
+        self.listen().monitor = Some(Monitor(monitors, id));
+        monitors.change(|mailboxes| drop(mailboxes.insert(id, self.client.mailbox())));
+        self.listener_changed();
+        self.ok();
+    }
+
+    /// Shows a request to the monitors. An unknown command may be a misspelt AUTH, and is left out.
+    #[cold]
+    pub(super) fn show_to_monitors(&self, request: &Request<'_>) {
+        let Some(record) = commands::find(request).ok().filter(|record| !record.flags.has(Flags::ADMIN)) else {
+            return;
+        };
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let mut line = format!(
+            "{}.{:06} [{} {}]",
+            now.as_secs(),
+            now.subsec_micros(),
+            self.database,
+            shown(self.client.address())
+        );
+        for (index, argument) in request.from(0).enumerate() {
+            let argument = if index > 0 && record.flags.has(Flags::NO_AUTH) { b"(redacted)" } else { argument };
+            let len = argument.len().min(SHOWN_BYTES_MAX.saturating_sub(line.len()));
+            // Redis leaves an apostrophe as it is.
+            line += &format!(" \"{}\"", argument[..len].escape_ascii()).replace("\\'", "'");
+            if line.len() > SHOWN_BYTES_MAX {
+                line += " \"(truncated)\"";
+                break;
+            }
+        }
+        let mut post = Post::new(&self.session.shared);
+        let mailboxes = locked(&self.session.shared.clients.monitors.mailboxes);
+        let letter = post.letter(Content::Line(line), mailboxes.len());
+        mailboxes.values().for_each(|mailbox| post.put(mailbox, Arc::clone(&letter)));
+    }
+}
