@@ -170,6 +170,7 @@ fn deep_nesting_fits_a_stack_of_two_mebibytes() {
             (r"cmsgpack.unpack(('\145'):rep(1e6))", "too many nested"),
             ("local function f() pcall(cjson.decode, ('['):rep(1e4)); ('a'):gsub('a', f) end f()", "stack overflow"),
             ("return #('a'):rep(1e5):match(('a?'):rep(1e5))", ":100000"),
+            ("return select('#', pcall(unpack, {}, 1, 100))", ":101"),
             ("return unpack({}, -2^31, 2^31 - 1)", "too many results"),
             ("local t = {} for i = 1, 7900 do t[i] = 'k' end return redis.pcall(unpack(t))", "Unknown"),
             (&format!("return {}", "(".repeat(10_000)), "too many syntax levels"),
