@@ -46,9 +46,10 @@ stop: ## Stop the server that `make run` started
 		if [ -x $$kvd ]; then exec $$kvd stop --data-dir $(DATA); fi; \
 	done; echo "kvd was never built: nothing to stop"
 
-# Tests start the real binaries, those of other crates too, which no test runner builds by itself.
+# Tests start the real binaries, those of other crates too, which no test runner builds by itself. With `--tests` the
+# dependencies get the features that tests need, and are built once.
 test: ## Run all tests; needs nothing but cargo
-	$(CARGO) build --locked --workspace --bins
+	$(CARGO) build --locked --workspace --bins --tests
 	@if $(CARGO) nextest --version >/dev/null 2>&1; then \
 		set -x; $(CARGO) nextest run --locked --workspace; \
 	else \
@@ -59,7 +60,7 @@ test: ## Run all tests; needs nothing but cargo
 
 # Not part of `make test`, which needs nothing but cargo. It builds the same programs, so after `make test` nothing is left to build.
 test-clients: ## Run redis-cli, redis-py, a lock, a limiter, a subscriber, redis-benchmark, curl and openssl against the server; installs what is missing
-	$(CARGO) build --locked --workspace --bins
+	$(CARGO) build --locked --workspace --bins --tests
 	$(CARGO) --locked xtask test-clients --bin-dir $(TARGET_DIR)/debug
 
 test-libraries: has-python3 ## Compare libraries' tests on kvd and redis-server, all or SUITE=NAME; installs them; takes some 6 minutes
