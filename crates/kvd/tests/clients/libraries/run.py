@@ -134,7 +134,7 @@ def main():
     parser.add_argument("--bin-dir", type=Path, default="target/debug", help="where kvd is")
     parser.add_argument("--work", type=Path, default="target/test-libraries", help="where libraries and logs go")
     parser.add_argument("--summary", type=Path, default="docs/bench/libraries.json", help="written by a run of all suites")
-    parser.add_argument("--jobs", type=int, default=3, help="parts that run at once; most of their time is waiting")
+    parser.add_argument("--jobs", type=int, default=4, help="parts that run at once; most of their time is waiting")
     options = parser.parse_args()
     kvd, work = (options.bin_dir / "kvd").resolve(), options.work.resolve()
     if unknown := set(options.suites) - set(SUITES):

@@ -5,8 +5,15 @@ from pathlib import Path
 
 import install
 
-# Tests that may fail against kvd although no type is missing: the reason, a text that the failure must show, and their names.
+CHORDS = [
+    *(f"test_nested_group_chord_counting_{kind}" for kind in ("simple", "chain", "group", "chord", "mixed")),
+    "test_nested_group_chord_body_chain",
+    "test_task_replace_with_group_preserves_group_order",
+]
+
+# Tests that may fail without showing a missing type: the reason, a text that the failure must show, and their names.
 KNOWN = [
+    ("Celery's chords need sorted sets; only the worker gets the error, and the caller times out", "Timeout", CHORDS),
     (
         "an invalidation can arrive after the writer's answer; with redis-server too, but less often",
         "'bar' in [b'barbar'",
@@ -136,8 +143,16 @@ def celery(work):
     canvas = [f"t/integration/test_canvas.py::test_{name}" for name in ("link_error", "result_set", "group")]
     # These test the worker's log and its control messages, and fail with redis-server too.
     tasks = ["t/integration/test_tasks.py", "-k", "not test_trace_log_arguments and not test_revoked_by_headers_complex_canvas"]
-    for name, tests in (("tasks", tasks), ("canvas", canvas)):
-        yield pytest(work, "celery", name, "-pcelery.contrib.pytest", *tests, environment=environment)
+    chords = " or ".join(CHORDS)
+    # The canvas tests note callbacks in lists of their own, which are no results.
+    notes = {"REDIS_PORT": "6380"}
+    for name, tests, more in (
+        ("tasks", tasks, {}),
+        ("canvas", [*canvas, "-k", f"not ({chords})"], notes),
+        # The plain group shows that the worker runs.
+        ("chords", [*canvas, "-k", f"test_group_lone or {chords}", "--timeout=12", "-otimeout_func_only=true"], notes),
+    ):
+        yield pytest(work, "celery", name, "-pcelery.contrib.pytest", *tests, environment=environment | more)
 
 
 def php_sessions(work):
