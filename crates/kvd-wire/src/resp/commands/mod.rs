@@ -226,7 +226,26 @@ impl Record {
 ///
 /// # Errors
 /// There is none, or it wants another number of arguments.
+#[inline]
 pub fn find(request: &Request<'_>) -> Result<&'static Record, Refusal> {
+    // Most requests are these, and are spared the index.
+    match (request.get(0), request.len()) {
+        (b"GET" | b"get", 2) => Ok(const { named(b"get") }),
+        (b"SET" | b"set", 3..) => Ok(const { named(b"set") }),
+        _ => find_other(request),
+    }
+}
+
+/// The record with this name of three letters, for the compiler.
+const fn named(name: &[u8; 3]) -> &'static Record {
+    let mut at = 0;
+    while !matches!(RECORDS[at].name.as_bytes(), [a, b, c] if *a == name[0] && *b == name[1] && *c == name[2]) {
+        at += 1;
+    }
+    &RECORDS[at]
+}
+
+fn find_other(request: &Request<'_>) -> Result<&'static Record, Refusal> {
     let name = request.get(0);
     let mut record = lookup(name, None).ok_or_else(|| unknown(request))?;
     if request.len() > 1 && record.flags.has(Flags::CONTAINER) {
@@ -317,6 +336,7 @@ impl Record {
 }
 
 /// The argument as a key.
+#[inline]
 fn key<'r>(request: &Request<'r>, index: usize) -> Result<Key<'r>, Refusal> {
     let key = Key::new(request.get(index)).map_err(|error| format!("ERR {error}"))?;
     Ok(key.in_database(request.database()))
