@@ -73,7 +73,7 @@ fn does_not_stop(server: &Server) {
         Launch::default().command("kvd").args([command, "--data-dir"]).arg(server.data_dir()).output().unwrap()
     };
     let error = failure(kvd("stop"));
-    let export = format!("`kvcli --url {} export -f FILE` saves that", server.url());
+    let export = format!("`kvcli --url {} export --db all -f FILE` saves that", server.url());
     assert!(error.contains(&export) && error.contains("--force"), "{error}");
     let status = kvd("status");
     let told = String::from_utf8(status.stdout).unwrap();

@@ -60,7 +60,7 @@ pub(crate) struct Delete {
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["keys_from", "require", "KEYS", "key", "key-b64"])]
     pub(crate) prefix: Option<OsString>,
 
-    /// Delete all keys
+    /// Delete all keys of the database
     #[arg(long, conflicts_with_all = ["prefix", "keys_from", "require", "KEYS", "key", "key-b64"])]
     pub(crate) all: bool,
 

@@ -329,7 +329,7 @@ Examples:
   kvcli import /var/lib/redis/dump.rdb
   consul kv export | kvcli import -
   kvcli import backup.ndjson --mode insert     what is there stays as it is
-  kvcli delete --all && kvcli import backup.ndjson")]
+  kvcli delete --all && kvcli import backup.ndjson    of one database")]
     Import(Import),
 
     /// Print the server's counters and sizes

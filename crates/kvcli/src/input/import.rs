@@ -20,6 +20,9 @@ use crate::flags::FileFormat;
 /// So much of a file tells how it is laid out.
 const HEAD_BYTES: u64 = 64 << 10;
 
+/// What the first record of an export has if it is of all databases, within so many bytes.
+const ALL_DATABASES: (&[u8], usize) = (b"all_databases", 64);
+
 /// What an import is given.
 pub(crate) enum Imported {
     /// An export, as it is.
@@ -45,6 +48,13 @@ pub(crate) fn imported(
     let is_named = form.format.is_some() || path.ends_with(b".csv") || path.ends_with(b".tsv");
     let is_export = if head.is_empty() { !is_named } else { first.windows(10).any(|word| word == b"kvd_export") };
     if is_export && !matches!(form.format, Some(FileFormat::Csv | FileFormat::Tsv)) {
+        let (mark, bytes) = ALL_DATABASES;
+        if database.is_some() && head.windows(mark.len()).take(bytes).any(|word| word == mark) {
+            return Err(Failure::usage(format!(
+                "--database chooses from a Redis snapshot, and {file} is an export of all databases"
+            ))
+            .hint("import it into an empty server, and export one database from there with --db N"));
+        }
         return Ok(Imported::Export(Box::new(Cursor::new(head).chain(text))));
     }
     if form.format.is_none() && rdb::is_one(&head) {

@@ -153,6 +153,10 @@ pub(super) fn import(
     output.notes(files)?;
 
     let connection = connect()?;
+    if arguments.database.is_some() && connection.selection.is_some() && connection.chosen().is_none() {
+        return Err(Failure::usage("--database takes one database, and --db all takes all")
+            .hint("say with --db N where its keys go"));
+    }
     if let Some(target) = connection.chosen().filter(|_| has_all_databases) {
         return Err(Failure::usage(format!(
             "{name} may have several databases: say which one goes into database {target}"
@@ -186,7 +190,8 @@ pub(super) fn import(
     }
     if !left_out.is_empty() {
         let error = anyhow::anyhow!("{name}: left out: {left_out}");
-        let hint = "all else was imported; kvd has strings alone, and --database N takes those of another database";
+        let hint =
+            "all else was imported; kvd has strings alone, and --database N --db M takes those of database N into M";
         return Err(Failure::new(Exit::BadFile, error).hint(hint));
     }
     Ok(Exit::Ok)

@@ -203,7 +203,7 @@ impl Home {
     /// What saves the data of the server that runs with it.
     pub(super) fn export(&self) -> String {
         let url = Ready::read(self).ok().flatten().map_or("ITS-URL".to_owned(), |ready| ready.url());
-        format!("`kvcli --url {url} export -f FILE` saves that for an import into a new store")
+        format!("`kvcli --url {url} export --db all -f FILE` saves that for an import into a new store")
     }
 
     pub(crate) fn pid_file(&self) -> PathBuf {

@@ -171,6 +171,8 @@ impl Known {
             Request::DeletePrefix(prefix) => {
                 judge(grant.covers(prefix.database()) && grant.writes(prefix.as_bytes()), true)
             }
+            // Subscribers take these for the word of the store, about any database.
+            Request::Publish(channel) if channel.starts_with(events::CHANNEL_PREFIX) => judge(grant.is_admin, true),
             Request::Publish(channel) => judge(grant.writes(channel), true),
             Request::Subscribe(naming, names) => names.iter().try_for_each(|&name| {
                 let is_about_keys = name.starts_with(events::CHANNEL_PREFIX) || name == events::INVALIDATE_CHANNEL;

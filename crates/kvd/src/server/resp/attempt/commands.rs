@@ -162,7 +162,15 @@ impl Context {
     /// Asks the door for a command.
     pub(super) fn enter(&self, record: &Record, plan: &Plan<'_>) -> Result<(), Refusal> {
         let Asker { principal, database, .. } = &self.asker;
-        rights::check(record, plan, *database, |request| self.shared.enter(principal, request).map(drop))
+        rights::check(record, plan, *database, |request| match request {
+            // A long run follows, and the audit log has its line from that one.
+            door::Request::Swap(_) | door::Request::Run([Command::ClearDatabases(_)])
+                if self.limit.scope() == Scope::Brief && principal.may(request).is_ok() =>
+            {
+                Ok(())
+            }
+            _ => self.shared.enter(principal, request).map(drop),
+        })
     }
 
     /// Answers a command that the door has let in. Returns false if only the connection can.

@@ -18,7 +18,7 @@ use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Abort, Engine, Scope};
-use kvd_types::Check;
+use kvd_types::{Check, Error};
 use kvd_wire::resp::commands::Plan;
 use kvd_wire::resp::error::{Refusal, refusal};
 use kvd_wire::resp::parse::Request;
@@ -152,6 +152,11 @@ impl Connection<'_> {
                 }
                 Err(Stop::Abort(Abort::NotBrief)) => scope = Scope::Long,
                 Err(Stop::Time) => return Err(too_late(requests, time_max, conflicts)),
+                Err(Stop::Abort(Abort::Refused(Error::LimitExceeded(over)))) => {
+                    return Err(
+                        format!("ERR {over}; nothing has happened. Do less at once, or raise that limit").into()
+                    );
+                }
                 Err(Stop::Abort(Abort::Refused(error))) => return Err(refusal(&error)),
                 Err(Stop::Refused(refusal)) => return Err(refusal),
             }
