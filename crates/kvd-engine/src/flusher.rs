@@ -414,7 +414,8 @@ impl Engine {
             snapshot: (snapshot > 0).then_some(Revision(snapshot)),
             journal_bytes: journal.bytes().saturating_sub(journal.bytes_in_snapshot.load(Ordering::Relaxed)), // as above
             is_full: journal.room.is_full(),
-            pause: lock(&journal.pause).clone(),
+            // A round notes its pause last, when clients have been refused already.
+            pause: journal.room.stall_reason().map(Pause::Unwritten).or_else(|| lock(&journal.pause).clone()),
             failure: journal.failure.get().cloned(),
         })
     }

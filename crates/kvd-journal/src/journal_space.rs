@@ -1,8 +1,8 @@
 //! How much may still be written: the preallocated, synced bytes that nobody has taken yet. Committers take from it
 //! without I/O and without a lock; the flusher adds to it. Knows nothing of files.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_types::Revision;
 
@@ -45,6 +45,8 @@ pub struct Room {
     refused: AtomicU64,
     /// `OPEN`, `STALLED` or `SHUT`. Only the writer changes it.
     state: AtomicU8,
+    /// Why it is `STALLED`. Set before the state, so that a refused client finds the reason.
+    stall_reason: Mutex<Option<String>>,
 }
 
 /// Room that was taken. Goes back when dropped, but for what was written.
@@ -63,6 +65,7 @@ impl Room {
             wanted: AtomicU64::new(0),
             refused: AtomicU64::new(u64::MAX),
             state: AtomicU8::new(OPEN),
+            stall_reason: Mutex::new(None),
         }
     }
 
@@ -114,6 +117,15 @@ impl Room {
             || self.state.load(Ordering::Acquire) == STALLED // pairs with the stores in `stall` and `go_on`
     }
 
+    /// Why the disk does not take what is committed already, if it does not.
+    pub fn stall_reason(&self) -> Option<String> {
+        self.locked_stall_reason().clone()
+    }
+
+    fn locked_stall_reason(&self) -> MutexGuard<'_, Option<String>> {
+        self.stall_reason.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// What only deletes may take.
     pub(crate) fn headroom(&self) -> u64 {
         self.headroom.load(Ordering::Relaxed) // a figure that stands for nothing else
@@ -154,13 +166,15 @@ impl Room {
     }
 
     /// Takes nothing until the disk has taken what is committed already.
-    pub(crate) fn stall(&self) {
+    pub(crate) fn stall(&self, reason: String) {
+        *self.locked_stall_reason() = Some(reason);
         self.state.store(STALLED, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
     }
 
     /// The disk has taken it.
     pub(crate) fn go_on(&self) {
         self.state.store(OPEN, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
+        *self.locked_stall_reason() = None;
     }
 
     pub(crate) fn shut(&self) {

@@ -205,10 +205,10 @@ impl Writer {
             let mut rest = batches.split_off(count);
             match self.append_group(&mut batches, &mut appended) {
                 // What has come to the disk of this group is overwritten by the next try: that has at least the same batches.
-                Err(Error::Unwritten { needed, cause, .. }) => {
+                Err(ref error @ Error::Unwritten { needed, ref cause, .. }) => {
                     batches.append(&mut rest);
-                    self.unwritten = Some(Unwritten { batches, bytes: needed, cause });
-                    self.room.stall();
+                    self.unwritten = Some(Unwritten { batches, bytes: needed, cause: cause.clone() });
+                    self.room.stall(error.to_string());
                     return Ok(appended);
                 }
                 done => done?,

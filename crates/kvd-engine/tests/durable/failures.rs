@@ -374,6 +374,26 @@ fn a_write_that_the_disk_has_no_space_for_is_of_unknown_outcome_until_there_is()
 }
 
 #[test]
+fn the_reason_for_an_unknown_outcome_is_known_before_the_client_is_told() {
+    struct Asks(Engine, AtomicBool);
+    impl Wake for Asks {
+        fn wake(self: Arc<Self>) {
+            let is_known = matches!(self.0.durability().unwrap().pause, Some(Pause::Unwritten(_)));
+            self.1.store(is_known, Ordering::Relaxed); // one thread stores and loads
+        }
+    }
+    let disk = SimDisk::new();
+    let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
+    let under_way = set(&engine, &mut engine.worker(), "under way", 1).unwrap();
+    let asks = Arc::new(Asks(engine.clone(), AtomicBool::new(false)));
+    let (waker, reached) = (Waker::from(Arc::clone(&asks)), pin!(engine.reached(under_way.into())));
+    assert!(reached.poll(&mut Context::from_waker(&waker)).is_pending());
+    disk.fail(Call::Write, 0, ErrorKind::StorageFull);
+    engine.flush(1).unwrap();
+    assert!(asks.1.load(Ordering::Relaxed)); // as above
+}
+
+#[test]
 fn a_shortage_of_open_files_refuses_and_is_over_with_the_next_write() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
