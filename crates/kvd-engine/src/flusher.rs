@@ -414,9 +414,9 @@ impl Engine {
             snapshot: (snapshot > 0).then_some(Revision(snapshot)),
             journal_bytes: journal.bytes().saturating_sub(journal.bytes_in_snapshot.load(Ordering::Relaxed)), // as above
             is_full: journal.room.is_full(),
-            // A round notes its pause last, when clients have been refused already.
+            // A round notes a pause or a failure last, when clients have been refused already.
             pause: journal.room.stall_reason().map(Pause::Unwritten).or_else(|| lock(&journal.pause).clone()),
-            failure: journal.failure.get().cloned(),
+            failure: journal.failure.get().or(journal.room.failure().filter(|_| !journal.is_member())).cloned(),
         })
     }
 }

@@ -2,12 +2,12 @@
 //! without I/O and without a lock; the flusher adds to it. Knows nothing of files.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use kvd_types::Revision;
 
 use crate::batch_size::BatchSize;
-use crate::error::Refused;
+use crate::error::{Error, Refused};
 use crate::planted::{self, Bug};
 use crate::record::record_bytes;
 
@@ -47,6 +47,8 @@ pub struct Room {
     state: AtomicU8,
     /// Why it is `STALLED`. Set before the state, so that a refused client finds the reason.
     stall_reason: Mutex<Option<String>>,
+    /// Why it is `SHUT`, likewise. None if the writer has only ended.
+    failure: OnceLock<String>,
 }
 
 /// Room that was taken. Goes back when dropped, but for what was written.
@@ -66,6 +68,7 @@ impl Room {
             refused: AtomicU64::new(u64::MAX),
             state: AtomicU8::new(OPEN),
             stall_reason: Mutex::new(None),
+            failure: OnceLock::new(),
         }
     }
 
@@ -122,6 +125,11 @@ impl Room {
         self.locked_stall_reason().clone()
     }
 
+    /// Why nothing is written any more, if the journal has failed.
+    pub fn failure(&self) -> Option<&String> {
+        self.failure.get()
+    }
+
     fn locked_stall_reason(&self) -> MutexGuard<'_, Option<String>> {
         self.stall_reason.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -175,6 +183,11 @@ impl Room {
     pub(crate) fn go_on(&self) {
         self.state.store(OPEN, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
         *self.locked_stall_reason() = None;
+    }
+
+    pub(crate) fn fail(&self, error: &Error) {
+        self.failure.get_or_init(|| error.to_string());
+        self.shut();
     }
 
     pub(crate) fn shut(&self) {

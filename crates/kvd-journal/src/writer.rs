@@ -426,12 +426,12 @@ impl Writer {
 
     fn check(&self) -> Result<(), Error> {
         // Not by the thread that makes a snapshot, should its failure be the first.
-        self.snapshots.check().inspect_err(|_| self.room.shut())
+        self.snapshots.check().inspect_err(|error| self.room.fail(error))
     }
 
     /// From here on nothing is tried any more.
     fn fail(&mut self, error: Error) -> Error {
-        self.room.shut();
+        self.room.fail(&error);
         self.snapshots.fail(error)
     }
 }
