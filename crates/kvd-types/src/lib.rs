@@ -17,6 +17,7 @@ mod error;
 mod grant;
 mod key;
 mod limits;
+mod partition;
 mod reply;
 mod revision;
 mod time;
@@ -35,6 +36,7 @@ pub use limits::{
     KEY_BYTES_CEILING, KEY_HEAD_BYTES_MAX, LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limit, LimitExceeded, Limits,
     RECORD_OVERHEAD_BYTES, URL_BYTES_MAX,
 };
+pub use partition::{Partitions, SLOTS, slot, tag};
 pub use reply::{Entry, HistoryItem, Page, PageItem, Reply, SortedPage, Transferred};
 pub use revision::{Epoch, Etag, Revision};
 pub use time::{Expiry, Now};
