@@ -14,8 +14,8 @@ use futures_util::future::{Either, select};
 use kvd_types::{Delete, Revision, Set, UnknownDatabase};
 use kvd_wire::rest::body::{
     BeginAnswer, ClusterAnswer, DeletePrefixAnswer, HistoryAnswer, IncrementAnswer, InfoAnswer, ItemMeta, ListAnswer,
-    MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem, StatsAnswer, TransactionAnswer, TtlAnswer,
-    WhoamiAnswer,
+    MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, SetItem, StatsAnswer, TransactionAnswer,
+    TtlAnswer, WhoamiAnswer,
 };
 use kvd_wire::rest::transaction::Mode;
 use tokio::runtime::Runtime;
@@ -354,6 +354,11 @@ impl Client {
     /// See [`crate::Client::cluster`].
     pub fn cluster(&self) -> Result<ClusterAnswer, Error> {
         self.read(self.client.cluster())
+    }
+
+    /// See [`crate::Client::partitions`].
+    pub fn partitions(&self) -> Result<PartitionsAnswer, Error> {
+        self.read(self.client.partitions())
     }
 
     /// See [`crate::Client::lead`].

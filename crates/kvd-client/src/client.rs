@@ -11,7 +11,7 @@ use hyper::body;
 use kvd_types::{Command, Delete, Etag, Key, KeyTooLong, ListValues, Revision, Set};
 use kvd_wire::rest::body::{
     ClusterAnswer, DeletePrefixAnswer, InfoAnswer, ItemMeta, ListAnswer, MultiDeleteAnswer, MultiGetAnswer,
-    MultiSetAnswer, StatsAnswer, WhoamiAnswer,
+    MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer,
 };
 use kvd_wire::rest::database::Selection;
 use kvd_wire::rest::reads::Reads;
@@ -235,6 +235,11 @@ impl Client {
     /// The members of the server's cluster; none of a server by itself.
     pub async fn cluster(&self) -> Result<ClusterAnswer, Error> {
         self.unscoped(request::report(Uri::from_static("/v1/cluster")), answer::document).await
+    }
+
+    /// The nodes of a store with partitions, and where each partition is; none of any other store.
+    pub async fn partitions(&self) -> Result<PartitionsAnswer, Error> {
+        self.unscoped(request::report(Uri::from_static("/v1/partitions")), answer::document).await
     }
 
     /// Has a member of the cluster lead, by its number.

@@ -1,13 +1,15 @@
-//! Changes on which all members agree: who is in the cluster, which of them leads, and whom they let in.
+//! Changes on which all members agree: who is in the cluster, which of them leads, whom they let in, and where replicas belong.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{ChangeMembers, RaftMetrics};
 
 use crate::cluster::{Cluster, Refused, refused, sent_to};
 use crate::joining::ask_leader;
+use crate::layout::Layout;
 use crate::note::{LEVEL, Note, Peer, TOKENS_LEVEL, Tokens};
 use crate::peers::Kind;
 use crate::types::{Proposal, Types};
@@ -70,8 +72,48 @@ impl Cluster {
             let why = format!("member {id} at {address} is of an older version, which knows no tokens of a cluster");
             return Err(Refused::Members(why));
         }
-        let decided = self.raft.client_write(Proposal::new(Note::Tokens(tokens).entry([]), None)).await;
-        decided.map(drop).map_err(|error| refused(&error))
+        self.decide(Note::Tokens(tokens)).await
+    }
+
+    async fn decide(&self, note: Note) -> Result<(), Refused> {
+        self.raft.client_write(Proposal::new(note.entry([]), None)).await.map(drop).map_err(|error| refused(&error))
+    }
+
+    /// Where the replicas belong, if the members are the nodes of a store with partitions.
+    pub fn layout(&self) -> Option<Arc<Layout>> {
+        self.helm.layout()
+    }
+
+    /// Has the nodes agree on new places for the replicas.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub async fn place(&self, places: Vec<Vec<u64>>) -> Result<(), Refused> {
+        self.decide(Note::Places(places)).await
+    }
+
+    /// Has the nodes agree that this one gives its replicas away.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub async fn let_leave(&self, id: u64) -> Result<(), Refused> {
+        self.decide(Note::Leaves(id)).await
+    }
+
+    /// Whether this member votes, by what it has applied.
+    pub fn votes(&self) -> bool {
+        self.helm.members().votes(self.id())
+    }
+
+    /// Whether this is a member, or may become one by an entry that is not decided yet. Only the leader knows.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub async fn has_member(&self, id: u64) -> Result<bool, Refused> {
+        let reign = self.reign().ok_or(Refused::NotLeading)?;
+        let is_listed = self.members().iter().any(|member| member.id == id) || self.helm.members().peer(id).is_some();
+        self.reads().confirm().await?;
+        if self.reign() == Some(reign) { Ok(is_listed) } else { Err(Refused::NotLeading) }
     }
 
     /// Takes a member in that has a snapshot of this one: first it gets the log, then it votes.

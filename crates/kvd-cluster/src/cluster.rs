@@ -40,6 +40,8 @@ pub struct Settings {
     pub patience: Duration,
     /// Entries that a snapshot has, and that are kept for members which are only a little behind.
     pub kept_entries: u64,
+    /// Bytes of the newest entries that are kept in memory.
+    pub newest_bytes: usize,
 }
 
 /// Why a member can't do what it was asked.
@@ -136,9 +138,9 @@ impl Cluster {
         on_tokens: OnTokens,
     ) -> io::Result<Cluster> {
         let Member { engine, applied, shared, writer, .. } = member;
-        let known: Known = from_bytes(&shared.note)?;
+        let known = Known::from_bytes(&shared.note)?;
         let purged = At { term: known.term, index: applied.0 };
-        let started = Log::start(writer, disk, Some(purged), Box::new(Beside(engine.clone())));
+        let started = Log::start(writer, disk, Some(purged), settings.newest_bytes, Box::new(Beside(engine.clone())));
         let (log, log_thread) = started.map_err(io::Error::other)?;
         let clocks = Arc::new(Clocks::default());
         let is_removed: Arc<watch::Sender<bool>> = Arc::default();
@@ -471,7 +473,7 @@ pub(crate) fn refused(error: &RaftError<Types, ClientWriteError<Types>>) -> Refu
     }
 }
 
-fn config(Settings { patience, kept_entries }: Settings) -> Config {
+fn config(Settings { patience, kept_entries, .. }: Settings) -> Config {
     let patience_ms = patience.as_millis() as u64;
     Config {
         cluster_name: "kvd".to_owned(),

@@ -6,21 +6,48 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Member};
 use kvd_journal::{Disk, Error, Group, Load, Options, Recovery, Share, SharedState, Snapshot, Writer, entries_between};
-use kvd_types::{Epoch, Revision};
+use kvd_types::{Epoch, Partitions, Revision};
 
 use crate::entry::from_log;
 use crate::helm::Helm;
-use crate::note::{At, Ballot, DATABASES_LEVEL, Known, Members, Peer, Remembered, from_bytes, to_bytes};
+use crate::layout::Layout;
+use crate::note::{At, Ballot, DATABASES_LEVEL, Known, Members, Peer, Remembered, to_bytes};
 
 /// Makes the store of a directory the first member of a cluster. It keeps its keys, revisions and epoch.
 ///
 /// # Errors
 /// As of [`Engine::recover`]. Whatever was changed, the store can still start alone, and this can be tried again.
 pub fn found(disk: &Arc<dyn Disk>, config: Config, options: Options, peer: Peer, now_ms: u64) -> Result<(), Error> {
+    found_with(None, disk, config, options, peer, now_ms)
+}
+
+/// The same for the first node of a store with partitions. The nodes' own store stays empty: they agree on the layout.
+///
+/// # Errors
+/// As [`found`].
+pub fn found_nodes(
+    partitions: Partitions,
+    disk: &Arc<dyn Disk>,
+    config: Config,
+    options: Options,
+    peer: Peer,
+    now_ms: u64,
+) -> Result<(), Error> {
+    found_with(Some(Layout::first(partitions, FIRST)), disk, config, options, peer, now_ms)
+}
+
+fn found_with(
+    layout: Option<Layout>,
+    disk: &Arc<dyn Disk>,
+    config: Config,
+    options: Options,
+    peer: Peer,
+    now_ms: u64,
+) -> Result<(), Error> {
     let (engine, _) = Engine::recover(config, Arc::clone(disk), options, now_ms, 1, &|_| {})?;
     let mut worker = engine.worker();
     // The first of all numbers: others are named by an entry each, which comes later.
-    let known = Known { now_ms, until_ms: now_ms, members: Members::first(FIRST, peer), ..Known::default() };
+    let known = Known { now_ms, until_ms: now_ms, members: Members::first(FIRST, peer), layout, ..Known::default() };
     let revision = engine.last().0.max(1);
     // The store may have other databases than 0 already, and its clients must not wait for an agreement to use them.
     let known = Known { members_at: Some(At { term: 0, index: revision }), level: DATABASES_LEVEL, ..known };
@@ -78,7 +105,7 @@ pub fn recover(
     let Member { engine, applied, shared, writer, .. } = member;
     let unreadable =
         |error: io::Error| Error::Damaged { file: "the log".to_owned(), offset: 0, what: error.to_string() };
-    let known = from_bytes(&shared.note).map_err(unreadable)?;
+    let known = Known::from_bytes(&shared.note).map_err(unreadable)?;
     let helm = Helm::new(engine.clone(), Arc::default(), applied, &shared, known, Box::new(|_| {}));
     entries_between(&**from, applied, writer.last(), &mut |entry| {
         from_log(entry).and_then(|entry| helm.apply(&entry)).map(drop).map_err(unreadable)

@@ -19,9 +19,10 @@ use kvd_journal::SharedState;
 use kvd_types::{Now, Revision};
 use openraft::EntryPayload;
 use tokio::sync::watch;
-use tracing::{error, info};
+use tracing::{Span, error, info};
 
 use crate::clock::{Clocks, LeaderClock};
+use crate::layout::Layout;
 use crate::log::Log;
 use crate::note::{At, DATABASES_LEVEL, Known, Members, Note, Round, Tokens};
 use crate::planted::{self, Bug};
@@ -60,7 +61,10 @@ pub(crate) struct Helm {
     /// What readers see.
     shown: watch::Sender<Shown>,
     members: watch::Sender<Arc<Members>>,
+    layout: watch::Sender<Option<Arc<Layout>>>,
     on_tokens: OnTokens,
+    /// Names the partition in the log.
+    span: Span,
 }
 
 /// Is told all changes of tokens so far, whenever there are more.
@@ -101,9 +105,21 @@ impl Helm {
         let (worker, revision) = (engine.worker(), shared.revision.0);
         let shown = Shown { at: At { term: known.term, index: at.0 }, revision };
         let (shown, members) = (watch::Sender::new(shown), watch::Sender::new(Arc::new(known.members.clone())));
+        let layout = watch::Sender::new(known.layout.clone().map(Arc::new));
         let state = State { worker, index: at.0, revision, known, awaited: None, own: None, is_ending: false };
         let (state, reign) = (Mutex::new(state), watch::Sender::new(None));
-        Helm { engine, clocks, state, moved: Condvar::new(), reign, shown, members, on_tokens }
+        Helm {
+            engine,
+            clocks,
+            state,
+            moved: Condvar::new(),
+            reign,
+            shown,
+            members,
+            layout,
+            on_tokens,
+            span: Span::current(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -138,12 +154,15 @@ impl Helm {
             EntryPayload::Membership(membership) => {
                 (state.known.members, state.known.members_at) = (Members::from(membership), Some(at));
                 self.members.send_replace(Arc::new(state.known.members.clone()));
+                self.change_layout(&mut state.known, |_| {});
                 Outcome::Done
             }
             EntryPayload::Normal(proposal) => match Note::of(&proposal.encoded)? {
                 Note::Opens(awaited) => self.open(&mut state, at, awaited)?,
                 Note::Round(round) => self.round(&mut state, round, proposal)?,
                 Note::Named => Outcome::Done,
+                Note::Places(places) => self.change_layout(&mut state.known, |layout| layout.places = places),
+                Note::Leaves(id) => self.change_layout(&mut state.known, |layout| layout.leaving.extend([id])),
                 Note::Tokens(tokens) => {
                     state.known.tokens.extend(tokens);
                     (self.on_tokens)(&state.known.tokens);
@@ -152,7 +171,7 @@ impl Helm {
                 Note::Level(level) => {
                     state.known.level = state.known.level.max(level);
                     self.engine.allow_databases(state.known.level >= DATABASES_LEVEL);
-                    info!(level, "all members understand this");
+                    info!(parent: &self.span, level, "all members understand this");
                     Outcome::Done
                 }
                 #[cfg(feature = "next")]
@@ -171,6 +190,19 @@ impl Helm {
         Ok(outcome)
     }
 
+    fn change_layout(&self, known: &mut Known, change: impl FnOnce(&mut Layout)) -> Outcome {
+        let Some(layout) = &mut known.layout else { return Outcome::Void };
+        change(layout);
+        layout.leaving.retain(|id| known.members.peer(*id).is_some());
+        self.layout.send_replace(Some(Arc::new(layout.clone())));
+        Outcome::Done
+    }
+
+    /// Where the replicas belong; none without partitions.
+    pub(crate) fn layout(&self) -> Option<Arc<Layout>> {
+        self.layout.borrow().clone()
+    }
+
     fn open(&self, state: &mut State, at: At, awaited: u64) -> io::Result<Outcome> {
         self.close(state)?;
         let reign = at.index;
@@ -184,7 +216,7 @@ impl Helm {
             state.own = Some(Own { reign, clock, sealed: Vec::new() });
             self.engine.lead();
             self.reign.send_replace(Some(Reign { number: reign, term: at.term }));
-            info!(reign, revision = state.revision, "this member leads");
+            info!(parent: &self.span, reign, revision = state.revision, "this member leads");
         }
         Ok(Outcome::Done)
     }
@@ -226,7 +258,7 @@ impl Helm {
             applied.map_err(|error| diverged(batch.revision, &error))?;
         }
         self.engine.show(self.engine.seal().1);
-        info!(reign = own.reign, revision = state.revision, "this member does not lead any more");
+        info!(parent: &self.span, reign = own.reign, revision = state.revision, "this member does not lead any more");
         Ok(())
     }
 
@@ -274,7 +306,7 @@ impl Helm {
         let mut state = self.state();
         state.awaited = None;
         if let Err(error) = self.close(&mut state) {
-            error!("{error}");
+            error!(parent: &self.span, "{error}");
         }
         drop(state);
         self.moved.notify_all();

@@ -20,13 +20,14 @@ type Line = Arc<AsyncMutex<Option<Outgoing>>>;
 /// Brings questions over the network.
 pub struct Lines {
     links: Links,
+    purpose: Purpose,
     lines: Mutex<HashMap<(String, Kind), Line>>,
 }
 
 impl Lines {
-    /// None are open at first.
-    pub fn new(links: Links) -> Lines {
-        Lines { links, lines: Mutex::default() }
+    /// None are open at first. `partition` is that of a replica.
+    pub fn new(links: Links, partition: Option<u16>) -> Lines {
+        Lines { links, purpose: partition.map_or(Purpose::Members, Purpose::Replicas), lines: Mutex::default() }
     }
 
     fn line(&self, address: &str, kind: Kind) -> Line {
@@ -41,13 +42,13 @@ fn open(mut connection: Outgoing) -> Option<Outgoing> {
     is_open.then_some(connection)
 }
 
-async fn ask(links: Links, line: Line, address: String, question: Bytes) -> io::Result<Bytes> {
+async fn ask(links: Links, purpose: Purpose, line: Line, address: String, question: Bytes) -> io::Result<Bytes> {
     let mut line = line.lock().await;
     // Taken out: one on which anything goes wrong is not used again.
     let kept = line.take().and_then(open);
     let mut connection = match kept {
         Some(connection) => connection,
-        None => links.connect(&address, &Purpose::Members).await?,
+        None => links.connect(&address, &purpose).await?,
     };
     send(&mut connection, &question).await?;
     let answer = receive(&mut connection, u32::MAX).await?;
@@ -58,8 +59,9 @@ async fn ask(links: Links, line: Line, address: String, question: Bytes) -> io::
 impl Carrier for Lines {
     fn ask(&self, _: u64, peer: &Peer, kind: Kind, question: Bytes, within: Duration) -> Asked {
         let (links, line, address) = (self.links.clone(), self.line(&peer.address, kind), peer.address.clone());
+        let purpose = self.purpose.clone();
         Box::pin(async move {
-            let asked = tokio::time::timeout(within, ask(links, line, address, question)).await;
+            let asked = tokio::time::timeout(within, ask(links, purpose, line, address, question)).await;
             asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         })
     }

@@ -46,6 +46,12 @@ pub enum Purpose {
     /// The same with the Redis protocol.
     #[n(2)]
     Resp(#[n(0)] Client),
+    /// Questions between the replicas of this partition.
+    #[n(3)]
+    Replicas(#[n(0)] u16),
+    /// Calls from one node of a store with partitions to another.
+    #[n(4)]
+    Calls,
 }
 
 /// A client, as the member knows it to which it is connected.

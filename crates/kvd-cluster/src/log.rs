@@ -23,9 +23,6 @@ use crate::note::{At, Ballot, Remembered, from_bytes, to_bytes};
 use crate::older::{Kept, Older};
 use crate::types::{Entry, LogId, Types, Vote};
 
-/// Bytes of the newest entries that are kept in memory, at least.
-pub(crate) const NEWEST_BYTES: usize = 16 << 20;
-
 /// Bytes of entries that are read at once. One that is longer comes alone.
 const READ_BYTES: usize = 4 << 20;
 
@@ -36,6 +33,8 @@ pub(crate) struct Log(Arc<Parts>);
 struct Parts {
     /// What is not in memory any more.
     older: Older,
+    /// Bytes of the newest entries that are kept in memory.
+    newest_bytes_max: usize,
     snapshots: Snapshots,
     room: Arc<Room>,
     /// To the thread that writes.
@@ -69,9 +68,10 @@ impl Log {
         writer: Writer,
         disk: Arc<dyn Disk>,
         purged: Option<At>,
+        newest_bytes_max: usize,
         store: Box<dyn Store>,
     ) -> Result<(Log, Thread), Error> {
-        let begun = Kept::read(&*disk, purged, writer.last())?;
+        let begun = Kept::read(&*disk, purged, writer.last(), newest_bytes_max)?;
         let remembered = match writer.hard_state() {
             Some(state) => from_bytes(state).map_err(unreadable)?,
             None => Remembered::default(),
@@ -88,7 +88,8 @@ impl Log {
             has_failed: false,
         };
         let log = Log(Arc::new(Parts {
-            older: Older::new(Arc::clone(&disk)),
+            older: Older::new(Arc::clone(&disk), newest_bytes_max),
+            newest_bytes_max,
             snapshots: writer.snapshots(),
             room: writer.room(),
             commands,
@@ -163,7 +164,7 @@ impl Log {
         let (durable, purged) = (state.durable, state.purged.map_or(0, |purged| purged.index));
         while let Some(oldest) = state.newest.front()
             && oldest.index.0 <= durable
-            && (state.newest_bytes > NEWEST_BYTES || oldest.index.0 <= purged)
+            && (state.newest_bytes > self.0.newest_bytes_max || oldest.index.0 <= purged)
         {
             state.drop_oldest();
         }

@@ -11,7 +11,7 @@ use kvd_journal::{Batch, Error, LogEntry, Purpose, Refused, Reservation, Writer}
 use kvd_types::Revision;
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
-use tracing::{error, info, warn};
+use tracing::{Span, error, info, warn};
 
 use crate::log::Log;
 use crate::planted::{self, Bug};
@@ -66,7 +66,9 @@ impl Thread {
         store: Box<dyn Store>,
     ) -> Result<Thread, Error> {
         let end = End { writer, log, store, flushed: Vec::new(), bytes: 0 };
-        let thread = std::thread::Builder::new().name("kvd-log".into()).spawn(move || end.run(&commands));
+        let span = Span::current();
+        let thread =
+            std::thread::Builder::new().name("kvd-log".into()).spawn(move || span.in_scope(|| end.run(&commands)));
         let starting = |cause| Error::Io { action: "start", file: "the log's thread".to_owned(), cause };
         thread.map(Thread).map_err(starting)
     }

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::helm::Helm;
 use crate::log::Log;
-use crate::note::{At, Known, from_bytes};
+use crate::note::{At, Known};
 use crate::types::{LogId, StoredMembership, Types};
 
 /// A member's store.
@@ -40,7 +40,7 @@ impl Newest {
     fn find(&self) -> io::Result<Option<SnapshotOf<Types, Carried>>> {
         let Some(snapshot) = self.0.snapshots().newest().map_err(io::Error::other)? else { return Ok(None) };
         let Some(shared) = snapshot.shared() else { return Ok(None) };
-        let known: Known = from_bytes(&shared.note)?;
+        let known = Known::from_bytes(&shared.note)?;
         let at = At { term: known.term, index: snapshot.revision().0 };
         let meta = SnapshotMetaOf::<Types> { last_log_id: Some(at.into()), last_membership: known.membership() };
         Ok(Some(SnapshotOf::<Types, Carried> { meta, snapshot: Carried::Own }))

@@ -9,6 +9,7 @@ use kvd_journal::{Encoded, NOTE_BYTES_MAX};
 use kvd_types::Revision;
 use minicbor::{Decode, Encode};
 
+use crate::layout::Layout;
 use crate::types::{LogId, Membership, StoredMembership, Vote};
 
 /// What an entry is, beside its commits.
@@ -37,6 +38,12 @@ pub(crate) enum Note {
     #[cfg(feature = "next")]
     #[n(7)]
     MadeUp,
+    /// New places for the replicas. Only the nodes of a store with partitions write this and the next.
+    #[n(8)]
+    Places(#[n(0)] Vec<Vec<u64>>),
+    /// This node is to leave.
+    #[n(9)]
+    Leaves(#[n(0)] u64),
 }
 
 /// What this version understands of others. 1: tokens; 2: levels themselves; 3: databases. An entry that is new in a level is
@@ -125,7 +132,13 @@ pub(crate) struct Known {
     #[n(7)]
     #[cbor(default)]
     pub(crate) level: u32,
+    /// Where the members are the nodes of a store with partitions.
+    #[n(8)]
+    pub(crate) layout: Option<Layout>,
 }
+
+/// A CBOR tag before a `Known` with a layout. An older version can't read past it, and so does not serve an empty store.
+const OF_NODES: &[u8] = b"\xda\x6b\x76\x64\x70";
 
 /// What a member must not forget.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -186,7 +199,13 @@ impl Note {
 
 impl Known {
     pub(crate) fn to_bytes(&self) -> Bytes {
-        to_bytes(self).into()
+        [if self.layout.is_some() { OF_NODES } else { &[] }, &to_bytes(self)].concat().into()
+    }
+
+    /// # Errors
+    /// As `from_bytes`.
+    pub(crate) fn from_bytes(bytes: &[u8]) -> io::Result<Known> {
+        from_bytes(bytes.strip_prefix(OF_NODES).unwrap_or(bytes))
     }
 
     /// As openraft wants it.
@@ -285,6 +304,18 @@ mod tests {
         let most = u64::MAX;
         let round = Note::Round(Round { reign: most, first: most, last: most, now_ms: most, until_ms: most });
         assert!(to_bytes(&round).len() <= NOTE_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_layout_has_fixed_bytes_that_older_versions_refuse() {
+        let known = Known {
+            layout: Some(Layout { places: vec![vec![1, 2], vec![2]], leaving: [1].into() }),
+            ..Known::default()
+        };
+        let bytes = b"\xdakvdp\x89\0\0\0\0\x82\x80\xa0\xf6\xa0\0\x82\x82\x82\x01\x02\x81\x02\x81\x01";
+        assert_eq!(known.to_bytes(), &bytes[..]);
+        assert_eq!(Known::from_bytes(bytes).unwrap(), known);
+        assert!(from_bytes::<Known>(bytes).is_err(), "as older versions read it");
     }
 
     #[test]

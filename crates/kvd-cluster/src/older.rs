@@ -8,11 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use kvd_journal::{Disk, Error, LogEntry, entries_between};
 use kvd_types::Revision;
 
-use crate::log::NEWEST_BYTES;
 use crate::note::At;
-
-/// Bytes of entries that are read from disk at once, about.
-const AHEAD_BYTES: usize = 16 << 20;
 
 /// What a start keeps of the log.
 #[derive(Default)]
@@ -28,7 +24,7 @@ impl Kept {
     ///
     /// # Errors
     /// As [`entries_between`].
-    pub(crate) fn read(disk: &dyn Disk, purged: Option<At>, last: Revision) -> Result<Kept, Error> {
+    pub(crate) fn read(disk: &dyn Disk, purged: Option<At>, last: Revision, bytes_max: usize) -> Result<Kept, Error> {
         let (mut kept, purged) = (Kept::default(), purged.map_or(0, |purged| purged.index));
         if last.0 <= purged {
             return Ok(kept);
@@ -41,7 +37,7 @@ impl Kept {
             }
             kept.newest_bytes += entry.encoded.memory_bytes();
             kept.newest.push_back(entry);
-            while kept.newest_bytes > NEWEST_BYTES
+            while kept.newest_bytes > bytes_max
                 && let Some(oldest) = kept.newest.pop_front()
             {
                 kept.newest_bytes -= oldest.encoded.memory_bytes();
@@ -57,11 +53,13 @@ pub(crate) struct Older {
     disk: Arc<dyn Disk>,
     /// Entries without a gap, which were read and not asked for yet.
     ahead: Mutex<VecDeque<LogEntry>>,
+    /// Bytes of entries that are read from disk at once, about.
+    ahead_bytes: usize,
 }
 
 impl Older {
-    pub(crate) fn new(disk: Arc<dyn Disk>) -> Older {
-        Older { disk, ahead: Mutex::default() }
+    pub(crate) fn new(disk: Arc<dyn Disk>, ahead_bytes: usize) -> Older {
+        Older { disk, ahead: Mutex::default(), ahead_bytes }
     }
 
     /// Entries from `start` on, before `end`: at least one, and no more than about `bytes_max`. Those from `kept_from` on are in
@@ -90,7 +88,7 @@ impl Older {
         let (mut found, mut bytes) = (VecDeque::new(), 0);
         let read = entries_between(&*self.disk, Revision(start - 1), Revision(end - 1), &mut |entry| {
             bytes += entry.encoded.size().bytes();
-            if !found.is_empty() && bytes > AHEAD_BYTES {
+            if !found.is_empty() && bytes > self.ahead_bytes {
                 return Err(Error::Closed); // enough
             }
             found.push_back(entry);

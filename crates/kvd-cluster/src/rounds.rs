@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use kvd_engine::Engine;
 use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::runtime::Handle;
 use tracing::{debug, error};
 
@@ -16,8 +17,11 @@ use crate::helm::Helm;
 use crate::note::Note;
 use crate::types::{Outcome, Proposal, Raft};
 
-/// How often a member looks whether it leads.
+/// How often an elected member moves the store's time, and looks whether it leads.
 const LOOK: Duration = Duration::from_millis(10);
+
+/// How long any other member sleeps. It is woken when it is elected.
+const REST: Duration = Duration::from_secs(1);
 
 /// The thread. It ends when it is told to.
 pub(crate) struct Rounds {
@@ -41,6 +45,7 @@ impl Rounds {
     /// The system gives no thread.
     pub(crate) fn start(helm: &Arc<Helm>, engine: &Engine, raft: &Raft, patience: Duration) -> std::io::Result<Rounds> {
         let is_ending = Arc::new(AtomicBool::new(false));
+        tokio::spawn(wake_at_elections(raft.clone(), engine.clone()));
         let (helm, engine, raft) = (Arc::clone(helm), engine.clone(), raft.clone());
         let leader = Leader {
             helm,
@@ -64,6 +69,15 @@ impl Rounds {
     }
 }
 
+/// Ends with the member.
+async fn wake_at_elections(raft: Raft, engine: Engine) {
+    let mut metrics = raft.server_metrics();
+    drop(raft);
+    while metrics.changed().await.is_ok() {
+        engine.wake_flusher();
+    }
+}
+
 impl Leader {
     fn run(&self) {
         while !self.is_ending() {
@@ -80,13 +94,17 @@ impl Leader {
             } else if self.hears_others() {
                 self.runtime.block_on(self.open());
             } else {
-                self.engine.sleep_until_commits(LOOK);
+                self.engine.sleep_until_commits(if self.is_elected() { LOOK } else { REST });
             }
         }
     }
 
     fn is_ending(&self) -> bool {
         self.is_ending.load(Ordering::Acquire) // pairs with the store in `end`
+    }
+
+    fn is_elected(&self) -> bool {
+        self.raft.server_metrics().borrow_watched().state.is_leader()
     }
 
     /// Whether most members say that this one leads.

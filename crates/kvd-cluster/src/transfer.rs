@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvd_journal::{Arriving, Snapshots};
 
-use crate::note::{At, Known, Peer, from_bytes};
+use crate::note::{At, Known, Peer};
 use crate::peers::{Kind, Peers};
 use crate::wire::{Answered, FilePart, Part, Question};
 
@@ -45,7 +45,7 @@ pub(crate) fn part(snapshots: &Snapshots, Part { index, offset }: Part) -> io::R
     let snapshot = newest.filter(|newest| index == 0 || newest.revision().0 == index);
     let snapshot = snapshot.ok_or_else(|| io::Error::other("a newer snapshot has taken its place: begin again"))?;
     let shared = snapshot.shared().ok_or_else(|| io::Error::other("the snapshot is no member's"))?;
-    let known: Known = from_bytes(&shared.note)?;
+    let known = Known::from_bytes(&shared.note)?;
     let file_bytes = snapshot.file_bytes().map_err(io::Error::other)?;
     let mut bytes = vec![0; file_bytes.saturating_sub(offset).min(PART_BYTES) as usize];
     snapshot.read_file(offset, &mut bytes).map_err(io::Error::other)?;

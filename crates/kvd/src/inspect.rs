@@ -16,6 +16,7 @@ use kvd_types::{Database, Effect, Epoch, Key, Reason};
 
 use crate::daemon::{Home, quoted};
 use crate::say;
+use crate::server::PARTITIONS_DIR;
 
 /// Of a key or a value, so many bytes are shown.
 const SHOWN_BYTES: usize = 64;
@@ -153,6 +154,14 @@ fn data_files(disk: &RealDisk, dir: &Path) -> anyhow::Result<Vec<String>> {
 fn open(dir: &Path) -> anyhow::Result<RealDisk> {
     if !dir.is_dir() {
         bail!("{} is no directory", dir.display());
+    }
+    let partitions = dir.join(PARTITIONS_DIR);
+    if partitions.is_dir() {
+        bail!(
+            "{} is of a store with partitions: name one of the directories in {}",
+            dir.display(),
+            partitions.display()
+        );
     }
     Ok(RealDisk::open(dir)?)
 }

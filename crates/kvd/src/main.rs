@@ -77,14 +77,14 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Cert { command } => cert::cert(&command),
         Command::Cluster { command } => match command {
-            ClusterCommand::Init { address, args } => {
-                cluster::init(&config::load(&args.command_line())?.config, &address)
+            ClusterCommand::Init { address, partitions, args } => {
+                cluster::init(&config::load(&args.command_line())?.config, &address, partitions.partitions)
             }
             ClusterCommand::Recover { dir, address, args } => {
                 cluster::recover(&config::load(&args.command_line())?.config, &expand(&dir)?, &address)
             }
-            ClusterCommand::Try { stop: false } => cluster::begin(),
-            ClusterCommand::Try { stop: true } => cluster::end(),
+            ClusterCommand::Try { stop: false, partitions } => cluster::begin(partitions.partitions),
+            ClusterCommand::Try { stop: true, .. } => cluster::end(),
         },
         Command::Check(dir) => inspect::check(&data_dir(&dir.path())?),
         Command::Dump(dir) => inspect::dump(&data_dir(&dir.path())?),

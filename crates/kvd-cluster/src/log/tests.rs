@@ -40,7 +40,7 @@ fn open(disk: &SimDisk) -> Log {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let writer = join(&disk, options, 1, 1).unwrap();
     // Its thread ends with the last who can tell it something.
-    Log::start(writer, disk, None, Box::new(Alone)).unwrap().0
+    Log::start(writer, disk, None, 16 << 20, Box::new(Alone)).unwrap().0
 }
 
 /// A log as openraft's tests want it. Their indexes begin with 0, and their logs anywhere; those of a cluster begin behind a

@@ -80,7 +80,7 @@ impl Group {
         };
         let member = time::until("the directory", open).await;
         let engine = member.engine.clone();
-        let settings = Settings { patience: PATIENCE, kept_entries: 20 };
+        let settings = Settings { patience: PATIENCE, kept_entries: 20, newest_bytes: 16 << 20 };
         let cluster = Cluster::start(member, disk, self.network.carrier(id), settings, Box::new(|_| {})).await.unwrap();
         let cluster = Arc::new(cluster);
         self.network.join(id, &cluster);

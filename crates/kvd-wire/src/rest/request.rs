@@ -8,8 +8,8 @@ use http::{HeaderMap, Method, Uri};
 use kvd_types::{Command, Condition, ContentType, Database, Delete, Key, Limit, Limits, Set, Ttl};
 
 pub(super) use about::{
-    cluster, create_tokens, healthz, info, lead, metrics, openapi, readyz, reload, remove, revoke_token, snapshot,
-    stats, tokens, whoami,
+    cluster, create_tokens, healthz, info, lead, metrics, openapi, partitions, readyz, reload, remove, revoke_token,
+    snapshot, stats, tokens, whoami,
 };
 
 use super::body::{self, Bounds, Format, Verb};
@@ -91,6 +91,8 @@ pub enum Operation<'a> {
     Info,
     /// `GET /v1/cluster`
     Cluster,
+    /// `GET /v1/partitions`
+    Partitions,
     /// `POST /v1/admin/lead`, with the member's number
     Lead(u64),
     /// `POST /v1/admin/remove`, likewise

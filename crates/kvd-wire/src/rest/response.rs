@@ -254,8 +254,8 @@ impl Answer {
         self.message(Revision(info.revision), info)
     }
 
-    /// The answer to `GET /v1/cluster`.
-    pub fn cluster(&self, revision: Revision, cluster: &ClusterAnswer) -> Response<Bytes> {
+    /// The answer to `GET /v1/cluster` or `GET /v1/partitions`.
+    pub fn cluster(&self, revision: Revision, cluster: &impl Message) -> Response<Bytes> {
         self.message(revision, cluster)
     }
 

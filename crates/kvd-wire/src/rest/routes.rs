@@ -386,6 +386,12 @@ pub(super) static ROUTES: &[Route] = &[
             .answers(&[done("Cluster")], &[])],
     },
     Route {
+        path: Path::Exact("/v1/partitions"),
+        records: &[record(Method::GET, "partitions", "the nodes, and where each partition is", request::partitions)
+            .local()
+            .answers(&[done("Partitions")], &[])],
+    },
+    Route {
         path: Path::Exact("/v1/whoami"),
         records: &[record(Method::GET, "whoami", "who asks, and with which rights", request::whoami)
             .answers(&[done("Whoami")], &[])],

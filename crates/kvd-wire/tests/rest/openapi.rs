@@ -67,6 +67,7 @@ const OPERATIONS: [&str; 31] = [
     "openapi",
     "whoami",
     "cluster",
+    "partitions",
     "lead",
     "remove",
     "tokens",

@@ -9,18 +9,19 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use kvd_files::Draft;
+use kvd_types::Partitions;
 use rustix::fs::{Gid, Uid, chown};
 use rustix::process::geteuid;
 
 use crate::config::{Config, ConfigError, no_member};
 use crate::daemon::{Home, PidFile};
-use crate::server::{SECRET_FILE, found};
+use crate::server::{SECRET_FILE, found, found_partitions};
 use crate::service_group::{let_read, service_group};
 use crate::tokens::new_secret;
 use crate::{note, say};
 
 /// Makes it, with a secret for all members unless there is one. `address` is where the others will reach it.
-pub(crate) fn init(config: &Config, address: &str) -> anyhow::Result<ExitCode> {
+pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
     if config.durability.is_none() {
         let why =
             "a member of a cluster keeps its data on disk: it has to remember how it has voted. Leave out --in-memory";
@@ -50,8 +51,12 @@ pub(crate) fn init(config: &Config, address: &str) -> anyhow::Result<ExitCode> {
             None => chown(secret, Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())))?,
         }
     }
-    found(config, address)?;
-    say(&format!("{} is the first member of a cluster now", config.data_dir.display()))?;
+    match partitions {
+        Some(partitions) => found_partitions(config, address, partitions)?,
+        None => found(config, address)?,
+    }
+    let split = partitions.map_or(String::new(), |partitions| format!(", with {} partitions", partitions.count()));
+    say(&format!("{} is the first member of a cluster now{split}", config.data_dir.display()))?;
     note(&format!(
         "Start it with the settings and flags that it had before. On each other machine, with the same settings and a copy of
 {} in the same place, it is

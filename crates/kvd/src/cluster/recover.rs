@@ -11,7 +11,7 @@ use rustix::process::geteuid;
 
 use crate::config::{Config, ConfigError, no_member};
 use crate::daemon::{Home, PidFile, quoted};
-use crate::server::{self, SECRET_FILE};
+use crate::server::{self, PARTITIONS_DIR, SECRET_FILE};
 use crate::{note, say};
 
 /// Writes the data directory of its first member, which others reach at `address`. What is in `old` stays.
@@ -20,6 +20,12 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
         return Err(ConfigError::new(why).into());
     }
     ensure!(old.is_dir(), "{} is no directory", old.display());
+    ensure!(
+        !old.join(PARTITIONS_DIR).exists(),
+        "{} is of a store with partitions, and each is recovered by itself: name one of the directories in {}. See docs/partitions.md",
+        old.display(),
+        old.join(PARTITIONS_DIR).display()
+    );
     let is_inside = fs::canonicalize(old).is_ok_and(|old| config.data_dir.starts_with(old));
     ensure!(!is_inside, "the new data directory is inside of {}: name another one with --data-dir", old.display());
     let owner = fs::metadata(old).context("can't read the old data directory")?;

@@ -5,9 +5,10 @@ use std::process::{Command, ExitCode};
 use std::{env, fs};
 
 use anyhow::{Context, bail};
+use kvd_types::Partitions;
 
 use crate::say;
-use crate::server::SECRET_FILE;
+use crate::server::{PARTITIONS_DIR, SECRET_FILE};
 
 /// Where their data is.
 const DIR: &str = "kvd-try";
@@ -37,11 +38,15 @@ impl Member {
 }
 
 /// Starts those that don't run, and says where all are.
-pub(crate) fn begin() -> anyhow::Result<ExitCode> {
+pub(crate) fn begin(partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
     let first = MEMBERS[0];
     let secret = first.dir().join(SECRET_FILE);
     if !secret.exists() {
-        kvd(first, &["cluster", "init", &first.peers()])?;
+        let (address, split) =
+            (first.peers(), partitions.map(|partitions| format!("--partitions={}", partitions.count())));
+        kvd(first, &["cluster", "init", &address].into_iter().chain(split.as_deref()).collect::<Vec<_>>())?;
+    } else if partitions.is_some() && !first.dir().join(PARTITIONS_DIR).exists() {
+        bail!("{DIR} has a cluster without partitions: `kvd cluster try --stop`, remove {DIR}, and try again");
     }
     for member in MEMBERS {
         let (rest, resp, peers, join) = (member.rest(), member.resp(), member.peers(), first.peers());

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use kvd_types::Partitions;
 
 use super::ServeArgs;
 
@@ -15,6 +16,7 @@ pub(crate) enum ClusterCommand {
     #[command(after_help = "\
 Examples:
   kvd cluster init 10.0.0.1:7490
+  kvd cluster init 10.0.0.1:7490 --partitions
   kvd start
 and on each other machine, which has a copy of cluster.secret in its data directory:
   kvd start --join 10.0.0.1:7490")]
@@ -22,6 +24,8 @@ and on each other machine, which has a copy of cluster.secret in its data direct
         /// Where the other members will reach this one
         #[arg(value_name = "HOST:PORT")]
         address: String,
+        #[command(flatten)]
+        partitions: PartitionsArg,
         #[command(flatten)]
         args: Box<ServeArgs>,
     },
@@ -50,10 +54,24 @@ Example:
     #[command(after_help = "\
 Examples:
   kvd cluster try
+  kvd cluster try --partitions
   kvd cluster try --stop")]
     Try {
         /// Stop them
         #[arg(long)]
         stop: bool,
+        #[command(flatten)]
+        partitions: PartitionsArg,
     },
+}
+
+#[derive(Args)]
+pub(crate) struct PartitionsArg {
+    /// Split a new store into N partitions (64 without a number), so that more machines hold more. It can't be changed later
+    #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "64", value_parser = partitions)]
+    pub(crate) partitions: Option<Partitions>,
+}
+
+fn partitions(count: &str) -> Result<Partitions, String> {
+    count.parse().ok().and_then(Partitions::new).ok_or_else(|| format!("a number from 2 to {}", Partitions::MAX))
 }

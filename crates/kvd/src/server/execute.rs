@@ -5,6 +5,7 @@
 mod waiting;
 
 use std::cell::{OnceCell, RefCell};
+use std::rc::Rc;
 use std::slice;
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ use kvd_wire::rest::transaction::TransactionId;
 use super::blocking::{self, Failed};
 use super::delete_prefix::delete_prefix;
 use super::door::{Principal, Request};
+use super::partitions::Router;
 use super::shared::Shared;
 use super::transactions::{Committing, Name, remembered_bytes};
 use super::visibility_wait::Answers;
@@ -40,6 +42,7 @@ pub(super) struct Executor {
     answers: Answers,
     /// In a cluster: what reads wait for.
     reads: OnceCell<kvd_cluster::Reads>,
+    router: Rc<Router>,
 }
 
 /// Why an answer does not leave.
@@ -52,9 +55,14 @@ pub(super) enum Withheld {
 }
 
 impl Executor {
-    pub(super) fn new(index: usize, shared: &Arc<Shared>) -> Executor {
+    pub(super) fn new(index: usize, shared: &Arc<Shared>, router: Rc<Router>) -> Executor {
         let (shared, worker) = (Arc::clone(shared), RefCell::new(None));
-        Executor { index, shared, worker, answers: Answers::default(), reads: OnceCell::new() }
+        Executor { index, shared, worker, answers: Answers::default(), reads: OnceCell::new(), router }
+    }
+
+    /// This worker's way to the partitions, where the store has some.
+    pub(super) fn router(&self) -> &Rc<Router> {
+        &self.router
     }
 
     /// Runs one command, in `transaction` if it names one.

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::member::Member;
+use super::partitions::Node;
 use super::reloading::Asker;
 use super::snapshots::Asked;
 use super::store::Opened;
@@ -63,6 +64,12 @@ impl Inside {
     #[inline]
     pub(super) fn member(&self) -> Option<&Member> {
         self.opened.get()?.member.as_ref()
+    }
+
+    /// This server's part in a store with partitions, if it has one.
+    #[inline]
+    pub(super) fn node(&self) -> Option<&Arc<Node>> {
+        self.opened.get()?.node.as_ref()
     }
 
     /// The store.

@@ -1,6 +1,8 @@
 //! This server as a member of a cluster: where requests are carried out, here or by another member, and whether what this one
 //! shows is the newest. How members agree is `kvd-cluster`'s, which has threads of its own here.
 
+mod changes;
+
 use std::fs;
 use std::future::pending;
 use std::io;
@@ -10,16 +12,17 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use kvd_cluster::{Cluster, Leader, Lines, Links, OnTokens, Outgoing, Peer, Purpose, Refused, Tokens};
+use kvd_cluster::{Cluster, Leader, Lines, Links, OnTokens, Outgoing, Peer, Purpose, Refused, Settings, Tokens};
 use kvd_journal::Disk;
 use kvd_types::{Epoch, Revision};
 use kvd_wire::rest::body::{ClusterAnswer, ClusterMember};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tracing::debug;
 
+pub(super) use self::changes::{lead, remove};
 use crate::config::Config;
 
 /// How long the member that leads may be silent before another one takes its place.
@@ -41,6 +44,9 @@ const KEPT_ENTRIES: u64 = if cfg!(debug_assertions) { 200 } else { 10_000 };
 /// Threads for what members say to each other.
 const THREADS: usize = 2;
 
+/// Bytes of the newest entries of the log that a server keeps in memory.
+pub(super) const NEWEST_BYTES: u64 = 16 << 20;
+
 /// One that is shorter could be guessed.
 const SECRET_BYTES_MIN: usize = 32;
 
@@ -54,9 +60,9 @@ pub(super) struct Member {
     leader: watch::Receiver<Leader>,
     /// Answers without an end are to end that another member gives.
     is_stopping: watch::Sender<bool>,
-    /// What the cluster runs in; none when it has ended.
+    /// What the cluster runs in; none when it has ended, and for a replica, which uses its node's.
     runtime: Mutex<Option<Runtime>>,
-    handle: tokio::runtime::Handle,
+    handle: Handle,
 }
 
 /// No member of the cluster decides, or this one is not sure whether it does.
@@ -78,6 +84,11 @@ pub(super) fn runtime() -> anyhow::Result<Runtime> {
     runtime.context("starting the cluster's threads")
 }
 
+/// How a member behaves that keeps so many bytes of its log in memory.
+pub(super) fn settings(newest_bytes: u64) -> Settings {
+    Settings { patience: PATIENCE, kept_entries: KEPT_ENTRIES, newest_bytes: newest_bytes as usize }
+}
+
 /// The connections to other members.
 ///
 /// # Errors
@@ -96,61 +107,6 @@ pub(super) fn links(config: &Config) -> anyhow::Result<Links> {
     Ok(Links::new(secret)?)
 }
 
-/// Has a member lead, by its number.
-///
-/// # Errors
-/// There is no such one, or it has not begun to lead in time.
-pub(super) async fn lead(here: Option<&Member>, id: u64) -> Result<(), Problem> {
-    let here = find(here, id)?;
-    let cluster = Arc::clone(&here.cluster);
-    if id == cluster.id() {
-        return Ok(());
-    }
-    let asked = here.handle.spawn(async move { cluster.transfer(id).await });
-    if !matches!(asked.await, Ok(Ok(()))) {
-        return Err(Problem::members_unchanged(format!("member {id} does not lead: it is gone, or far behind")));
-    }
-    let next = async {
-        here.is_over(None).await;
-        here.leader.clone().wait_for(|leader| *leader != Leader::Unknown).await.is_ok()
-    };
-    let is_known = tokio::time::timeout(LEADER_TIMEOUT, next).await;
-    match here.cluster.leader() {
-        Some((leader, _)) if is_known == Ok(true) && leader == id => Ok(()),
-        _ => Err(Problem::members_unchanged(format!("member {id} has not begun to lead: try again"))),
-    }
-}
-
-/// Takes a member out, by its number.
-///
-/// # Errors
-/// There is no such one; it leads; most others don't answer.
-pub(super) async fn remove(here: Option<&Member>, id: u64) -> Result<(), Problem> {
-    let here = find(here, id)?;
-    let cluster = Arc::clone(&here.cluster);
-    if id == cluster.id() {
-        let why =
-            format!("member {id} leads: have another one lead before, by POST /v1/admin/lead or `kvcli member lead`");
-        return Err(Problem::members_unchanged(why));
-    }
-    let removed = here.handle.spawn(async move { cluster.remove(id).await });
-    match tokio::time::timeout(LEADER_TIMEOUT, removed).await {
-        Ok(Ok(Ok(()))) => Ok(()),
-        Ok(Ok(Err(refused))) => Err(Problem::members_unchanged(refused.to_string())),
-        _ => Err(Problem::outcome_unknown()),
-    }
-}
-
-fn find(here: Option<&Member>, id: u64) -> Result<&Member, Problem> {
-    let Some(here) = here else { return Err(Problem::members_unchanged("this server is in no cluster".to_owned())) };
-    if here.cluster.members().iter().any(|member| member.id == id) {
-        return Ok(here);
-    }
-    Err(Problem::members_unchanged(format!(
-        "the cluster has no member {id}; GET /v1/cluster or `kvcli status` lists them"
-    )))
-}
-
 impl Member {
     /// Begins its part, with a store that was just opened.
     ///
@@ -165,18 +121,24 @@ impl Member {
         on_tokens: OnTokens,
     ) -> anyhow::Result<Member> {
         let links = links.of(epoch);
-        let settings = kvd_cluster::Settings { patience: PATIENCE, kept_entries: KEPT_ENTRIES };
-        let carrier = Arc::new(Lines::new(links.clone()));
-        let cluster = runtime.block_on(Cluster::start(member, disk, carrier, settings, on_tokens))?;
-        let (leader, handle) = (cluster.leaders(), runtime.handle().clone());
-        Ok(Member {
-            cluster: Arc::new(cluster),
-            links,
-            leader,
-            is_stopping: watch::Sender::new(false),
-            runtime: Mutex::new(Some(runtime)),
-            handle,
-        })
+        let carrier = Arc::new(Lines::new(links.clone(), None));
+        let cluster = runtime.block_on(Cluster::start(member, disk, carrier, settings(NEWEST_BYTES), on_tokens))?;
+        let member = Member::new(cluster, links, runtime.handle().clone());
+        Ok(Member { runtime: Mutex::new(Some(runtime)), ..member })
+    }
+
+    /// One that has begun in this runtime.
+    pub(super) fn new(cluster: Cluster, links: Links, handle: Handle) -> Member {
+        let (leader, is_stopping) = (cluster.leaders(), watch::Sender::new(false));
+        Member { cluster: Arc::new(cluster), links, leader, is_stopping, runtime: Mutex::new(None), handle }
+    }
+
+    pub(super) fn cluster(&self) -> &Arc<Cluster> {
+        &self.cluster
+    }
+
+    pub(super) fn runtime(&self) -> &Handle {
+        &self.handle
     }
 
     /// Where others reach it: what the configuration says, else what they know, else the address by which it reaches them.
@@ -454,8 +416,8 @@ impl Member {
     /// Ends it, in order. Not in a thread that serves.
     pub(super) fn end(&self) {
         let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.handle.block_on(self.cluster.end());
         if let Some(runtime) = runtime {
-            runtime.block_on(self.cluster.end());
             runtime.shutdown_timeout(PATIENCE);
         }
     }

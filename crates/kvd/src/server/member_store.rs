@@ -11,6 +11,7 @@ use tracing::info;
 
 use super::clock::Clock;
 use super::member::{self, Member};
+use super::partitions::Node;
 use super::store::{Loaded, Opened, engine_config, options};
 use crate::config::{Config, Fsync};
 
@@ -59,6 +60,7 @@ pub(super) struct Beginning<'c> {
 pub(super) struct Begun {
     engine: Engine,
     member: Member,
+    node: Option<Arc<Node>>,
 }
 
 impl Beginning<'_> {
@@ -70,7 +72,7 @@ impl Beginning<'_> {
         let Beginning { config, engine, disk, options, on_tokens } = self;
         let (links, runtime) = (member::links(config)?, member::runtime()?);
         let join = || {
-            let (carrier, members) = (Arc::new(Lines::new(links.clone())), &config.cluster.join);
+            let (carrier, members) = (Arc::new(Lines::new(links.clone(), None)), &config.cluster.join);
             info!(?members, "joining the cluster");
             let joined = runtime.block_on(kvd_cluster::join(carrier, members, &disk, options, member::wall_ms()));
             joined.context(
@@ -85,7 +87,13 @@ impl Beginning<'_> {
         let opened = opened.with_context(|| format!("the data in {}", config.data_dir.display()))?;
         let (engine, epoch) = (opened.engine.clone(), opened.engine.epoch());
         let member = Member::start(opened, disk, links, epoch, runtime, on_tokens)?;
-        Ok(Begun { engine, member })
+        match Node::new(config, &member) {
+            Ok(node) => Ok(Begun { engine, member, node }),
+            Err(error) => {
+                member.end();
+                Err(error)
+            }
+        }
     }
 }
 
@@ -100,11 +108,11 @@ impl Begun {
         let is_ignored = config.durability.is_some_and(|durability| durability.fsync != Fsync::default());
         let ignored = "storage.fsync is for a server by itself, and ignored";
         let mended = if is_ignored { vec![ignored.to_owned()] } else { Vec::new() };
-        let Begun { engine, member } = self;
+        let Begun { engine, member, node } = self;
         let totals = engine.stats().totals;
         let loaded = Loaded { keys: totals.keys, bytes: totals.key_bytes + totals.value_bytes };
         let (keys, bytes, revision) = (loaded.keys, loaded.bytes, engine.revision().0);
         info!(keys, bytes, revision, "the newest snapshot is loaded, the log follows");
-        Opened { engine, clock: clock.shared(), member: Some(member), written_ms: 0, loaded, mended }
+        Opened { engine, clock: clock.shared(), member: Some(member), node, written_ms: 0, loaded, mended }
     }
 }

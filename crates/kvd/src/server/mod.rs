@@ -20,6 +20,7 @@ mod inside;
 mod listener;
 mod member;
 mod member_store;
+mod partitions;
 mod peers;
 mod relay;
 mod reloading;
@@ -31,6 +32,7 @@ mod snapshots;
 mod status;
 mod store;
 mod stream;
+mod threads;
 mod timeouts;
 mod tls;
 mod tokens;
@@ -52,23 +54,21 @@ use anyhow::{Context, anyhow, bail};
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use kvd_cluster::Tokens as Agreed;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 pub(crate) use self::door::AUDIT;
 pub(crate) use self::member::SECRET_FILE;
 pub(crate) use self::member_store::{found, recover};
+pub(crate) use self::partitions::{PARTITIONS_DIR, found as found_partitions};
 
-use self::background::Background;
-use self::flusher::Flusher;
 use self::gate::Gate;
 use self::listener::Listeners;
-use self::relay::Relay;
 use self::shared::Shared;
 use self::shutdown::Signals;
-use self::snapshots::Snapshots;
+use self::threads::Threads;
 use self::tls::Tls;
 use self::worker::{Protocol, Workers};
-use crate::config::{Address, Config, Durability};
+use crate::config::{Address, Config};
 use crate::notify;
 use crate::reload::Reload;
 
@@ -134,9 +134,10 @@ pub(crate) fn run(
         let mut accepting = select_all(accepting);
 
         // Beside those who serve, so that a probe is told how far it is.
+        let show: Arc<dyn Fn(&str) + Send + Sync> = show.into();
         let opened = tokio::select! {
             opened = detached({
-                let (config, shared) = (config.clone(), Arc::clone(&shared));
+                let (config, shared, show) = (config.clone(), Arc::clone(&shared), Arc::clone(&show));
                 move || store::open(&config, &shared, &*show)
             })? => opened??,
             reason = told_to_stop(&mut signals, &shared) => {
@@ -154,7 +155,7 @@ pub(crate) fn run(
         };
         let mut meeting = peers.accept(&workers, connections_max(config)).boxed_local();
         let entered = tokio::select! {
-            entered = enter(config, &shared) => entered,
+            entered = enter(config, &shared, show) => entered,
             reason = told_to_stop(&mut signals, &shared) => Err(anyhow!("stopped before it was a member ({reason})")),
             error = &mut meeting => Err(error),
             (error, ..) = &mut accepting => Err(error),
@@ -164,7 +165,10 @@ pub(crate) fn run(
         }
         shared.set_ready();
         // A member has got more from the others since.
-        let keys = shared.member().map_or(keys, |_| shared.inside.opened().engine.stats().totals.keys);
+        let keys = match shared.node() {
+            Some(node) => node.stats(&shared).keys,
+            None => shared.member().map_or(keys, |_| shared.inside.opened().engine.stats().totals.keys),
+        };
         ready(&Started { listen, resp, policy: shared.policy(), keys, mended });
         let stop_timeout = Cell::new(config.stop_timeout);
         let mut end = End::Stopped;
@@ -187,6 +191,9 @@ pub(crate) fn run(
         let served = match told {
             Ok(reason) => {
                 info!(reason, "stopping: no new connections, requests under way finish");
+                if let Some(node) = shared.node() {
+                    node.hand_over().await;
+                }
                 if let Some(member) = shared.member() {
                     member.hand_over().await;
                 }
@@ -209,67 +216,30 @@ pub(crate) fn run(
 const REMOVED: &str =
     "this server was taken out of its cluster: to have it back, start it with an empty data directory and --join";
 
-/// What goes on beside the workers.
-struct Threads {
-    background: Background,
-    /// None in a server that keeps nothing on disk, as `snapshots`,
-    flusher: Option<Flusher>,
-    snapshots: Option<Snapshots>,
-    /// which has this instead.
-    relay: Option<Relay>,
-}
-
-impl Threads {
-    fn start(shared: &Arc<Shared>, durability: Option<Durability>) -> anyhow::Result<Threads> {
-        let background = Background::start(shared)?;
-        // A member's log is written as the cluster decides.
-        let flushed = durability.filter(|_| shared.member().is_none());
-        let flusher = flushed.map(|durability| Flusher::start(shared, durability)).transpose()?;
-        let snapshots = durability.map(|durability| Snapshots::start(shared, durability)).transpose()?;
-        let relay = if durability.is_none() { Some(Relay::start(shared)?) } else { None };
-        Ok(Threads { background, flusher, snapshots, relay })
-    }
-
-    /// Closes the store and ends all of them, whatever comes of one. Returns the first of what went wrong, `served` before
-    /// that; the others are logged.
-    fn end(self, shared: &Shared, served: anyhow::Result<()>) -> anyhow::Result<()> {
-        let engine = &shared.inside.opened().engine;
-        engine.close();
-        if let Some(member) = shared.member() {
-            // It has threads of its own to wait for, which this one must not.
-            std::thread::scope(|scope| scope.spawn(|| member.end()).join())
-                .map_err(|_| anyhow!("the member panicked"))?;
-        }
-        let ends = [
-            // While the flusher still works: what was answered goes to the disk meanwhile.
-            self.snapshots.map_or(Ok(()), Snapshots::end),
-            self.flusher.map_or(Ok(()), Flusher::end),
-            self.relay.map_or(Ok(()), Relay::end),
-            self.background.end(),
-        ];
-        let stats = engine.stats();
-        info!(keys = stats.totals.keys, revision = stats.revision.0, "stopped");
-        ends.into_iter().fold(served, |before, end| match (before, end) {
-            (Err(before), Err(error)) => {
-                error!("{error:#}");
-                Err(before)
-            }
-            (before, end) => before.and(end),
-        })
-    }
-}
-
 /// Has a member that is to join be one of those that vote, and each hear of the others before it says that it is ready.
-async fn enter(config: &Config, shared: &Shared) -> anyhow::Result<()> {
+/// A node opens its replicas first.
+async fn enter(config: &Config, shared: &Arc<Shared>, show: Arc<dyn Fn(&str) + Send + Sync>) -> anyhow::Result<()> {
+    match shared.node() {
+        Some(node) => {
+            let (opening, beside) = (Arc::clone(node), Arc::clone(shared));
+            detached(move || opening.open(&beside, &*show))?.await??;
+            node.start(shared);
+        }
+        None => drop(show),
+    }
     let Some(member) = shared.member() else { return Ok(()) };
     if !config.cluster.join.is_empty() {
         let entered = member.enter(&member.address(config)?, &config.cluster.join).await;
         entered.context("this server has the cluster's data, but is no member yet")?;
     }
     tokio::select! {
-        () = member.is_counted() => Ok(()),
+        () = member.is_counted() => {}
         () = member.is_removed() => bail!(REMOVED),
     }
+    if let Some(node) = shared.node() {
+        node.become_ready().await;
+    }
+    Ok(())
 }
 
 async fn is_removed(shared: &Shared) {

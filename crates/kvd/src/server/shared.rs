@@ -1,5 +1,6 @@
 //! What all threads share: what is behind the door, the limits, the state of the process, and the figures about it that /v1/stats
-//! and /v1/info report. Knows nothing of sockets.
+//! and /v1/info report. Knows nothing of sockets. Each replica of a partition has its own, and shares what is behind an `Arc` with
+//! its node.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
@@ -20,6 +21,7 @@ use super::failures::Failures;
 use super::gate::Gate;
 use super::inside::Inside;
 use super::member::Member;
+use super::partitions::{Node, Partition};
 use super::reloading::Asker;
 use super::resp::{Channels, Clients};
 use super::resp::{Lanes, Scripts, Threads};
@@ -41,9 +43,9 @@ pub(super) struct Shared {
     /// The limits of scripts.
     pub(super) script: Script,
     /// The scripts that clients have sent.
-    pub(super) scripts: Scripts,
+    pub(super) scripts: Arc<Scripts>,
     /// Scripts and other jobs that take long.
-    pub(super) threads: Threads,
+    pub(super) threads: Arc<Threads>,
     /// Priority for jobs that are often in conflict.
     pub(super) lanes: Lanes,
     /// Where RESP is served in the network.
@@ -51,7 +53,7 @@ pub(super) struct Shared {
     /// What is allowed to come in.
     pub(super) limits: Limits,
     /// Who may come in.
-    pub(super) gate: Current<Gate>,
+    pub(super) gate: Arc<Current<Gate>>,
     /// What a cluster's members know of tokens. Locked while the gate is changed.
     pub(super) agreed: Mutex<Agreed>,
     /// Who could not.
@@ -63,7 +65,7 @@ pub(super) struct Shared {
     /// Memory of bodies on their way in and out, which is inside the store's limit.
     pub(super) buffers: Buffers,
     /// Memory for request bodies.
-    pub(super) inbound: Budget,
+    pub(super) inbound: Arc<Budget>,
     /// Memory in which values are compared (LCS), in bytes: who needs more than there is waits.
     pub(super) comparisons: Arc<Semaphore>,
     /// Time to live of what is set without one, in milliseconds.
@@ -77,6 +79,10 @@ pub(super) struct Shared {
     /// For the uptime.
     pub(super) started: Instant,
     state: AtomicU8,
+    /// Of a replica.
+    pub(super) partition: Option<Partition>,
+    /// Held while a snapshot is made: one at a time on a node.
+    pub(super) snapshot_turn: Arc<Mutex<()>>,
 }
 
 /// One worker's open connections, on a cache line of its own.
@@ -117,17 +123,17 @@ impl Shared {
             clients: Clients::default(),
             channels: Channels::new(config),
             script: config.script,
-            scripts: Scripts::default(),
-            threads: Threads::default(),
+            scripts: Arc::default(),
+            threads: Arc::default(),
             lanes: Lanes::default(),
             resp: resp.iter().filter_map(Address::tcp).collect(),
             limits: config.limits.clone(),
-            gate: Current::new(Gate::new(&own_hosts, tls.as_ref(), config, &Agreed::default())?),
+            gate: Arc::new(Current::new(Gate::new(&own_hosts, tls.as_ref(), config, &Agreed::default())?)),
             agreed: Mutex::default(),
             tls: Current::new(tls),
             failures: Failures::default(),
             own_hosts,
-            inbound: Budget::new(config.limits.inbound_bytes_max, buffers.clone()),
+            inbound: Arc::new(Budget::new(config.limits.inbound_bytes_max, buffers.clone())),
             comparisons: Arc::new(Semaphore::new(TABLE_BYTES_MAX)),
             buffers,
             default_ttl_ms: config.default_ttl_ms,
@@ -140,7 +146,44 @@ impl Shared {
             connections: (0..config.workers).map(|_| Connections::default()).collect(),
             started: Instant::now(),
             state: AtomicU8::new(LOADING),
+            partition: None,
+            snapshot_turn: Arc::default(),
         })
+    }
+
+    /// For a replica on this node, before its store is open. No client connects to it.
+    pub(super) fn for_replica(&self, config: &Config, partition: Partition) -> Shared {
+        let buffers = Buffers::default();
+        let share = config.memory.max.map(|max| max / usize::from(partition.of.count()));
+        let transactions = Transactions::new(&self.limits, share, buffers.clone());
+        Shared {
+            inside: Inside::new(transactions, self.inside.reload_askers.clone()),
+            policy: self.policy,
+            clients: Clients::default(),
+            channels: Channels::new(config),
+            script: self.script,
+            scripts: Arc::clone(&self.scripts),
+            threads: Arc::clone(&self.threads),
+            lanes: Lanes::default(),
+            resp: self.resp.clone(),
+            limits: self.limits.clone(),
+            gate: Arc::clone(&self.gate),
+            agreed: Mutex::default(),
+            tls: Current::new(None),
+            failures: Failures::default(),
+            own_hosts: Vec::new(),
+            inbound: Arc::clone(&self.inbound),
+            comparisons: Arc::clone(&self.comparisons),
+            buffers,
+            default_ttl_ms: self.default_ttl_ms,
+            reads: self.reads,
+            expiry_lag_ms: AtomicU64::new(0),
+            connections: Box::default(),
+            started: self.started,
+            state: AtomicU8::new(LOADING),
+            partition: Some(partition),
+            snapshot_turn: Arc::clone(&self.snapshot_turn),
+        }
     }
 
     /// Goes by another configuration from now on, as far as that can change while the server serves.
@@ -176,6 +219,12 @@ impl Shared {
         self.inside.member()
     }
 
+    /// This server's part in a store with partitions; none while it is loading, without partitions, and for a replica.
+    #[inline]
+    pub(super) fn node(&self) -> Option<&Arc<Node>> {
+        self.inside.node()
+    }
+
     /// A sweep is done: how far it was behind.
     pub(super) fn set_expiry_lag_ms(&self, lag_ms: u64) {
         self.expiry_lag_ms.store(lag_ms, Ordering::Relaxed); // no partner: a figure that stands for nothing but itself
@@ -184,6 +233,11 @@ impl Shared {
     /// How far the last sweep was behind.
     pub(super) fn expiry_lag_ms(&self) -> u64 {
         self.expiry_lag_ms.load(Ordering::Relaxed) // no partner, as above
+    }
+
+    /// Where RESP is served in the network.
+    pub(super) fn resp_address(&self) -> Option<SocketAddr> {
+        self.resp.first().copied()
     }
 
     /// The port where RESP is served; 0 where it is not.

@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow};
 use kvd_engine::{Engine, Schedule, Snapshotted};
 use kvd_journal::Error;
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::{Span, info, warn};
 
 use super::shared::Shared;
 use crate::config::Durability;
@@ -42,7 +42,8 @@ impl Snapshots {
     pub(super) fn start(shared: &Arc<Shared>, durability: Durability) -> anyhow::Result<Snapshots> {
         let is_ending = Arc::new(AtomicBool::new(false));
         let (beside, ending) = (Arc::clone(shared), Arc::clone(&is_ending));
-        let work = move || run(&beside, durability, &ending);
+        let span = Span::current();
+        let work = move || span.in_scope(|| run(&beside, durability, &ending));
         let thread = std::thread::Builder::new().name("kvd-snapshots".into()).spawn(work);
         Ok(Snapshots { shared: Arc::clone(shared), is_ending, thread: thread.context("starting a thread")? })
     }
@@ -93,9 +94,11 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
         if !is_last && asked.is_none() && !is_outgrown && !schedule.is_due(engine, clock.elapsed_ms()) {
             continue;
         }
+        let turn = shared.snapshot_turn.lock().unwrap_or_else(PoisonError::into_inner);
         let begun = Instant::now();
         let make = || schedule.make(engine, &mut worker, &|| is_last || goes_on(), &|| clock.elapsed_ms());
         let made = shared.inside.snapshots.while_made(asked, make);
+        drop(turn);
         let failure = made.as_ref().err().map(Error::to_string);
         let is_known = failure == last_failure;
         last_failure = failure;

@@ -37,6 +37,10 @@ pub(super) fn readiness(shared: &Shared) -> Result<Option<String>, Problem> {
             Err(Problem::no_leader())
         }
         State::Ready => {
+            let replicas = shared.node().map(|node| node.replicas()).unwrap_or_default();
+            if let Some(problem) = replicas.iter().find_map(|replica| complaint(replica.engine())) {
+                return Err(problem);
+            }
             complaint(shared.inside.engine()?).map_or_else(|| Ok(shared.inside.opened().clock_behind()), Err)
         }
         State::Loading => Err(Problem::loading(shared.inside.progress())),
@@ -134,7 +138,7 @@ pub(super) fn info(shared: &Shared, engine: &Engine) -> InfoAnswer {
         version: env!("CARGO_PKG_VERSION").into(),
         api: 1,
         epoch: engine.epoch().to_string(),
-        revision: engine.revision().0,
+        revision: shared.node().map_or(engine.revision().0, |node| node.revision()),
         limits: InfoLimits {
             inbound_bytes_max: shared.inbound.bytes_max() as u64,
             history_versions: engine.history_versions() as u64,
@@ -143,16 +147,16 @@ pub(super) fn info(shared: &Shared, engine: &Engine) -> InfoAnswer {
             ..InfoLimits::from(&shared.limits)
         },
         default_ttl_ms: shared.default_ttl_ms,
-        features: features(engine),
+        features: features(shared, engine),
         uptime_s: shared.started.elapsed().as_secs(),
     }
 }
 
 /// What this server can do, as it is configured.
-fn features(engine: &Engine) -> Vec<Cow<'static, str>> {
+fn features(shared: &Shared, engine: &Engine) -> Vec<Cow<'static, str>> {
     let history = (engine.history_versions() > 0).then_some("history");
     let always = ["batch", "cbor", "conditions", "list", "range", "transactions", "ttl", "watch"];
-    always.into_iter().chain(history).map(Cow::Borrowed).collect()
+    always.into_iter().chain(history).chain(shared.node().map(|_| "partitions")).map(Cow::Borrowed).collect()
 }
 
 /// The process's resident set, where the system tells it (Linux).

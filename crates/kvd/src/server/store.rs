@@ -15,6 +15,7 @@ use tracing::{info, warn};
 use super::clock::{APART_MS, Clock, STEP_MS, roughly};
 use super::member::Member;
 use super::member_store::Beginning;
+use super::partitions::Node;
 use super::shared::Shared;
 use crate::config::{Config, Durability, Fsync, MemoryPolicy};
 
@@ -32,6 +33,8 @@ pub(super) struct Opened {
     pub(super) clock: Clock,
     /// None on a server by itself.
     pub(super) member: Option<Member>,
+    /// Where the cluster has partitions. Then `engine` holds no keys.
+    pub(super) node: Option<Arc<Node>>,
     /// When the data was last written, in ms since 1970 by the system clock of then; 0 for new data.
     pub(super) written_ms: u64,
     pub(super) loaded: Loaded,
@@ -61,6 +64,7 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
             engine,
             clock,
             member: None,
+            node: None,
             written_ms: 0,
             loaded: Loaded::default(),
             mended: Vec::new(),
@@ -136,7 +140,7 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
         warn!("{waiting}");
         mended.push(waiting);
     }
-    let mut opened = Opened { engine, clock, member: None, written_ms: report.now_ms, loaded, mended };
+    let mut opened = Opened { engine, clock, member: None, node: None, written_ms: report.now_ms, loaded, mended };
     if let Some(behind) = opened.clock_behind() {
         warn!("{behind}");
         opened.mended.push(behind);

@@ -1,10 +1,14 @@
 //! The tokens that clients come in by, as others ask for them and change them. Only those of a cluster are changed here: a server
 //! by itself goes by its file.
 
+use std::rc::Rc;
+
+use kvd_cluster::Tokens as Agreed;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::text::decode_utf8;
 
 use super::member::Member;
+use super::partitions::Router;
 use super::shared::Shared;
 use crate::tokens::{Token, Tokens, created, parse, revoked, to_text};
 
@@ -17,7 +21,7 @@ pub(super) fn list(shared: &Shared) -> String {
 ///
 /// # Errors
 /// There is a mistake in it, or a name is taken; this server is in no cluster, or nobody leads.
-pub(super) async fn create(shared: &Shared, text: &[u8]) -> Result<(), Problem> {
+pub(super) async fn create(shared: &Shared, router: &Rc<Router>, text: &[u8]) -> Result<(), Problem> {
     let member = member(shared)?;
     let text = decode_utf8(text).map_err(|error| Problem::bad_configuration(error.to_string()))?;
     let tokens = parse(&text).map_err(|error| Problem::bad_configuration(format!("{error:#}")))?;
@@ -29,14 +33,14 @@ pub(super) async fn create(shared: &Shared, text: &[u8]) -> Result<(), Problem> 
     if let Some(token) = tokens.iter().find(|token| gate.has_name(token.name.as_bytes())) {
         return Err(Problem::bad_configuration(format!("there is a token {} already", token.name)));
     }
-    member.change_tokens(created(&tokens)).await
+    change(shared, member, router, created(&tokens)).await
 }
 
 /// Lets one in no more.
 ///
 /// # Errors
 /// There is none of this name, or no other; or as above.
-pub(super) async fn revoke(shared: &Shared, name: &str) -> Result<(), Problem> {
+pub(super) async fn revoke(shared: &Shared, router: &Rc<Router>, name: &str) -> Result<(), Problem> {
     let member = member(shared)?;
     let gate = shared.gate.newest();
     let named = |token: &Token| token.name == name;
@@ -49,7 +53,16 @@ pub(super) async fn revoke(shared: &Shared, name: &str) -> Result<(), Problem> {
             "{name} is the only token, and without one nobody could come in"
         )));
     }
-    member.change_tokens(revoked(name)).await
+    change(shared, member, router, revoked(name)).await
+}
+
+/// With partitions every node judges clients, and not only the leader.
+async fn change(shared: &Shared, member: &Member, router: &Rc<Router>, tokens: Agreed) -> Result<(), Problem> {
+    member.change_tokens(tokens).await?;
+    if shared.node().is_some() {
+        router.let_nodes_catch_up().await;
+    }
+    Ok(())
 }
 
 fn member(shared: &Shared) -> Result<&Member, Problem> {

@@ -18,6 +18,7 @@ use kvd_engine::{Buffers, Engine, Position, Update, View, Worker};
 use kvd_types::{Command, Database, Error, Limit, LimitExceeded, Limits, Reply, Revision, Transaction};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::transaction::{Mode, TransactionId};
+use tokio::sync::Notify;
 
 use super::body::Counted;
 use super::door::Owner;
@@ -37,6 +38,8 @@ const OVERHEAD_BYTES: usize = 256;
 /// All open transactions of a server.
 pub(super) struct Transactions {
     table: Mutex<Table>,
+    /// The last open one has ended.
+    none_open: Notify,
     bytes_max: usize,
     /// Follows the limit on memory.
     outcome_bytes_max: AtomicUsize,
@@ -135,6 +138,7 @@ impl Transactions {
     pub(super) fn new(limits: &Limits, memory_bytes_max: Option<usize>, buffers: Buffers) -> Transactions {
         Transactions {
             table: Mutex::default(),
+            none_open: Notify::new(),
             bytes_max: limits.transactions_bytes_max,
             outcome_bytes_max: AtomicUsize::new(outcome_bytes_max(memory_bytes_max)),
             buffers,
@@ -248,8 +252,23 @@ impl Transactions {
         while table.ended.front().is_some_and(|(ended, _)| now.duration_since(*ended) > OUTCOME_KEPT) {
             table.forget_oldest();
         }
+        self.tell_if_none(&table);
         drop(table);
         drop(overdue);
+    }
+
+    /// Waits until none is open.
+    pub(super) async fn are_ended(&self) {
+        let none_open = self.none_open.notified();
+        if self.open() > 0 {
+            none_open.await;
+        }
+    }
+
+    fn tell_if_none(&self, table: &Table) {
+        if table.open.is_empty() {
+            self.none_open.notify_waiters();
+        }
     }
 
     /// Takes one out of the table for as long as a request needs it.
@@ -409,6 +428,7 @@ impl Drop for Lease {
             None => {
                 table.open.remove(&self.name);
                 table.bytes -= self.bytes;
+                self.transactions.tell_if_none(&table);
             }
         }
     }

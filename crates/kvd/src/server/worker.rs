@@ -13,12 +13,12 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tracing::debug;
 
 use super::caller::Caller;
-use super::execute::Executor;
-use super::peers::{self, Sessions};
+use super::partitions::Sessions;
+use super::peers;
+use super::rest;
 use super::shared::Shared;
 use super::stream::Accepted;
 use super::timeouts::Timeouts;
-use super::{resp, rest};
 
 /// What a client and the server speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,8 +130,7 @@ impl Handle {
 struct Services {
     index: usize,
     shared: Arc<Shared>,
-    rest: Rc<rest::Session>,
-    resp: Rc<resp::Session>,
+    sessions: Rc<Sessions>,
     /// Tells connections to end; each has a receiver as long as it is there.
     stopping: watch::Sender<bool>,
 }
@@ -144,22 +143,16 @@ async fn serve(
     mut told_to_drain: oneshot::Receiver<Duration>,
 ) -> usize {
     let mut timeouts = Timeouts::new(&shared.limits, shared.connections.len());
-    let executor = Rc::new(Executor::new(index, &shared));
-    let services = Services {
-        index,
-        rest: Rc::new(rest::Session::new(index, &shared, &executor)),
-        resp: Rc::new(resp::Session::new(&shared, &executor)),
-        shared,
-        stopping: watch::Sender::new(false),
-    };
+    let services =
+        Services { index, sessions: Sessions::of_worker(index, &shared), shared, stopping: watch::Sender::new(false) };
     let timeout = loop {
         tokio::select! {
             Some(connection) = incoming.recv() => services.begin(connection, &mut timeouts),
-            now = timeouts.sweep() => services.rest.sweep(now),
+            now = timeouts.sweep() => services.sessions.rest.sweep(now),
             timeout = &mut told_to_drain => break timeout,
         }
     };
-    let (shared, rest) = (Arc::clone(&services.shared), Rc::clone(&services.rest));
+    let (shared, rest) = (Arc::clone(&services.shared), Rc::clone(&services.sessions.rest));
     let open = || shared.connections[index].open();
     let Ok(timeout) = timeout else {
         // The main thread is gone without a word, and the process with it.
@@ -183,14 +176,14 @@ impl Services {
         let Incoming { socket, protocol, permit } = incoming;
         let ended = Ended { shared: Arc::clone(&self.shared), index: self.index, _permit: permit };
         let timer = timeouts.begin();
-        if protocol != Protocol::Private && self.rest.asks() {
+        if protocol != Protocol::Private && self.sessions.rest.asks() {
             timeouts.is_stranger(&timer);
         }
         let shared = Arc::clone(&self.shared);
         let task = match protocol {
             Protocol::Rest | Protocol::Private => {
                 let (session, timer, mut stopping) =
-                    (Rc::clone(&self.rest), Rc::clone(&timer), self.stopping.subscribe());
+                    (Rc::clone(&self.sessions.rest), Rc::clone(&timer), self.stopping.subscribe());
                 tokio::task::spawn_local(async move {
                     let _ended = ended;
                     let served = async {
@@ -205,7 +198,7 @@ impl Services {
             }
             Protocol::Resp => {
                 let (session, timer, mut stopping) =
-                    (Rc::clone(&self.resp), Rc::clone(&timer), self.stopping.subscribe());
+                    (Rc::clone(&self.sessions.resp), Rc::clone(&timer), self.stopping.subscribe());
                 tokio::task::spawn_local(async move {
                     let _ended = ended;
                     let opened = socket.open(&shared, &timer, protocol, &mut stopping).await;
@@ -216,7 +209,7 @@ impl Services {
                 })
             }
             Protocol::Peer => {
-                let sessions = Sessions { rest: Rc::clone(&self.rest), resp: Rc::clone(&self.resp) };
+                let sessions = Rc::clone(&self.sessions);
                 let (timer_here, stopping) = (Rc::clone(&timer), self.stopping.subscribe());
                 tokio::task::spawn_local(async move {
                     let _ended = ended;

@@ -15,6 +15,7 @@ use super::answer::{
 use super::codec::{InvalidMessage, decode_answer, encode};
 use super::commit::WatchLagged;
 use super::field::{Base64, EtagText, MediaType, Plain, PlainOrNumber, pair, present, unpair};
+use super::partitions::PartitionsAnswer;
 use super::record::ImportAnswer;
 use super::report::{ClusterAnswer, InfoAnswer, ReloadAnswer, StatsAnswer, WhoamiAnswer};
 use super::transaction_answer::{
@@ -421,6 +422,7 @@ plain_messages!(
     StatsAnswer,
     InfoAnswer,
     ClusterAnswer,
+    PartitionsAnswer,
     ReloadAnswer,
     BeginAnswer,
     CommitAnswer,

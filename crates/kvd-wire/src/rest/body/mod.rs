@@ -25,6 +25,7 @@ mod commit;
 mod field;
 mod history;
 mod item;
+mod partitions;
 mod record;
 mod refusal;
 mod report;
@@ -38,6 +39,7 @@ pub use answer::{
 pub use codec::InvalidMessage;
 pub use commit::{WatchCommit, WatchEvent, WatchLagged};
 pub use history::{HistoryAnswer, encode_rollback};
+pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer};
 pub use record::ImportAnswer;
 pub use report::{
     ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits, MemoryStats,

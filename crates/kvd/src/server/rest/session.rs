@@ -332,9 +332,20 @@ impl Session {
             Operation::DeletePrefix(prefix) => self.executor.delete_prefix(&principal, prefix, answer).await,
             Operation::Commit(id) => self.executor.commit(&principal, id, answer).await,
             Operation::RollBack(id) => self.executor.roll_back(&principal, id, &answer),
-            Operation::Stats => Ok(answer.stats(&status::stats(shared, figures(shared, &principal)?))),
+            Operation::Stats => {
+                let engine = figures(shared, &principal)?;
+                Ok(answer.stats(&match shared.node() {
+                    Some(_) => self.executor.router().stats(shared).await,
+                    None => status::stats(shared, engine),
+                }))
+            }
+            Operation::Partitions => {
+                let revision = figures(shared, &principal)?.revision();
+                Ok(answer.cluster(revision, &shared.node().map(|node| node.places()).unwrap_or_default()))
+            }
             Operation::Metrics => {
-                let stats = status::stats(shared, figures(shared, &principal)?);
+                let engine = figures(shared, &principal)?;
+                let stats = shared.node().map_or_else(|| status::stats(shared, engine), |node| node.stats(shared));
                 let cluster = shared.member().map(Member::members);
                 Ok(answer.metrics(env!("CARGO_PKG_VERSION"), &stats, cluster.as_ref()))
             }
@@ -348,7 +359,7 @@ impl Session {
             }
             Operation::Remove(member) => {
                 shared.enter(&principal, &door::Request::Control("remove"))?;
-                member::remove(shared.member(), member).await.map(|()| answer.done())
+                member::remove(shared, member).await.map(|()| answer.done())
             }
             Operation::Tokens => {
                 shared.enter(&principal, &door::Request::Settings)?;
@@ -357,11 +368,11 @@ impl Session {
             Operation::CreateTokens => {
                 shared.enter(&principal, &door::Request::Control("create token"))?;
                 let (text, _reserved) = self.read_body(body, Limit::BatchBytes, &mut principal, changes).await?;
-                tokens::create(shared, &text).await.map(|()| answer.done())
+                tokens::create(shared, self.executor.router(), &text).await.map(|()| answer.done())
             }
             Operation::RevokeToken(name) => {
                 shared.enter(&principal, &door::Request::Control("revoke token"))?;
-                tokens::revoke(shared, &name).await.map(|()| answer.done())
+                tokens::revoke(shared, self.executor.router(), &name).await.map(|()| answer.done())
             }
             Operation::Whoami => {
                 let revision = figures(shared, &principal)?.revision();

@@ -1,0 +1,201 @@
+//! A model of how a partition's replicas move, explored in all orders of steps. It calls the real decisions. Nodes learn of a new
+//! layout at different times, reports are of any age, and a request to enter may arrive late. No voter's data may be deleted,
+//! three voters remain, and the replicas can always come to rest where the last layout has them.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
+
+use kvd_cluster::{About, Held, LeaderStep, OwnStep, leader_step, own_step};
+
+const NODES: [&str; 4] = ["a", "b", "c", "d"];
+
+/// Node 3 takes the place and the lead of node 0, and gives them back.
+const LAYOUTS: [[usize; 3]; 3] = [[0, 1, 2], [3, 1, 2], [0, 1, 2]];
+
+/// Nodes 1 and 2 always stay, and never lead.
+const MOVING: [usize; 2] = [0, 3];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Mistake {
+    None,
+    DeletesWithoutAsking,
+    AsksBeforeClosing,
+    RemovesAtOnce,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Replica {
+    id: u64,
+    /// By its own log, which may be behind.
+    votes: bool,
+    is_closed: bool,
+    may_be_deleted: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct State {
+    /// By number: the node, and whether it votes.
+    members: BTreeMap<u64, (usize, bool)>,
+    leader: u64,
+    replicas: [Option<Replica>; 4],
+    /// The layout that each node goes by.
+    layouts: [usize; 4],
+    /// Requests to enter that are under way.
+    entering: BTreeSet<(u64, usize)>,
+}
+
+impl State {
+    fn first() -> State {
+        let replica = |id| Some(Replica { id, votes: true, is_closed: false, may_be_deleted: false });
+        let members = (0..3).map(|node| (node as u64, (node, true))).collect();
+        State {
+            members,
+            leader: 0,
+            replicas: [replica(0), replica(1), replica(2), None],
+            layouts: [0; 4],
+            entering: [].into(),
+        }
+    }
+
+    fn runs(&self, id: u64, node: usize) -> bool {
+        self.replicas[node].is_some_and(|replica| replica.id == id && !replica.is_closed)
+    }
+
+    fn is_safe(&self) -> bool {
+        let voters = || self.members.iter().filter(|(_, (_, votes))| *votes);
+        voters().count() >= 3 && voters().all(|(id, (node, _))| self.replicas[*node].is_some_and(|one| one.id == *id))
+    }
+
+    fn is_at_rest(&self) -> bool {
+        let nodes: BTreeSet<_> = self.members.values().copied().collect();
+        nodes == [(0, true), (1, true), (2, true)].into()
+            && self.members[&self.leader].0 == 0
+            && self.replicas[3].is_none()
+    }
+
+    /// The same with the numbers counted from 0 in their order, so that there are finitely many states.
+    fn renumbered(mut self) -> State {
+        let own = self.replicas.iter().flatten().map(|replica| replica.id);
+        let ids: BTreeSet<u64> =
+            own.chain(self.members.keys().copied()).chain(self.entering.iter().map(|one| one.0)).collect();
+        let new = |id: u64| ids.range(..id).count() as u64;
+        self.members = self.members.iter().map(|(id, member)| (new(*id), *member)).collect();
+        self.entering = self.entering.iter().map(|(id, node)| (new(*id), *node)).collect();
+        self.replicas.iter_mut().flatten().for_each(|replica| replica.id = new(replica.id));
+        State { leader: new(self.leader), ..self }
+    }
+
+    fn next(&self, mistake: Mistake) -> Vec<State> {
+        let mut next = Vec::new();
+        let mut step = |change: &dyn Fn(&mut State)| {
+            let mut state = self.clone();
+            change(&mut state);
+            next.push(state.renumbered());
+        };
+        for node in MOVING {
+            step(&|state| state.layouts[node] = (self.layouts[node] + 1).min(LAYOUTS.len() - 1));
+            self.own_steps(node, mistake, &mut step);
+        }
+        for &(id, node) in &self.entering {
+            // The leader adds a learner, gives it a vote once it has answered, or gives up.
+            step(&|state| _ = state.entering.remove(&(id, node)));
+            match self.members.get(&id) {
+                None if self.members.len() < 5 => step(&|state| _ = state.members.insert(id, (node, false))),
+                Some(_) if self.runs(id, node) => step(&|state| _ = state.members.insert(id, (node, true))),
+                _ => {}
+            }
+        }
+        let wanted = LAYOUTS[self.layouts[self.members[&self.leader].0]];
+        let about = |(&id, &(node, votes)): (&u64, &(usize, bool))| About {
+            id,
+            address: NODES[node].to_owned(),
+            leads: id == self.leader,
+            votes: votes || mistake == Mistake::RemovesAtOnce,
+            behind: Some(0),
+            heard: self.runs(id, node).then_some(Duration::ZERO),
+            clock_ahead_ms: None,
+        };
+        match leader_step(&self.members.iter().map(about).collect::<Vec<_>>(), &wanted.map(|node| NODES[node]), |_| {
+            true
+        }) {
+            Some(LeaderStep::Remove(id)) => step(&|state| _ = state.members.remove(&id)),
+            Some(LeaderStep::HandOver(id)) => step(&|state| state.leader = id),
+            None => {}
+        }
+        next
+    }
+
+    fn own_steps(&self, node: usize, mistake: Mistake, step: &mut impl FnMut(&dyn Fn(&mut State))) {
+        let is_wanted = LAYOUTS[self.layouts[node]].contains(&node);
+        let Some(replica) = self.replicas[node] else {
+            if own_step(is_wanted, None) == Some(OwnStep::Copy) {
+                let new = Replica { id: 99, votes: false, is_closed: false, may_be_deleted: false };
+                step(&|state| state.replicas[node] = Some(new));
+            }
+            return;
+        };
+        let mut set = |replica: Option<Replica>| step(&|state| state.replicas[node] = replica);
+        let listed = self.members.get(&replica.id).map(|member| member.1);
+        if replica.may_be_deleted {
+            return set(None);
+        }
+        if replica.is_closed {
+            let may_be_deleted = listed.is_none() || mistake == Mistake::DeletesWithoutAsking;
+            return set(Some(Replica { is_closed: may_be_deleted, may_be_deleted, ..replica }));
+        }
+        if let Some(votes) = listed {
+            set(Some(Replica { votes, ..replica }));
+        }
+        // The report is new, or of before the replica has entered.
+        for reported in [listed, None] {
+            match own_step(is_wanted, Some(Held { votes: replica.votes, listed: reported })) {
+                Some(OwnStep::Enter) if self.entering.iter().all(|one| one.1 != node) => {
+                    step(&|state| _ = state.entering.insert((replica.id, node)));
+                }
+                Some(OwnStep::Drop) if listed.is_none() => {
+                    let is_closed = mistake != Mistake::AsksBeforeClosing;
+                    step(&|state| {
+                        state.replicas[node] = Some(Replica { is_closed, may_be_deleted: !is_closed, ..replica })
+                    });
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// All states, each with those that lead to it; or one that is not safe.
+fn explore(mistake: Mistake) -> Result<HashMap<State, Vec<State>>, Box<State>> {
+    let (mut found, mut open) = (HashMap::from([(State::first(), Vec::new())]), vec![State::first()]);
+    while let Some(state) = open.pop() {
+        if !state.is_safe() {
+            return Err(Box::new(state));
+        }
+        for next in state.next(mistake) {
+            if !found.contains_key(&next) {
+                open.push(next.clone());
+            }
+            found.entry(next).or_default().push(state.clone());
+        }
+    }
+    Ok(found)
+}
+
+#[test]
+fn three_voters_keep_their_data_and_the_replicas_can_come_to_rest() {
+    let mut states = explore(Mistake::None).unwrap();
+    assert!(states.keys().any(|state| state.members[&state.leader].0 == 3 && state.replicas[0].is_none()));
+    let is_end = |state: &&State| state.is_at_rest() && MOVING.iter().all(|node| state.layouts[*node] == 2);
+    let mut open: Vec<State> = states.keys().filter(is_end).cloned().collect();
+    while let Some(state) = open.pop() {
+        open.extend(states.remove(&state).into_iter().flatten());
+    }
+    assert_eq!(states.keys().next(), None, "it is stuck");
+}
+
+#[test]
+fn planted_mistakes_are_found() {
+    for mistake in [Mistake::DeletesWithoutAsking, Mistake::AsksBeforeClosing, Mistake::RemovesAtOnce] {
+        assert!(explore(mistake).is_err());
+    }
+}

@@ -1,0 +1,157 @@
+//! What a node tells of the whole store: its stats, summed over all replicas, and where the replicas are.
+
+use std::rc::Rc;
+
+use kvd_wire::rest::body::{Format, Message as _, PartitionNode, PartitionPlace, PartitionsAnswer, StatsAnswer};
+
+use super::node::Node;
+use super::questions::{CatchUp, Figured, Figures};
+use super::router::Router;
+use crate::server::shared::Shared;
+use crate::server::status;
+
+impl Router {
+    /// Sizes are those of the newest replica of each partition. Counters are those of all replicas on the nodes that answer. What
+    /// is about a process is about this one.
+    pub(in crate::server) async fn stats(self: &Rc<Self>, shared: &Shared) -> StatsAnswer {
+        let mut whole = status::stats(shared, self.node().cluster.engine());
+        let mut newest: Vec<Option<StatsAnswer>> = vec![None; self.node().partitions.count().into()];
+        for Figured { partition, stats } in self.ask_nodes(&Figures).await.into_iter().flat_map(|(_, figured)| figured)
+        {
+            let (Ok(stats), Some(newest)) =
+                (StatsAnswer::decode(Format::Cbor, &stats), newest.get_mut(usize::from(partition)))
+            else {
+                continue;
+            };
+            add_counters(&mut whole, &stats);
+            if newest.as_ref().is_none_or(|newest| newest.revision < stats.revision) {
+                *newest = Some(stats);
+            }
+        }
+        newest.iter().flatten().for_each(|stats| add_sizes(&mut whole, stats));
+        self.node().own_stats().iter().for_each(|stats| add_memory(&mut whole, stats));
+        let missing = newest.iter().filter(|stats| stats.is_none()).count();
+        if missing > 0 {
+            whole.durability.error =
+                Some(format!("no replica of {missing} partitions answers: their keys are not counted"));
+        }
+        whole
+    }
+
+    /// Waits until each node that answers goes by what the nodes have agreed on.
+    pub(in crate::server) async fn let_nodes_catch_up(self: &Rc<Self>) {
+        self.ask_nodes(&CatchUp).await;
+    }
+}
+
+impl Node {
+    fn own_stats(&self) -> Vec<StatsAnswer> {
+        self.replicas().iter().map(|replica| status::stats(&replica.shared, replica.engine())).collect()
+    }
+
+    /// The stats of this node alone: of all its replicas.
+    pub(in crate::server) fn stats(&self, shared: &Shared) -> StatsAnswer {
+        let mut sum = status::stats(shared, self.cluster.engine());
+        for stats in self.own_stats() {
+            add_counters(&mut sum, &stats);
+            add_sizes(&mut sum, &stats);
+            add_memory(&mut sum, &stats);
+        }
+        sum
+    }
+
+    /// The highest revision of any partition, by the reports.
+    pub(in crate::server) fn revision(&self) -> u64 {
+        let map = self.map.newest();
+        map.heard().flat_map(|(_, report)| report.replicas.values()).map(|held| held.revision).max().unwrap_or(0)
+    }
+
+    /// Where the replicas are and where they belong, by the reports.
+    pub(in crate::server) fn places(&self) -> PartitionsAnswer {
+        let (map, layout, addresses) = (self.map.newest(), self.layout(), self.addresses());
+        let id_at = |address: &str| addresses.iter().find(|(_, other)| *other == address).map(|(id, _)| *id);
+        let partitions = (0..self.partitions.count()).zip(&layout.places).map(|(number, wanted)| {
+            let holders = map.heard().filter_map(|(address, report)| Some((address, report.replicas.get(&number)?)));
+            let newest =
+                holders.clone().map(|(_, held)| held).max_by_key(|held| held.revision).cloned().unwrap_or_default();
+            let mut replicas: Vec<u64> = match map.led(number) {
+                Some((_, lead)) => {
+                    lead.members.iter().filter(|one| one.votes).filter_map(|one| id_at(&one.address)).collect()
+                }
+                None => holders.filter_map(|(address, _)| id_at(address)).collect(),
+            };
+            replicas.sort_unstable();
+            let (slots, leader) = (self.partitions.slots(number), map.leader(number).and_then(id_at));
+            PartitionPlace {
+                number,
+                slots: [*slots.start(), *slots.end()],
+                epoch: self.epoch_of(number).to_string(),
+                leader,
+                replicas,
+                wanted: wanted.clone(),
+                revision: newest.revision,
+                keys: newest.keys,
+                bytes: newest.bytes,
+            }
+        });
+        let nodes = self.cluster.members().into_iter().map(|member| {
+            let report = addresses.get(&member.id).and_then(|address| map.report(address));
+            let held = || report.into_iter().flat_map(|report| report.replicas.values());
+            PartitionNode {
+                id: member.id,
+                answers: report.is_some(),
+                is_leaving: layout.leaving.contains(&member.id),
+                replicas: held().count() as u64,
+                keys: held().map(|held| held.keys).sum(),
+                bytes: held().map(|held| held.bytes).sum(),
+                address: member.address,
+            }
+        });
+        PartitionsAnswer { nodes: nodes.collect(), partitions: partitions.collect() }
+    }
+}
+
+/// What a replica has counted since it was opened.
+fn add_counters(sum: &mut StatsAnswer, one: &StatsAnswer) {
+    sum.ops.get += one.ops.get;
+    sum.ops.set += one.ops.set;
+    sum.ops.delete += one.ops.delete;
+    sum.ops.total += one.ops.total;
+    sum.hits += one.hits;
+    sum.misses += one.misses;
+    sum.delete_misses += one.delete_misses;
+    sum.rejected += one.rejected;
+    sum.expired += one.expired;
+    sum.evicted += one.evicted;
+    sum.transactions += one.transactions;
+    sum.expiry_lag_ms = sum.expiry_lag_ms.max(one.expiry_lag_ms);
+}
+
+fn add_sizes(sum: &mut StatsAnswer, one: &StatsAnswer) {
+    sum.keys += one.keys;
+    sum.expires += one.expires;
+    sum.key_bytes += one.key_bytes;
+    sum.value_bytes += one.value_bytes;
+    sum.revision = sum.revision.max(one.revision);
+    for (number, one) in &one.databases {
+        let sum = sum.databases.entry(*number).or_default();
+        sum.keys += one.keys;
+        sum.expires += one.expires;
+        sum.key_bytes += one.key_bytes;
+        sum.value_bytes += one.value_bytes;
+    }
+}
+
+/// What a replica takes of its node's memory and disk.
+fn add_memory(sum: &mut StatsAnswer, one: &StatsAnswer) {
+    sum.memory.used += one.memory.used;
+    sum.memory.index += one.memory.index;
+    sum.memory.history += one.memory.history;
+    sum.memory.retired += one.memory.retired;
+    sum.memory.buffers += one.memory.buffers;
+    sum.watch.retained_bytes += one.watch.retained_bytes;
+    sum.durability.journal_bytes += one.durability.journal_bytes;
+    sum.durability.loaded_keys += one.durability.loaded_keys;
+    sum.durability.loaded_bytes += one.durability.loaded_bytes;
+    sum.durability.error = sum.durability.error.take().or_else(|| one.durability.error.clone());
+}

@@ -1,0 +1,214 @@
+//! The task of one partition on a node: it reports the replica, and takes the steps that `kvd_cluster::own_step` and
+//! `leader_step` name. A step that fails is taken again.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use futures_util::FutureExt as _;
+use kvd_cluster::{Held, LeaderStep, Lines, OwnStep, Peer, leader_step, own_step};
+use kvd_engine::Buffers;
+use tokio::time::{Instant, timeout};
+use tracing::{Instrument as _, info, warn};
+
+use super::directory;
+use super::map::{Map, REPORT_PERIOD};
+use super::node::Node;
+use super::questions::IsMember;
+use super::replica::{self, Replica};
+use super::router::{Group, Outcome, call};
+use crate::server::member::wall_ms;
+use crate::server::shared::Shared;
+
+/// How long the first try of a hand-over holds new work back. Each further try takes twice as long, up to the second of these.
+const PATIENCE: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(3_200)];
+
+/// After a hand-over that has failed, none is tried for so many times as long as it was given.
+const REST: u32 = 10;
+
+struct Keeper {
+    node: Arc<Node>,
+    shared: Arc<Shared>,
+    partition: u16,
+    /// For the next hand-over, and when that may begin.
+    patience: Duration,
+    rests_until: Instant,
+}
+
+/// Ends with its task.
+pub(super) async fn run(node: Arc<Node>, shared: Arc<Shared>, partition: u16) {
+    let mut keeper =
+        Keeper { node: Arc::clone(&node), shared, partition, patience: PATIENCE[0], rests_until: Instant::now() };
+    let stepping = async {
+        let mut told = None;
+        loop {
+            let failure = keeper.step().await.err().map(|error| format!("{error:#}"));
+            if let Some(failure) = failure.as_ref().filter(|_| failure != told) {
+                warn!("{failure}; this is tried again");
+            }
+            told = failure;
+            let _ = timeout(REPORT_PERIOD, pending::<()>()).await;
+        }
+    };
+    tokio::join!(stepping, report(&node, partition)).0
+}
+
+/// Beside the steps, some of which take long.
+async fn report(node: &Node, partition: u16) {
+    loop {
+        let mut leaders = node.replica(partition).map(|replica| replica.member().cluster().leaders());
+        if let Some(leaders) = &mut leaders {
+            leaders.mark_unchanged();
+        }
+        node.set_holding(partition, node.replica(partition).map(|replica| replica.holding()));
+        let changed = async {
+            if let Some(leaders) = &mut leaders
+                && leaders.changed().await.is_ok()
+            {
+                return;
+            }
+            pending().await
+        };
+        let _ = timeout(REPORT_PERIOD, changed).await;
+    }
+}
+
+impl Keeper {
+    async fn step(&mut self) -> anyhow::Result<()> {
+        let span = replica::span(self.partition);
+        self.next_step().instrument(span).await
+    }
+
+    async fn next_step(&mut self) -> anyhow::Result<()> {
+        let (node, partition) = (Arc::clone(&self.node), self.partition);
+        let path = directory::path(&node.config, partition);
+        let replica = node.replica(partition);
+        match &replica {
+            Some(replica) if replica.member().is_replaced().now_or_never().is_some() => {
+                info!("starting again with the data that another node has sent");
+                return self.close().await;
+            }
+            None if directory::is_whole(&path)? => return self.open().await,
+            _ => {}
+        }
+        let (map, addresses) = (node.map.newest(), node.addresses());
+        let layout = node.layout();
+        let wanted: Vec<&str> =
+            layout.places[usize::from(partition)].iter().filter_map(|id| Some(&**addresses.get(id)?)).collect();
+        let is_wanted = layout.places[usize::from(partition)].contains(&node.cluster.id());
+        if let Some(replica) = replica.as_ref().filter(|replica| replica.member().cluster().leads()) {
+            // Without the node of a place, the layout is about to change.
+            let is_whole = wanted.len() == layout.places[usize::from(partition)].len();
+            return if is_whole { self.lead(replica, &wanted, &map).await } else { Ok(()) };
+        }
+        let (Some(leader), Some((_, lead))) = (map.leader(partition), map.led(partition)) else { return Ok(()) };
+        let cluster = replica.map(|replica| Arc::clone(replica.member().cluster()));
+        let held = cluster.as_ref().map(|cluster| {
+            let listed = lead.members.iter().find(|member| member.id == cluster.id());
+            Held { votes: cluster.votes(), listed: listed.map(|member| member.votes) }
+        });
+        match (own_step(is_wanted, held), cluster) {
+            (Some(OwnStep::Copy), _) => self.copy().await,
+            (Some(OwnStep::Enter), Some(_)) => self.enter(leader).await,
+            (Some(OwnStep::Drop), Some(cluster)) => {
+                let id = cluster.id();
+                drop(cluster);
+                self.drop_replica(id, leader).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn lead(&mut self, replica: &Replica, wanted: &[&str], map: &Map) -> anyhow::Result<()> {
+        let (cluster, is_ready) =
+            (replica.member().cluster(), |address: &str| map.report(address).is_some_and(|node| node.is_ready));
+        match leader_step(&cluster.members(), wanted, is_ready) {
+            Some(LeaderStep::Remove(id)) => cluster.remove(id).await.context("a replica stays that is not needed")?,
+            Some(LeaderStep::HandOver(id)) if Instant::now() >= self.rests_until => {
+                let is_done = replica.hand_over(Some(id), self.patience).await;
+                self.rests_until = Instant::now() + REST * self.patience;
+                self.patience = if is_done { PATIENCE[0] } else { PATIENCE[1].min(2 * self.patience) };
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn copy(&self) -> anyhow::Result<()> {
+        let (node, partition) = (&self.node, self.partition);
+        let _turn = node.copying.acquire().await?;
+        // Both may have changed while it has waited.
+        let is_wanted = node.layout().places[usize::from(partition)].contains(&node.cluster.id());
+        let Some(leader) = node.map.newest().leader(partition).filter(|_| is_wanted).map(str::to_owned) else {
+            return Ok(());
+        };
+        let copying = leader.clone();
+        // It writes to the disk between its questions, which would hold up the other members in this runtime.
+        self.blocking(move |node, _| {
+            let (_, options) = directory::settings(&node.config, node.partitions, node.epoch_of(partition), &Buffers::default())?;
+            let disk = directory::create(&directory::path(&node.config, partition))?;
+            let (carrier, members) = (Arc::new(Lines::new(node.links.clone(), Some(partition))), [copying]);
+            node.runtime.block_on(async {
+                tokio::select! {
+                    joined = kvd_cluster::join(carrier, &members, &disk, options, wall_ms()) => joined.context("no copy is made"),
+                    () = node.stops() => bail!("the node stops"),
+                }
+            })
+        })
+        .await?;
+        self.open().await?;
+        self.enter(&leader).await
+    }
+
+    async fn enter(&self, leader: &str) -> anyhow::Result<()> {
+        let Some(replica) = self.node.replica(self.partition) else { return Ok(()) };
+        let (member, peer, leader) =
+            (replica.member(), Peer { address: self.node.address.clone() }, [leader.to_owned()]);
+        tokio::select! {
+            entered = member.cluster().enter(peer, &leader) => entered.context("the replica is no member yet")?,
+            // The leader's log no longer reaches back to the copy.
+            () = member.is_replaced() => return Ok(()),
+        }
+        info!("this node holds a replica now");
+        Ok(())
+    }
+
+    async fn drop_replica(&self, id: u64, leader: &str) -> anyhow::Result<()> {
+        let (node, partition, question) = (&self.node, self.partition, IsMember(id));
+        let is_out = || async {
+            matches!(
+                call(node, &node.calls, leader, Group::Partition(partition), &question).await,
+                Ok(Outcome::Done(false))
+            )
+        };
+        // The report may be older than the replica's vote.
+        if !is_out().await {
+            return Ok(());
+        }
+        self.close().await?;
+        if is_out().await {
+            self.blocking(move |node, _| Ok(directory::remove(&directory::path(&node.config, partition))?)).await?;
+            info!("other nodes hold the replicas now, and this one is deleted");
+        }
+        Ok(())
+    }
+
+    async fn open(&self) -> anyhow::Result<()> {
+        let partition = self.partition;
+        self.blocking(move |node, shared| node.open_replica(shared, partition)).await
+    }
+
+    async fn close(&self) -> anyhow::Result<()> {
+        let partition = self.partition;
+        self.blocking(move |node, _| node.close_replica(partition)).await
+    }
+
+    async fn blocking(
+        &self,
+        work: impl FnOnce(&Node, &Shared) -> anyhow::Result<()> + Send + 'static,
+    ) -> anyhow::Result<()> {
+        let (node, shared) = (Arc::clone(&self.node), Arc::clone(&self.shared));
+        tokio::task::spawn_blocking(move || work(&node, &shared)).await?
+    }
+}

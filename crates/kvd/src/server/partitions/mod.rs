@@ -1,0 +1,31 @@
+//! A store with partitions. Each node is a member of the nodes' own group, which agrees on tokens and on the layout and holds no
+//! keys. Beside that it holds replicas: each is a store and a member of its partition's group, as a whole server is without
+//! partitions. A client's request becomes *work*, which a router brings to the partition's leader.
+//!
+//! | file | what it owns |
+//! |---|---|
+//! | `node` | what all threads of a node share, its start and its end |
+//! | `directory`, `replica` | the files of the replicas; one open replica |
+//! | `keeper`, `planner` | the steps of moves, for one partition; the layout |
+//! | `map` | what the nodes report to each other, and who leads each partition |
+//! | `router`, `work` | where work runs; what work is |
+//! | `calls` | questions to other nodes, many on one connection |
+//! | `questions`, `figures` | work that is about nodes; what the nodes tell of the whole store |
+
+mod calls;
+mod directory;
+mod figures;
+mod keeper;
+mod map;
+mod node;
+mod planner;
+mod questions;
+mod replica;
+mod router;
+mod work;
+
+pub(crate) use directory::{PARTITIONS_DIR, found};
+pub(super) use node::Node;
+pub(super) use replica::Partition;
+pub(super) use router::{Failed, Group, Router, Sessions};
+pub(super) use work::{Kind, Needs, Who, Work, bytes};

@@ -1,0 +1,111 @@
+//! Work that nodes ask of each other for themselves, and not for a client.
+
+use kvd_wire::rest::body::{Format, Message as _};
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+use tokio::time::timeout;
+
+use super::map::{REPORT_PERIOD, Report};
+use super::router::Sessions;
+use super::work::{Kind, Needs, Work};
+use crate::server::status;
+
+/// A node's report, once it has another version than this one or is due.
+#[derive(Encode, Decode)]
+pub(super) struct NextReport(#[n(0)] pub(super) Option<u64>);
+
+impl Work for NextReport {
+    const KIND: Kind = Kind::Report;
+    type Done = Report;
+
+    fn needs(&self) -> Needs {
+        Needs::Any
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<Report> {
+        let mut reports = sessions.shared.node()?.report.subscribe();
+        let _ = timeout(REPORT_PERIOD, reports.wait_for(|report| Some(report.version) != self.0)).await;
+        Some(reports.borrow().clone())
+    }
+}
+
+/// Whether a replica with this number is a member of its group.
+#[derive(Encode, Decode)]
+pub(super) struct IsMember(#[n(0)] pub(super) u64);
+
+impl Work for IsMember {
+    const KIND: Kind = Kind::IsMember;
+    type Done = bool;
+
+    fn needs(&self) -> Needs {
+        Needs::Leader
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<bool> {
+        sessions.shared.member()?.cluster().has_member(self.0).await.ok()
+    }
+}
+
+/// Answered when a node goes by all that the nodes have agreed on so far.
+#[derive(Encode, Decode)]
+pub(super) struct CatchUp;
+
+impl Work for CatchUp {
+    const KIND: Kind = Kind::CatchUp;
+    type Done = ();
+
+    fn needs(&self) -> Needs {
+        Needs::Any
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<()> {
+        sessions.executor.catches_up().await.ok().map(drop)
+    }
+}
+
+/// The stats of each replica on a node.
+#[derive(Encode, Decode)]
+pub(super) struct Figures;
+
+/// Of one replica.
+#[derive(Encode, Decode)]
+pub(super) struct Figured {
+    #[n(0)]
+    pub(super) partition: u16,
+    /// As `/v1/stats` has them in CBOR.
+    #[n(1)]
+    pub(super) stats: ByteVec,
+}
+
+impl Work for Figures {
+    const KIND: Kind = Kind::Figures;
+    type Done = Vec<Figured>;
+
+    fn needs(&self) -> Needs {
+        Needs::Any
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<Vec<Figured>> {
+        let figured = sessions.shared.node()?.replicas().into_iter().map(|replica| {
+            let stats = status::stats(&replica.shared, replica.engine()).encode(Format::Cbor, false);
+            Figured { partition: replica.number, stats: stats.to_vec().into() }
+        });
+        Some(figured.collect())
+    }
+}

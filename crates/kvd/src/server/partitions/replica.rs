@@ -1,0 +1,165 @@
+//! One open replica: a store, its member and its threads. Owns how it is opened and closed, and how it hands its lead over
+//! without failing a request.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use kvd_cluster::{Cluster, Leader, Lines};
+use kvd_engine::Engine;
+use kvd_journal::{Disk, RealDisk};
+use kvd_types::Partitions;
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
+use tokio::time::timeout;
+use tracing::{Span, info_span};
+
+use super::calls::locked;
+use super::directory;
+use super::map::{Holding, Lead, Listed};
+use super::node::Node;
+use super::work::Needs;
+use crate::server::clock::Clock;
+use crate::server::member::{self, Member};
+use crate::server::shared::Shared;
+use crate::server::store::{Loaded, Opened};
+use crate::server::threads::Threads;
+
+/// How long the next leader may take to be elected.
+const ELECTION: Duration = Duration::from_secs(2);
+
+/// Which partition a replica is of.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::server) struct Partition {
+    pub(in crate::server) number: u16,
+    pub(in crate::server) of: Partitions,
+}
+
+/// A replica on this node.
+pub(in crate::server) struct Replica {
+    pub(in crate::server) number: u16,
+    pub(in crate::server) shared: Arc<Shared>,
+    /// Work for the leader holds it shared, and a hand-over alone.
+    admission: RwLock<()>,
+    /// The same for work that opens a transaction. Taken before `admission`.
+    opening: RwLock<()>,
+    /// None once it is closed.
+    threads: Mutex<Option<Threads>>,
+    is_closed: watch::Sender<bool>,
+}
+
+/// Names a partition in the log.
+pub(super) fn span(number: u16) -> Span {
+    info_span!("partition", number)
+}
+
+impl Replica {
+    /// Opens the replica that is on disk. Takes as long as there is data.
+    ///
+    /// # Errors
+    /// Its files can't be used, or are of another store.
+    pub(super) fn open(node: &Node, of_node: &Shared, number: u16) -> anyhow::Result<Replica> {
+        let (config, partitions, _span) = (&node.config, node.partitions, span(number).entered());
+        let shared = Arc::new(of_node.for_replica(config, Partition { number, of: partitions }));
+        let (path, epoch) = (directory::path(config, number), directory::epoch(node.epoch, number));
+        let (mut engine, options) = directory::settings(config, partitions, epoch, &shared.buffers)?;
+        // Its keeper lowers that to its share.
+        engine.memory_bytes_max = node.memory_bytes_max();
+        let (disk, clock): (Arc<dyn Disk>, _) = (Arc::new(RealDisk::open(&path)?), Clock::start());
+        let opened =
+            Engine::recover_member(engine, Arc::clone(&disk), options, clock.begin_ms(), config.workers, &|_| {});
+        let opened = opened.with_context(|| format!("the replica in {}", path.display()))?;
+        let engine = opened.engine.clone();
+        ensure!(engine.epoch() == epoch, "{} is not partition {number} of this store: move it away", path.display());
+        let settings = member::settings(directory::share(member::NEWEST_BYTES, partitions));
+        let carrier = Arc::new(Lines::new(node.links.clone(), Some(number)));
+        let cluster = node.runtime.block_on(Cluster::start(opened, disk, carrier, settings, Box::new(|_| {})))?;
+        let member = Some(Member::new(cluster, node.links.clone(), node.runtime.clone()));
+        let totals = engine.stats().totals;
+        let loaded = Loaded { keys: totals.keys, bytes: totals.key_bytes + totals.value_bytes };
+        let (clock, mended) = (clock.shared(), Vec::new());
+        shared.inside.set_opened(Opened { engine, clock, member, node: None, written_ms: 0, loaded, mended });
+        let durability = config.durability.map(|mut durability| {
+            durability.snapshot_journal_bytes = directory::share(durability.snapshot_journal_bytes, partitions);
+            durability
+        });
+        let threads = Mutex::new(Some(Threads::start(&shared, durability)?));
+        shared.set_ready();
+        Ok(Replica {
+            number,
+            shared,
+            admission: RwLock::new(()),
+            opening: RwLock::new(()),
+            threads,
+            is_closed: watch::Sender::new(false),
+        })
+    }
+
+    pub(in crate::server) fn engine(&self) -> &Engine {
+        &self.shared.inside.opened().engine
+    }
+
+    pub(in crate::server) fn member(&self) -> &Member {
+        self.shared.member().expect("a replica is a member")
+    }
+
+    /// What the node reports of it.
+    pub(super) fn holding(&self) -> Holding {
+        let (stats, cluster) = (self.engine().stats(), self.member().cluster());
+        let lead = (self.member().leader() == Leader::Here).then(|| {
+            let members = cluster.members().into_iter();
+            let members = members.map(|about| Listed { id: about.id, address: about.address, votes: about.votes });
+            Lead { term: cluster.term(), members: members.collect() }
+        });
+        let bytes = stats.totals.key_bytes + stats.totals.value_bytes;
+        Holding { lead, revision: stats.revision.0, keys: stats.totals.keys, bytes }
+    }
+
+    /// Waits for a hand-over that is under way. None begins until this is dropped.
+    pub(super) async fn admit(&self, needs: Needs) -> RwLockReadGuard<'_, ()> {
+        let _opening = if needs == Needs::LeaderForLong { Some(self.opening.read().await) } else { None };
+        self.admission.read().await
+    }
+
+    /// Has the member `to` lead, or any other. New work waits meanwhile, so no write is under way when the lead changes. Returns
+    /// false if the lead stays: work has not ended within `patience`, a transaction is open, or the other member is behind.
+    pub(super) async fn hand_over(&self, to: Option<u64>, patience: Duration) -> bool {
+        let (member, transactions) = (self.member(), &self.shared.inside.transactions);
+        if !member.cluster().leads() {
+            return false;
+        }
+        let _opening = self.opening.write().await;
+        // A node that stops can't wait for them.
+        if timeout(patience, transactions.are_ended()).await.is_err() && to.is_some() {
+            return false;
+        }
+        let alone = timeout(patience, self.admission.write()).await;
+        let is_asked = match to {
+            Some(to) => alone.is_ok() && transactions.open() == 0 && member.cluster().transfer(to).await.is_ok(),
+            None => member.cluster().hand_over().await,
+        };
+        is_asked && timeout(ELECTION, member.is_over(None)).await.is_ok()
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        *self.is_closed.borrow()
+    }
+
+    /// Waits until it is closed: then its files can be opened again once no task holds it.
+    pub(in crate::server) async fn closed(&self) {
+        // The sender is here.
+        let _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;
+    }
+
+    /// Ends it in order. Not on a thread of a runtime.
+    ///
+    /// # Errors
+    /// One of its threads has failed.
+    pub(super) fn close(&self) -> anyhow::Result<()> {
+        let _span = span(self.number).entered();
+        self.is_closed.send_replace(true);
+        self.shared.set_stopping();
+        self.engine().end_watches();
+        self.shared.inside.snapshots.end_waiting();
+        locked(&self.threads).take().map_or(Ok(()), |threads| threads.end(&self.shared, Ok(())))
+    }
+}

@@ -1,0 +1,305 @@
+//! Brings work to the member that can do it: on this node, or on another one. Follows the lead as it moves, and sends work again
+//! only if nothing was done or the work may be repeated. Each worker has its own router.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::HashMap;
+use std::io;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kvd_cluster::{Duplex, Leader};
+use minicbor::{Decode, Decoder, Encode};
+use tokio::time::{Instant, timeout, timeout_at};
+use tracing::warn;
+
+use super::calls::{self, Calls};
+use super::map::Map;
+use super::node::Node;
+use super::replica::Replica;
+use super::work::{Kind, Needs, Then, Work};
+use crate::server::current::Held;
+use crate::server::execute::Executor;
+use crate::server::gate::Gate;
+use crate::server::member::LEADER_TIMEOUT;
+use crate::server::shared::Shared;
+use crate::server::{resp, rest};
+
+/// Between two tries, unless another member leads sooner.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// How long work waits at a member that knows no leader: it may be the next one.
+const ELECTION: Duration = Duration::from_millis(250);
+
+/// What one worker serves a replica with, or the server itself.
+pub(in crate::server) struct Sessions {
+    pub(in crate::server) shared: Arc<Shared>,
+    pub(in crate::server) executor: Rc<Executor>,
+    pub(in crate::server) rest: Rc<rest::Session>,
+    pub(in crate::server) resp: Rc<resp::Session>,
+    pub(super) gate: Held<Gate>,
+}
+
+/// A group that has a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(in crate::server) enum Group {
+    /// The nodes' own.
+    #[n(0)]
+    Nodes,
+    #[n(1)]
+    Partition(#[n(0)] u16),
+}
+
+/// Why work has no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Failed {
+    /// No leader was reached in time, and nothing was done.
+    NoLeader,
+    /// It was sent, and its answer was lost.
+    OutcomeUnknown,
+}
+
+/// What a member makes of work.
+#[derive(Encode, Decode)]
+pub(super) enum Outcome<Done> {
+    #[n(0)]
+    Done(#[n(0)] Done),
+    /// Nothing was done. The leader may be at this address.
+    #[n(1)]
+    Elsewhere(#[n(0)] Option<String>),
+}
+
+/// One worker's way to all groups.
+pub(in crate::server) struct Router {
+    index: usize,
+    shared: Arc<Shared>,
+    /// The worker has them.
+    own: OnceCell<Weak<Sessions>>,
+    /// A task has each, until its replica is closed.
+    replicas: RefCell<HashMap<u16, Weak<Served>>>,
+    /// From the first work on.
+    ways: OnceCell<(Calls, Held<Map>)>,
+}
+
+struct Served {
+    replica: Arc<Replica>,
+    sessions: Sessions,
+}
+
+impl Sessions {
+    fn new(index: usize, shared: &Arc<Shared>, router: &Rc<Router>) -> Sessions {
+        let executor = Rc::new(Executor::new(index, shared, Rc::clone(router)));
+        let rest = Rc::new(rest::Session::new(index, shared, &executor));
+        let resp = Rc::new(resp::Session::new(shared, &executor));
+        Sessions { shared: Arc::clone(shared), executor, rest, resp, gate: shared.gate.hold() }
+    }
+
+    /// Those of the server itself, for this worker.
+    pub(in crate::server) fn of_worker(index: usize, shared: &Arc<Shared>) -> Rc<Sessions> {
+        let (own, replicas, ways) = Default::default();
+        let router = Rc::new(Router { index, shared: Arc::clone(shared), own, replicas, ways });
+        let sessions = Rc::new(Sessions::new(index, shared, &router));
+        router.own.get_or_init(|| Rc::downgrade(&sessions));
+        sessions
+    }
+}
+
+impl Router {
+    /// # Panics
+    /// The store has no partitions.
+    pub(in crate::server) fn node(&self) -> &Arc<Node> {
+        self.shared.node().expect("only a store with partitions routes")
+    }
+
+    fn ways(&self) -> &(Calls, Held<Map>) {
+        self.ways.get_or_init(|| (Calls::new(self.node().links.clone()), self.node().map.hold()))
+    }
+
+    /// Shows what this node knows of the others.
+    pub(in crate::server) fn map<R>(&self, see: impl FnOnce(&Map) -> R) -> R {
+        self.node().map.read(&self.ways().1, |map, _| see(map))
+    }
+
+    /// Has work done in a group.
+    ///
+    /// # Errors
+    /// [`Failed`].
+    pub(in crate::server) async fn ask<W: Work>(self: &Rc<Self>, group: Group, work: &W) -> Result<W::Done, Failed> {
+        let until = Instant::now() + LEADER_TIMEOUT;
+        loop {
+            let mut leader = match self.here(group, work).await {
+                Outcome::Done(done) => return Ok(done),
+                Outcome::Elsewhere(leader) => leader.or_else(|| self.leader(group)),
+            };
+            // The member that has just handed over knows the next one before any report does.
+            for _ in 0..2 {
+                let Some(address) = leader.take().filter(|address| *address != self.node().address) else { break };
+                match call(self.node(), &self.ways().0, &address, group, work).await {
+                    Ok(Outcome::Done(done)) => return Ok(done),
+                    Ok(Outcome::Elsewhere(next)) => leader = next,
+                    Err(Failed::OutcomeUnknown) if !work.is_repeatable() => return Err(Failed::OutcomeUnknown),
+                    Err(_) => {}
+                }
+            }
+            if Instant::now() >= until {
+                return Err(Failed::NoLeader);
+            }
+            let _ = timeout_at(until.min(Instant::now() + PAUSE), self.node().map_changes()).await;
+        }
+    }
+
+    /// Has work that needs no leader done by each node that answers, with the node's own sessions. Returns address and answer.
+    pub(in crate::server) async fn ask_nodes<W: Work>(self: &Rc<Self>, work: &W) -> Vec<(String, W::Done)> {
+        let addresses: Vec<String> = self.map(|map| map.heard().map(|(address, _)| address.to_owned()).collect());
+        let ask = async |address: String| self.ask_node(&address, work).await.ok().map(|done| (address, done));
+        join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    /// The same by one node.
+    ///
+    /// # Errors
+    /// [`Failed`].
+    pub(in crate::server) async fn ask_node<W: Work>(
+        self: &Rc<Self>,
+        address: &str,
+        work: &W,
+    ) -> Result<W::Done, Failed> {
+        let outcome = match address == self.node().address {
+            true => self.here(Group::Nodes, work).await,
+            false => call(self.node(), &self.ways().0, address, Group::Nodes, work).await?,
+        };
+        match outcome {
+            Outcome::Done(done) => Ok(done),
+            Outcome::Elsewhere(_) => Err(Failed::NoLeader),
+        }
+    }
+
+    /// The address of a group's leader, by the reports.
+    fn leader(&self, group: Group) -> Option<String> {
+        let Group::Partition(partition) = group else { return None };
+        self.map(|map| map.leader(partition).map(str::to_owned))
+    }
+
+    /// Does work on this node, if it can.
+    async fn here<W: Work>(self: &Rc<Self>, group: Group, work: &W) -> Outcome<W::Done> {
+        match group {
+            Group::Nodes => match self.own.get().and_then(Weak::upgrade) {
+                Some(sessions) => run(&sessions, None, work).await,
+                None => Outcome::Elsewhere(None),
+            },
+            Group::Partition(partition) => match self.served(partition) {
+                Some(served) => run(&served.sessions, Some(&served.replica), work).await,
+                None => Outcome::Elsewhere(None),
+            },
+        }
+    }
+
+    fn served(self: &Rc<Self>, partition: u16) -> Option<Rc<Served>> {
+        let kept = self.replicas.borrow().get(&partition).and_then(Weak::upgrade);
+        if let Some(served) = kept.filter(|served| !served.replica.is_closed()) {
+            return Some(served);
+        }
+        let replica = self.node().replica(partition)?;
+        let served = Rc::new(Served { sessions: Sessions::new(self.index, &replica.shared, self), replica });
+        self.replicas.borrow_mut().insert(partition, Rc::downgrade(&served));
+        let kept = Rc::clone(&served);
+        tokio::task::spawn_local(async move { kept.replica.closed().await });
+        Some(served)
+    }
+
+    /// Answers the calls of another node, until `stop`.
+    ///
+    /// # Errors
+    /// The connection has ended.
+    pub(in crate::server) async fn serve(self: &Rc<Self>, stream: impl Duplex, stop: impl Future) -> io::Result<()> {
+        let answer = |question: Vec<u8>| {
+            let router = Rc::clone(self);
+            async move {
+                router.answer(&question).await.unwrap_or_else(|error| {
+                    warn!("another node asks what this version of kvd does not know: {error}");
+                    encode(&Outcome::<()>::Elsewhere(None))
+                })
+            }
+        };
+        calls::serve(stream, answer, stop).await
+    }
+
+    async fn answer(self: &Rc<Self>, question: &[u8]) -> io::Result<Vec<u8>> {
+        let mut rest = Decoder::new(question);
+        let (kind, group): (Kind, Group) = rest.decode().map_err(io::Error::other)?;
+        kind.dispatch(Arrived { router: self, group, rest }).await
+    }
+}
+
+struct Arrived<'a> {
+    router: &'a Rc<Router>,
+    group: Group,
+    rest: Decoder<'a>,
+}
+
+impl Then for Arrived<'_> {
+    async fn with<W: Work>(mut self) -> io::Result<Vec<u8>> {
+        let work: W = self.rest.decode().map_err(io::Error::other)?;
+        // Otherwise each call would take the memory of the largest kind.
+        Ok(encode(&Box::pin(self.router.here(self.group, &work)).await))
+    }
+}
+
+async fn run<W: Work>(sessions: &Sessions, replica: Option<&Replica>, work: &W) -> Outcome<W::Done> {
+    let Some(member) = sessions.shared.member() else { return Outcome::Elsewhere(None) };
+    let mut _admitted = None;
+    if work.needs() != Needs::Any {
+        if member.leader() == Leader::Unknown {
+            let _ = timeout(ELECTION, member.way(false)).await;
+        }
+        if let Some(replica) = replica {
+            _admitted = Some(replica.admit(work.needs()).await);
+        }
+        match member.leader() {
+            Leader::Here => {}
+            Leader::There(peer) => return Outcome::Elsewhere(Some(peer.address)),
+            Leader::Unknown => return Outcome::Elsewhere(None),
+        }
+    }
+    work.run(sessions).await.map_or(Outcome::Elsewhere(None), Outcome::Done)
+}
+
+/// Sends work to a node once. Waits for the answer as long as that node reports.
+///
+/// # Errors
+/// [`Failed`].
+pub(super) async fn call<W: Work>(
+    node: &Node,
+    calls: &Calls,
+    address: &str,
+    group: Group,
+    work: &W,
+) -> Result<Outcome<W::Done>, Failed> {
+    let mut lost = std::pin::pin!(node.is_lost(address));
+    let line = tokio::select! {
+        biased;
+        () = &mut lost => return Err(Failed::NoLeader),
+        line = calls.line(address) => line.map_err(|_| Failed::NoLeader)?,
+    };
+    let answered = line.call(question(group, work)).ok_or(Failed::NoLeader)?;
+    tokio::select! {
+        biased;
+        answer = answered => answer.ok().and_then(|answer| minicbor::decode(&answer).ok()).ok_or(Failed::OutcomeUnknown),
+        () = lost => {
+            line.cut();
+            Err(Failed::OutcomeUnknown)
+        }
+    }
+}
+
+/// Work as another node reads it.
+pub(super) fn question<W: Work>(group: Group, work: &W) -> Vec<u8> {
+    let mut question = encode(&(W::KIND, group));
+    minicbor::encode(work, &mut question).expect("memory takes it");
+    question
+}
+
+fn encode(value: &impl Encode<()>) -> Vec<u8> {
+    minicbor::to_vec(value).expect("memory takes it")
+}

@@ -1,0 +1,130 @@
+//! Work: what a node has done in a group or on another node, and its answer. On the same node it is a call; to another one it
+//! goes as CBOR. Owns the list of its kinds.
+
+use std::io;
+use std::net::SocketAddr;
+
+use minicbor::{Decode, Encode};
+use tokio::time::Instant;
+
+use super::questions;
+use super::router::Sessions;
+use crate::server::door::{Known, Principal};
+use crate::server::shared::Shared;
+use crate::tokens::Hash;
+
+/// Tells the types of work apart. A number is never used for another one.
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+#[cbor(index_only)]
+pub(in crate::server) enum Kind {
+    #[n(0)]
+    Report,
+    #[n(1)]
+    IsMember,
+    #[n(2)]
+    CatchUp,
+    #[n(3)]
+    Figures,
+}
+
+impl Kind {
+    /// Does what `then` does with the type of this kind.
+    pub(super) async fn dispatch(self, then: impl Then) -> io::Result<Vec<u8>> {
+        match self {
+            Kind::Report => then.with::<questions::NextReport>().await,
+            Kind::IsMember => then.with::<questions::IsMember>().await,
+            Kind::CatchUp => then.with::<questions::CatchUp>().await,
+            Kind::Figures => then.with::<questions::Figures>().await,
+        }
+    }
+}
+
+/// What is done with work that has arrived, once its type is known.
+pub(super) trait Then {
+    async fn with<W: Work>(self) -> io::Result<Vec<u8>>;
+}
+
+/// What work needs of the member that does it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Needs {
+    /// The leader. It does not hand its lead over meanwhile.
+    Leader,
+    /// The same to open a transaction. That waits while a hand-over waits for the open ones to end.
+    LeaderForLong,
+    /// Any member: this node's own, else the leader.
+    Any,
+}
+
+/// A type of work.
+pub(in crate::server) trait Work: Encode<()> + for<'b> Decode<'b, ()> + 'static {
+    const KIND: Kind;
+
+    /// Its answer.
+    type Done: Encode<()> + for<'b> Decode<'b, ()>;
+
+    fn needs(&self) -> Needs;
+
+    /// Whether it may be sent again when its answer was lost.
+    fn is_repeatable(&self) -> bool;
+
+    /// Does it with the sessions of a replica, or of the node itself. None if this member has lost the lead and nothing was done:
+    /// then the next leader is asked.
+    async fn run(&self, sessions: &Sessions) -> Option<Self::Done>;
+}
+
+/// The client that work is done for. The node that does it looks the token up again.
+#[derive(Clone, Debug, Encode, Decode)]
+pub(in crate::server) enum Who {
+    #[n(0)]
+    Anyone,
+    #[n(1)]
+    Owner,
+    #[n(2)]
+    Stranger,
+    #[n(3)]
+    Known(#[cbor(n(0), with = "minicbor::bytes")] Hash, #[n(1)] Option<SocketAddr>),
+}
+
+impl Who {
+    pub(in crate::server) fn of(principal: &Principal) -> Who {
+        match principal {
+            Principal::Anyone => Who::Anyone,
+            Principal::Owner => Who::Owner,
+            Principal::Stranger => Who::Stranger,
+            Principal::Known(Known { token, address }) => Who::Known(token.hash, *address),
+        }
+    }
+
+    /// The client with the rights that it has on this node: a stranger if its token is not known here.
+    pub(in crate::server) fn principal(&self, sessions: &Sessions) -> Principal {
+        let shared: &Shared = &sessions.shared;
+        shared.gate.read(&sessions.gate, |gate, _| match self {
+            Who::Owner => Principal::Owner,
+            Who::Anyone | Who::Known(..) if !gate.asks() => Principal::Anyone,
+            Who::Known(hash, address) => match gate.again(hash, Instant::now()) {
+                Some(admitted) => Principal::Known(Known { token: admitted.token, address: *address }),
+                None => Principal::Stranger,
+            },
+            Who::Anyone | Who::Stranger => Principal::Stranger,
+        })
+    }
+}
+
+/// `Bytes` in CBOR: `#[cbor(with = "bytes")]`.
+pub(in crate::server) mod bytes {
+    use ::bytes::Bytes;
+    use minicbor::encode::{Error, Write};
+    use minicbor::{Decoder, Encoder};
+
+    pub(in crate::server) fn encode<C, W: Write>(
+        bytes: &Bytes,
+        to: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), Error<W::Error>> {
+        to.bytes(bytes).map(drop)
+    }
+
+    pub(in crate::server) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Bytes, minicbor::decode::Error> {
+        from.bytes().map(Bytes::copy_from_slice)
+    }
+}
