@@ -20,7 +20,7 @@ use kvd_wire::rest::body::{
 use kvd_wire::rest::transaction::Mode;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::time::MissedTickBehavior;
 
 use crate::retry::{Attempts, Policy};
 use crate::tx::Conclusion;
@@ -334,16 +334,30 @@ impl Client {
 
     /// The same again after each `period`, which is not 0, without an end; the first at once.
     pub fn stats_every(&self, period: Duration) -> impl Iterator<Item = Result<StatsAnswer, Error>> {
+        self.every(period, crate::Client::stats)
+    }
+
+    /// The same for [`partitions`](Client::partitions).
+    pub fn partitions_every(&self, period: Duration) -> impl Iterator<Item = Result<PartitionsAnswer, Error>> {
+        self.every(period, crate::Client::partitions)
+    }
+
+    fn every<T>(
+        &self,
+        period: Duration,
+        ask: impl AsyncFn(&crate::Client) -> Result<T, Error>,
+    ) -> impl Iterator<Item = Result<T, Error>> {
         let runtime = self.runtime.enter();
         let mut ticks = tokio::time::interval(period);
         drop(runtime);
         // After a slow answer the next look comes a whole period later.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let look = async |ticks: &mut Interval| {
-            ticks.tick().await;
-            self.client.stats().await
-        };
-        std::iter::from_fn(move || Some(self.read(look(&mut ticks))))
+        std::iter::from_fn(move || {
+            Some(self.read(async {
+                ticks.tick().await;
+                ask(&self.client).await
+            }))
+        })
     }
 
     /// See [`crate::Client::info`].

@@ -18,8 +18,7 @@ const MOVING: [usize; 2] = [0, 3];
 #[derive(Clone, Copy, PartialEq)]
 enum Mistake {
     None,
-    DeletesWithoutAsking,
-    AsksBeforeClosing,
+    AsksOnlyBeforeClosing,
     RemovesAtOnce,
 }
 
@@ -28,8 +27,16 @@ struct Replica {
     id: u64,
     /// By its own log, which may be behind.
     votes: bool,
-    is_closed: bool,
-    may_be_deleted: bool,
+    phase: Phase,
+}
+
+/// The steps of a drop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Hash)]
+enum Phase {
+    Open,
+    Asked,
+    Closed,
+    AskedAgain,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -46,7 +53,7 @@ struct State {
 
 impl State {
     fn first() -> State {
-        let replica = |id| Some(Replica { id, votes: true, is_closed: false, may_be_deleted: false });
+        let replica = |id| Some(Replica { id, votes: true, phase: Phase::Open });
         let members = (0..3).map(|node| (node as u64, (node, true))).collect();
         State {
             members,
@@ -58,7 +65,7 @@ impl State {
     }
 
     fn runs(&self, id: u64, node: usize) -> bool {
-        self.replicas[node].is_some_and(|replica| replica.id == id && !replica.is_closed)
+        self.replicas[node].is_some_and(|replica| replica.id == id && replica.phase < Phase::Closed)
     }
 
     fn is_safe(&self) -> bool {
@@ -129,19 +136,20 @@ impl State {
         let is_wanted = LAYOUTS[self.layouts[node]].contains(&node);
         let Some(replica) = self.replicas[node] else {
             if own_step(is_wanted, None) == Some(OwnStep::Copy) {
-                let new = Replica { id: 99, votes: false, is_closed: false, may_be_deleted: false };
+                let new = Replica { id: 99, votes: false, phase: Phase::Open };
                 step(&|state| state.replicas[node] = Some(new));
             }
             return;
         };
         let mut set = |replica: Option<Replica>| step(&|state| state.replicas[node] = replica);
         let listed = self.members.get(&replica.id).map(|member| member.1);
-        if replica.may_be_deleted {
-            return set(None);
-        }
-        if replica.is_closed {
-            let may_be_deleted = listed.is_none() || mistake == Mistake::DeletesWithoutAsking;
-            return set(Some(Replica { is_closed: may_be_deleted, may_be_deleted, ..replica }));
+        let is_out = listed.is_none() || mistake == Mistake::AsksOnlyBeforeClosing;
+        match replica.phase {
+            Phase::Open => {}
+            Phase::Asked => return set(Some(Replica { phase: Phase::Closed, ..replica })),
+            Phase::Closed if is_out => return set(Some(Replica { phase: Phase::AskedAgain, ..replica })),
+            Phase::Closed => return set(Some(Replica { phase: Phase::Open, ..replica })),
+            Phase::AskedAgain => return set(None),
         }
         if let Some(votes) = listed {
             set(Some(Replica { votes, ..replica }));
@@ -153,10 +161,7 @@ impl State {
                     step(&|state| _ = state.entering.insert((replica.id, node)));
                 }
                 Some(OwnStep::Drop) if listed.is_none() => {
-                    let is_closed = mistake != Mistake::AsksBeforeClosing;
-                    step(&|state| {
-                        state.replicas[node] = Some(Replica { is_closed, may_be_deleted: !is_closed, ..replica })
-                    });
+                    step(&|state| state.replicas[node] = Some(Replica { phase: Phase::Asked, ..replica }));
                 }
                 _ => {}
             }
@@ -195,7 +200,7 @@ fn three_voters_keep_their_data_and_the_replicas_can_come_to_rest() {
 
 #[test]
 fn planted_mistakes_are_found() {
-    for mistake in [Mistake::DeletesWithoutAsking, Mistake::AsksBeforeClosing, Mistake::RemovesAtOnce] {
+    for mistake in [Mistake::AsksOnlyBeforeClosing, Mistake::RemovesAtOnce] {
         assert!(explore(mistake).is_err());
     }
 }

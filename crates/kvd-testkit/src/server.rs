@@ -94,7 +94,13 @@ impl Server {
     /// # Panics
     /// When it does not become ready; shows its log.
     pub fn launched(launch: Launch) -> Server {
+        Server::prepared(launch, |_| {})
+    }
+
+    /// The same after `prepare` was given the data directory, which is not there yet.
+    pub(crate) fn prepared(launch: Launch, prepare: impl FnOnce(&Path)) -> Server {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
+        prepare(&data_dir(dir.path()));
         let Spawned { child, stdout, address, resp_address } = spawn(dir.path(), &launch);
         Server { child, stdout, address, launch, resp_address, dir }
     }

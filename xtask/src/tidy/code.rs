@@ -24,6 +24,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvd-cluster/src/joining.rs", "other machines that are not there yet: nothing tells when they are"),
     ("crates/kvd-cluster/src/rounds.rs", "most members may never answer: nothing tells that"),
     ("crates/kvd-cluster/tests/members/time.rs", "members change by themselves, and the network is late"),
+    ("crates/kvd-testkit/src/nodes.rs", "replicas move by themselves: nothing tells a client when they are done"),
     ("crates/kvd-trials/src/time.rs", "faults last for some time, and clients pause"),
     ("crates/kvd/src/server/member.rs", "the end of patience with answers of a member that leads no more"),
     ("crates/kvd/src/server/listener.rs", "out of file descriptors: nothing tells when there is one again"),

@@ -364,11 +364,18 @@ Examples:
     Login(Login),
 
     /// Tell the members of the server's cluster: which one leads, and how far behind the others are
+    ///
+    /// With partitions: how much each node holds, and how far the moves of replicas are.
     #[command(after_help = "\
 Examples:
   kvcli status
+  kvcli status --wait
   kvcli status --json | jq '.members[].role'")]
-    Status,
+    Status {
+        /// With partitions, show the progress until all replicas are in their places
+        #[arg(long)]
+        wait: bool,
+    },
 
     /// Have a member of the cluster lead, or take one out
     #[command(after_help = "\

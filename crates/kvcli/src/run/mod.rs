@@ -16,6 +16,7 @@
 mod files;
 mod login;
 mod modify;
+mod nodes;
 mod read;
 mod server;
 mod transact;
@@ -146,7 +147,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             None => server::stats(&connect()?, output)?,
         },
         Command::Login(arguments) => login::login(output, arguments, &cli.global)?,
-        Command::Status => server::status(&connect()?, output)?,
+        Command::Status { wait } => server::status(&connect()?, output, *wait)?,
         Command::Member { change, member } => server::change_member(&connect()?, output, *change, member)?,
         Command::Whoami => server::whoami(&connect()?, output)?,
         Command::Info => server::info(&connect()?, output)?,

@@ -3,10 +3,11 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use kvd_client::{ClusterMember, StatsAnswer, WhoamiAnswer};
+use kvd_client::{ClusterAnswer, ClusterMember, PartitionsAnswer, StatsAnswer, WhoamiAnswer};
 use kvd_wire::rest::body::{Format, Message};
+use serde::Serialize;
 
-use super::{Connection, print_document};
+use super::{Connection, nodes, print_document};
 use crate::exit::{Exit, Failure};
 use crate::flags::MemberChange;
 use crate::render::{self, Look, Output, View};
@@ -63,8 +64,34 @@ pub(super) fn info(client: &Connection, output: &mut Output) -> Result<Exit, Fai
     report(output, &info, render::info)
 }
 
-pub(super) fn status(client: &Connection, output: &mut Output) -> Result<Exit, Failure> {
+/// What programs are told of a store with partitions.
+#[derive(Serialize)]
+struct Both {
+    #[serde(flatten)]
+    cluster: ClusterAnswer,
+    #[serde(flatten)]
+    partitions: PartitionsAnswer,
+}
+
+/// An older server has no route for them.
+fn has_partitions(client: &Connection) -> Result<bool, Failure> {
+    Ok(client.info()?.features.iter().any(|feature| feature == "partitions"))
+}
+
+pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Result<Exit, Failure> {
+    let has_partitions = has_partitions(client)?;
+    if has_partitions && wait {
+        nodes::wait(client, output)?;
+    }
+    if has_partitions && output.view.is_for_people() {
+        nodes::lines(&client.partitions()?).iter().try_for_each(|line| writeln!(output.out, "{line}"))?;
+        return Ok(Exit::Ok);
+    }
     let cluster = client.cluster()?;
+    if has_partitions {
+        let both = Both { cluster, partitions: client.partitions()? };
+        return print_document(output, &serde_json::to_vec(&both).expect("memory takes it"));
+    }
     if !output.view.is_for_people() {
         return print_document(output, &cluster.encode(Format::Json, false));
     }
@@ -100,6 +127,9 @@ pub(super) fn change_member(
     };
     let done = match change {
         MemberChange::Lead => client.lead(member).map(|()| "leads"),
+        MemberChange::Remove if has_partitions(client)? => client
+            .remove_member(member)
+            .map(|()| "gives its replicas away, and its server ends then; `kvcli status --wait` shows the progress"),
         MemberChange::Remove => {
             client.remove_member(member).map(|()| "is no member any more; its server ends by itself")
         }

@@ -15,12 +15,15 @@ use tracing::{info, warn};
 use super::clock::{APART_MS, Clock, STEP_MS, roughly};
 use super::member::Member;
 use super::member_store::Beginning;
-use super::partitions::Node;
+use super::partitions::{Node, PARTITIONS_DIR};
 use super::shared::Shared;
 use crate::config::{Config, Durability, Fsync, MemoryPolicy};
 
 /// Bytes of a journal's segment where the disk has plenty: so many that a new one is rare.
 const SEGMENT_BYTES: u64 = 64 << 20;
+
+/// The same for the nodes' own group, which holds no keys.
+const NODES_SEGMENT_BYTES: u64 = 1 << 20;
 
 const NO_RANDOM: &str = "the system gives no random numbers";
 
@@ -70,7 +73,10 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
             mended: Vec::new(),
         });
     };
-    let options = options(&engine_config, durability)?;
+    let mut options = options(&engine_config, durability)?;
+    if config.data_dir.join(PARTITIONS_DIR).exists() {
+        options.segment_bytes = NODES_SEGMENT_BYTES;
+    }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
     let (progress, begun) = (Progress::new(shared, show), Instant::now());
     let joins = !config.cluster.join.is_empty();

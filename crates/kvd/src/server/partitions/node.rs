@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::calls::{Calls, locked};
 use super::map::{Holding, Map, Report};
@@ -94,6 +95,10 @@ impl Node {
     /// # Errors
     /// A replica can't be used.
     pub(in crate::server) fn open(&self, shared: &Shared, show: &dyn Fn(&str)) -> anyhow::Result<()> {
+        // Each of the replicas' many threads would take a huge page for the little that it allocates.
+        if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+            warn!(%error, "huge pages stay on: each replica takes some 5 MB more memory");
+        }
         for partition in 0..self.partitions.count() {
             let path = directory::path(&self.config, partition);
             if !directory::is_whole(&path).with_context(|| format!("can't read {}", path.display()))? {

@@ -1,0 +1,108 @@
+//! `kvcli status` of a store with partitions: how much each node holds, and how far the moves are.
+
+use std::time::Duration;
+
+use kvd_client::{PartitionNode, PartitionsAnswer};
+
+use super::Connection;
+use crate::exit::Failure;
+use crate::render::{Output, size};
+
+/// Between two looks of `--wait`.
+const PERIOD: Duration = Duration::from_millis(500);
+
+/// For people: one line for each node, and one for the whole.
+pub(super) fn lines(store: &PartitionsAnswer) -> Vec<String> {
+    let node_line = |node: &PartitionNode| {
+        let leads = store.partitions.iter().filter(|one| one.leader == Some(node.id)).count();
+        let state = match node.answers {
+            true => format!("{} replicas, leads {leads}, {} keys, {}", node.replicas, node.keys, size(node.bytes)),
+            false => "does not answer".to_owned(),
+        };
+        format!(
+            "{:<21}  member {:<4}  {state}{}",
+            node.address,
+            node.id,
+            if node.is_leaving { "; is leaving" } else { "" }
+        )
+    };
+    let (keys, bytes) = store.partitions.iter().fold((0, 0), |(keys, bytes), one| (keys + one.keys, bytes + one.bytes));
+    let state = progress(store).unwrap_or_else(|| "all replicas are in their places".to_owned());
+    let whole = format!("{} partitions, {keys} keys, {}; {state}", store.partitions.len(), size(bytes));
+    store.nodes.iter().map(node_line).chain([whole]).collect()
+}
+
+/// What is yet to happen; none when all is at rest.
+fn progress(store: &PartitionsAnswer) -> Option<String> {
+    let (nodes, partitions) = (&store.nodes, &store.partitions);
+    let unled: Vec<String> =
+        partitions.iter().filter(|one| one.leader.is_none()).map(|one| one.number.to_string()).collect();
+    if !unled.is_empty() {
+        return Some(format!("no node leads partition {}", unled.join(", ")));
+    }
+    let copies: usize = partitions.iter().map(|one| one.missing()).sum();
+    if copies > 0 {
+        let bytes = partitions.iter().map(|one| one.missing() as u64 * one.bytes).sum();
+        return Some(format!("moving: {copies} replicas with {} are yet to be copied", size(bytes)));
+    }
+    if let Some(gone) = nodes.iter().find(|node| !node.answers && !node.is_leaving) {
+        return Some(format!("member {0} does not answer: start it, or `kvcli member remove {0}`", gone.id));
+    }
+    let wanted = |node: &PartitionNode| partitions.iter().filter(|one| one.wanted.contains(&node.id)).count();
+    // The layout follows a new node within a moment.
+    let least = partitions.len() * nodes.len().min(3) / nodes.len().max(1);
+    let is_at_rest =
+        |node: &PartitionNode| !node.is_leaving && wanted(node) >= least && node.replicas == wanted(node) as u64;
+    let is_settled = partitions.iter().all(|one| one.is_settled()) && nodes.iter().all(is_at_rest);
+    (!is_settled).then(|| "moving: leads are handed over, and old replicas deleted".to_owned())
+}
+
+/// Shows the progress until all replicas are in their places.
+pub(super) fn wait(client: &Connection, output: &mut Output) -> Result<(), Failure> {
+    let mut shown = None;
+    for store in client.partitions_every(PERIOD) {
+        let Some(progress) = progress(&store?) else { break };
+        if shown.as_ref() != Some(&progress) {
+            output.note(&progress)?;
+        }
+        shown = Some(progress);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_client::PartitionPlace;
+
+    use super::*;
+
+    #[test]
+    fn each_node_has_a_line_and_moves_are_counted() {
+        let node = |id, replicas| PartitionNode {
+            id,
+            address: format!("10.0.0.{id}:7490"),
+            answers: true,
+            replicas,
+            keys: 5 * replicas,
+            bytes: 100 * replicas,
+            ..PartitionNode::default()
+        };
+        let place = PartitionPlace {
+            leader: Some(1),
+            replicas: vec![1],
+            wanted: vec![1, 2],
+            keys: 5,
+            bytes: 100,
+            ..Default::default()
+        };
+        let mut store = PartitionsAnswer { nodes: vec![node(1, 1), node(2, 0)], partitions: vec![place] };
+        let expected = [
+            "10.0.0.1:7490          member 1     1 replicas, leads 1, 5 keys, 100 B",
+            "10.0.0.2:7490          member 2     0 replicas, leads 0, 0 keys, 0 B",
+            "1 partitions, 5 keys, 100 B; moving: 1 replicas with 100 B are yet to be copied",
+        ];
+        assert_eq!(lines(&store), expected);
+        (store.nodes[1], store.partitions[0].replicas) = (node(2, 1), vec![1, 2]);
+        assert_eq!(progress(&store), None);
+    }
+}

@@ -1,0 +1,88 @@
+//! How a store with partitions begins, grows, shrinks and starts again, as its operator sees it.
+
+use std::fs;
+use std::process::Output;
+
+use kvd_testkit::{Launch, Nodes, Server};
+
+fn kvcli(server: &Server, words: &[&str]) -> Output {
+    server.launch().command("kvcli").args(["--url", &server.url()]).args(words).output().unwrap()
+}
+
+#[track_caller]
+fn said(output: Output) -> String {
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[track_caller]
+fn refused(output: Output) -> String {
+    assert!(!output.status.success());
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn replicas(server: &Server) -> usize {
+    fs::read_dir(server.data_dir().join("partitions")).unwrap().count()
+}
+
+#[test]
+fn replicas_go_to_new_nodes_and_away_from_those_that_leave() {
+    let mut nodes = Nodes::start(4, 3);
+    assert_eq!(nodes.iter().map(replicas).collect::<Vec<_>>(), [4, 4, 4]);
+    nodes.add();
+    said(kvcli(&nodes[3], &["status", "--wait"]));
+    assert!(nodes.places(3)["nodes"].as_array().unwrap().iter().all(|node| node["replicas"] == 3));
+
+    // The first node leads the nodes' own group too.
+    said(kvcli(&nodes[1], &["member", "remove", nodes.peer_address(0)]));
+    assert!(nodes[0].wait().success());
+    assert_eq!(replicas(&nodes[0]), 0);
+
+    nodes.add();
+    nodes.settle();
+    nodes[1].kill();
+    nodes.until(2, |places| places["nodes"][0]["answers"] == false);
+    said(kvcli(&nodes[2], &["member", "remove", nodes.peer_address(1)]));
+    nodes.until(4, |places| places["nodes"].as_array().unwrap().len() == 3);
+    nodes.settle();
+    assert_eq!(nodes[2..].iter().map(replicas).collect::<Vec<_>>(), [4, 4, 4]);
+}
+
+#[test]
+fn a_damaged_replica_is_named_and_is_copied_again_once_it_is_moved_away() {
+    let mut nodes = Nodes::start(2, 3);
+    assert!(nodes[2].stop().success());
+    let dir = nodes[2].data_dir().join("partitions/1");
+    for file in fs::read_dir(&dir).unwrap() {
+        fs::write(file.unwrap().path(), vec![7; 8_192]).unwrap();
+    }
+    let error = refused(nodes[2].failing_start());
+    assert!(error.contains("partition 1 can't start") && error.contains("move its directory away"), "{error}");
+    fs::remove_dir_all(&dir).unwrap();
+    nodes[2].restart();
+    nodes.settle();
+    assert_eq!(replicas(&nodes[2]), 2);
+}
+
+#[test]
+fn what_would_lose_data_is_refused() {
+    let mut server = Server::start();
+    said(kvcli(&server, &["set", "a=1"]));
+    server.stop();
+    let kvd = |words: &[&str], server: &Server| {
+        Launch::default().command("kvd").args(words).arg("--data-dir").arg(server.data_dir()).output().unwrap()
+    };
+    let error = refused(kvd(&["cluster", "init", "127.0.0.2:17489", "--partitions"], &server));
+    assert!(error.contains("has data") && error.contains("kvcli import"), "{error}");
+    assert!(refused(kvd(&["cluster", "init", "127.0.0.2:17489", "--partitions=1"], &server)).contains("2 to 256"));
+    server.restart();
+    assert_eq!(said(kvcli(&server, &["get", "a"])), "1");
+
+    let mut nodes = Nodes::start(2, 1);
+    assert!(refused(kvcli(&nodes[0], &["member", "remove", "1"])).contains("add one first"));
+    assert!(nodes[0].stop().success());
+    assert!(refused(kvd(&["check"], &nodes[0])).contains("name one of the directories in"));
+    let dir = nodes[0].data_dir().join("partitions");
+    fs::remove_dir_all(dir.join("0")).and_then(|()| fs::rename(dir.join("1"), dir.join("0"))).unwrap();
+    assert!(refused(nodes[0].failing_start()).contains("is not partition 0 of this store"));
+}
