@@ -17,7 +17,7 @@ use crate::planted::{self, Bug};
 use crate::record::{ALIGN, HEAD_BYTES, Head, Kind, Salt};
 use crate::segment::{self, HEADER_BYTES, Header};
 
-/// Bytes that are read from a file at once.
+/// Bytes that are read from a file at once. Less of a small file: a node reads one for each replica, and the memory stays.
 const WINDOW_BYTES: u64 = 1 << 20;
 
 /// Where one byte can't be read, others of so many can't be either: a page of the kernel's.
@@ -65,7 +65,8 @@ impl Source {
         }
         let window_end = self.window_at + self.window.len() as u64;
         if offset < self.window_at || offset + count > window_end {
-            let ahead = if offset < self.narrow_until { 0 } else { WINDOW_BYTES };
+            let ahead =
+                if offset < self.narrow_until { 0 } else { (self.len / 32).clamp(WINDOW_BYTES / 32, WINDOW_BYTES) };
             let wanted = count.max(ahead).min(self.len - offset);
             let mut window = vec![0; wanted as usize];
             self.window.clear();

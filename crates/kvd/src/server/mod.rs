@@ -115,6 +115,10 @@ pub(crate) fn run(
     show: Show,
     ready: impl FnOnce(&Started),
 ) -> anyhow::Result<End> {
+    // Before the first thread. A node that joins learns only later what it is.
+    if config.data_dir.join(PARTITIONS_DIR).exists() {
+        partitions::avoid_huge_pages();
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
     runtime.block_on(async {
         let mut signals = Signals::new()?;

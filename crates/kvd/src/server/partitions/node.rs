@@ -60,6 +60,13 @@ pub(in crate::server) struct Node {
     is_stopping: watch::Sender<bool>,
 }
 
+/// Each of the replicas' many threads would take a huge page for the little that it allocates.
+pub(in crate::server) fn avoid_huge_pages() {
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        warn!(%error, "huge pages stay on: each replica takes some 3 MB more memory");
+    }
+}
+
 impl Node {
     /// None if the member's cluster has no partitions. No replica is open yet.
     ///
@@ -95,10 +102,7 @@ impl Node {
     /// # Errors
     /// A replica can't be used.
     pub(in crate::server) fn open(&self, shared: &Shared, show: &dyn Fn(&str)) -> anyhow::Result<()> {
-        // Each of the replicas' many threads would take a huge page for the little that it allocates.
-        if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-            warn!(%error, "huge pages stay on: each replica takes some 5 MB more memory");
-        }
+        avoid_huge_pages();
         for partition in 0..self.partitions.count() {
             let path = directory::path(&self.config, partition);
             if !directory::is_whole(&path).with_context(|| format!("can't read {}", path.display()))? {
