@@ -248,6 +248,10 @@ impl Then for Arrived<'_> {
 
 async fn run<W: Work>(sessions: &Sessions, replica: Option<&Replica>, work: &W) -> Outcome<W::Done> {
     let Some(member) = sessions.shared.member() else { return Outcome::Elsewhere(None) };
+    // A new replica is as old as its snapshot until it votes.
+    if replica.is_some() && work.needs() == Needs::Any && !member.cluster().votes() {
+        return Outcome::Elsewhere(None);
+    }
     let mut _admitted = None;
     if work.needs() != Needs::Any {
         if member.leader() == Leader::Unknown {
