@@ -67,7 +67,7 @@ fn categories(record: &Record) -> Vec<&'static str> {
         Group::String => "@string",
         Group::Generic => "@keyspace",
         Group::PubSub => "@pubsub",
-        Group::Connection => "@connection",
+        Group::Connection | Group::Cluster => "@connection",
         Group::Server => "@admin",
         Group::Transactions => "@transaction",
         Group::Bitmap => "@bitmap",

@@ -6,7 +6,7 @@
 //! | `commands` | the one table of commands, and how the arguments of each become commands for the store |
 //! | `docs`, `syntax` | what COMMAND says of them |
 //! | `reply`, `error` | the store's replies and refusals, as Redis would give them |
-//! | `encode` | the shapes of RESP2 and RESP3 |
+//! | `encode`, `answers` | the shapes of RESP2 and RESP3: written, and taken apart again |
 //! | `glob`, `number` | patterns and numbers, as Redis reads them |
 //! | `events` | keyspace notifications |
 //! | `bits`, `lcs` | the bits of values; what two values have in common |
@@ -14,6 +14,7 @@
 //! What a connection remembers, and what only a server can answer (INFO, CLIENT, SCAN, ..), is the server's: it gets those as
 //! an [`Action`](commands::Action).
 
+pub mod answers;
 pub mod bits;
 pub mod commands;
 pub mod docs;

@@ -61,6 +61,12 @@ impl Requests {
 
     /// Holds one request with copies of these arguments, and no other. It uses the memory of the one before, if that is free.
     pub fn only(&mut self, arguments: &[&[u8]]) -> Request<'_> {
+        self.copy(arguments, &[arguments.len()]);
+        self.get(0)
+    }
+
+    /// The same for several requests. `ends` says where each ends in `arguments`.
+    pub fn copy(&mut self, arguments: &[&[u8]], ends: &[usize]) {
         let mut input = std::mem::take(&mut self.input).try_into_mut().unwrap_or_default();
         input.clear();
         input.reserve(arguments.iter().map(|argument| argument.len()).filter(|len| *len < LARGE_BYTES).sum());
@@ -74,8 +80,26 @@ impl Requests {
             Argument::Here(input.len() - argument.len()..input.len())
         }));
         self.input = input.freeze();
-        self.ends.push(arguments.len());
-        self.get(0)
+        self.ends.extend_from_slice(ends);
+    }
+
+    /// Adds a request without a copy, if it was read together with the others. It holds their read buffer.
+    pub fn share(&mut self, request: &Request<'_>) {
+        if self.is_empty() {
+            self.input = request.input.clone();
+        }
+        if !std::ptr::eq(&self.input[..], &request.input[..]) {
+            return self.push(request);
+        }
+        self.arguments.extend_from_slice(request.arguments);
+        self.ends.push(self.arguments.len());
+    }
+
+    /// Drops the first `count` requests.
+    pub fn remove_first(&mut self, count: usize) {
+        let arguments = self.ends.drain(..count).next_back().unwrap_or(0);
+        self.arguments.drain(..arguments);
+        self.ends.iter_mut().for_each(|end| *end -= arguments);
     }
 
     /// Adds a request, copied but for its large arguments, which are shared: it holds no read buffer.

@@ -264,6 +264,8 @@ pub(crate) struct Cluster {
     pub(crate) secret_file: Option<PathBuf>,
     /// How new reads must be that don't say it themselves.
     pub(crate) reads: ReadsDefault,
+    /// A node sends Redis clients to the node that leads a key's partition, as Redis Cluster does.
+    pub(crate) redirect: bool,
 }
 
 /// As [`Reads`](kvd_wire::rest::reads::Reads), without a revision.

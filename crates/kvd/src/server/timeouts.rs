@@ -63,6 +63,18 @@ pub(super) struct ConnectionTimer {
 pub(super) struct Streaming(Rc<ConnectionTimer>);
 
 impl ConnectionTimer {
+    fn new(clock: Rc<Cell<Instant>>) -> Rc<ConnectionTimer> {
+        let (phase, since) = (Cell::new(Phase::Idle), Cell::new(clock.get()));
+        let (is_streaming, is_endless, unblocked) = (Cell::new(false), Cell::new(false), Cell::new(None));
+        let (ending, stranger_since) = (OnceCell::new(), Cell::new(None));
+        Rc::new(ConnectionTimer { phase, since, clock, is_streaming, is_endless, unblocked, ending, stranger_since })
+    }
+
+    /// For work without a socket: no sweep looks at it, and its time stands still.
+    pub(super) fn unwatched() -> Rc<ConnectionTimer> {
+        ConnectionTimer::new(Rc::new(Cell::new(Instant::now())))
+    }
+
     fn enter(&self, phase: Phase) {
         self.phase.set(phase);
         self.since.set(self.clock.get());
@@ -207,11 +219,7 @@ impl Timeouts {
 
     /// Begins to watch a connection.
     pub(super) fn begin(&self) -> Rc<ConnectionTimer> {
-        let clock = Rc::clone(&self.clock);
-        let (phase, since) = (Cell::new(Phase::Idle), Cell::new(clock.get()));
-        let (is_streaming, is_endless, unblocked) = (Cell::new(false), Cell::new(false), Cell::new(None));
-        let (ending, stranger_since) = (OnceCell::new(), Cell::new(None));
-        Rc::new(ConnectionTimer { phase, since, clock, is_streaming, is_endless, unblocked, ending, stranger_since })
+        ConnectionTimer::new(Rc::clone(&self.clock))
     }
 
     /// The client of a connection has to say who it is, in time. So that others find a place, only the newest may wait with it.

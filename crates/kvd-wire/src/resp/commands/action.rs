@@ -5,8 +5,8 @@ use std::fmt;
 use bytes::Bytes;
 use kvd_types::{Database, Key};
 
-use super::Eval;
 use super::messages::{Messages, Tracking};
+use super::{Cluster, Eval};
 use crate::resp::bits::{Bits, Operator};
 use crate::resp::encode::Protocol;
 use crate::resp::lcs::Lcs;
@@ -68,6 +68,8 @@ pub enum Action<'r> {
     },
     /// CLIENT NO-EVICT: nothing to do, connections are not evicted.
     ClientNoEvict,
+    /// CLUSTER, and ASKING.
+    Cluster(Cluster),
     /// COMMAND, or COMMAND INFO of these names.
     CommandInfo(Option<Vec<&'r [u8]>>),
     /// COMMAND COUNT.

@@ -4,12 +4,13 @@
 //! | file | what it owns |
 //! |---|---|
 //! | `table` | one record for each command: COMMAND, its documentation and the dispatch come from it |
-//! | `strings`, `keys`, `expiry`, `bits`, `scripts`, `messages`, `others` | how arguments become a [`Plan`] |
+//! | `strings`, `keys`, `expiry`, `bits`, `scripts`, `messages`, `cluster`, `others` | how arguments become a [`Plan`] |
 //! | `action` | what only a server can do |
 //! | `missing` | commands on types that kvd doesn't have |
 
 mod action;
 mod bits;
+mod cluster;
 mod expiry;
 mod keys;
 mod messages;
@@ -26,6 +27,7 @@ use super::parse::Request;
 use super::reply::Shape;
 
 pub use action::{Action, ClientAttribute, Credentials, Hello, Kill, Scan};
+pub use cluster::Cluster;
 pub use messages::{Messages, Naming, Tracking, TrackingMode, TrackingOptions};
 pub use scripts::Eval;
 pub use table::RECORDS;
@@ -169,6 +171,8 @@ pub enum Group {
     Bitmap,
     /// Lua scripts.
     Scripting,
+    /// Which node serves which keys.
+    Cluster,
 }
 
 impl Group {
@@ -183,6 +187,7 @@ impl Group {
             Group::Transactions => "transactions",
             Group::Bitmap => "bitmap",
             Group::Scripting => "scripting",
+            Group::Cluster => "cluster",
         }
     }
 }
@@ -259,8 +264,9 @@ fn find_other(request: &Request<'_>) -> Result<&'static Record, Refusal> {
     Ok(record)
 }
 
+/// The refusal of a command that the server does not have.
 #[cold]
-fn unknown(request: &Request<'_>) -> Refusal {
+pub fn unknown(request: &Request<'_>) -> Refusal {
     missing::refusal(request.get(0)).unwrap_or_else(|| error::unknown_command(request.get(0), request.from(1)))
 }
 

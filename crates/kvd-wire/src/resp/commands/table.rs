@@ -1,7 +1,7 @@
 //! The table of commands, in order of their names: `name arity [flags] keys group since complexity`, then the syntax of the
 //! arguments, a summary, and who reads them. What is not here is an unknown command.
 
-use super::{Flags, Group, KeyArguments, Record, bits, expiry, keys, messages, others, scripts, strings};
+use super::{Flags, Group, KeyArguments, Record, bits, cluster, expiry, keys, messages, others, scripts, strings};
 
 macro_rules! records {
     ($($name:literal $arity:literal [$($flag:ident)*] $keys:ident $group:ident $since:literal $complexity:literal
@@ -31,6 +31,8 @@ pub static RECORDS: &[Record] = records! {
         "" "Returns the authenticated username of the current connection." others::acl_whoami;
     "append" 3 [WRITE DENYOOM FAST] ONE String "2.0.0" "O(N) with N being the length of the value"
         "key value" "Appends to the value of a key. Creates the key if it doesn't exist." strings::append;
+    "asking" 1 [NOSCRIPT FAST NO_MULTI] NONE Cluster "3.0.0" "O(1)"
+        "" "Changes nothing: kvd never answers ASK." cluster::asking;
     "auth" -2 [NOSCRIPT LOADING STALE FAST NO_AUTH] NONE Connection "1.0.0" "O(1)"
         "[username] password" "Authenticates the connection." others::auth;
     "bgsave" -1 [ADMIN NOSCRIPT] NONE Server "1.0.0" "O(1)"
@@ -76,6 +78,22 @@ pub static RECORDS: &[Record] = records! {
         "Turns invalidations for a client-side cache on or off." messages::tracking;
     "client|trackinginfo" 2 [NOSCRIPT LOADING STALE] NONE Connection "6.2.0" "O(1)"
         "" "Returns the tracking options of the connection." messages::trackinginfo;
+    "cluster" -2 [CONTAINER] NONE Cluster "3.0.0" "Depends on subcommand."
+        "" "A container for questions about a store with partitions." others::container;
+    "cluster|help" 2 [LOADING STALE] NONE Cluster "5.0.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." others::help;
+    "cluster|info" 2 [NOSCRIPT STALE NO_MULTI] NONE Cluster "3.0.0" "O(N) where N is the number of partitions"
+        "" "Returns the state of a store with partitions." cluster::info;
+    "cluster|keyslot" 3 [NOSCRIPT STALE NO_MULTI] NONE Cluster "3.0.0" "O(N) where N is the length of the name"
+        "name" "Returns the hash slot of a key." cluster::keyslot;
+    "cluster|myid" 2 [NOSCRIPT STALE NO_MULTI] NONE Cluster "3.0.0" "O(1)"
+        "" "Returns the ID of this node." cluster::myid;
+    "cluster|nodes" 2 [NOSCRIPT STALE NO_MULTI] NONE Cluster "3.0.0" "O(N) where N is the number of partitions"
+        "" "Returns the nodes, and the slots that each leads." cluster::nodes;
+    "cluster|shards" 2 [NOSCRIPT STALE NO_MULTI] NONE Cluster "7.0.0" "O(N) where N is the number of partitions"
+        "" "Returns the slots that each node leads." cluster::shards;
+    "cluster|slots" 2 [NOSCRIPT STALE NO_MULTI] NONE Cluster "3.0.0" "O(N) where N is the number of partitions"
+        "" "Returns the slots of each partition, and its leader." cluster::slots;
     "command" -1 [LOADING STALE CONTAINER] NONE Server "2.8.13" "O(N) where N is the total number of commands"
         "" "Returns detailed information about all commands." others::command;
     "command|count" 2 [LOADING STALE] NONE Server "2.8.13" "O(1)"

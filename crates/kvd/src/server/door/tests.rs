@@ -155,6 +155,12 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("publish", "", "publish __keyevent@0__:expired k"),
     ("control", "", "monitor, script|kill"),
     ("", "nrpw", "script|help"),
+    // Unknown without partitions.
+    (
+        "",
+        "nrpw",
+        "asking, cluster|help, cluster|info, cluster|keyslot k, cluster|myid, cluster|nodes, cluster|shards, cluster|slots",
+    ),
     ("walk", "rw", "keys *, randomkey, scan 0"),
     ("walk", "rpw", "keys a*, scan 0 match k?"),
     ("figures", "nrpw", "dbsize, info, lastsave"),

@@ -25,6 +25,7 @@ mod router;
 mod work;
 
 pub(crate) use directory::{PARTITIONS_DIR, found};
+pub(super) use map::Map;
 pub(super) use node::{Node, avoid_huge_pages};
 pub(super) use replica::Partition;
 pub(super) use router::{Failed, Group, Router, Sessions};

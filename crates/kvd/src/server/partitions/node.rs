@@ -35,7 +35,7 @@ pub(in crate::server) struct Node {
     /// Where the other nodes reach this one.
     pub(in crate::server) address: String,
     /// As at the start.
-    pub(super) config: Config,
+    pub(in crate::server) config: Config,
     /// Of the nodes' own group.
     pub(super) epoch: Epoch,
     /// This node's member in that group.

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::questions;
 use super::router::Sessions;
 use crate::server::door::{Known, Principal};
+use crate::server::resp;
 use crate::server::shared::Shared;
 use crate::tokens::Hash;
 
@@ -25,6 +26,12 @@ pub(in crate::server) enum Kind {
     CatchUp,
     #[n(3)]
     Figures,
+    #[n(20)]
+    RespUnit,
+    #[n(21)]
+    RespScripts,
+    #[n(22)]
+    RespChanges,
 }
 
 impl Kind {
@@ -35,6 +42,9 @@ impl Kind {
             Kind::IsMember => then.with::<questions::IsMember>().await,
             Kind::CatchUp => then.with::<questions::CatchUp>().await,
             Kind::Figures => then.with::<questions::Figures>().await,
+            Kind::RespUnit => then.with::<resp::Unit>().await,
+            Kind::RespScripts => then.with::<resp::ScriptOrder>().await,
+            Kind::RespChanges => then.with::<resp::NextChanges>().await,
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use kvd_engine::{Engine, Position};
 use kvd_types::{Command, Database, Key, Reply, Revision};
-use kvd_wire::resp::commands::{Action, ClientAttribute, Hello, Kill, Messages};
+use kvd_wire::resp::commands::{self, Action, ClientAttribute, Hello, Kill, Messages};
 use kvd_wire::resp::docs;
 use kvd_wire::resp::encode::{Output, Protocol};
 use kvd_wire::resp::error::{self, Refusal};
@@ -94,8 +94,9 @@ impl<'s> Connection<'s> {
             | Action::ScriptFlush => {
                 Box::pin(self.attempt(request)).await;
             }
+            Action::Cluster(_) => self.refuse(&commands::unknown(&request)),
             Action::Monitor => self.monitor(),
-            Action::Save => self.save().await?,
+            Action::Save => Box::pin(self.save()).await?,
             Action::Shutdown if self.is_forwarded => self.refuse(
                 "ERR another member of the cluster serves this connection, and that one would end: use `kvd stop`",
             ),
@@ -186,7 +187,7 @@ impl<'s> Connection<'s> {
             Action::Help(container) => docs::help(&mut self.output, container),
             Action::Info(sections) => {
                 let inside = self.enter(&door::Request::Figures)?;
-                self.output.verbatim(&info::text(shared, inside, sections));
+                self.output.verbatim(&info::text(shared, inside, sections, None));
             }
             Action::ConfigGet(patterns) => {
                 let inside = self.enter(&door::Request::Settings)?;
@@ -212,11 +213,14 @@ impl<'s> Connection<'s> {
             Action::SlowLogReset => self.output.simple("OK"),
             Action::Time => tell_time(&mut self.output, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
             Action::LastSave => {
-                let last = self.enter(&door::Request::Figures)?.snapshots.last();
+                let (last, _) = info::snapshots(self.enter(&door::Request::Figures)?);
                 self.output.integer((last.made_ms / 1_000) as i64);
             }
             Action::BgSave => {
                 self.saving()?.ask();
+                for replica in shared.node().map(|node| node.replicas()).unwrap_or_default() {
+                    replica.shared.inside.snapshots.ask();
+                }
                 self.output.simple("Background saving started");
             }
             Action::Quit
@@ -236,6 +240,7 @@ impl<'s> Connection<'s> {
             | Action::ScriptLoad(_)
             | Action::ScriptExists(_)
             | Action::ScriptFlush
+            | Action::Cluster(_)
             | Action::Monitor
             | Action::Multi
             | Action::Exec
@@ -269,7 +274,7 @@ impl<'s> Connection<'s> {
     async fn compare(&mut self, keys: [Key<'_>; 2], asked: Lcs) {
         self.note();
         let session = self.session;
-        if !session.executor.is_loaded() {
+        if !self.has_store {
             return self.refuse(error::LOADING);
         }
         let (mut values, position) = match self.read(Command::MultiGet { keys: keys.into(), require_all: false }) {
@@ -324,7 +329,7 @@ impl<'s> Connection<'s> {
         output.integer(output.protocol().number());
         output.bulk(b"id");
         output.integer(id);
-        for (name, value) in [("mode", "standalone"), ("role", "master")] {
+        for (name, value) in [("mode", info::mode(&self.session.shared)), ("role", "master")] {
             output.bulk(name.as_bytes());
             output.bulk(value.as_bytes());
         }
@@ -358,8 +363,13 @@ impl<'s> Connection<'s> {
         };
         // What was asked for before is answered before.
         self.send().await?;
-        let ticket = snapshots.ask();
-        match snapshots.made(ticket).await {
+        let mut made = snapshots.made(snapshots.ask()).await;
+        for replica in self.session.shared.node().map(|node| node.replicas()).unwrap_or_default() {
+            let snapshots = &replica.shared.inside.snapshots;
+            let of_replica = snapshots.made(snapshots.ask()).await;
+            made = made.and(of_replica.map_err(|reason| format!("partition {}: {reason}", replica.number)));
+        }
+        match made {
             Ok(()) => self.ok(),
             Err(reason) => self.refuse(&format!("ERR no snapshot was made: {reason}")),
         }

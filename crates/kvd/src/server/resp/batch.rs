@@ -130,18 +130,30 @@ impl Connection<'_> {
         Ok(())
     }
 
+    /// The same without a socket: it stops when the output is full, or where `may_run` says so. Returns how many have run.
+    pub(super) async fn run_some(&mut self, requests: &Requests, may_run: impl Fn(Request<'_>) -> bool) -> usize {
+        let mut chunk = Chunk::new();
+        for (count, request) in requests.iter().enumerate() {
+            if self.output.len() >= OUTPUT_BYTES_MAX || !may_run(request) {
+                return count;
+            }
+            match self.step(&mut chunk, request) {
+                // One by one: these answers are copied, so a chunk of large values would take much memory.
+                Rest::Nothing => self.run_chunk(&mut chunk),
+                Rest::Long => Box::pin(self.run_long(&mut chunk)).await,
+                Rest::Action(action) => Box::pin(self.act(action, request)).await.expect("only a socket fails"),
+            }
+        }
+        requests.len()
+    }
+
     /// One request more: all that needs no waiting.
     fn step<'r>(&mut self, chunk: &mut Chunk<'r>, request: Request<'r>) -> Rest<'r> {
         let record = match commands::find(&request) {
             Ok(record) => record,
             Err(refusal) => {
                 self.run_chunk(chunk);
-                if request.get(0).eq_ignore_ascii_case(b"exec") {
-                    self.abort_exec(&refusal);
-                } else {
-                    self.spoil_queue();
-                    self.refuse(&refusal);
-                }
+                self.refuse_unknown(&request, &refusal);
                 return Rest::Nothing;
             }
         };
@@ -155,7 +167,7 @@ impl Connection<'_> {
             self.enqueue(record, &request);
             return Rest::Nothing;
         }
-        if !self.session.executor.is_loaded() && !record.flags.has(Flags::LOADING) {
+        if !self.has_store && !record.flags.has(Flags::LOADING) {
             self.refuse(LOADING);
             return Rest::Nothing;
         }
@@ -189,6 +201,16 @@ impl Connection<'_> {
             self.run_chunk(chunk);
         }
         Rest::Nothing
+    }
+
+    /// Refuses a request that has no record.
+    pub(super) fn refuse_unknown(&mut self, request: &Request<'_>, refusal: &str) {
+        if request.get(0).eq_ignore_ascii_case(b"exec") {
+            self.abort_exec(refusal);
+        } else {
+            self.spoil_queue();
+            self.refuse(refusal);
+        }
     }
 
     /// An answer that is a refusal.

@@ -15,6 +15,7 @@ use kvd_wire::resp::glob;
 use super::clients::locked;
 use super::feed::Feed;
 use super::mailbox::{Content, Mailbox, Post};
+use super::routed::Relay;
 use crate::config::Config;
 use crate::server::door::Principal;
 
@@ -53,6 +54,8 @@ pub(in crate::server) struct Channels {
     pub(super) events: Mutex<Events>,
     /// Runs while a connection needs it.
     pub(super) feed: Mutex<Weak<Feed>>,
+    /// The same on a node. Locked while it begins.
+    pub(super) relay: tokio::sync::Mutex<Weak<Relay>>,
 }
 
 /// Whether a subscription can get keyspace notifications.
@@ -74,6 +77,7 @@ impl Channels {
             disconnected: AtomicU64::new(0),
             events: Mutex::new(config.notify),
             feed: Mutex::default(),
+            relay: tokio::sync::Mutex::default(),
         };
         channels.set_memory_bytes_max(config.memory.bytes_max());
         channels

@@ -98,7 +98,8 @@ pub(super) struct About {
 
 /// A connection in the list, until it is dropped.
 pub(super) struct Registered {
-    shared: Arc<Shared>,
+    /// None for one that is in no list.
+    shared: Option<Arc<Shared>>,
     client: Arc<Client>,
     /// Its number.
     pub(super) id: u64,
@@ -245,11 +246,16 @@ impl Shared {
         });
         let id = first_id + self.clients.count.fetch_add(1, Ordering::Relaxed) + 1; // no partner, see `Clients::count`
         locked(&self.clients.open).insert(id, Arc::clone(&client));
-        Registered { shared: self, client, id }
+        Registered { shared: Some(self), client, id }
     }
 }
 
 impl Registered {
+    /// One that others don't see.
+    pub(super) fn unlisted(client: &Arc<Client>) -> Registered {
+        Registered { shared: None, client: Arc::clone(client), id: 0 }
+    }
+
     /// None for a Unix socket.
     pub(super) fn address(&self) -> Option<SocketAddr> {
         self.client.address
@@ -282,8 +288,9 @@ impl Registered {
 
 impl Drop for Registered {
     fn drop(&mut self) {
+        let Some(shared) = &self.shared else { return };
         // Held to the end: a connection that is not listed takes no letters.
-        let mut open = locked(&self.shared.clients.open);
+        let mut open = locked(&shared.clients.open);
         open.remove(&self.id);
         if let Some(mailbox) = self.client.mailbox.get() {
             mailbox.close();

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use kvd_engine::{Awaited, Position};
-use kvd_types::{Database, Error, RECORD_OVERHEAD_BYTES};
+use kvd_types::{Database, RECORD_OVERHEAD_BYTES};
 use kvd_wire::resp::commands::Record;
 use kvd_wire::resp::encode::{Output, Protocol};
-use kvd_wire::resp::error::{Refusal, never_fits, refusal};
+use kvd_wire::resp::error::{Refusal, never_fits};
 use kvd_wire::resp::parse::{LARGE_BYTES, Parser, ProtocolError};
 use kvd_wire::rest::reads::Reads;
 use tokio::io::AsyncReadExt;
@@ -20,21 +20,20 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::clients::{Client, Registered};
-use super::hand_on::{Left, NO_LEADER};
+use super::hand_on::Left;
 use super::login::Login;
 use super::pushes::{Listener, Outbox};
+use super::sending::Waiting;
 use super::transaction::{Queue, Watched};
 use super::{Buffers, Session, rights};
 use crate::server::blocking::{self, Failed};
-use crate::server::body::{Counted, Reserved};
+use crate::server::body::Reserved;
 use crate::server::caller::Caller;
 use crate::server::door;
-use crate::server::execute::Withheld;
 use crate::server::inside::Inside;
 use crate::server::shared::State;
 use crate::server::stream::Stream;
 use crate::server::timeouts::ConnectionTimer;
-use crate::server::write_output;
 
 /// Bytes asked for in one read.
 const READ_BYTES: usize = 16 << 10;
@@ -58,7 +57,8 @@ pub(super) struct Connection<'s> {
     pub(super) names: Vec<String>,
     /// Who the client is.
     pub(super) login: Login,
-    pub(super) socket: Stream,
+    /// None while it runs work for a client of a node.
+    pub(super) socket: Option<Stream>,
     pub(super) timer: &'s Rc<ConnectionTimer>,
     /// As others see it.
     pub(super) client: Registered,
@@ -74,11 +74,15 @@ pub(super) struct Connection<'s> {
     /// What the answers wait for that were not sent.
     pub(super) unanswered: Position,
     /// The first answer that has to wait, if any.
-    waiting: Option<Waiting>,
+    pub(super) waiting: Option<Waiting>,
     /// This server is a member of a cluster: no answer leaves before others have said that it leads.
-    is_member: bool,
+    pub(super) is_member: bool,
     /// The client is connected to another member.
     pub(super) is_forwarded: bool,
+    /// The session's store is loaded, and has clients' keys. That of a node never has.
+    pub(super) has_store: bool,
+    /// This server is a node, and ready: partitions answer for keys.
+    pub(super) is_routed: bool,
     /// How new reads must be in a cluster.
     pub(super) reads: Reads,
     /// Another member leads: all that it has to answer is left to it.
@@ -86,7 +90,7 @@ pub(super) struct Connection<'s> {
     /// It has whatever was answered before the newest requests came: reads of them need nobody else.
     pub(super) has_newest: bool,
     /// The time in which this member decides, as it was before the store was looked at.
-    since: Option<u64>,
+    pub(super) since: Option<u64>,
     /// Reads need not be the newest, until the first request that is no read.
     pub(super) is_relaxed: bool,
     pub(super) left: Left,
@@ -102,12 +106,10 @@ pub(super) struct Connection<'s> {
     held: Reserved<'s>,
 }
 
-/// Answers that must not leave before readers see what they tell of.
-struct Waiting {
-    /// Where the first begins in the output.
-    begin: usize,
-    /// How many there are from there on.
-    answers: usize,
+/// The socket of a client's connection.
+#[inline]
+pub(super) fn socket_of(socket: &mut Option<Stream>) -> &mut Stream {
+    socket.as_mut().expect("work for a node neither reads nor sends")
 }
 
 /// Serves until either side ends it, or the server stops: then what has arrived whole is answered.
@@ -128,34 +130,8 @@ pub(super) async fn serve(
     if !login.is_stranger() {
         timer.is_known();
     }
-    let mut connection = Connection {
-        session,
-        names: names.clone(),
-        login,
-        socket,
-        timer,
-        client,
-        output: Output::default(),
-        database: Database::ZERO,
-        newest: None,
-        queue: None,
-        watched: Watched::new(&session.shared.inbound),
-        unanswered: Position::NONE,
-        waiting: None,
-        is_member: false,
-        is_forwarded,
-        reads: session.shared.reads,
-        follows: false,
-        has_newest: false,
-        since: None,
-        is_relaxed: false,
-        left: Left::default(),
-        listener: None,
-        outbox: Outbox::new(),
-        is_unusual: false,
-        is_ending: false,
-        held: session.shared.inbound.reserve(),
-    };
+    let mut connection = Connection::new(session, login, timer, client);
+    (connection.socket, connection.names, connection.is_forwarded) = (Some(socket), names.clone(), is_forwarded);
     timer.request_begins();
     let mut parser = Parser::new(&session.shared.limits);
     let mut told_to_stop = pin!(stopping.wait_for(|is_stopping| *is_stopping));
@@ -163,7 +139,7 @@ pub(super) async fn serve(
         // Who has sent something is served without a look at the other: that takes as long as a get.
         tokio::select! {
             biased;
-            ready = connection.socket.readable() => ready?,
+            ready = socket_of(&mut connection.socket).readable() => ready?,
             _ = &mut told_to_stop => return Ok(()),
             () = connection.client.letter() => {}
         }
@@ -173,10 +149,10 @@ pub(super) async fn serve(
         loop {
             let read = async {
                 match parser.large() {
-                    Some(mut rest) => connection.socket.read_buf(&mut rest).await,
+                    Some(mut rest) => socket_of(&mut connection.socket).read_buf(&mut rest).await,
                     None => {
                         buffers.input.reserve(READ_BYTES);
-                        connection.socket.read_buf(&mut buffers.input).await
+                        socket_of(&mut connection.socket).read_buf(&mut buffers.input).await
                     }
                 }
             };
@@ -227,8 +203,42 @@ pub(super) async fn serve(
 }
 
 impl<'s> Connection<'s> {
+    /// One without a socket.
+    pub(super) fn new(session: &'s Session, login: Login, timer: &'s Rc<ConnectionTimer>, client: Registered) -> Self {
+        Connection {
+            session,
+            names: Vec::new(),
+            login,
+            socket: None,
+            timer,
+            client,
+            output: Output::default(),
+            database: Database::ZERO,
+            newest: None,
+            queue: None,
+            watched: Watched::new(&session.shared.inbound),
+            unanswered: Position::NONE,
+            waiting: None,
+            is_member: false,
+            is_forwarded: false,
+            has_store: false,
+            is_routed: false,
+            reads: session.shared.reads,
+            follows: false,
+            has_newest: false,
+            since: None,
+            is_relaxed: false,
+            left: Left::default(),
+            listener: None,
+            outbox: Outbox::new(),
+            is_unusual: false,
+            is_ending: false,
+            held: session.shared.inbound.reserve(),
+        }
+    }
+
     /// Gets what it needs to be awake.
-    fn lend(&mut self) -> Buffers {
+    pub(super) fn lend(&mut self) -> Buffers {
         let mut buffers = self.session.lend();
         let protocol = self.output.protocol();
         std::mem::swap(&mut self.output, &mut buffers.output);
@@ -237,7 +247,7 @@ impl<'s> Connection<'s> {
     }
 
     /// Goes back to sleep: nothing is in the buffers.
-    fn give_back(&mut self, mut buffers: Buffers) {
+    pub(super) fn give_back(&mut self, mut buffers: Buffers) {
         let protocol = self.output.protocol();
         buffers.output = std::mem::replace(&mut self.output, Output::new(protocol));
         self.session.take_back(buffers);
@@ -284,9 +294,16 @@ impl<'s> Connection<'s> {
                 // It has arrived: a large value is the store's from here on, and what it needs is counted there.
                 self.held.hold(0);
             }
-            self.run(&buffers.requests).await?;
+            if self.is_routed {
+                // Boxed: otherwise each connection would keep room for it.
+                Box::pin(self.run_routed(&buffers.requests)).await?;
+            } else {
+                self.run(&buffers.requests).await?;
+            }
             buffers.requests.clear();
             if !self.left.is_empty() {
+                // A request that has begun behind them is read anew: all of it is in the input.
+                *parser = Parser::new(&self.session.shared.limits);
                 return self.send().await;
             }
             match &parsed {
@@ -320,7 +337,11 @@ impl<'s> Connection<'s> {
 
     /// Which member answers, and what its answers wait for. On a server by itself all of it is off.
     pub(super) fn look_at_cluster(&mut self) {
-        let is_member = self.session.shared.member().is_some();
+        // In this order: a store that is loaded between the two looks may be a node's.
+        let (is_loaded, is_node) = (self.session.executor.is_loaded(), self.session.shared.node().is_some());
+        self.has_store = is_loaded && !is_node;
+        self.is_routed = is_node && self.session.shared.state() != State::Loading;
+        let is_member = self.has_store && self.session.shared.member().is_some();
         self.since = if is_member { self.session.executor.reign() } else { None };
         self.follows = is_member && (self.since.is_none() || !self.session.executor.decides());
         self.is_relaxed = is_member && self.reads != Reads::Linearizable;
@@ -331,11 +352,6 @@ impl<'s> Connection<'s> {
     pub(super) fn note_unusual(&mut self) {
         self.is_unusual =
             self.follows || self.is_relaxed || self.listener.is_some() || self.session.shared.clients.monitors.any();
-    }
-
-    /// Whether the newest answer waits for a position.
-    pub(super) fn is_waiting(&self) -> bool {
-        self.waiting.is_some()
     }
 
     /// Counts what the request under way has in memory, if there is one. One that there will never be memory for is refused, and
@@ -382,71 +398,15 @@ impl<'s> Connection<'s> {
         &self,
         work: impl FnOnce(Awaited) -> T + Send + 'static,
     ) -> io::Result<Result<T, Failed>> {
+        let Some(socket) = &self.socket else { return Ok(blocking::run(work).await) };
         tokio::select! {
             biased;
             done = blocking::run(work) => Ok(done),
             // Who has only said that nothing more will be sent still reads.
-            failed = self.socket.failed() => {
+            failed = socket.failed() => {
                 failed?;
                 Err(io::ErrorKind::ConnectionReset.into())
             }
-        }
-    }
-
-    /// An answer is about to be written that may leave when readers see `position`.
-    #[inline]
-    pub(super) fn begin_answer(&mut self, position: Position) {
-        if let Some(waiting) = &mut self.waiting {
-            waiting.answers += 1;
-        } else if self.is_member || position != Position::NONE && !self.session.executor.is_visible(position) {
-            self.waiting = Some(Waiting { begin: self.output.len(), answers: 1 });
-        }
-        self.unanswered = self.unanswered.and(position);
-    }
-
-    /// Sends all answers, when they may leave.
-    pub(super) async fn send(&mut self) -> io::Result<()> {
-        self.reach().await;
-        // What a slow reader leaves with us is counted; what leaves at once is not worth a store that all workers share.
-        let mut _counted = None;
-        while write_output::is_left(&self.socket, &self.output) {
-            if let Some(bytes) = write_output::write(&mut self.socket, &mut self.output)? {
-                self.session.traffic.sent_bytes.add(bytes);
-                self.timer.request_begins();
-            } else {
-                self.timer.reading_is_due();
-                let buffers = &self.session.shared.buffers;
-                _counted = Some(Counted::new(buffers, self.output.own_len()));
-                self.socket.writable().await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Waits until readers see what the answers tell of. If they never will, the answers that wait are taken back: each says so
-    /// instead.
-    pub(super) async fn reach(&mut self) {
-        let mut is_reached = true;
-        if let Some(waiting) = self.waiting.take()
-            && let Err(withheld) = self.session.executor.reached(self.unanswered, self.reads, self.since).await
-        {
-            is_reached = false;
-            self.output.truncate(waiting.begin);
-            for _ in 0..waiting.answers {
-                match withheld {
-                    Withheld::OutcomeUnknown => self.output.error(&refusal(&Error::OutcomeUnknown)),
-                    Withheld::NoLeader => self.output.error(NO_LEADER),
-                }
-            }
-            // It comes back, and is served by the member that leads.
-            self.is_ending |= self.is_member;
-            // It can't know which of its subscriptions and options are in force.
-            self.is_ending |= self.listener.is_some();
-            // The client has been told; its reads go on as everyone's.
-            self.unanswered = Position::NONE;
-        }
-        if !self.outbox.is_empty() {
-            self.release(is_reached).await;
         }
     }
 }

@@ -15,7 +15,7 @@ use kvd_wire::rest::authorization::Claim;
 use kvd_wire::rest::reads::Reads;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 
-use super::connection::Connection;
+use super::connection::{Connection, socket_of};
 use crate::server::caller::Caller;
 use crate::server::member::NoLeader;
 use crate::server::stream::Stream;
@@ -44,6 +44,10 @@ pub(super) struct Left {
 impl Left {
     pub(super) fn is_empty(&self) -> bool {
         self.requests.is_empty()
+    }
+
+    pub(super) fn push(&mut self, request: &Request<'_>) {
+        push(&mut self.requests, request.from(0));
     }
 
     pub(super) fn take(&mut self) -> Vec<u8> {
@@ -95,7 +99,7 @@ impl Connection<'_> {
         }
         // Meanwhile another one may have begun to lead.
         if self.follows && !self.is_for_here(request) {
-            push(&mut self.left.requests, request.from(0));
+            self.left.push(request);
         }
     }
 
@@ -145,7 +149,7 @@ impl Connection<'_> {
             false => member.connect(false, &Purpose::Resp(caller.client())).await,
         };
         let Ok(connected) = connected else {
-            refuse(&mut self.socket).await?;
+            refuse(socket_of(&mut self.socket)).await?;
             return Err(io::Error::other("no member leads"));
         };
         let Some((leader, mut upstream)) = connected else { return Ok(None) };
@@ -156,8 +160,8 @@ impl Connection<'_> {
             upstream.flush().await?;
             let passed = tokio::time::timeout(PATIENCE, pass(&mut upstream)).await;
             if let Some(refusal) = passed.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))? {
-                self.socket.write_all(&refusal).await?;
-                self.socket.shutdown().await?;
+                socket_of(&mut self.socket).write_all(&refusal).await?;
+                socket_of(&mut self.socket).shutdown().await?;
                 return Err(io::Error::other("the member that leads refuses the client's token or database"));
             }
         }
@@ -208,7 +212,7 @@ impl Connection<'_> {
         self.timer.is_known();
         self.timer.request_begins();
         let requests = [&self.left.take(), read].concat();
-        let (reader, writer) = tokio::io::split(&mut self.socket);
+        let (reader, writer) = tokio::io::split(socket_of(&mut self.socket));
         let mut client = tokio::io::join(requests.chain(reader), writer);
         let copied = pin!(copy_bidirectional(&mut client, &mut upstream));
         tokio::select! {

@@ -15,6 +15,7 @@ use super::clients::{Listening, locked};
 use super::settings::eviction_policy;
 use crate::server::inside::Inside;
 use crate::server::shared::Shared;
+use crate::server::snapshots::{Asked, Outcome};
 use crate::server::status;
 
 /// A section: its name, and what is in it.
@@ -43,9 +44,10 @@ struct About<'s> {
     stats: Option<StatsAnswer>,
 }
 
-/// The text of these sections, or of all.
-pub(super) fn text(shared: &Shared, inside: &Inside, wanted: &[&[u8]]) -> String {
-    let about = About { shared, entered: inside, stats: inside.loaded().map(|engine| status::stats(shared, engine)) };
+/// The text of these sections, or of all. `whole`: the stats of a store with partitions.
+pub(super) fn text(shared: &Shared, inside: &Inside, wanted: &[&[u8]], whole: Option<StatsAnswer>) -> String {
+    let own = || inside.loaded().filter(|_| shared.node().is_none()).map(|engine| status::stats(shared, engine));
+    let about = About { shared, entered: inside, stats: whole.or_else(own) };
     let is_named = |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     let is_all = wanted.is_empty() || ALL.into_iter().any(is_named);
     let mut lines = Lines(String::new());
@@ -56,6 +58,20 @@ pub(super) fn text(shared: &Shared, inside: &Inside, wanted: &[&[u8]]) -> String
         }
     }
     lines.0
+}
+
+/// As HELLO and INFO say it.
+pub(super) fn mode(shared: &Shared) -> &'static str {
+    if shared.node().is_some() { "cluster" } else { "standalone" }
+}
+
+/// The newest snapshot, and whether one is being made. On a node it is the one that has failed, or else the oldest, among those
+/// of its replicas.
+pub(super) fn snapshots(inside: &Inside) -> (Outcome, bool) {
+    let replicas = inside.node().map(|node| node.replicas()).unwrap_or_default();
+    let all = replicas.iter().map(|replica| &replica.shared.inside.snapshots);
+    let last = all.clone().map(Asked::last).min_by_key(|last| (last.failure.is_none(), last.made_ms));
+    (last.unwrap_or_else(|| inside.snapshots.last()), all.chain([&inside.snapshots]).any(Asked::is_under_way))
 }
 
 /// Lines of `name:value`.
@@ -80,7 +96,7 @@ fn server(lines: &mut Lines, about: &About<'_>) {
     let uptime_s = about.shared.started.elapsed().as_secs();
     lines.field("redis_version", REDIS_VERSION);
     lines.field("kvd_version", env!("CARGO_PKG_VERSION"));
-    lines.field("redis_mode", "standalone");
+    lines.field("redis_mode", mode(about.shared));
     lines.field("os", std::env::consts::OS);
     lines.field("arch_bits", usize::BITS);
     lines.field("process_id", process::id());
@@ -128,26 +144,29 @@ fn memory(lines: &mut Lines, about: &About<'_>) {
 }
 
 fn persistence(lines: &mut Lines, about: &About<'_>) {
-    let last = about.entered.snapshots.last();
+    let (last, is_under_way) = snapshots(about.entered);
     let durability = about.entered.loaded().and_then(|engine| engine.durability());
     let is_ok = |is_ok: bool| if is_ok { "ok" } else { "err" };
     lines.field("loading", u8::from(about.stats.is_none()));
-    if let (Some(stats), Some(durability)) = (&about.stats, &durability) {
+    // Revisions of different partitions can't be compared.
+    if let (Some(stats), Some(durability), None) = (&about.stats, &durability, about.shared.node()) {
         let saved = durability.snapshot.map_or(0, |revision| revision.0);
         lines.field("rdb_changes_since_last_save", stats.revision.saturating_sub(saved));
     }
-    lines.field("rdb_bgsave_in_progress", u8::from(about.entered.snapshots.is_under_way()));
+    lines.field("rdb_bgsave_in_progress", u8::from(is_under_way));
     lines.field("rdb_last_save_time", last.made_ms / 1_000);
     lines.field("rdb_last_bgsave_status", is_ok(last.failure.is_none()));
     lines.field("aof_enabled", u8::from(durability.is_some()));
     lines.field(
         "aof_last_write_status",
-        is_ok(durability.as_ref().is_none_or(|durability| durability.failure.is_none())),
+        is_ok(
+            durability.as_ref().is_none_or(|durability| durability.failure.is_none()) && store_error(about).is_none(),
+        ),
     );
     // The journal is never written anew: segments that a snapshot makes superfluous are removed.
     lines.field("aof_rewrite_in_progress", 0);
-    if let Some(durability) = durability {
-        lines.field("aof_current_size", durability.journal_bytes);
+    if let (Some(stats), Some(_)) = (&about.stats, durability) {
+        lines.field("aof_current_size", stats.durability.journal_bytes);
     }
 }
 
@@ -197,13 +216,21 @@ fn cpu(lines: &mut Lines, _: &About<'_>) {
     }
 }
 
-fn cluster(lines: &mut Lines, _: &About<'_>) {
-    lines.field("cluster_enabled", 0);
+/// What is wrong with a store that has partitions: a journal has failed, or some keys are not counted.
+fn store_error<'a>(about: &'a About<'_>) -> Option<&'a str> {
+    about.shared.node().and(about.stats.as_ref())?.durability.error.as_deref()
+}
+
+fn cluster(lines: &mut Lines, about: &About<'_>) {
+    lines.field("cluster_enabled", u8::from(about.shared.node().is_some()));
+    if let Some(error) = store_error(about) {
+        lines.field("kvd_error", error);
+    }
 }
 
 fn keyspace(lines: &mut Lines, about: &About<'_>) {
-    let Some(engine) = about.entered.loaded() else { return };
-    for (number, totals) in engine.stats().databases.iter().enumerate().filter(|(_, totals)| totals.keys > 0) {
+    let Some(stats) = &about.stats else { return };
+    for (number, totals) in stats.databases.iter().filter(|(_, totals)| totals.keys > 0) {
         lines.field(&format!("db{number}"), format_args!("keys={},expires={},avg_ttl=0", totals.keys, totals.expires));
     }
 }

@@ -35,6 +35,11 @@ impl Login {
         Login { principal: Rc::new(principal), changes, until: now + FOR_LONG }
     }
 
+    /// For one piece of work, which is over before anyone looks again.
+    pub(super) fn of(principal: Principal, now: Instant) -> Login {
+        Login { principal: Rc::new(principal), changes: 0, until: now }
+    }
+
     fn admitted(Admitted { token, until }: Admitted, changes: u64, client: &Registered) -> Login {
         let principal = Rc::new(Principal::Known(Known { token, address: client.address() }));
         Login { principal, changes, until }

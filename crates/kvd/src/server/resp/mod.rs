@@ -3,7 +3,7 @@
 //!
 //! | file | what it owns |
 //! |---|---|
-//! | `connection` | one connection: its bytes in and out, and how long it waits for whom |
+//! | `connection`, `sending` | one connection: its bytes in, and how long it waits for whom; when its answers leave |
 //! | `batch` | what has arrived together, run together |
 //! | `transaction` | MULTI, EXEC, WATCH |
 //! | `attempt`, `scripts` | scripts, and other requests that may have to run again; the known scripts |
@@ -18,6 +18,7 @@
 //! | `monitor` | MONITOR |
 //! | `mailbox`, `pushes` | what waits to be pushed to a connection, and when it leaves |
 //! | `hand_on` | connections that another member of the cluster serves |
+//! | `routed` | connections to a node of a store with partitions |
 //! | `clients`, `traffic` | who is connected, and how much goes over the connections |
 
 mod actions;
@@ -37,7 +38,9 @@ mod notify;
 mod pages;
 mod pushes;
 mod rights;
+mod routed;
 mod scripts;
+mod sending;
 mod settings;
 mod subscriptions;
 mod tracked;
@@ -46,7 +49,7 @@ mod traffic;
 mod transaction;
 mod walk;
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -68,6 +71,7 @@ use super::timeouts::ConnectionTimer;
 pub(super) use attempt::{Lanes, Threads};
 pub(super) use channels::Channels;
 pub(super) use clients::Clients;
+pub(super) use routed::{NextChanges, ScriptOrder, Unit};
 pub(super) use scripts::Scripts;
 
 /// What all RESP connections of one worker share.
@@ -82,6 +86,8 @@ pub(super) struct Session {
     buffers: RefCell<Vec<Buffers>>,
     /// Where scripts run.
     jobs: attempt::Jobs,
+    /// What stands in for a client while work of a node runs here.
+    stand_in: OnceCell<(Rc<ConnectionTimer>, Arc<clients::Client>)>,
 }
 
 /// What a connection needs while something of it is under way; an idle one has none.
@@ -108,6 +114,7 @@ impl Session {
             traffic: shared.clients.traffic.line(),
             buffers: RefCell::default(),
             jobs: attempt::Jobs::default(),
+            stand_in: OnceCell::new(),
         }
     }
 
@@ -131,7 +138,8 @@ impl Session {
         timer: &Rc<ConnectionTimer>,
         stopping: watch::Receiver<bool>,
     ) -> io::Result<()> {
-        let Some(member) = self.shared.member() else {
+        // A node's own clients don't depend on the leader of the nodes, until they subscribe.
+        let Some(member) = self.shared.member().filter(|_| caller.is_forwarded || self.shared.node().is_none()) else {
             return connection::serve(self, socket, caller, timer, stopping).await;
         };
         // Another member takes this one for the leader, which it may be only soon.

@@ -7,15 +7,15 @@ use kvd_wire::resp::encode::Output;
 use kvd_wire::resp::glob;
 
 /// Bits of a hash that a cursor has not: it must fit a signed integer of 64 bits, since some clients take it for one.
-const CURSOR_SHIFT: u32 = 2;
+pub(super) const CURSOR_SHIFT: u32 = 2;
 
-/// The cursor that goes on at `hash`, or a little before it.
-fn cursor_of(hash: u64, is_keyed: bool) -> u64 {
-    (hash >> CURSOR_SHIFT) << 1 | u64::from(is_keyed)
+/// The cursor that goes on at `hash`, or a little before it. It lacks the lowest `shift` bits.
+fn cursor_of(hash: u64, is_keyed: bool, shift: u32) -> u64 {
+    (hash >> shift) << 1 | u64::from(is_keyed)
 }
 
-fn hash_of(cursor: u64) -> (u64, bool) {
-    ((cursor >> 1) << CURSOR_SHIFT, cursor & 1 == 1)
+fn hash_of(cursor: u64, shift: u32) -> (u64, bool) {
+    ((cursor >> 1) << shift, cursor & 1 == 1)
 }
 
 /// Where pages of keys come from.
@@ -51,17 +51,18 @@ impl Pages<'_> {
         self.list(&List { prefix: Key::empty().in_database(database), limit, cursor, values: ListValues::None })
     }
 
-    /// About `count` keys from `cursor` on, and the cursor to go on with; 0 at the end.
+    /// About `count` keys from `cursor` on, and the cursor to go on with; 0 at the end. Cursors lack `shift` bits of a hash.
     pub(super) fn scan(
         &mut self,
         database: Database,
         cursor: u64,
         count: usize,
+        shift: u32,
     ) -> Result<(u64, Vec<Key<'static>>), Error> {
-        let (hash, is_keyed) = hash_of(cursor);
+        let (hash, is_keyed) = hash_of(cursor, shift);
         // From the begin, if the keys were put into another order since.
         let mut place = Some(self.cursor(database, hash)).filter(|place| cursor != 0 && place.is_keyed == is_keyed);
-        let begin = place.map_or(0, |place| cursor_of(place.next_hash, place.is_keyed));
+        let begin = place.map_or(0, |place| cursor_of(place.next_hash, place.is_keyed, shift));
         let mut keys = Vec::new();
         loop {
             let page = match self.page(database, place, count.min(LIST_ITEMS_MAX)) {
@@ -75,7 +76,7 @@ impl Pages<'_> {
             };
             keys.extend(page.items.into_iter().map(|item| item.key));
             let Some(next) = page.cursor else { return Ok((0, keys)) };
-            let cursor = cursor_of(next.next_hash, next.is_keyed);
+            let cursor = cursor_of(next.next_hash, next.is_keyed, shift);
             // What a cursor has no bits for must not keep the walk in its place.
             if cursor != begin && cursor != 0 {
                 return Ok((cursor, keys));
@@ -176,7 +177,7 @@ mod tests {
     /// All that a walk shows from `cursor` on.
     fn rest(engine: &Engine, worker: &mut Worker, mut cursor: u64, shown: &mut BTreeSet<Key<'static>>) {
         loop {
-            let (next, keys) = Pages::Visible(engine, worker).scan(Database::ZERO, cursor, 10).unwrap();
+            let (next, keys) = Pages::Visible(engine, worker).scan(Database::ZERO, cursor, 10, CURSOR_SHIFT).unwrap();
             shown.extend(keys);
             if next == 0 {
                 return;
@@ -195,7 +196,7 @@ mod tests {
         }
         let mut cursor = 0;
         for _ in 0..50 {
-            cursor = Pages::Visible(&engine, &mut worker).scan(Database::ZERO, cursor, 10).unwrap().0;
+            cursor = Pages::Visible(&engine, &mut worker).scan(Database::ZERO, cursor, 10, CURSOR_SHIFT).unwrap().0;
         }
         let mut half = BTreeSet::new();
         rest(&engine, &mut worker, cursor, &mut half);
@@ -220,9 +221,9 @@ mod tests {
     fn a_cursor_is_a_number_that_goes_back_by_less_than_four() {
         for hash in [0, 1, 3, 4, u64::MAX, u64::MAX - 4, 1 << 63, 0x1234_5678_9abc_def0] {
             for is_keyed in [false, true] {
-                let cursor = cursor_of(hash, is_keyed);
+                let cursor = cursor_of(hash, is_keyed, CURSOR_SHIFT);
                 assert!(i64::try_from(cursor).is_ok());
-                let (back, order) = hash_of(cursor);
+                let (back, order) = hash_of(cursor, CURSOR_SHIFT);
                 assert!(order == is_keyed && back <= hash && hash - back < 4);
             }
         }

@@ -17,6 +17,7 @@ use super::clients::Listening;
 use super::connection::Connection;
 use super::mailbox::{Content, Post};
 use super::monitor::Monitor;
+use super::routed::OnNode;
 use super::subscriptions::Subscriptions;
 use super::tracking::Tracking;
 
@@ -32,6 +33,8 @@ pub(super) struct Listener<'s> {
     pub(super) subscriptions: Subscriptions<'s>,
     pub(super) tracking: Option<Tracking>,
     pub(super) monitor: Option<Monitor<'s>>,
+    /// Of a subscriber on a node.
+    pub(super) on_node: OnNode,
 }
 
 /// What a connection has to tell others.
@@ -66,6 +69,7 @@ impl<'s> Connection<'s> {
                 receiver,
                 tracking: None,
                 monitor: None,
+                on_node: OnNode::default(),
             })
         })
     }

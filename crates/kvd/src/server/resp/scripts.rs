@@ -58,7 +58,13 @@ impl Scripts {
 
     /// Whether the script with this SHA-1, in hexadecimal, is known.
     pub(super) fn has(&self, digest: &[u8]) -> bool {
-        Digest::parse(digest).is_some_and(|digest| self.known().scripts.contains_key(&digest))
+        self.get(digest).is_some()
+    }
+
+    /// That script.
+    pub(super) fn get(&self, digest: &[u8]) -> Option<Arc<Script>> {
+        let digest = Digest::parse(digest)?;
+        self.known().scripts.get(&digest).map(|(_, script)| Arc::clone(script))
     }
 
     pub(super) fn count(&self) -> usize {

@@ -146,7 +146,7 @@ impl Connection<'_> {
         self.listen().subscriptions.check(naming, names)?;
         for &name in names {
             let own = &mut self.listen().subscriptions;
-            if own.feed.is_none() && hears_events(naming, name) {
+            if own.feed.is_none() && hears_events(naming, name) && session.shared.node().is_none() {
                 own.feed = Some(Feed::join(&session.shared, engine));
             }
             if own.names[naming as usize].insert(name.into()) {

@@ -65,8 +65,37 @@ impl<'s> Watched<'s> {
         Watched { conditions: BTreeMap::new(), bytes: 0, held: budget.reserve() }
     }
 
+    /// For one key more.
+    fn make_room(&mut self, key: &Key<'_>, limits: &Limits) -> Result<(), Refusal> {
+        let bytes = self.bytes + key.len();
+        let is_within = check_ops(limits, self.conditions.len() + 1).and(limits.check_batch_bytes(bytes));
+        is_within.map_err(|error| refusal(&Error::LimitExceeded(error)))?;
+        if !self.held.hold(bytes) {
+            return Err(OVER_BUDGET.into());
+        }
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// Adds what a partition has found. A key that is watched already keeps its version.
+    ///
+    /// # Errors
+    /// There is no room for it.
+    pub(super) fn add(&mut self, Check { key, condition }: Check<'static>, limits: &Limits) -> Result<(), Refusal> {
+        if !self.conditions.contains_key(&key) {
+            self.make_room(&key, limits)?;
+            self.conditions.insert(key, condition);
+        }
+        Ok(())
+    }
+
+    /// One of the keys, if there is any.
+    pub(super) fn first(&self) -> Option<&Key<'static>> {
+        self.conditions.keys().next()
+    }
+
     /// Forgets them, and gives them out.
-    fn take(&mut self) -> Vec<Check<'static>> {
+    pub(super) fn take(&mut self) -> Vec<Check<'static>> {
         self.bytes = 0;
         self.held.hold(0);
         let conditions = std::mem::take(&mut self.conditions);
@@ -243,25 +272,18 @@ impl<'s> Connection<'s> {
             return self.refuse(error::WATCH_IN_MULTI);
         }
         let session = self.session;
-        if !session.executor.is_loaded() {
+        if !self.has_store {
             return self.refuse(error::LOADING);
         }
-        let limits = &session.shared.limits;
         let mut position = self.unanswered;
         for key in keys {
             let key = key.into_owned();
             if self.watched.conditions.contains_key(&key) {
                 continue;
             }
-            let bytes = self.watched.bytes + key.len();
-            let is_within = check_ops(limits, self.watched.conditions.len() + 1).and(limits.check_batch_bytes(bytes));
-            if let Err(error) = is_within {
-                return self.refuse(&refusal(&Error::LimitExceeded(error)));
+            if let Err(refusal) = self.watched.make_room(&key, &session.shared.limits) {
+                return self.refuse(&refusal);
             }
-            if !self.watched.held.hold(bytes) {
-                return self.refuse(OVER_BUDGET);
-            }
-            self.watched.bytes = bytes;
             let peek = [Command::Peek { key: key.borrow() }];
             let engine = match self.enter(&door::Request::Run(&peek)) {
                 Ok(inside) => &inside.opened().engine,
@@ -284,24 +306,43 @@ impl<'s> Connection<'s> {
         self.output.simple("OK");
     }
 
-    /// Runs what was queued as one transaction.
-    pub(super) async fn exec(&mut self) {
+    /// Ends the transaction for EXEC, and returns what is to run. None if EXEC is refused.
+    pub(super) fn begin_exec(&mut self) -> Option<(Queue<'s>, Vec<Check<'static>>)> {
         // What is watched outlasts a misplaced EXEC.
         if self.queue.is_none() {
-            return self.refuse(error::EXEC_WITHOUT_MULTI);
+            self.refuse(error::EXEC_WITHOUT_MULTI);
+            return None;
         }
         let checks = self.watched.take();
-        let Some(mut queue) = self.end_transaction() else { unreachable!("asked for just now") };
-        if queue.is_spoilt {
-            return self.refuse(error::EXEC_ABORT);
+        let queue = self.end_transaction().filter(|queue| !queue.is_spoilt);
+        if queue.is_none() {
+            self.refuse(error::EXEC_ABORT);
         }
-        let session = self.session;
-        if !session.executor.is_loaded() {
+        Some((queue?, checks))
+    }
+
+    /// Runs what was queued as one transaction.
+    pub(super) async fn exec(&mut self) {
+        let Some((mut queue, checks)) = self.begin_exec() else { return };
+        if !self.has_store {
             return self.refuse(error::LOADING);
         }
+        // As outside of MULTI: large values are the store's from here on, and counted there.
+        queue.held.hold(0);
+        self.run_queued(&queue.records, &queue.requests, checks).await;
+    }
+
+    /// Answers EXEC of these requests.
+    pub(super) async fn run_queued(
+        &mut self,
+        records: &[&'static Record],
+        requests: &Requests,
+        checks: Vec<Check<'static>>,
+    ) {
+        let session = self.session;
         let (mut commands, mut database) = (Vec::new(), self.database);
-        let mut elements = Vec::with_capacity(queue.records.len());
-        for (record, request) in queue.records.iter().zip(queue.requests.iter()) {
+        let mut elements = Vec::with_capacity(records.len());
+        for (record, request) in records.iter().zip(requests.iter()) {
             let (planned, shape) = match plan_queued(record, &request, &mut database) {
                 Ok(Plan::Get(key)) => (vec![Command::Get { key }], Shape::Value),
                 Ok(Plan::Data(Commands::One(command), shape)) => (vec![command], shape),
@@ -324,17 +365,15 @@ impl<'s> Connection<'s> {
                 Err(error) => Element::Refused(refusal(&Error::LimitExceeded(error))),
             });
         }
-        // As outside of MULTI: large values are the store's from here on, and counted there.
-        queue.held.hold(0);
         let clears = commands.iter().any(|command| matches!(command, Command::ClearDatabases(_)));
         // A flush alone is an ordinary clear, which has neither conflicts nor a limit.
         if clears && commands.len() + checks.len() > 1
             || elements.iter().any(|element| matches!(element, Element::Action(action) if needs_attempt(action)))
         {
-            let requests: Vec<_> = queue.requests.iter().collect();
+            let requests: Vec<_> = requests.iter().collect();
             return Box::pin(self.attempt_all(&requests, &checks)).await;
         }
-        let is_long = queue.requests.iter().map(|request| request.short_bytes()).sum::<usize>() >= LONG_WORK_BYTES;
+        let is_long = requests.iter().map(|request| request.short_bytes()).sum::<usize>() >= LONG_WORK_BYTES;
         let command = if clears {
             commands.remove(0)
         } else {

@@ -10,6 +10,7 @@ use kvd_wire::resp::glob;
 
 use super::connection::Connection;
 use super::pages::{Pages, described, tell_keys, tell_scan};
+use super::routed::Cursors;
 use crate::server::blocking::{self, Failed};
 use crate::server::door;
 
@@ -51,14 +52,17 @@ impl<'s> Connection<'s> {
                 return Ok(());
             }
         };
-        let (database, cursor, count) = (self.database, wanted.cursor, wanted.count);
+        let cursors = Cursors::of(&session.shared);
+        let (database, cursor, count, shift) =
+            (self.database, cursors.read(wanted.cursor), wanted.count, cursors.shift());
         let scanned = if count <= SHORT_WALK {
             Ok(session
                 .executor
-                .with_worker(engine, |worker| Pages::Visible(engine, worker).scan(database, cursor, count)))
+                .with_worker(engine, |worker| Pages::Visible(engine, worker).scan(database, cursor, count, shift)))
         } else {
             let engine = engine.clone();
-            blocking::run(move |_| Pages::Visible(&engine, &mut engine.worker()).scan(database, cursor, count)).await
+            blocking::run(move |_| Pages::Visible(&engine, &mut engine.worker()).scan(database, cursor, count, shift))
+                .await
         };
         let scanned = match scanned {
             Ok(Ok((next, _))) if wanted.is_of_other_type => Ok(Ok((next, Vec::new()))),
@@ -67,7 +71,7 @@ impl<'s> Connection<'s> {
         };
         self.begin_answer(Position::NONE);
         match scanned {
-            Ok(Ok((next, keys))) => tell_scan(&mut self.output, next, &keys),
+            Ok(Ok((next, keys))) => tell_scan(&mut self.output, cursors.write(next), &keys),
             Ok(Err(error)) => self.output.error(&refusal(&error)),
             Err(failed) => self.output.error(&Refusal::from(failed)),
         }

@@ -23,7 +23,7 @@ use crate::server::door::{self, Principal};
 use crate::server::execute::goes_by_time;
 use crate::server::inside::Inside;
 use crate::server::resp::pages::{self, Pages};
-use crate::server::resp::{actions, info, rights};
+use crate::server::resp::{actions, info, rights, routed};
 use crate::server::shared::Shared;
 
 /// What a message takes beside its bytes while it waits for the commit.
@@ -72,6 +72,8 @@ pub(super) struct Context {
     messages_bytes: usize,
     /// The script that runs must not write.
     pub(super) is_read_only: bool,
+    /// The script that runs has declared keys.
+    pub(super) has_keys: bool,
     /// Why the script that ran was halted.
     pub(super) halted: Option<Stop>,
     /// What TIME has said: it stands still in a run.
@@ -98,6 +100,7 @@ impl Context {
             messages: Vec::new(),
             messages_bytes: 0,
             is_read_only: false,
+            has_keys: false,
             halted: None,
             time: None,
             goes_by_time: false,
@@ -207,7 +210,7 @@ impl Context {
                 let time = self.time.get_or_insert_with(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
                 actions::tell_time(output, *time);
             }
-            Action::Info(sections) => output.verbatim(&info::text(&self.shared, self.entered()?, &sections)),
+            Action::Info(sections) => output.verbatim(&info::text(&self.shared, self.entered()?, &sections, None)),
             Action::Select(database) => {
                 self.asker.database = database;
                 output.simple("OK");
@@ -303,7 +306,7 @@ impl Context {
                 pages::tell_keys(output, &pages.matching(database, &self.shared.limits, pattern, goes_on)?);
             }
             Action::Scan(scan) => {
-                let (next, keys) = pages.scan(database, scan.cursor, scan.count)?;
+                let (next, keys) = pages.scan(database, scan.cursor, scan.count, pages::CURSOR_SHIFT)?;
                 let keys = match scan.pattern {
                     _ if scan.is_of_other_type => Vec::new(),
                     Some(pattern) => pages::described(pattern, keys, goes_on).ok_or(Stop::Time)?,
@@ -336,6 +339,10 @@ impl Context {
     fn answer_call(&mut self, request: &Request<'_>, output: &mut Output) -> Result<(), Stop> {
         match self.plan_call(request) {
             Ok((record, plan)) => {
+                if let Some(partition) = self.shared.partition {
+                    // It ends the run: a script that caught the refusal would write half of what it means.
+                    routed::check_call(partition, self.has_keys, record, request).map_err(Stop::Refused)?;
+                }
                 if let Some(tracker) = &self.asker.tracker {
                     tracker.note_request(record, request);
                 }

@@ -194,7 +194,7 @@ impl Runner {
     }
 
     /// The script with this text, which is known from now on. `is_loaded`: by SCRIPT LOAD.
-    fn load(&mut self, text: &[u8], is_loaded: bool) -> Result<Handle, Failure> {
+    pub(super) fn load(&mut self, text: &[u8], is_loaded: bool) -> Result<Handle, Failure> {
         let script = match self.scripts.find(&self.shared.scripts, Digest::of(text)) {
             Some(script) if !is_loaded => return Ok(script),
             Some(script) => script,
@@ -220,6 +220,7 @@ impl Runner {
         let (database, messages) = (context.asker.database, context.messages.len());
         context.attempt.mark();
         context.is_read_only = eval.is_read_only || script.is_read_only();
+        context.has_keys = !eval.keys().is_empty();
         let run = Run {
             keys: eval.keys(),
             arguments: eval.arguments(),

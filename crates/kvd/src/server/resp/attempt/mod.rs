@@ -15,9 +15,11 @@ mod lanes;
 mod threads;
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Abort, Engine, Scope};
+use kvd_script::{Digest, Failure, Script};
 use kvd_types::{Check, Error};
 use kvd_wire::resp::commands::Plan;
 use kvd_wire::resp::error::{Refusal, refusal};
@@ -159,6 +161,25 @@ impl Connection<'_> {
                 }
                 Err(Stop::Abort(Abort::Refused(error))) => return Err(refusal(&error)),
                 Err(Stop::Refused(refusal)) => return Err(refusal),
+            }
+        }
+    }
+
+    /// Makes a script known on this server, and runs nothing. `is_loaded`: by SCRIPT LOAD.
+    ///
+    /// # Errors
+    /// The client may not, or the text is no script.
+    pub(super) fn learn(&self, text: &[u8], is_loaded: bool) -> Result<Digest, Refusal> {
+        let (shared, engine) = (&self.session.shared, &self.enter(&door::Request::Transaction)?.opened().engine);
+        let mut runner = self.session.jobs.runner.borrow_mut();
+        match runner.get_or_insert_with(|| Runner::new(shared, engine, None)).load(text, is_loaded) {
+            Ok(script) => Ok(script.digest()),
+            Err(Failure::Error(text)) => Err(text.into()),
+            // Too large for a serving thread: it is compiled where it runs.
+            Err(_) => {
+                let script = Arc::new(Script::new(text)?);
+                shared.scripts.add(&script, is_loaded)?;
+                Ok(script.digest())
             }
         }
     }

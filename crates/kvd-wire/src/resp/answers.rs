@@ -1,0 +1,97 @@
+//! Answers that kvd has written, taken apart again: a node puts those of several partitions together. Not for input from
+//! outside: each function panics where the bytes don't begin with a whole answer.
+
+use bytes::{Buf as _, Bytes};
+
+use super::number;
+
+/// The first line of an answer.
+struct Head {
+    kind: u8,
+    /// None where the line has no number.
+    number: Option<i64>,
+    /// Of the whole line, in bytes.
+    len: usize,
+}
+
+fn head(answers: &[u8]) -> Head {
+    let end = answers.windows(2).position(|pair| pair == b"\r\n").expect("an answer begins with a line");
+    Head { kind: answers[0], number: number::integer(&answers[1..end]), len: end + 2 }
+}
+
+impl Head {
+    /// How many bytes or things follow; none for a null.
+    fn count(&self) -> Option<usize> {
+        self.number?.try_into().ok()
+    }
+}
+
+/// Takes the first answer off, with all that is in it.
+pub fn take(answers: &mut Bytes) -> Bytes {
+    let (mut len, mut missing) = (0, 1);
+    while missing > 0 {
+        let head = head(&answers[len..]);
+        (len, missing) = (len + head.len, missing - 1);
+        match (head.kind, head.count()) {
+            (b'$' | b'=', Some(bytes)) => len += bytes + 2,
+            (b'*' | b'~', Some(things)) => missing += things,
+            (b'%', Some(pairs)) => missing += 2 * pairs,
+            _ => {}
+        }
+    }
+    answers.split_to(len)
+}
+
+/// Takes the head of an array off, and returns how many things follow. Leaves any other answer as it is.
+pub fn open(answer: &mut Bytes) -> Option<usize> {
+    let head = head(answer);
+    let count = head.count().filter(|_| head.kind == b'*')?;
+    answer.advance(head.len);
+    Some(count)
+}
+
+/// The number, if the answer is one.
+pub fn integer(answer: &[u8]) -> Option<i64> {
+    let head = head(answer);
+    head.number.filter(|_| head.kind == b':')
+}
+
+/// The bytes, if the answer is a string.
+pub fn bulk(answer: &[u8]) -> Option<&[u8]> {
+    let head = head(answer);
+    head.count().filter(|_| head.kind == b'$').map(|bytes| &answer[head.len..head.len + bytes])
+}
+
+/// The text, if the answer is a refusal.
+pub fn refusal(answer: &[u8]) -> Option<String> {
+    answer.starts_with(b"-").then(|| String::from_utf8_lossy(&answer[1..head(answer).len - 2]).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_of_all_shapes_are_told_apart() {
+        let each = [
+            "+OK\r\n",
+            "-ERR 3\r\n",
+            ":3\r\n",
+            "$4\r\n\r\n*1\r\n",
+            "$0\r\n\r\n",
+            "$-1\r\n",
+            "*-1\r\n",
+            "_\r\n",
+            "=6\r\ntxt:hi\r\n",
+            "*3\r\n*0\r\n%1\r\n#t\r\n~1\r\n,1.5\r\n(7\r\n",
+        ];
+        let mut all = Bytes::from(each.concat());
+        assert_eq!(each.map(|_| take(&mut all)), each);
+        assert_eq!(each.map(|one| open(&mut Bytes::from(one))).iter().flatten().collect::<Vec<_>>(), [&3]);
+        assert_eq!(
+            (integer(b":3\r\n"), integer(b"$3\r\nabc\r\n"), bulk(b"$1\r\na\r\n")),
+            (Some(3), None, Some(&b"a"[..]))
+        );
+        assert_eq!((refusal(b"-ERR 3\r\n").as_deref(), refusal(b":3\r\n")), (Some("ERR 3"), None));
+    }
+}

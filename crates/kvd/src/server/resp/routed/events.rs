@@ -1,0 +1,192 @@
+//! Keyspace notifications in a store with partitions. While a subscriber needs them, its node asks each partition for its next
+//! commits. All replicas have the same commits, so a move loses none. They come in order within each partition.
+
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use kvd_engine::Place;
+use kvd_types::{Effect, Key, Reason, Revision};
+use kvd_wire::resp::error::Refusal;
+use minicbor::{Decode, Encode};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::parts::failure;
+use super::unit::key;
+use crate::server::partitions::{Group, Kind, Needs, Router, Sessions, Work};
+use crate::server::resp::connection::OUTPUT_BYTES_MAX;
+use crate::server::resp::mailbox::Post;
+use crate::server::shared::Shared;
+
+/// How long a replica waits for a commit. A node that stops waits for the answer.
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+
+const COMMITS_AT_ONCE: usize = 256;
+
+/// Subscribers have their turn after so many changes.
+const CHANGES_AT_ONCE: usize = 256;
+
+const MISSED: &str = "notifications fell behind the writes of a partition by more than its share of watch.retain_bytes";
+
+/// The commits of a partition behind this revision. Without one, the answer only says where the next ones begin.
+#[derive(Encode, Decode)]
+pub(in crate::server) struct NextChanges(#[n(0)] Option<u64>);
+
+/// What those commits have done.
+#[derive(Encode, Decode)]
+pub(in crate::server) struct Changes {
+    /// The revision to go on behind.
+    #[n(0)]
+    place: u64,
+    /// None if commits are gone unseen.
+    #[n(1)]
+    changes: Option<Vec<Change>>,
+}
+
+#[derive(Encode, Decode)]
+struct Change {
+    #[cbor(n(0), with = "key")]
+    key: Key<'static>,
+    #[n(1)]
+    event: Event,
+}
+
+#[derive(Clone, Copy, Encode, Decode)]
+#[cbor(index_only)]
+enum Event {
+    #[n(0)]
+    Set,
+    #[n(1)]
+    Deleted,
+    #[n(2)]
+    Expired,
+    #[n(3)]
+    Evicted,
+}
+
+impl Change {
+    fn of(effect: Effect<'_>) -> Option<Change> {
+        let (key, event) = match effect {
+            Effect::Put { key, .. } => (key, Event::Set),
+            Effect::Delete { key, reason: Reason::Asked } => (key, Event::Deleted),
+            Effect::Delete { key, reason: Reason::Expired } => (key, Event::Expired),
+            Effect::Delete { key, reason: Reason::Evicted } => (key, Event::Evicted),
+            Effect::Clear(_) => return None,
+        };
+        Some(Change { key: key.into_owned(), event })
+    }
+
+    /// As far as a notification tells of it.
+    fn effect(self) -> Effect<'static> {
+        let Change { key, event } = self;
+        match event {
+            Event::Set => Effect::Put { key, value: Bytes::new(), content_type: None, expires_at_ms: None },
+            Event::Deleted => Effect::Delete { key, reason: Reason::Asked },
+            Event::Expired => Effect::Delete { key, reason: Reason::Expired },
+            Event::Evicted => Effect::Delete { key, reason: Reason::Evicted },
+        }
+    }
+}
+
+impl Work for NextChanges {
+    const KIND: Kind = Kind::RespChanges;
+    type Done = Changes;
+
+    fn needs(&self) -> Needs {
+        // A follower may be behind, and would tell of commits from before the subscription.
+        if self.0.is_none() { Needs::Leader } else { Needs::Any }
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<Changes> {
+        let (engine, mut changes) = (sessions.shared.inside.loaded()?, Vec::new());
+        let Some(mut place) = self.0 else {
+            return Some(Changes { place: engine.revision().0, changes: Some(changes) });
+        };
+        let member = sessions.shared.member()?;
+        let next = timeout(POLL_TIMEOUT, async {
+            while engine.revision().0 < place {
+                member.shows(Revision(place)).await;
+            }
+            let mut watch = engine.watch(Some(Revision(place + 1)))?;
+            poll_fn(|context| watch.poll_commits(context, COMMITS_AT_ONCE)).await
+        });
+        let commits = match next.await {
+            Err(_) => Vec::new(),
+            // The replica is being closed.
+            Ok(Ok(commits)) if commits.is_empty() => return None,
+            Ok(Ok(commits)) => commits,
+            Ok(Err(_)) => return Some(Changes { place: engine.revision().0, changes: None }),
+        };
+        let mut bytes = 0;
+        for commit in commits {
+            let mut at = Place::default();
+            while let Some(effect) = commit.next_effect(&mut at, |_| true) {
+                changes.extend(Change::of(effect).inspect(|change| bytes += change.key.len()));
+            }
+            place = commit.revision().0;
+            if bytes >= OUTPUT_BYTES_MAX {
+                break;
+            }
+        }
+        Some(Changes { place, changes: Some(changes) })
+    }
+}
+
+/// The tasks that follow the partitions. They end when this is dropped.
+pub(in crate::server::resp) struct Relay {
+    _tasks: JoinSet<()>,
+}
+
+impl Relay {
+    /// The relay that runs, or a new one. It sees every commit from now on.
+    ///
+    /// # Errors
+    /// A partition has no leader.
+    pub(super) async fn join(shared: &Arc<Shared>, router: &Rc<Router>) -> Result<Arc<Relay>, Refusal> {
+        let mut current = shared.channels.relay.lock().await;
+        if let Some(relay) = current.upgrade() {
+            return Ok(relay);
+        }
+        let groups = (0..router.node().partitions.count()).map(Group::Partition);
+        let begins = try_join_all(groups.clone().map(|group| router.ask(group, &NextChanges(None))));
+        let mut tasks = JoinSet::new();
+        for (group, begin) in groups.zip(begins.await.map_err(failure)?) {
+            tasks.spawn_local(follow(Arc::clone(shared), Rc::clone(router), group, begin.place));
+        }
+        let relay = Arc::new(Relay { _tasks: tasks });
+        *current = Arc::downgrade(&relay);
+        Ok(relay)
+    }
+}
+
+async fn follow(shared: Arc<Shared>, router: Rc<Router>, group: Group, mut place: u64) {
+    let mut channel = Vec::new();
+    loop {
+        // A partition without a leader makes no commits, so nothing is missed meanwhile.
+        let Ok(next) = router.ask(group, &NextChanges(Some(place))).await else { continue };
+        place = next.place;
+        let events = shared.channels.events();
+        if next.changes.is_none() && events.is_on() {
+            shared.channels.event_receivers(|receiver| receiver.mailbox.cut(&shared, MISSED));
+        }
+        let mut changes = next.changes.unwrap_or_default().into_iter();
+        while changes.len() > 0 {
+            let mut post = Post::new(&shared);
+            for change in changes.by_ref().take(CHANGES_AT_ONCE) {
+                events.of(&change.effect(), &mut channel, |key, channel, message| {
+                    post.publish(channel, message, |principal| principal.sees_key(key));
+                });
+            }
+            drop(post);
+            tokio::task::yield_now().await;
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The layout as clients of Redis Cluster see it: CLUSTER and MOVED. Each node is a master of the partitions that it leads.
+//! Replicas are not listed, since clients take a node for a master or for a replica, and never for both.
+
+use std::fmt::Write as _;
+use std::ops::RangeInclusive;
+
+use kvd_cluster::Leader;
+use kvd_types::SLOTS;
+use kvd_wire::resp::commands::{Cluster, Record};
+use kvd_wire::resp::encode::Output;
+use kvd_wire::resp::error::Refusal;
+
+use super::unit::is_plain_read;
+use crate::server::door;
+use crate::server::partitions::{Map, Node};
+use crate::server::resp::connection::Connection;
+
+/// A node that Redis clients can reach.
+struct Master {
+    id: String,
+    host: String,
+    port: u16,
+    /// Where other nodes reach it.
+    address: String,
+    /// Of each partition that it serves.
+    slots: Vec<RangeInclusive<u16>>,
+}
+
+/// Forty digits, as in Redis.
+fn node_id(number: u64) -> String {
+    format!("{number:040x}")
+}
+
+/// The node to which clients are sent for a partition. Without a leader that they can reach it is this one, which serves any key.
+fn server<'a>(node: &'a Node, map: &'a Map, partition: u16) -> &'a str {
+    let is_reached = |leader: &&str| map.report(leader).is_some_and(|report| report.resp.is_some());
+    map.leader(partition).filter(is_reached).unwrap_or(&node.address)
+}
+
+fn masters(node: &Node, map: &Map) -> Vec<Master> {
+    let master = |(number, address): (u64, String)| {
+        let (host, port) = map.report(&address)?.resp.clone()?;
+        let served = (0..node.partitions.count()).filter(|partition| server(node, map, *partition) == address);
+        let slots = served.map(|partition| node.partitions.slots(partition)).collect();
+        Some(Master { id: node_id(number), host, port, address, slots })
+    };
+    node.addresses().into_iter().filter_map(master).collect()
+}
+
+impl Connection<'_> {
+    /// A connection that was handed on has reached another node than this one, so MOVED could lead back to that.
+    fn redirects(&self) -> bool {
+        self.router().node().config.cluster.redirect && !self.is_forwarded
+    }
+
+    /// The partitions that KEYS, SCAN, DBSIZE and RANDOMKEY cover, in order.
+    pub(super) fn covered(&self) -> Vec<u16> {
+        let (node, is_whole) = (self.router().node(), !self.redirects());
+        let all = 0..node.partitions.count();
+        self.router().map(|map| all.filter(|one| is_whole || server(node, map, *one) == node.address).collect())
+    }
+
+    /// For what names no key: a partition that has a leader, best this node.
+    pub(super) fn any_partition(&self) -> u16 {
+        let node = self.router().node();
+        let distance = |map: &Map, one| map.leader(one).map_or(2, |leader| u8::from(leader != node.address));
+        self.router().map(|map| (0..node.partitions.count()).min_by_key(|one| distance(map, *one)).unwrap_or(0))
+    }
+
+    /// # Errors
+    /// MOVED: this node redirects, and another one leads the partition.
+    pub(super) fn check_led(&self, partition: u16, slot: u16, record: &Record) -> Result<(), Refusal> {
+        if !self.redirects() {
+            return Ok(());
+        }
+        let node = self.router().node();
+        let moved = self.router().map(|map| {
+            let mut leader = map.leader(partition).filter(|leader| *leader != node.address)?.to_owned();
+            if let Some(replica) = node.replica(partition) {
+                // It knows sooner than the reports. By those alone, two nodes could send a client to each other.
+                let Leader::There(peer) = replica.member().leader() else { return None };
+                if self.reads.is_local() && is_plain_read(record) {
+                    return None;
+                }
+                leader = peer.address;
+            }
+            let (host, port) = map.report(&leader)?.resp.as_ref()?;
+            Some(format!("MOVED {slot} {host}:{port}"))
+        });
+        moved.map_or(Ok(()), |moved| Err(moved.into()))
+    }
+
+    pub(super) fn tell_layout(&mut self, asked: Cluster) -> Result<(), Refusal> {
+        self.enter(&door::Request::Figures)?;
+        let (router, output) = (self.router(), &mut self.output);
+        let node = router.node();
+        router.map(|map| match asked {
+            Cluster::Asking => output.simple("OK"),
+            Cluster::KeySlot(slot) => output.integer(slot.into()),
+            Cluster::MyId => match node.addresses().into_iter().find(|(_, address)| *address == node.address) {
+                Some((number, _)) => output.bulk(node_id(number).as_bytes()),
+                None => output.error("ERR this node is no member of its cluster any more"),
+            },
+            Cluster::Info => output.verbatim(&info(node, map)),
+            Cluster::Nodes => output.verbatim(&nodes(&masters(node, map), &node.address)),
+            Cluster::Shards => shards(output, &masters(node, map)),
+            Cluster::Slots => slots(output, &masters(node, map)),
+        });
+        Ok(())
+    }
+}
+
+/// The state is ok while any partition has a leader: some clients ask nothing of a cluster that says `fail`.
+fn info(node: &Node, map: &Map) -> String {
+    let led = (0..node.partitions.count()).filter(|partition| map.leader(*partition).is_some());
+    let ok: usize = led.map(|partition| node.partitions.slots(partition).len()).sum();
+    let (state, failed) = (if ok > 0 { "ok" } else { "fail" }, usize::from(SLOTS) - ok);
+    let (known, size) = (node.addresses().len(), masters(node, map).iter().filter(|one| !one.slots.is_empty()).count());
+    format!(
+        "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\ncluster_slots_pfail:0\r\n\
+         cluster_slots_fail:{failed}\r\ncluster_known_nodes:{known}\r\ncluster_size:{size}\r\ncluster_current_epoch:0\r\n\
+         cluster_my_epoch:0\r\n"
+    )
+}
+
+fn nodes(masters: &[Master], own: &str) -> String {
+    let mut text = String::new();
+    for Master { id, host, port, address, slots } in masters {
+        let (flags, bus) = (if address == own { "myself,master" } else { "master" }, address.rsplit(':').next());
+        let slots: String = slots.iter().map(|range| format!(" {}-{}", range.start(), range.end())).collect();
+        writeln!(text, "{id} {host}:{port}@{} {flags} - 0 0 0 connected{slots}", bus.unwrap_or("0"))
+            .expect("a string takes everything");
+    }
+    text
+}
+
+fn slots(output: &mut Output, masters: &[Master]) {
+    let mut ranges: Vec<_> = masters.iter().flat_map(|one| one.slots.iter().map(move |range| (range, one))).collect();
+    ranges.sort_unstable_by_key(|(range, _)| range.start());
+    output.array(ranges.len());
+    for (range, master) in ranges {
+        output.array(3);
+        output.integer((*range.start()).into());
+        output.integer((*range.end()).into());
+        output.array(4);
+        output.bulk(master.host.as_bytes());
+        output.integer(master.port.into());
+        output.bulk(master.id.as_bytes());
+        output.map(0);
+    }
+}
+
+fn shards(output: &mut Output, masters: &[Master]) {
+    output.array(masters.len());
+    for Master { id, host, port, slots, .. } in masters {
+        output.map(2);
+        output.bulk(b"slots");
+        output.array(2 * slots.len());
+        slots.iter().flat_map(|range| [range.start(), range.end()]).for_each(|slot| output.integer((*slot).into()));
+        output.bulk(b"nodes");
+        output.array(1);
+        output.map(7);
+        for (name, text) in [("id", &**id), ("ip", host), ("endpoint", host), ("role", "master"), ("health", "online")]
+        {
+            output.bulk(name.as_bytes());
+            output.bulk(text.as_bytes());
+        }
+        for (name, number) in [("port", *port), ("replication-offset", 0)] {
+            output.bulk(name.as_bytes());
+            output.integer(number.into());
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Connections to a node of a store with partitions. The node answers what is about the connection. A request with keys becomes
+//! work for the leader of their partition, and the node's own store sees none. This file owns which request goes where.
+//!
+//! | file | what it owns |
+//! |---|---|
+//! | `unit` | requests as work, and how a replica runs them |
+//! | `parts` | the units of a pipeline, and the order of their answers |
+//! | `places` | the partition of a request, and what is refused for naming several |
+//! | `whole`, `cursors` | commands that several partitions answer; the cursors of SCAN |
+//! | `transaction` | WATCH and EXEC |
+//! | `scripts` | the scripts that nodes know |
+//! | `messages`, `events` | subscribers and PUBLISH; keyspace notifications |
+//! | `layout` | CLUSTER and MOVED |
+
+mod cursors;
+mod events;
+mod layout;
+mod messages;
+mod parts;
+mod places;
+mod scripts;
+mod transaction;
+mod unit;
+mod whole;
+
+use std::io;
+use std::rc::Rc;
+
+use kvd_wire::resp::commands::{self, Action, Flags, Messages, Plan, Record, Tracking};
+use kvd_wire::resp::error::{NO_AUTH, Refusal};
+use kvd_wire::resp::parse::{Request, Requests};
+use kvd_wire::rest::reads::Reads;
+
+pub(super) use self::cursors::Cursors;
+pub(in crate::server) use self::events::NextChanges;
+pub(super) use self::events::Relay;
+pub(super) use self::messages::OnNode;
+use self::parts::Pending;
+use self::places::Place;
+pub(super) use self::places::check_call;
+pub(in crate::server) use self::scripts::ScriptOrder;
+pub(in crate::server) use self::unit::Unit;
+use super::connection::{Connection, OUTPUT_BYTES_MAX};
+use super::info;
+use super::pushes::Screened;
+use crate::server::door;
+use crate::server::partitions::{Group, Router};
+
+const NO_TRACKING: &str =
+    "ERR CLIENT TRACKING is not available in a store with partitions; turn the client's cache off";
+
+const NO_MONITOR: &str = "ERR MONITOR is not available in a store with partitions: no node sees all requests";
+
+impl<'s> Connection<'s> {
+    fn router(&self) -> &'s Rc<Router> {
+        self.session.executor.router()
+    }
+
+    /// Runs requests, those of one partition in order. Their answers are in the output then, or sent.
+    pub(super) async fn run_routed(&mut self, requests: &Requests) -> io::Result<()> {
+        self.session.traffic.requests.add(requests.len());
+        let mut pending = Pending::default();
+        for request in requests.iter() {
+            if !self.left.is_empty() {
+                self.left.push(&request);
+                continue;
+            }
+            let screened = if self.is_unusual { self.screen(&request) } else { Screened::Run };
+            let way = if matches!(screened, Screened::Run) { self.way(&request) } else { Ok(None) };
+            if !matches!(way, Ok(Some((group, _))) if pending.takes(group)) {
+                Box::pin(self.answer_pending(&mut pending)).await?;
+            }
+            match (screened, way) {
+                (_, Ok(Some((group, record)))) => pending.push(group, record, &request, || self.unit()),
+                (_, Err(refusal)) => self.refuse(&refusal),
+                (Screened::Run, Ok(None)) => {
+                    Box::pin(self.run_alone(request)).await?;
+                    self.look_again();
+                }
+                (screened, Ok(None)) => self.answer_screened(&screened),
+            }
+            if self.is_ending {
+                break;
+            }
+        }
+        self.answer_pending(&mut pending).await?;
+        self.note();
+        Ok(())
+    }
+
+    /// The one group that answers a request as it is. None where this node has more to do.
+    ///
+    /// # Errors
+    /// No group gets it.
+    fn way(&mut self, request: &Request<'_>) -> Result<Option<(Group, &'static Record)>, Refusal> {
+        let Ok(record) = commands::find(request) else { return Ok(None) };
+        self.newest = Some(record);
+        if record.flags.has(Flags::WRITE) || record.flags.has(Flags::MOVABLE_KEYS) {
+            // As on a member without partitions: a client reads what it has written.
+            self.reads = Reads::Linearizable;
+        }
+        if self.queue.is_some() || self.is_refused(record) || record.flags.has(Flags::NOW) {
+            return Ok(None);
+        }
+        let partition = match Place::of(self.router().node().partitions, record, request) {
+            Place::One { partition, slot } => self.check_led(partition, slot, record).map(|()| partition)?,
+            Place::Several if whole::is_merged(record) => return Ok(None),
+            // What is wrong with its arguments comes first.
+            Place::Several => return record.plan(request).and(Err(places::crossing(record))),
+            Place::Nowhere if record.flags.has(Flags::MOVABLE_KEYS) => self.any_partition(),
+            Place::Nowhere => return Ok((record.name == "publish").then_some((Group::Nodes, record))),
+        };
+        self.learn_of(record, request)?;
+        Ok(Some((Group::Partition(partition), record)))
+    }
+
+    /// Answers a request before the next one is looked at.
+    async fn run_alone(&mut self, request: Request<'_>) -> io::Result<()> {
+        match commands::find(&request) {
+            Err(refusal) => self.refuse_unknown(&request, &refusal),
+            Ok(record) if self.is_refused(record) => self.refuse(NO_AUTH),
+            Ok(record) if self.queue.is_some() && !record.flags.has(Flags::NOW) => {
+                self.enqueue_routed(record, &request)
+            }
+            Ok(record) => {
+                if let Err(refusal) = self.plan_alone(record, request.in_database(self.database)).await? {
+                    self.refuse(&refusal);
+                }
+            }
+        }
+        if self.output.len() >= OUTPUT_BYTES_MAX {
+            self.send().await?;
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// The client is gone. Inside: nothing was answered.
+    async fn plan_alone(&mut self, record: &'static Record, request: Request<'_>) -> io::Result<Result<(), Refusal>> {
+        let action = match record.plan(&request) {
+            Err(refusal) => return Ok(Err(refusal)),
+            Ok(Plan::Action(action)) => action,
+            Ok(plan) if whole::is_merged(record) => return Ok(self.merge(record, &request, &plan).await),
+            Ok(plan) => return Ok(self.flush(record, &request, &plan).await),
+        };
+        Ok(match action {
+            Action::Watch(_) if self.queue.is_none() => self.watch_routed(record, &request).await,
+            Action::Exec => self.exec_routed(record).await,
+            Action::Keys(_) => self.all_keys(record, &request).await,
+            Action::Scan(scan) => self.scan_all(record, &request, &scan).await,
+            Action::RandomKey => self.any_key(record, &request).await,
+            Action::DbSize => self.count_all(record, &request).await,
+            Action::SwapDb(..) => Err(places::NO_SWAP.into()),
+            Action::Messages(Messages::Subscribe(naming, names)) => {
+                self.subscribe_routed(naming, &names, &request).await
+            }
+            Action::ConfigSet(_) => {
+                let asked = self.ask_nodes_leader(record, &request).await;
+                // CONFIG GET shows it on any node from here on.
+                self.router().let_nodes_catch_up().await;
+                asked
+            }
+            Action::Cluster(asked) => self.tell_layout(asked),
+            Action::Tracking(Tracking::On(_)) => Err(NO_TRACKING.into()),
+            Action::Monitor => Err(NO_MONITOR.into()),
+            action => match self.act_with_nodes(record, &request, &action).await {
+                Some(answered) => answered,
+                None => Ok(Box::pin(self.act(action, request)).await?),
+            },
+        })
+    }
+
+    /// Answers an action that needs no keys, and that a node answers in its own way; inside of EXEC too. None for any other.
+    async fn act_with_nodes(
+        &mut self,
+        record: &'static Record,
+        request: &Request<'_>,
+        action: &Action<'_>,
+    ) -> Option<Result<(), Refusal>> {
+        Some(match action {
+            Action::Info(sections) => self.tell_info(sections).await,
+            Action::Messages(Messages::Channels(_) | Messages::CountSubscribers(_) | Messages::CountPatterns) => {
+                self.ask_nodes_leader(record, request).await
+            }
+            Action::ScriptLoad(text) => {
+                self.learn(text, true).map(|digest| self.output.bulk(digest.to_string().as_bytes()))
+            }
+            Action::ScriptExists(digests) => self.tell_known(digests),
+            Action::ScriptFlush => self.order(ScriptOrder::Flush).await,
+            Action::ScriptKill => self.order(ScriptOrder::Kill).await,
+            _ => return None,
+        })
+    }
+
+    async fn tell_info(&mut self, sections: &[&[u8]]) -> Result<(), Refusal> {
+        let (shared, inside) = (&self.session.shared, self.enter(&door::Request::Figures)?);
+        let whole = self.router().stats(shared).await;
+        self.output.verbatim(&info::text(shared, inside, sections, Some(whole)));
+        Ok(())
+    }
+}

@@ -1,0 +1,108 @@
+//! The scripts that nodes know. A node knows those that its own clients have sent, and gives a text to a leader that lacks it.
+//! SCRIPT FLUSH and SCRIPT KILL go to all nodes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kvd_script::Script;
+use kvd_wire::resp::commands::Record;
+use kvd_wire::resp::error::{NOT_BUSY, Refusal};
+use kvd_wire::resp::parse::{Request, Requests};
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+
+use crate::server::door;
+use crate::server::partitions::{Kind, Needs, Sessions, Work};
+use crate::server::resp::Scripts;
+use crate::server::resp::connection::Connection;
+
+/// What all nodes do with their scripts. The client's node has asked the door.
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub(in crate::server) enum ScriptOrder {
+    #[n(0)]
+    Flush,
+    #[n(1)]
+    Kill,
+}
+
+impl Work for ScriptOrder {
+    const KIND: Kind = Kind::RespScripts;
+    /// Whether there was something to do.
+    type Done = bool;
+
+    fn needs(&self) -> Needs {
+        Needs::Any
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<bool> {
+        if *self == ScriptOrder::Flush {
+            sessions.shared.scripts.flush();
+        }
+        Some(*self == ScriptOrder::Flush || sessions.shared.threads.kill())
+    }
+}
+
+/// The SHA-1 that an EVALSHA names.
+pub(super) fn digest<'r>(request: &Request<'r>) -> Option<&'r [u8]> {
+    let is_named = |name: &[u8]| request.get(0).eq_ignore_ascii_case(name);
+    (is_named(b"evalsha") || is_named(b"evalsha_ro")).then(|| request.from(1).next())?
+}
+
+/// The known scripts among those that these requests name.
+pub(super) fn texts(known: &Scripts, requests: &Requests) -> Vec<ByteVec> {
+    let digests: BTreeSet<_> = requests.iter().filter_map(|request| digest(&request)).collect();
+    digests.into_iter().filter_map(|digest| known.get(digest)).map(|script| script.text().to_vec().into()).collect()
+}
+
+/// Makes scripts known that another node has taken.
+///
+/// # Errors
+/// This version of kvd does not take one of them.
+pub(super) fn adopt(known: &Scripts, texts: &[ByteVec]) -> Result<(), String> {
+    texts.iter().try_for_each(|text| known.add(&Arc::new(Script::new(text)?), false))
+}
+
+impl Connection<'_> {
+    /// Makes the script known on this node that a request brings, if it brings one.
+    ///
+    /// # Errors
+    /// The client may not, or the text is no script.
+    pub(super) fn learn_of(&self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
+        match record.name {
+            "eval" | "eval_ro" => self.learn(request.get(1), false).map(drop),
+            "script|load" => self.learn(request.get(2), true).map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    /// SCRIPT EXISTS.
+    pub(super) fn tell_known(&mut self, digests: &[&[u8]]) -> Result<(), Refusal> {
+        self.enter(&door::Request::Transaction)?;
+        self.output.array(digests.len());
+        digests.iter().for_each(|digest| self.output.integer(self.session.shared.scripts.has(digest).into()));
+        Ok(())
+    }
+
+    /// SCRIPT FLUSH or SCRIPT KILL.
+    pub(super) async fn order(&mut self, order: ScriptOrder) -> Result<(), Refusal> {
+        let name = if order == ScriptOrder::Flush { "script flush" } else { "script kill" };
+        self.enter(&door::Request::Control(name))?;
+        let (nodes, answers) = (self.router().node().addresses().len(), self.router().ask_nodes(&order).await);
+        if answers.len() < nodes {
+            let (name, reached) = (name.to_ascii_uppercase(), answers.len());
+            return Err(
+                format!("ERR {name} has reached only {reached} of {nodes} nodes; the others don't answer").into()
+            );
+        }
+        if !answers.iter().any(|(_, has_done)| *has_done) {
+            return Err(NOT_BUSY.into());
+        }
+        self.ok();
+        Ok(())
+    }
+}

@@ -1,0 +1,303 @@
+//! Requests of one client for one group, as work. A unit has all that they need of their connection, so any leader can run it.
+//! There a connection without a socket runs them, as it would those of a client.
+
+use std::sync::Arc;
+use std::task::Waker;
+
+use ::bytes::{Buf as _, Bytes};
+use kvd_types::{Check, Condition, Database, Error, Key, Revision};
+use kvd_wire::resp::commands::{self, Flags, Record};
+use kvd_wire::resp::encode::Protocol;
+use kvd_wire::resp::error::refusal;
+use kvd_wire::resp::parse::{Request, Requests};
+use kvd_wire::rest::reads::Reads;
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+
+use super::scripts;
+use crate::server::execute::Withheld;
+use crate::server::partitions::{Kind, Needs, Sessions, Who, Work, bytes};
+use crate::server::resp::clients::{Client, Registered};
+use crate::server::resp::connection::Connection;
+use crate::server::resp::login::Login;
+use crate::server::resp::pushes::News;
+use crate::server::timeouts::ConnectionTimer;
+
+/// Requests that run in order.
+#[derive(Encode, Decode)]
+pub(in crate::server) struct Unit {
+    #[n(0)]
+    who: Who,
+    #[cbor(n(1), with = "database")]
+    database: Database,
+    #[n(2)]
+    is_resp3: bool,
+    #[n(3)]
+    freshness: Freshness,
+    /// Some request may change something.
+    #[n(4)]
+    may_write: bool,
+    #[cbor(n(5), with = "requests")]
+    pub(super) requests: Requests,
+    /// With these, the requests are a transaction, and have one answer.
+    #[n(6)]
+    pub(super) watched: Option<Vec<Version>>,
+    /// The texts for its EVALSHAs. Without them it stops before a script that the replica doesn't know.
+    #[n(7)]
+    pub(super) scripts: Option<Vec<ByteVec>>,
+}
+
+/// As [`Reads`], without a revision.
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+enum Freshness {
+    #[n(0)]
+    Linearizable,
+    #[n(1)]
+    Lease,
+    #[n(2)]
+    Local,
+}
+
+/// A watched key.
+#[derive(Encode, Decode)]
+pub(super) struct Version {
+    #[cbor(n(0), with = "key")]
+    key: Key<'static>,
+    /// None if it was absent.
+    #[n(1)]
+    revision: Option<u64>,
+}
+
+/// What is published after a commit.
+#[derive(Encode, Decode)]
+pub(super) struct Message {
+    #[cbor(n(0), with = "bytes")]
+    pub(super) channel: Bytes,
+    #[cbor(n(1), with = "bytes")]
+    pub(super) text: Bytes,
+}
+
+/// What a unit has come to.
+#[derive(Default, Encode, Decode)]
+pub(in crate::server) struct Done {
+    /// How many requests have run, from the first one on.
+    #[n(0)]
+    pub(super) count: usize,
+    #[cbor(n(1), with = "bytes")]
+    pub(super) answers: Bytes,
+    /// What a WATCH has found.
+    #[n(2)]
+    pub(super) watched: Vec<Version>,
+    #[n(3)]
+    pub(super) messages: Vec<Message>,
+}
+
+impl Version {
+    pub(super) fn of(Check { key, condition }: Check<'static>) -> Version {
+        Version { key, revision: if let Condition::Revision(revision) = condition { Some(revision.0) } else { None } }
+    }
+
+    pub(super) fn check(&self) -> Check<'static> {
+        let condition = self.revision.map_or(Condition::Absent, |revision| Condition::Revision(Revision(revision)));
+        Check { key: self.key.clone(), condition }
+    }
+}
+
+impl Connection<'_> {
+    /// A unit of this client, without requests.
+    pub(super) fn unit(&self) -> Unit {
+        Unit {
+            who: Who::of(&self.login.principal),
+            database: self.database,
+            is_resp3: self.output.protocol() == Protocol::Resp3,
+            freshness: match self.reads {
+                Reads::Linearizable => Freshness::Linearizable,
+                Reads::Lease => Freshness::Lease,
+                Reads::Local(_) => Freshness::Local,
+            },
+            may_write: false,
+            requests: Requests::default(),
+            watched: None,
+            scripts: None,
+        }
+    }
+}
+
+/// Whether it reads keys that it names. Only such a read may be old.
+pub(super) fn is_plain_read(record: &Record) -> bool {
+    record.flags.has(Flags::READ) && record.keys.first != 0
+}
+
+impl Unit {
+    pub(super) fn push(&mut self, record: &Record, request: &Request<'_>) {
+        if !is_plain_read(record) {
+            self.freshness = Freshness::Linearizable;
+            self.may_write |= !record.flags.has(Flags::READ) && record.name != "watch";
+        }
+        self.requests.share(request);
+    }
+
+    /// Makes its requests a transaction.
+    pub(super) fn set_watched(&mut self, checks: Vec<Check<'static>>) {
+        (self.watched, self.freshness) = (Some(checks.into_iter().map(Version::of).collect()), Freshness::Linearizable);
+    }
+
+    /// The outcome where the first `count` requests are refused.
+    pub(super) fn refused(&self, count: usize, text: &str) -> Done {
+        let answers = format!("-{text}\r\n").repeat(if self.watched.is_some() { 1 } else { count });
+        Done { count, answers: answers.into(), ..Done::default() }
+    }
+
+    /// Returns how many requests have run.
+    async fn run_on(&self, connection: &mut Connection<'_>) -> usize {
+        let known = &connection.session.shared.scripts;
+        let may_run = |request: Request<'_>| {
+            self.scripts.is_some() || scripts::digest(&request).is_none_or(|digest| known.has(digest))
+        };
+        let Some(watched) = &self.watched else { return connection.run_some(&self.requests, may_run).await };
+        if !self.requests.iter().all(may_run) {
+            return 0;
+        }
+        match self.requests.iter().map(|request| commands::find(&request)).collect::<Result<Vec<_>, _>>() {
+            Ok(records) => {
+                let checks = watched.iter().map(Version::check).collect();
+                Box::pin(connection.run_queued(&records, &self.requests, checks)).await;
+            }
+            // The other node runs a newer version.
+            Err(refusal) => connection.abort_exec(&refusal),
+        }
+        self.requests.len()
+    }
+}
+
+impl Work for Unit {
+    const KIND: Kind = Kind::RespUnit;
+    type Done = Done;
+
+    fn needs(&self) -> Needs {
+        if self.freshness == Freshness::Local { Needs::Any } else { Needs::Leader }
+    }
+
+    fn is_repeatable(&self) -> bool {
+        !self.may_write
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<Done> {
+        let (session, since) = (&*sessions.resp, sessions.executor.reign());
+        if self.needs() != Needs::Any && (since.is_none() || !session.executor.decides()) {
+            return None;
+        }
+        if let Err(text) = scripts::adopt(&session.shared.scripts, self.scripts.as_deref().unwrap_or_default()) {
+            return Some(self.refused(self.requests.len(), &text));
+        }
+        let (timer, client) = session.stand_in.get_or_init(|| {
+            let timer = ConnectionTimer::unwatched();
+            let client = Arc::new(Client::new(None, None, &timer, Waker::noop().clone()));
+            (timer, client)
+        });
+        let login = Login::of(self.who.principal(sessions), timer.now());
+        let mut connection = Connection::new(session, login, timer, Registered::unlisted(client));
+        (connection.has_store, connection.database) = (true, self.database);
+        connection.set_protocol(if self.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
+        let buffers = connection.lend();
+        let count = self.run_on(&mut connection).await;
+        let len = connection.output.len();
+        let answers = connection.output.copy_to_bytes(len);
+        connection.give_back(buffers);
+        let reads = match self.freshness {
+            Freshness::Linearizable => Reads::Linearizable,
+            Freshness::Lease => Reads::Lease,
+            Freshness::Local => Reads::Local(Revision(0)),
+        };
+        match session.executor.reached(connection.unanswered, reads, since).await {
+            Ok(()) => {}
+            Err(Withheld::OutcomeUnknown) if self.may_write && !answers.is_empty() => {
+                return Some(self.refused(count, &refusal(&Error::OutcomeUnknown)));
+            }
+            Err(_) => return None,
+        }
+        if session.shared.partition.is_none() {
+            // The subscribers are here.
+            Box::pin(connection.release(true)).await;
+        }
+        let messages = connection.outbox.drain(..).filter_map(|(news, _)| match news {
+            News::Message { channel, message } => Some(Message { channel, text: message }),
+            News::Changed(..) | News::Cleared(..) => None,
+        });
+        let messages = messages.collect();
+        Some(Done {
+            count,
+            answers,
+            watched: connection.watched.take().into_iter().map(Version::of).collect(),
+            messages,
+        })
+    }
+}
+
+/// A database in CBOR: its number.
+mod database {
+    use kvd_types::Database;
+    use minicbor::encode::{Error, Write};
+    use minicbor::{Decoder, Encoder};
+
+    pub(super) fn encode<C, W: Write>(one: &Database, to: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
+        to.u8(one.number()).map(drop)
+    }
+
+    pub(super) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Database, minicbor::decode::Error> {
+        Database::new(from.u8()?).ok_or_else(|| minicbor::decode::Error::message("there is no such database"))
+    }
+}
+
+/// A key in CBOR: its database and its bytes.
+pub(super) mod key {
+    use kvd_types::Key;
+    use minicbor::encode::{Error, Write};
+    use minicbor::{Decoder, Encoder};
+
+    pub(in super::super) fn encode<C, W: Write>(
+        key: &Key<'_>,
+        to: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), Error<W::Error>> {
+        to.array(2)?.u8(key.database().number())?.bytes(key.as_bytes()).map(drop)
+    }
+
+    pub(in super::super) fn decode<C>(
+        from: &mut Decoder<'_>,
+        context: &mut C,
+    ) -> Result<Key<'static>, minicbor::decode::Error> {
+        from.array()?;
+        let database = super::database::decode(from, context)?;
+        Ok(Key::new(from.bytes()?).map_err(minicbor::decode::Error::message)?.in_database(database).into_owned())
+    }
+}
+
+/// Requests in CBOR: an array of the arguments for each.
+mod requests {
+    use kvd_wire::resp::parse::Requests;
+    use minicbor::encode::{Error, Write};
+    use minicbor::{Decoder, Encoder};
+
+    pub(super) fn encode<C, W: Write>(all: &Requests, to: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
+        to.array(all.len() as u64)?;
+        all.iter().try_for_each(|request| {
+            to.array(request.len() as u64)?;
+            request.from(0).try_for_each(|argument| to.bytes(argument).map(drop))
+        })
+    }
+
+    pub(super) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Requests, minicbor::decode::Error> {
+        let (mut arguments, mut ends, mut requests) = (Vec::new(), Vec::new(), Requests::default());
+        let malformed = || minicbor::decode::Error::message("requests are arrays of arguments");
+        for _ in 0..from.array()?.ok_or_else(malformed)? {
+            for _ in 0..from.array()?.filter(|len| *len > 0).ok_or_else(malformed)? {
+                arguments.push(from.bytes()?);
+            }
+            ends.push(arguments.len());
+        }
+        requests.copy(&arguments, &ends);
+        Ok(requests)
+    }
+}

@@ -1,0 +1,194 @@
+//! Commands that several partitions answer, each as a store by itself would. Owns how their answers become one. They are not of
+//! one moment.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
+use kvd_types::Error;
+use kvd_wire::resp::answers;
+use kvd_wire::resp::commands::{Commands, Plan, Record, Scan};
+use kvd_wire::resp::error::{Refusal, refusal};
+use kvd_wire::resp::parse::{Request, Requests};
+
+use super::cursors;
+use super::parts::Part;
+use crate::server::partitions::Group;
+use crate::server::resp::connection::Connection;
+use crate::server::resp::{Session, rights};
+
+/// Partitions that are asked at one time. It bounds the memory of their answers.
+const AT_ONCE: usize = 16;
+
+/// What a key or a value takes in an answer beside its bytes, at most.
+const FRAME_BYTES: usize = 16;
+
+const OTHER_SHAPE: &str = "ERR a partition has answered in a shape that this version of kvd does not know";
+
+/// Whether its keys may be in several partitions.
+pub(super) fn is_merged(record: &Record) -> bool {
+    matches!(record.name, "mget" | "exists" | "touch")
+}
+
+/// The answer of each part, in their order.
+fn ask_all(session: &Session, parts: Vec<Part>) -> impl Stream<Item = Result<Bytes, Refusal>> + Unpin {
+    stream::iter(parts).map(move |mut part| async move { part.answer(session).await }).buffered(AT_ONCE)
+}
+
+impl Connection<'_> {
+    /// The same request for each of these partitions.
+    fn parts(&self, partitions: impl IntoIterator<Item = u16>, record: &Record, request: &Request<'_>) -> Vec<Part> {
+        partitions.into_iter().map(|partition| self.part(Group::Partition(partition), record, request)).collect()
+    }
+
+    /// Answers with the sum of numbers.
+    async fn add_up(&mut self, parts: Vec<Part>) -> Result<(), Refusal> {
+        let (mut all, mut sum) = (ask_all(self.session, parts), 0);
+        while let Some(answer) = all.next().await {
+            sum += answers::integer(&answer?).ok_or(OTHER_SHAPE)?;
+        }
+        self.output.integer(sum);
+        Ok(())
+    }
+
+    /// The things of arrays, and how many they are together.
+    async fn gather(&self, parts: Vec<Part>) -> Result<(Vec<Bytes>, usize), Refusal> {
+        let (mut all, mut arrays, mut count, mut bytes) = (ask_all(self.session, parts), Vec::new(), 0, 0);
+        while let Some(answer) = all.next().await {
+            let mut array = answer?;
+            count += answers::open(&mut array).ok_or(OTHER_SHAPE)?;
+            bytes += array.len();
+            let is_within = self.session.shared.limits.check_batch_bytes(bytes.saturating_sub(count * FRAME_BYTES));
+            is_within.map_err(|over| refusal(&Error::LimitExceeded(over)))?;
+            arrays.push(array);
+        }
+        Ok((arrays, count))
+    }
+
+    /// MGET, EXISTS or TOUCH of keys in several partitions.
+    pub(super) async fn merge(
+        &mut self,
+        record: &Record,
+        request: &Request<'_>,
+        plan: &Plan<'_>,
+    ) -> Result<(), Refusal> {
+        if let Plan::Data(Commands::One(command), _) = plan {
+            self.session.shared.limits.check(command).map_err(|over| refusal(&Error::LimitExceeded(over)))?;
+        }
+        let (partitions, mut asked) = (self.router().node().partitions, BTreeMap::new());
+        for key in request.from(1) {
+            asked.entry(partitions.of(key)).or_insert_with(|| vec![request.get(0)]).push(key);
+        }
+        let part = |(partition, arguments): (&u16, &Vec<&[u8]>)| {
+            self.part(Group::Partition(*partition), record, &Requests::default().only(arguments))
+        };
+        let parts = asked.iter().map(part).collect();
+        if record.name != "mget" {
+            return self.add_up(parts).await;
+        }
+        let (arrays, count) = self.gather(parts).await?;
+        let mut arrays: BTreeMap<u16, Bytes> = asked.into_keys().zip(arrays).collect();
+        self.output.array(count);
+        for key in request.from(1) {
+            self.pass(answers::take(arrays.get_mut(&partitions.of(key)).expect("its partition was asked")));
+        }
+        Ok(())
+    }
+
+    /// FLUSHDB or FLUSHALL.
+    pub(super) async fn flush(
+        &mut self,
+        record: &Record,
+        request: &Request<'_>,
+        plan: &Plan<'_>,
+    ) -> Result<(), Refusal> {
+        let (shared, principal) = (&self.session.shared, &self.login.principal);
+        rights::check(record, plan, self.database, |request| shared.enter(principal, request).map(drop))?;
+        let count = self.router().node().partitions.count();
+        let all: Vec<_> = ask_all(self.session, self.parts(0..count, record, request)).collect().await;
+        let failed: Vec<_> =
+            all.iter().enumerate().filter_map(|(one, answer)| Some((one, answer.as_ref().err()?))).collect();
+        let Some((first, why)) = failed.first() else {
+            self.ok();
+            return Ok(());
+        };
+        let (name, flushed) = (record.name.to_ascii_uppercase(), all.len() - failed.len());
+        Err(format!(
+            "ERR {name} has emptied {flushed} of {count} partitions; send it again. Partition {first} says: {why}"
+        )
+        .into())
+    }
+
+    /// DBSIZE.
+    pub(super) async fn count_all(&mut self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
+        self.add_up(self.parts(self.covered(), record, request)).await
+    }
+
+    /// KEYS.
+    pub(super) async fn all_keys(&mut self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
+        let (arrays, count) = self.gather(self.parts(self.covered(), record, request)).await?;
+        self.output.array(count);
+        arrays.into_iter().for_each(|array| self.pass(array));
+        Ok(())
+    }
+
+    /// RANDOMKEY.
+    pub(super) async fn any_key(&mut self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
+        let random = getrandom::u32().map_err(|error| format!("ERR the system gives no random numbers: {error}"))?;
+        let mut partitions = self.covered();
+        let first = random as usize % partitions.len().max(1);
+        partitions.rotate_left(first);
+        for partition in partitions {
+            let answer = self.part(Group::Partition(partition), record, request).answer(self.session).await?;
+            if answers::bulk(&answer).is_some() {
+                self.pass(answer);
+                return Ok(());
+            }
+        }
+        self.output.null();
+        Ok(())
+    }
+
+    /// SCAN. It goes on into the next partitions until it has enough keys, so a small store takes few calls.
+    pub(super) async fn scan_all(
+        &mut self,
+        record: &Record,
+        request: &Request<'_>,
+        scan: &Scan<'_>,
+    ) -> Result<(), Refusal> {
+        let (first, place) = cursors::split(scan.cursor);
+        if first >= self.router().node().partitions.count() {
+            return Err("ERR invalid cursor".into());
+        }
+        let (mut pages, mut count, mut next) = (Vec::new(), 0, 0);
+        for partition in self.covered().into_iter().filter(|partition| *partition >= first) {
+            let is_full = pages.iter().map(Bytes::len).sum::<usize>() >= super::OUTPUT_BYTES_MAX;
+            if count >= scan.count || is_full {
+                next = cursors::join(partition, 0);
+                break;
+            }
+            let cursor = if partition == first { place } else { 0 }.to_string();
+            let arguments: Vec<_> = [request.get(0), cursor.as_bytes()].into_iter().chain(request.from(2)).collect();
+            let mut part = self.part(Group::Partition(partition), record, &Requests::default().only(&arguments));
+            let (cursor, keys, page) = read_page(part.answer(self.session).await?).ok_or(OTHER_SHAPE)?;
+            count += keys;
+            pages.push(page);
+            if cursor != 0 {
+                next = cursors::join(partition, cursor);
+                break;
+            }
+        }
+        self.output.array(2);
+        self.output.bulk(next.to_string().as_bytes());
+        self.output.array(count);
+        pages.into_iter().for_each(|page| self.pass(page));
+        Ok(())
+    }
+}
+
+/// An answer to SCAN: its cursor, how many keys it has, and those.
+fn read_page(mut answer: Bytes) -> Option<(u64, usize, Bytes)> {
+    answers::open(&mut answer)?;
+    let cursor = str::from_utf8(answers::bulk(&answers::take(&mut answer))?).ok()?.parse().ok()?;
+    Some((cursor, answers::open(&mut answer)?, answer))
+}
