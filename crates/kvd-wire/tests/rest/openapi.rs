@@ -40,7 +40,7 @@ fn target(method: &Method, path: &str) -> String {
 }
 
 /// Everything that a request can ask for; of lists, gets and deletions the plain kind.
-const OPERATIONS: [&str; 31] = [
+const OPERATIONS: [&str; 32] = [
     "get",
     "delete",
     "peek",
