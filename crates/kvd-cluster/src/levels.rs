@@ -29,6 +29,11 @@ impl Levels {
         self.0.borrow().get(&member).copied()
     }
 
+    /// Those of these members that have said that they understand less.
+    fn below(&self, members: impl Iterator<Item = u64>, level: u32) -> Vec<u64> {
+        members.filter(|member| self.of(*member).is_some_and(|its| its < level)).collect()
+    }
+
     /// What all of these understand; 0 where one has not said it.
     fn of_all(&self, mut members: impl Iterator<Item = u64>) -> u32 {
         let levels = self.0.borrow();
@@ -39,8 +44,17 @@ impl Levels {
 /// Has the members agree on more whenever this one leads and all others have come further. Ends with the member.
 pub(crate) async fn agree(helm: Arc<Helm>, raft: Raft, levels: Arc<Levels>, own: u64) {
     let (mut reigns, mut said) = (helm.reigns(), levels.0.subscribe());
+    let mut told = Vec::new();
     loop {
         let known = helm.known().1;
+        let older = levels.below(known.members.ids(), known.level);
+        if older != told && !older.is_empty() {
+            warn!(
+                ?older,
+                "these members were put back on an older kvd, and may stop following: install this version there"
+            );
+        }
+        told = older;
         let all = levels.of_all(known.members.ids().filter(|id| *id != own));
         if reigns.borrow_and_update().is_some() && all > known.level {
             for note in notes(all) {
