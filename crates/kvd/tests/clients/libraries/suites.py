@@ -15,7 +15,7 @@ CHORDS = [
 KNOWN = [
     ("Celery's chords need sorted sets; only the worker gets the error, and the caller times out", "Timeout", CHORDS),
     (
-        "an invalidation can arrive after the writer's answer; with redis-server too, but less often",
+        "an invalidation can arrive after the writer's answer",
         "'bar' in [b'barbar'",
         ["test_get_from_given_cache"],
     ),
