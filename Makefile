@@ -18,7 +18,7 @@ FISH := share/fish/vendor_completions.d
 SHARED := bin lib/systemd/system lib/sysusers.d share/man/man1 $(BASH) $(ZSH) $(FISH)
 
 .DEFAULT_GOAL := build
-.PHONY: build run stop test test-clients test-libraries test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-compare bench-redis bench-cluster cluster-faults cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
+.PHONY: build run stop test test-clients test-libraries test-cluster-clients test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-compare bench-redis bench-cluster cluster-faults cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
 
 build: ## Build kvd and kvcli for use
 	$(CARGO) build --release --locked -p kvd -p kvcli
@@ -66,6 +66,10 @@ test-clients: ## Run redis-cli, redis-py, a lock, a limiter, a subscriber, redis
 test-libraries: has-python3 ## Compare libraries' tests on kvd and redis-server, all or SUITE=NAME; installs them; takes some 6 minutes
 	$(CARGO) build --locked --workspace --bins
 	python3 -B crates/kvd/tests/clients/libraries/run.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-libraries $(SUITE)
+
+test-cluster-clients: has-python3 ## Run clients of Redis Cluster against three nodes with partitions; installs them
+	$(CARGO) build --locked --workspace --bins
+	python3 -B crates/kvd/tests/clients/libraries/cluster.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-libraries
 
 test-browser: ## Have a page of another site try to reach the server, in Chromium, which must be installed
 	@command -v chromium >/dev/null || { echo "make test-browser needs chromium: apt-get install chromium"; exit 1; }

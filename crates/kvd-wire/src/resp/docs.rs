@@ -43,7 +43,12 @@ fn one_info(output: &mut Output, record: &'static Record) {
     output.array(10);
     output.bulk(record.name.as_bytes());
     output.integer(record.arity.into());
-    simple_set(output, &record.flags.names().collect::<Vec<_>>());
+    // redis-py's cluster client finds a node for PUBLISH only with this flag.
+    let is_about_messages = record.group == Group::PubSub && !record.flags.has(Flags::CONTAINER);
+    simple_set(
+        output,
+        &is_about_messages.then_some("pubsub").into_iter().chain(record.flags.names()).collect::<Vec<_>>(),
+    );
     for number in [first, last, step] {
         output.integer(number.into());
     }

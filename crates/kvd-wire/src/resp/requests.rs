@@ -128,6 +128,11 @@ impl<'r> Request<'r> {
         Request { database, ..self }
     }
 
+    /// The request that its arguments from this position on are. There must be one.
+    pub(super) fn inner(&self, index: usize) -> Request<'r> {
+        Request { arguments: &self.arguments[index..], ..*self }
+    }
+
     /// Where its keys are.
     pub fn database(&self) -> Database {
         self.database

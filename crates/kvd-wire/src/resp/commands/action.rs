@@ -76,6 +76,8 @@ pub enum Action<'r> {
     CommandCount,
     /// COMMAND DOCS, of all or of these names.
     CommandDocs(Option<Vec<&'r [u8]>>),
+    /// COMMAND GETKEYS of a command with these keys.
+    CommandKeys(Vec<&'r [u8]>),
     /// HELP of this command.
     Help(&'static str),
     /// INFO, of these sections or of the default ones.

@@ -1,7 +1,8 @@
 //! Commands on the connection, the server and transactions, and walks over the keys: how their arguments become an [`Action`].
 
 use super::{
-    Action, Built, ClientAttribute, Credentials, Hello, Kill, Record, Scan, action, database, integer, is, keys_from,
+    Action, Built, ClientAttribute, Credentials, Flags, Hello, Kill, Plan, Record, Scan, action, database, find,
+    integer, is, keys_from, lookup,
 };
 use crate::resp::encode::Protocol;
 use crate::resp::error;
@@ -257,6 +258,21 @@ pub(super) fn command<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
 
 pub(super) fn command_info<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
     action(Action::CommandInfo(names(record, request)?))
+}
+
+pub(super) fn command_getkeys<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    let inner = request.inner(2);
+    let record = find(&inner).map_err(|_| match lookup(inner.get(0), None) {
+        Some(_) => "ERR Invalid number of arguments specified for command",
+        None => "ERR Invalid command specified",
+    })?;
+    let keys = match record.flags.has(Flags::MOVABLE_KEYS).then(|| record.plan(&inner)) {
+        None if record.keys.first == 0 => return Err("ERR The command has no key arguments".into()),
+        None => record.keys.of(&inner).collect(),
+        Some(Ok(Plan::Action(Action::Eval(eval)))) => eval.keys().to_vec(),
+        Some(_) => return Err("ERR Invalid arguments specified for command".into()),
+    };
+    action(Action::CommandKeys(keys))
 }
 
 pub(super) fn command_docs<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {

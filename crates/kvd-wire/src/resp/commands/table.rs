@@ -100,6 +100,8 @@ pub static RECORDS: &[Record] = records! {
         "" "Returns a count of commands." others::command_count;
     "command|docs" -2 [LOADING STALE] NONE Server "7.0.0" "O(N) where N is the number of commands to look up"
         "[command-name...]" "Returns documentary information about one, multiple or all commands." others::command_docs;
+    "command|getkeys" -3 [LOADING STALE] NONE Server "2.8.13" "O(N) where N is the number of arguments"
+        "command [arg...]" "Returns the names of the keys in a command." others::command_getkeys;
     "command|help" 2 [LOADING STALE] NONE Server "5.0.0" "O(1)"
         "" "Returns helpful text about the different subcommands." others::help;
     "command|info" -2 [LOADING STALE] NONE Server "2.8.13" "O(N) where N is the number of commands to look up"

@@ -154,7 +154,7 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("transaction", "", "script|flush"),
     ("publish", "", "publish __keyevent@0__:expired k"),
     ("control", "", "monitor, script|kill"),
-    ("", "nrpw", "script|help"),
+    ("", "nrpw", "script|help, command|getkeys get k"),
     // Unknown without partitions.
     (
         "",

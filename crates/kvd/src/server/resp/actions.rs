@@ -184,6 +184,10 @@ impl<'s> Connection<'s> {
             Action::CommandInfo(names) => docs::info(&mut self.output, names.as_deref()),
             Action::CommandCount => docs::count(&mut self.output),
             Action::CommandDocs(names) => docs::docs(&mut self.output, names.as_deref()),
+            Action::CommandKeys(keys) => {
+                self.output.array(keys.len());
+                keys.iter().for_each(|key| self.output.bulk(key));
+            }
             Action::Help(container) => docs::help(&mut self.output, container),
             Action::Info(sections) => {
                 let inside = self.enter(&door::Request::Figures)?;

@@ -230,7 +230,12 @@ fn cluster(lines: &mut Lines, about: &About<'_>) {
 
 fn keyspace(lines: &mut Lines, about: &About<'_>) {
     let Some(stats) = &about.stats else { return };
-    for (number, totals) in stats.databases.iter().filter(|(_, totals)| totals.keys > 0) {
-        lines.field(&format!("db{number}"), format_args!("keys={},expires={},avg_ttl=0", totals.keys, totals.expires));
+    let others = stats.databases.iter().map(|(number, one)| (*number, one.keys, one.expires));
+    // Database 0 has what the others don't.
+    let first = others.clone().fold((0, stats.keys, stats.expires), |(_, keys, expires), other| {
+        (0, keys.saturating_sub(other.1), expires.saturating_sub(other.2))
+    });
+    for (number, keys, expires) in [first].into_iter().chain(others).filter(|(_, keys, _)| *keys > 0) {
+        lines.field(&format!("db{number}"), format_args!("keys={keys},expires={expires},avg_ttl=0"));
     }
 }

@@ -51,6 +51,9 @@ impl Connection<'_> {
         if let Err(refusal) = self.enter(&door::Request::Control("monitor")) {
             return self.refuse(&refusal);
         }
+        if self.session.shared.node().is_some() {
+            return self.refuse("ERR MONITOR is not available in a store with partitions: no node sees all requests");
+        }
         let (monitors, id) = (&self.session.shared.clients.monitors, self.client.id);
         self.listen().monitor = Some(Monitor(monitors, id));
         monitors.change(|mailboxes| drop(mailboxes.insert(id, self.client.mailbox())));

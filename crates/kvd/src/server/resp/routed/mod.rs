@@ -49,8 +49,6 @@ use crate::server::partitions::{Group, Router};
 const NO_TRACKING: &str =
     "ERR CLIENT TRACKING is not available in a store with partitions; turn the client's cache off";
 
-const NO_MONITOR: &str = "ERR MONITOR is not available in a store with partitions: no node sees all requests";
-
 impl<'s> Connection<'s> {
     fn router(&self) -> &'s Rc<Router> {
         self.session.executor.router()
@@ -162,7 +160,6 @@ impl<'s> Connection<'s> {
             }
             Action::Cluster(asked) => self.tell_layout(asked),
             Action::Tracking(Tracking::On(_)) => Err(NO_TRACKING.into()),
-            Action::Monitor => Err(NO_MONITOR.into()),
             action => match self.act_with_nodes(record, &request, &action).await {
                 Some(answered) => answered,
                 None => Ok(Box::pin(self.act(action, request)).await?),

@@ -44,6 +44,8 @@ impl Connection<'_> {
         let mut place =
             checks.first().map_or(Place::Nowhere, |one| Place::Nowhere.with(partitions, one.key.as_bytes()));
         for (record, request) in queue.queued() {
+            // It may have been queued while the node was loading.
+            places::check_inside(record, "MULTI")?;
             place = place.with_request(partitions, record, &request);
             // Before they run. A bad script is refused in its place among the answers.
             let _ = self.learn_of(record, &request);

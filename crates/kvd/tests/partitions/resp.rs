@@ -1,0 +1,404 @@
+//! Redis clients of a store with partitions. Any node answers for any key as a single server would, what needs several
+//! partitions is whole or refused, and no request fails while replicas and leads move.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use kvd_testkit::{Answer, Nodes, RespConnection, Server, resp_request};
+use kvd_types::Partitions;
+
+const PARTITIONS: u16 = 4;
+
+const INCR: &str = "return redis.call('incr', KEYS[1])";
+
+fn open(server: &Server) -> RespConnection {
+    RespConnection::open(server.resp_address())
+}
+
+/// Each line is a request, ` => `, and how its answer begins. With 4 partitions, b is in 0, c in 1, d in 2 and a in 3.
+#[track_caller]
+fn expect(client: &mut RespConnection, lines: &str) {
+    for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        let (request, begin) = line.split_once(" => ").unwrap();
+        let answer = client.tell(request);
+        assert!(answer.starts_with(begin), "{request}: {answer}");
+    }
+}
+
+/// Sends all at once.
+fn pipeline(client: &mut RespConnection, lines: &[impl AsRef<str>]) -> Vec<String> {
+    let request = |line: &str| resp_request(&line.split(' ').collect::<Vec<_>>());
+    client.send(&lines.iter().flat_map(|line| request(line.as_ref())).collect::<Vec<_>>());
+    lines.iter().map(|_| client.read().to_string()).collect()
+}
+
+fn things(answer: Answer) -> Vec<Answer> {
+    let Answer::Array(things) = answer else { panic!("{answer}") };
+    things
+}
+
+fn text(answer: &Answer) -> String {
+    answer.to_string().trim_matches('"').to_owned()
+}
+
+/// One call of SCAN. Returns the next cursor.
+fn scan(client: &mut RespConnection, cursor: &str, seen: &mut BTreeSet<String>) -> String {
+    let [next, keys] = things(client.ask(&["scan", cursor, "match", "key:*"])).try_into().unwrap();
+    seen.extend(things(keys).iter().map(text));
+    assert!(text(&next).parse::<u64>().unwrap() < 1 << 53, "{next}");
+    text(&next)
+}
+
+fn scan_to_end(client: &mut RespConnection, cursor: &str, seen: &mut BTreeSet<String>) {
+    let mut cursor = scan(client, cursor, seen);
+    while cursor != "0" {
+        cursor = scan(client, &cursor, seen);
+    }
+}
+
+fn fill(client: &mut RespConnection, count: usize) -> BTreeSet<String> {
+    let keys: BTreeSet<_> = (0..count).map(|n| format!("key:{n}")).collect();
+    let sets: Vec<_> = keys.iter().map(|key| format!("set {key} {key}")).collect();
+    assert_eq!(pipeline(client, &sets), vec!["OK"; count]);
+    keys
+}
+
+#[test]
+fn any_node_answers_for_the_whole_store() {
+    // With four nodes each lacks a partition.
+    let nodes = Nodes::start(PARTITIONS, 4);
+    assert_eq!(["b", "c", "d", "a"].map(|key| Partitions::new(PARTITIONS).unwrap().of(key.as_bytes())), [0, 1, 2, 3]);
+    for node in nodes.iter() {
+        for check in [keys, transactions, scripts, walks, long_answers] {
+            let mut client = open(node);
+            expect(&mut client, "flushall => OK");
+            check(&mut client);
+        }
+    }
+    messages(&nodes);
+    endless_script(&nodes);
+    tokens(&nodes);
+}
+
+fn keys(client: &mut RespConnection) {
+    let sent = ["set a 1", "set b 2", "incr a", "nosuch", "get b", "select 1", "get a", "set c 3", "select 0", "get a"];
+    let answers = pipeline(client, &sent);
+    assert!(answers[3].starts_with("(error) ERR unknown command"));
+    assert_eq!(answers[..3].join(" ") + &answers[4..].join(" "), r#"OK OK (integer) 2"2" OK (nil) OK OK "2""#);
+    expect(
+        client,
+        r#"mget a c b a => ["2", (nil), "2", "2"]
+        exists a b c a => (integer) 3
+        touch a b c => (integer) 2
+        mset a 7 b 7 => (error) CROSSSLOT Keys in request don't hash to the same slot: MSET needs
+        mset a 7 b => (error) ERR wrong number
+        del a b => (error) CROSSSLOT
+        rename a b => (error) CROSSSLOT
+        bitop or a b => (error) CROSSSLOT
+        swapdb 0 1 => (error) CROSSSLOT SWAPDB
+        mget a b => ["2", "2"]
+        mset {a}1 x {a}2 xy => OK
+        lcs {a}1 {a}2 => "x"
+        setbit d 7 1 => (integer) 0
+        bitcount d => (integer) 1
+        copy a a db 2 => (integer) 1
+        move b 2 => (integer) 1
+        select 2 => OK
+        dbsize => (integer) 2
+        flushdb => OK
+        select 1 => OK
+        hello 3 => {"server", "redis"
+        mget c d => ["3", (nil)]
+        client tracking on => (error) ERR CLIENT TRACKING is not available
+        monitor => (error) ERR MONITOR is not available
+        readonly => OK
+        get nokey => (nil)
+        set d new => OK
+        get d => "new"
+        cluster keyslot foo => (integer) 12182
+        cluster info => ="txt:cluster_state:ok
+        command getkeys eval_ro x 2 a b c => ["a", "b"]
+        command getkeys mset a 1 b 2 => ["a", "b"]
+        command getkeys ping => (error) ERR The command has no key arguments
+        asking => OK"#,
+    );
+    let info = client.tell("info");
+    assert!(["cluster_enabled:1", "db0:keys=4,", "db1:keys=2,"].iter().all(|line| info.contains(line)), "{info}");
+}
+
+fn transactions(client: &mut RespConnection) {
+    let sent =
+        ["watch a", "multi", "incr a", "ping", "select 1", "set {a}1 x", "incr {a}1", "echo e", "exec", "get {a}1"];
+    let expected = r#"[(integer) 1, PONG, OK, OK, (error) ERR value is not an integer or out of range, "e"]"#;
+    assert_eq!(pipeline(client, &sent)[8..], [expected, "\"x\""]);
+    expect(
+        client,
+        r#"watch c => OK
+        watch d => (error) CROSSSLOT
+        subscribe x => (error) ERR a connection that watches
+        set c 1 => OK
+        multi => OK
+        set c 2 => QUEUED
+        exec => (nil)
+        watch d => OK
+        multi => OK
+        set c 3 => QUEUED
+        exec => (error) CROSSSLOT Keys in request don't hash to the same slot: a transaction needs
+        multi => OK
+        set c 4 => QUEUED
+        dbsize => (error) CROSSSLOT DBSIZE needs all partitions
+        exec => (error) EXECABORT
+        multi => OK
+        exec => []
+        mget c d => ["1", (nil)]"#,
+    );
+}
+
+fn scripts(client: &mut RespConnection) {
+    expect(client, "script flush => OK");
+    let digest = text(&client.ask(&["script", "load", INCR]));
+    let runs = ["a", "b", "c", "d", "a"].map(|key| format!("evalsha {digest} 1 {key}"));
+    assert_eq!(pipeline(client, &runs).join(" "), "(integer) 1 ".repeat(4) + "(integer) 2");
+    expect(
+        client,
+        &format!(
+            r#"script flush => OK
+            evalsha {digest} 1 a => (error) NOSCRIPT
+            eval "{INCR}" 1 a => (integer) 3
+            script exists {digest} => [(integer) 1]
+            multi => OK
+            evalsha {digest} 1 b => QUEUED
+            exec => [(integer) 2]
+            eval "return 1" 2 a b => (error) CROSSSLOT
+            eval "return 1" 0 => (integer) 1
+            script load "return +" => (error) ERR Error compiling
+            eval "redis.call('del', 'a') redis.pcall('del', 'b')" 1 a => (error) CROSSSLOT the script uses the key 'b'
+            eval "redis.call('del', 'a') redis.pcall('keys', '*')" 1 a => (error) CROSSSLOT KEYS needs all partitions
+            eval "redis.call('del', 'a')" 0 => (error) CROSSSLOT the script uses the key 'a'
+            eval "return redis.call('incr', '{{a}}1')" 1 a => (integer) 1
+            mget a b => ["3", "2"]"#
+        ),
+    );
+}
+
+fn walks(client: &mut RespConnection) {
+    expect(client, "randomkey => (nil)\nset d 1 => OK\nrandomkey => \"d\"\nscan 0 => [\"0\", [\"d\"]]");
+    let (keys, mut seen) = (fill(client, 200), BTreeSet::new());
+    scan_to_end(client, "0", &mut seen);
+    assert_eq!(seen, keys);
+    assert_eq!(things(client.ask(&["keys", "key:*"])).iter().map(text).collect::<BTreeSet<_>>(), keys);
+    expect(client, "dbsize => (integer) 201\nscan 255 => (error) ERR invalid cursor\nsave => OK");
+}
+
+/// More than one unit answers, with writes between the reads.
+fn long_answers(client: &mut RespConnection) {
+    let value = vec![b'v'; 400 << 10];
+    for key in [b"a", b"b"] {
+        assert_eq!(client.ask(&[&b"set"[..], key, &value]).to_string(), "OK");
+    }
+    client.send("get a\r\nincr {a}n\r\nget b\r\n".repeat(7).as_bytes());
+    for count in 1..=7 {
+        let expected = [Answer::Bulk(value.clone()), Answer::Integer(count), Answer::Bulk(value.clone())];
+        assert!(expected == [client.read(), client.read(), client.read()], "round {count}");
+    }
+}
+
+fn messages(nodes: &Nodes) {
+    let mut subscribers: Vec<_> = nodes.iter().map(open).collect();
+    for subscriber in &mut subscribers {
+        // Part of a request follows when the connection is handed on.
+        subscriber.send(b"get nokey\r\nsubscribe news\r\npsubscribe __keyevent@0__:*\r\n*1\r\n$4\r\npi");
+        assert_eq!([subscriber.read(), subscriber.read(), subscriber.read()].map(|one| one.to_string())[0], "(nil)");
+        subscriber.send(b"ng\r\n");
+        assert_eq!(subscriber.read().to_string(), r#"["pong", ""]"#);
+    }
+    let mut hear = |expected: &str| subscribers.iter_mut().for_each(|one| assert_eq!(one.read().to_string(), expected));
+    for node in nodes.iter() {
+        expect(
+            &mut open(node),
+            r#"publish news 1 => (integer) 4
+            multi => OK
+            get c => QUEUED
+            publish news 2 => QUEUED
+            exec => [(nil), (integer) 4]
+            eval "redis.call('publish', 'news', 'never') error('no')" 1 d => (error)
+            eval "redis.call('publish', 'news', 3)" 1 d => (nil)
+            pubsub numsub news => ["news", (integer) 4]"#,
+        );
+        (1..=3).for_each(|n| hear(&format!(r#"["message", "news", "{n}"]"#)));
+    }
+    let mut client = open(&nodes[3]);
+    expect(&mut client, "config set notify-keyspace-events EA => OK");
+    expect(&mut client, r#"config get notify-keyspace-events => ["notify-keyspace-events", "AE"]"#);
+    for key in ["a", "b", "c", "d"] {
+        expect(&mut client, &format!("set {key} 1 px 50 => OK"));
+        for event in ["set", "expired"] {
+            hear(&format!(r#"["pmessage", "__keyevent@0__:*", "__keyevent@0__:{event}", "{key}"]"#));
+        }
+    }
+}
+
+/// The nodes lead one partition each, so three of the four scripts run on another node than the one that ends them.
+fn endless_script(nodes: &Nodes) {
+    let (mut client, mut killer) = (open(&nodes[0]), open(&nodes[1]));
+    for key in ["a", "b", "c", "d"] {
+        client.send(&resp_request(&["eval", "while true do end", "1", key]));
+        while killer.tell("script kill") != "OK" {}
+        assert!(client.read().to_string().contains("killed"));
+    }
+}
+
+fn tokens(nodes: &Nodes) {
+    let create = |words: &[&str]| {
+        let mut kvd = nodes[0].launch().command("kvd");
+        let made =
+            kvd.args(["token", "create"]).args(words).arg("--data-dir").arg(nodes[0].data_dir()).output().unwrap();
+        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        String::from_utf8(made.stdout).unwrap().trim().to_owned()
+    };
+    let secret = create(&["app", "--write=a", "--write=b", "--read=c"]);
+    for node in nodes.iter() {
+        expect(
+            &mut open(node),
+            &format!(
+                r#"get a => (error) NOAUTH
+                mget a b => (error) NOAUTH
+                cluster slots => (error) NOAUTH
+                auth {secret} => OK
+                set a 1 => OK
+                set b 1 => OK
+                set c 1 => (error) NOPERM
+                mget a b c => ["1", "1", (nil)]
+                mget a d => (error) NOPERM
+                watch d => (error) NOPERM
+                eval "return redis.call('set', KEYS[1], 1)" 1 c => (error) NOPERM
+                keys * => (error) NOPERM
+                keys a* => ["a"]
+                flushall => (error) NOPERM
+                script flush => (error) NOPERM
+                publish d 1 => (error) NOPERM
+                subscribe d => (error) NOPERM
+                subscribe a => ["subscribe", "a", (integer) 1]"#
+            ),
+        );
+    }
+}
+
+/// Counts in each partition by INCR, by a script and by a transaction, until it is stopped. Returns its rounds.
+fn count(mut client: RespConnection, name: usize, is_over: &AtomicBool) -> usize {
+    let digest = text(&client.ask(&["script", "load", INCR]));
+    let mut rounds = 0;
+    // Relaxed: the flag stands for nothing but itself.
+    while rounds == 0 || !is_over.load(Ordering::Relaxed) {
+        rounds += 1;
+        for tag in ["a", "b", "c", "d"] {
+            let (all, own) = (format!("{{{tag}}}all"), format!("{{{tag}}}{name}"));
+            let sent =
+                format!("incr {all},evalsha {digest} 1 {all},watch {own},multi,incr {own},incr {all},exec,get {own}");
+            let answers = pipeline(&mut client, &sent.split(',').collect::<Vec<_>>());
+            assert!(answers.iter().all(|answer| !answer.contains("(error)")), "{answers:?}");
+            assert_eq!(answers[7], format!("\"{rounds}\""), "{answers:?}");
+        }
+    }
+    rounds
+}
+
+/// Stops the load when a test fails, too.
+struct Over<'a>(&'a AtomicBool);
+
+impl Drop for Over<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed); // no partner, see `count`
+    }
+}
+
+#[test]
+fn no_request_fails_while_nodes_join_and_leads_move() {
+    let (mut nodes, is_over) = (Nodes::start(PARTITIONS, 2), AtomicBool::new(false));
+    let (mut client, mut subscriber, mut listener) = (open(&nodes[1]), open(&nodes[0]), open(&nodes[1]));
+    let (keys, mut seen) = (fill(&mut client, 400), BTreeSet::new());
+    // A walk amid each partition.
+    let cursors: Vec<_> =
+        (0..PARTITIONS).map(|one| (scan(&mut client, &one.to_string(), &mut seen), seen.clone())).collect();
+    expect(&mut client, "config set notify-keyspace-events K$ => OK");
+    expect(&mut subscriber, "subscribe news => [\"subscribe\"");
+    expect(&mut listener, "psubscribe __keyspace@0__:{?}0 => [\"psubscribe\"");
+    let rounds: Vec<usize> = thread::scope(|scope| {
+        let (over, is_over) = (Over(&is_over), &is_over);
+        let load = [0, 1].map(|name| (name, open(&nodes[name])));
+        let load = load.map(|(name, client)| scope.spawn(move || count(client, name, is_over)));
+        nodes.add();
+        nodes.add();
+        nodes.settle();
+        drop(over);
+        load.map(|one| one.join().unwrap()).into()
+    });
+    let all = format!("\"{}\"", 3 * rounds.iter().sum::<usize>());
+    assert_eq!(client.tell("mget {a}all {b}all {c}all {d}all"), format!("[{all}, {all}, {all}, {all}]"));
+    (0..4 * rounds[0]).for_each(|_| assert!(listener.read().to_string().ends_with("\"set\"]")));
+    expect(&mut listener, "ping => [\"pong\"");
+    for (first, (cursor, mut seen)) in (0..).zip(cursors) {
+        scan_to_end(&mut client, &cursor, &mut seen);
+        let is_due = |key: &&String| Partitions::new(PARTITIONS).unwrap().of(key.as_bytes()) >= first;
+        assert_eq!(keys.iter().filter(is_due).find(|key| !seen.contains(*key)), None);
+    }
+
+    // Another node leads the nodes: subscribers have to come back, and others notice nothing.
+    let mut beside = open(&nodes[0]);
+    expect(&mut beside, "watch a => OK");
+    let mut kvcli = nodes[1].launch().command("kvcli");
+    let led = kvcli.args(["--url", &nodes[1].url(), "member", "lead", nodes.peer_address(1)]).output().unwrap();
+    assert!(led.status.success(), "{}", String::from_utf8_lossy(&led.stderr));
+    assert_eq!((subscriber.wait_for_answer(), listener.wait_for_answer()), (None, None));
+    expect(&mut beside, "multi => OK\nincr a => QUEUED\nexec => [(integer) 1]\npublish news 1 => (integer) 0");
+
+    // Two partitions lose their majority, and so do the nodes.
+    let mut client = open(&nodes[3]);
+    nodes[..2].iter_mut().for_each(Server::kill);
+    nodes.until(3, |places| (0..2).all(|node| places["nodes"][node]["answers"] == false));
+    expect(&mut client, "flushall => (error) ERR FLUSHALL has emptied 2 of 4 partitions");
+    let places = nodes.places(3);
+    let has_majority = |one: &usize| {
+        let wanted = places["partitions"][one]["wanted"].as_array().unwrap();
+        (2..4).all(|node| wanted.contains(&places["nodes"][node]["id"]))
+    };
+    let healthy: Vec<_> =
+        (0..4).filter(has_majority).map(|one| format!("incr {}", ["b", "c", "d", "a"][one])).collect();
+    assert_eq!(pipeline(&mut client, &healthy), ["(integer) 1"; 2]);
+}
+
+#[test]
+fn a_node_that_redirects_answers_as_one_of_redis_cluster() {
+    let nodes = Nodes::start_with(PARTITIONS, 2, &["--set", "cluster.redirect=true"]);
+    let mut clients: Vec<_> = nodes.iter().map(open).collect();
+    // Until the first node has heard what the second one knows.
+    let mut slots = Vec::new();
+    while slots.is_empty() || slots != things(clients[0].ask(&["cluster", "slots"])) {
+        slots = things(clients[1].ask(&["cluster", "slots"]));
+    }
+    for (key, range) in ["b", "c", "d", "a"].into_iter().zip(slots) {
+        let Answer::Integer(port) = things(things(range).remove(2))[1] else { panic!("no port") };
+        let leader = nodes.iter().position(|node| i64::from(node.resp_address().port()) == port).unwrap();
+        let moved = format!("(error) MOVED {} 127.0.0.1:{port}", kvd_types::slot(key.as_bytes()));
+        expect(&mut clients[leader], &format!("set {key} 1 => OK"));
+        let lines = format!("get {key} => {moved}\nmulti => OK\ndel {key} => QUEUED\nexec => {moved}");
+        expect(&mut clients[1 - leader], &lines);
+    }
+    for client in &mut clients {
+        expect(client, "dbsize => (integer) 2\nexists a b c d => (integer) 4");
+        assert_eq!(things(client.ask(&["keys", "*"])).len(), 2);
+        assert_eq!(things(things(client.ask(&["scan", "0"])).remove(1)).len(), 2);
+        let (id, lines) = (text(&client.ask(&["cluster", "myid"])), text(&client.ask(&["cluster", "nodes"])));
+        assert!(lines.split("\\n").any(|line| line.starts_with(&id) && line.contains("myself,master")), "{lines}");
+        assert_eq!(things(client.ask(&["cluster", "shards"])).len(), 2);
+    }
+}
+
+#[test]
+fn a_store_without_partitions_is_no_redis_cluster() {
+    let server = Server::start();
+    let mut client = open(&server);
+    expect(&mut client, "cluster slots => (error) ERR unknown command 'cluster'\nmset a 1 b 2 => OK");
+    assert!(client.tell("info").contains("cluster_enabled:0") && client.tell("hello").contains("standalone"));
+}
