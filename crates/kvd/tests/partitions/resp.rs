@@ -258,6 +258,8 @@ fn tokens(nodes: &Nodes) {
         String::from_utf8(made.stdout).unwrap().trim().to_owned()
     };
     let secret = create(&["app", "--write=a", "--write=b", "--read=c"]);
+    // Until each node has heard of it.
+    nodes.iter().for_each(|node| while open(node).tell("ping") == "PONG" {});
     for node in nodes.iter() {
         expect(
             &mut open(node),
@@ -332,7 +334,8 @@ fn no_request_fails_while_nodes_join_and_leads_move() {
         nodes.add();
         nodes.settle();
         drop(over);
-        load.map(|one| one.join().unwrap()).into()
+        let logs = || nodes.iter().map(Server::log).collect::<Vec<_>>().join("\n");
+        load.map(|one| one.join().unwrap_or_else(|_| panic!("{}", logs()))).into()
     });
     let all = format!("\"{}\"", 3 * rounds.iter().sum::<usize>());
     assert_eq!(client.tell("mget {a}all {b}all {c}all {d}all"), format!("[{all}, {all}, {all}, {all}]"));

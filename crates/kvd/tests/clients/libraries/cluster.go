@@ -1,25 +1,37 @@
-// go-redis for cluster.py: a port, and the keys that it sets to their names.
+// go-redis for cluster.py: a port, and the keys that it sets to their names. Without them it prints its version.
 package main
 
 import (
+	"context"
+	"fmt"
 	"log"
 	"os"
 
-	redis "gopkg.in/redis.v5"
+	"github.com/redis/go-redis/v9"
 )
 
 func main() {
-	client, keys := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{"127.0.0.1:" + os.Args[1]}}), os.Args[2:]
+	if len(os.Args) == 1 {
+		fmt.Print(redis.Version())
+		return
+	}
+	client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{"127.0.0.1:" + os.Args[1]}})
+	ctx, keys := context.Background(), os.Args[2:]
 	for _, key := range keys {
-		if err := client.Set(key, key, 0).Err(); err != nil {
+		if err := client.Set(ctx, key, key, 0).Err(); err != nil {
 			log.Fatal(err)
 		}
-		if value, err := client.Get(key).Result(); value != key {
+		if value, err := client.Get(ctx, key).Result(); value != key {
 			log.Fatal(value, err)
 		}
 	}
 	counter := "{" + keys[0] + "}:count"
-	if count, err := client.Eval("return redis.call('incr', KEYS[1])", []string{counter}).Result(); count != int64(1) {
+	if count, err := redis.NewScript("return redis.call('incr', KEYS[1])").Run(ctx, client, []string{counter}).Int(); count != 1 {
+		log.Fatal(count, err)
+	}
+	transaction := client.TxPipeline()
+	count := transaction.Incr(ctx, counter)
+	if _, err := transaction.Exec(ctx); count.Val() != 2 {
 		log.Fatal(count, err)
 	}
 }

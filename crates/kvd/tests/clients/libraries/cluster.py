@@ -73,12 +73,20 @@ def requests(port):
     return int(cli(port, "info", "stats").split("total_commands_processed:")[1].split()[0])
 
 
-def clients(work):
+def go_redis(work, gopath):
+    """Yields the version of go-redis and its program, if the sources are there. Older Debians have only version 5."""
+    if not any(Path(root, "src/github.com/redis/go-redis/v9").exists() for root in gopath.split(":")):
+        print("!! NOT TESTED HERE: go-redis. --gopath has no src/github.com/redis/go-redis/v9", file=sys.stderr)
+        return
+    install.debian("golang-go", "go", "version")
+    environment = {**os.environ, "GO111MODULE": "off", "GOPATH": gopath, "GOCACHE": str(work / "go-cache")}
+    output("go", "build", "-o", work / "cluster-go", HERE / "cluster.go", env=environment)
+    yield output(work / "cluster-go"), work / "cluster-go"
+
+
+def clients(work, gopath):
     """Each client's name, and a function that has it set these keys to their names, by way of this port."""
     python, node = install.python(work), install.node(work)
-    install.debian("golang-go golang-gopkg-redis.v5-dev", "test", "-d", "/usr/share/gocode/src/gopkg.in/redis.v5")
-    go = {**os.environ, "GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOCACHE": str(work / "go-cache")}
-    output("go", "build", "-o", work / "cluster-go", HERE / "cluster.go", env=go)
 
     def program(*command):
         return lambda port, keys: output(*command, str(port), *keys, timeout=60)
@@ -87,13 +95,12 @@ def clients(work):
         output("redis-cli", "-c", "-p", str(port), input="".join(f"set {key} {key}\n" for key in keys))
 
     redis_py, ioredis = f"redis-py {install.python_version('redis')}", f"ioredis {install.node_version('ioredis')}"
-    go_redis = output("dpkg-query", "--show", "--showformat=${Version}", "golang-gopkg-redis.v5-dev")
     return {
         " ".join(output("redis-cli", "--version").split()[:2]) + " -c": redis_cli,
         f"{redis_py} RedisCluster": program(python, "-B", HERE / "cluster_redis_py.py", "cluster"),
         f"{ioredis} Cluster": program("node", node / "cluster.mjs", "ioredis"),
         f"node-redis {install.node_version('redis')} createCluster": program("node", node / "cluster.mjs", "node-redis"),
-        f"go-redis {go_redis} ClusterClient": program(work / "cluster-go"),
+        **{f"go-redis {version} ClusterClient": program(built) for version, built in go_redis(work, gopath)},
         f"{redis_py} plain": program(python, "-B", HERE / "cluster_redis_py.py", "plain"),
         f"{ioredis} plain": program("node", node / "cluster.mjs", "plain"),
     }
@@ -113,9 +120,10 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin-dir", type=Path, required=True, help="where kvd and kvcli are")
     parser.add_argument("--work", type=Path, required=True, help="where the clients are installed")
+    parser.add_argument("--gopath", default="/usr/share/gocode", help="a GOPATH with go-redis 9 and what it imports")
     arguments = parser.parse_args()
     os.environ["KVD_CONFIG"] = os.devnull
-    all_clients, is_good = clients(arguments.work.resolve()), True
+    all_clients, is_good = clients(arguments.work.resolve(), arguments.gopath), True
     for redirect in [False, True]:
         with nodes(arguments.bin_dir.resolve(), redirect) as ports:
             ways = [(seed, leader, keys_of(leader)) for seed, leader in itertools.pairwise(ports + ports[:1])]
