@@ -152,3 +152,13 @@ impl DerefMut for Nodes {
         &mut self.servers
     }
 }
+
+impl Drop for Nodes {
+    /// The logs go with the servers, and only they tell an election from a hand-over.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            // A test that fails already has no better place for this error.
+            let _ = self.servers.iter().try_for_each(|server| writeln!(io::stderr(), "{}", server.log()));
+        }
+    }
+}

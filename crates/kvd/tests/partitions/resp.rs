@@ -2,10 +2,11 @@
 //! partitions is whole or refused, and no request fails while replicas and leads move.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::{fs, thread};
 
-use kvd_testkit::{Answer, Nodes, RespConnection, Server, resp_request};
+use kvd_testkit::{Answer, Launch, Nodes, RespConnection, Server, resp_request};
 use kvd_types::Partitions;
 
 const PARTITIONS: u16 = 4;
@@ -78,7 +79,6 @@ fn any_node_answers_for_the_whole_store() {
     }
     messages(&nodes);
     endless_script(&nodes);
-    tokens(&nodes);
 }
 
 fn keys(client: &mut RespConnection) {
@@ -249,17 +249,21 @@ fn endless_script(nodes: &Nodes) {
     }
 }
 
-fn tokens(nodes: &Nodes) {
-    let create = |words: &[&str]| {
-        let mut kvd = nodes[0].launch().command("kvd");
-        let made =
-            kvd.args(["token", "create"]).args(words).arg("--data-dir").arg(nodes[0].data_dir()).output().unwrap();
+#[test]
+fn a_token_has_its_rights_in_each_partition() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, tokens) = (dir.path().join("kvd.toml"), dir.path().join("tokens.toml"));
+    fs::write(&config, format!("security.tokens = '{}'", tokens.display())).unwrap();
+    let create = |words: &[&str], data_dir: &Path| {
+        let mut kvd = Launch::default().command("kvd");
+        kvd.args(["token", "create"]).args(words).arg("--config").arg(&config).arg("--data-dir").arg(data_dir);
+        let made = kvd.output().unwrap();
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         String::from_utf8(made.stdout).unwrap().trim().to_owned()
     };
-    let secret = create(&["app", "--write=a", "--write=b", "--read=c"]);
-    // Until each node has heard of it.
-    nodes.iter().for_each(|node| while open(node).tell("ping") == "PONG" {});
+    create(&["ops", "--admin"], &dir.path().join("unused"));
+    let nodes = Nodes::start_with(PARTITIONS, 2, &["--config", config.to_str().unwrap()]);
+    let secret = create(&["app", "--write=a", "--write=b", "--read=c"], &nodes[0].data_dir());
     for node in nodes.iter() {
         expect(
             &mut open(node),
@@ -334,8 +338,7 @@ fn no_request_fails_while_nodes_join_and_leads_move() {
         nodes.add();
         nodes.settle();
         drop(over);
-        let logs = || nodes.iter().map(Server::log).collect::<Vec<_>>().join("\n");
-        load.map(|one| one.join().unwrap_or_else(|_| panic!("{}", logs()))).into()
+        load.map(|one| one.join().unwrap()).into()
     });
     let all = format!("\"{}\"", 3 * rounds.iter().sum::<usize>());
     assert_eq!(client.tell("mget {a}all {b}all {c}all {d}all"), format!("[{all}, {all}, {all}, {all}]"));
