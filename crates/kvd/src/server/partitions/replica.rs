@@ -21,6 +21,7 @@ use super::work::Needs;
 use crate::server::clock::Clock;
 use crate::server::member::{self, Member};
 use crate::server::shared::Shared;
+use crate::server::snapshots::Asked;
 use crate::server::store::{Loaded, Opened};
 use crate::server::threads::Threads;
 
@@ -96,6 +97,10 @@ impl Replica {
 
     pub(in crate::server) fn engine(&self) -> &Engine {
         &self.shared.inside.opened().engine
+    }
+
+    pub(in crate::server) fn snapshots(&self) -> &Asked {
+        &self.shared.inside.snapshots
     }
 
     pub(in crate::server) fn member(&self) -> &Member {

@@ -223,7 +223,7 @@ impl<'s> Connection<'s> {
             Action::BgSave => {
                 self.saving()?.ask();
                 for replica in shared.node().map(|node| node.replicas()).unwrap_or_default() {
-                    replica.shared.inside.snapshots.ask();
+                    replica.snapshots().ask();
                 }
                 self.output.simple("Background saving started");
             }
@@ -369,7 +369,7 @@ impl<'s> Connection<'s> {
         self.send().await?;
         let mut made = snapshots.made(snapshots.ask()).await;
         for replica in self.session.shared.node().map(|node| node.replicas()).unwrap_or_default() {
-            let snapshots = &replica.shared.inside.snapshots;
+            let snapshots = replica.snapshots();
             let of_replica = snapshots.made(snapshots.ask()).await;
             made = made.and(of_replica.map_err(|reason| format!("partition {}: {reason}", replica.number)));
         }

@@ -69,7 +69,7 @@ pub(super) fn mode(shared: &Shared) -> &'static str {
 /// of its replicas.
 pub(super) fn snapshots(inside: &Inside) -> (Outcome, bool) {
     let replicas = inside.node().map(|node| node.replicas()).unwrap_or_default();
-    let all = replicas.iter().map(|replica| &replica.shared.inside.snapshots);
+    let all = replicas.iter().map(|replica| replica.snapshots());
     let last = all.clone().map(Asked::last).min_by_key(|last| (last.failure.is_none(), last.made_ms));
     (last.unwrap_or_else(|| inside.snapshots.last()), all.chain([&inside.snapshots]).any(Asked::is_under_way))
 }

@@ -106,11 +106,11 @@ impl Work for NextChanges {
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Changes> {
-        let (engine, mut changes) = (sessions.shared.inside.loaded()?, Vec::new());
+        let member = sessions.shared.member()?;
+        let (engine, mut changes) = (member.cluster().engine(), Vec::new());
         let Some(mut place) = self.0 else {
             return Some(Changes { place: engine.revision().0, changes: Some(changes) });
         };
-        let member = sessions.shared.member()?;
         let next = timeout(POLL_TIMEOUT, async {
             while engine.revision().0 < place {
                 member.shows(Revision(place)).await;
