@@ -40,6 +40,9 @@ impl State {
     }
 }
 
+/// A name, and of a folder a key that lies in it.
+pub(crate) type Name = (Box<[u8]>, Option<Box<[u8]>>);
+
 /// Names that follow a place, each with the key that it stands for.
 pub(crate) struct Names {
     /// Of a folder the key is one that lies in it: as long as that is there, the folder is. An item is its own.
@@ -80,6 +83,20 @@ impl Names {
         let (name, within) = self.found.pop_first()?;
         self.bytes -= cost(&name, within.as_deref());
         Some(Key::new(name.into_vec()).expect("the begin of a key is one").in_database(database))
+    }
+
+    /// Puts names back that were taken out.
+    pub(crate) fn put_back(&mut self, taken: Vec<Name>) {
+        self.bytes += taken.iter().map(|(name, within)| cost(name, within.as_deref())).sum::<usize>();
+        self.found.extend(taken);
+    }
+
+    /// Leaves those that come after `place`.
+    fn pass(&mut self, place: &[u8]) {
+        while let Some(first) = self.found.first_entry().filter(|first| **first.key() <= *place) {
+            let (name, within) = first.remove_entry();
+            self.bytes -= cost(&name, within.as_deref());
+        }
     }
 
     /// They are of no use any more: what follows is to be found anew.
@@ -162,10 +179,11 @@ struct Remainder {
 }
 
 impl Remainder {
-    /// Whether this is what `list` goes on with.
-    fn is_of(&self, list: &ListSorted<'_>, state: State) -> bool {
+    /// Whether this is what `list` goes on with: at its place, or with `may_pass` anywhere behind that.
+    fn is_of(&self, list: &ListSorted<'_>, state: State, may_pass: bool) -> bool {
+        let fits = |after: &[u8]| *self.after == *after || may_pass && *self.after < *after;
         self.state == state
-            && list.after.as_ref().is_some_and(|after| *self.after == *after.as_bytes())
+            && list.after.as_ref().is_some_and(|after| fits(after.as_bytes()))
             && self.prefix == list.prefix
             && self.delimiter.as_deref() == list.delimiter.as_ref().map(|delimiter| delimiter.as_bytes())
     }
@@ -179,11 +197,14 @@ impl Remainders {
 
     /// The names that a list goes on with, if they are still there. Whoever asks for the same page again finds none, and so is
     /// shown what came meanwhile.
-    pub(crate) fn take(&self, list: &ListSorted<'_>, state: State) -> Option<Names> {
+    pub(crate) fn take(&self, list: &ListSorted<'_>, state: State, may_pass: bool) -> Option<Names> {
         let number = list.rest?;
         let mut kept = lock(&self.kept);
-        kept.lists.get(&number).filter(|remainder| remainder.is_of(list, state))?;
-        kept.lists.remove(&number).map(|remainder| remainder.names)
+        kept.lists.get(&number).filter(|remainder| remainder.is_of(list, state, may_pass))?;
+        let mut names = kept.lists.remove(&number)?.names;
+        drop(kept);
+        names.pass(list.after.as_ref()?.as_bytes());
+        Some(names)
     }
 
     /// Keeps names for the page that comes `after` this place. Returns their number.

@@ -14,7 +14,7 @@ use crate::index::{At, Hashed, Index, SHARED_BYTES};
 use crate::names::{self, PAGE_BYTES_MAX};
 use crate::pinned::Pinned;
 use crate::read::{BATCH_KEYS, ReadPoint, get_in};
-use crate::remainders::{Names, State};
+use crate::remainders::{Name, Names, State};
 use crate::store::{Engine, Store, Worker};
 
 /// The page that comes next, as of one revision.
@@ -40,9 +40,10 @@ fn page(
     pinned: &Pinned,
     state: State,
 ) -> Result<SortedPage, Error> {
-    let mut filling = Filling { list, page: SortedPage::default(), bytes: 0, gone: None };
+    let shown = worker.keeps_shown.then(Vec::new);
+    let mut filling = Filling { list, page: SortedPage::default(), bytes: 0, gone: None, shown };
     filling.page.revision = pinned.revision;
-    let mut names = store.remainders.take(list, state);
+    let mut names = store.remainders.take(list, state, worker.keeps_shown);
     loop {
         let mut next = match names.take() {
             Some(names) if !names.are_used_up() => names,
@@ -51,6 +52,12 @@ fn page(
         let is_full = filling.fill(store, worker, &mut next, pinned);
         // After the read: a version that had to go meanwhile must not look like a key that is missing.
         pinned.check()?;
+        if let Some(shown) = filling.shown.take_if(|_| is_full || next.are_last()) {
+            next.put_back(shown);
+            let rest = store.remainders.keep(list, list.after.as_ref().map_or(&[], Key::as_bytes), state, next);
+            let after = last(&filling.page).filter(|_| is_full).cloned();
+            return Ok(SortedPage { after, rest: Some(rest), ..filling.page });
+        }
         if is_full {
             let after = last(&filling.page).expect("a full page has an item").clone();
             let rest = store.remainders.keep(list, after.as_bytes(), state, next);
@@ -76,6 +83,8 @@ struct Filling<'l> {
     bytes: usize,
     /// The last name whose key has gone.
     gone: Option<Key<'static>>,
+    /// The names of the page, where they are kept too.
+    shown: Option<Vec<Name>>,
 }
 
 impl Filling<'_> {
@@ -108,6 +117,9 @@ impl Filling<'_> {
                 return true;
             }
             self.bytes += cost;
+            if let Some(shown) = &mut self.shown {
+                shown.push((name.into(), is_folder.then(|| key.into())));
+            }
             let entry = (!is_folder).then(|| found.entry());
             drop(guard);
             match (names.take_first(index.database), entry) {

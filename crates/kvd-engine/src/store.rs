@@ -95,6 +95,8 @@ pub struct Worker {
     pub(crate) is_applying: bool,
     /// Whether someone waits for its walks over all keys; none where that is not to be asked.
     pub(crate) awaited: Option<Awaited>,
+    /// Its sorted lists keep the names of the page too.
+    pub(crate) keeps_shown: bool,
     /// While this is set, a commit is refused with a conflict if one of these databases was changed after this revision.
     pub(crate) unchanged: Option<(Databases, Revision)>,
 }
@@ -127,6 +129,12 @@ impl Worker {
     /// is answered, so that no write of it can have them.
     pub fn set_request_bytes(&mut self, bytes: usize) {
         self.request_bytes = bytes as u64;
+    }
+
+    /// From now on a sorted list of this worker can go on with its `rest` after any name of the page, not only after the last.
+    /// Whoever merges the pages of several stores shows only a part of each.
+    pub fn keep_shown_names(&mut self) {
+        self.keeps_shown = true;
     }
 
     /// From now on this worker's walks over all keys end with [`Error::Abandoned`] soon after the waiter has gone.
@@ -209,6 +217,7 @@ impl Engine {
             request_bytes,
             is_applying,
             awaited,
+            keeps_shown: false,
             unchanged: None,
         }
     }
