@@ -1,6 +1,9 @@
 //! `kvd`, the server's binary: from the command that was typed to the part that carries it out, and from its outcome to
 //! the exit status. Everything else is in the modules.
 
+// The future of work that has other work done is nested deeper than the compiler expects.
+#![recursion_limit = "256"]
+
 mod advice;
 mod cert;
 mod cluster;

@@ -75,6 +75,7 @@ codes! {
     BAD_CONFIGURATION = "bad-configuration" UNPROCESSABLE_ENTITY "Bad configuration";
     SCAN_IN_TRANSACTION = "scan-in-transaction" UNPROCESSABLE_ENTITY "Scan in a transaction";
     NOT_IN_TRANSACTION = "not-in-transaction" UNPROCESSABLE_ENTITY "Not in a transaction";
+    CROSS_PARTITION = "cross-partition" UNPROCESSABLE_ENTITY "Keys of several partitions";
     TOO_MANY_TRANSACTIONS = "too-many-transactions" TOO_MANY_REQUESTS "Too many transactions" retryable;
     INTERNAL = "internal" INTERNAL_SERVER_ERROR "Internal error";
     NOT_IMPLEMENTED = "not-implemented" NOT_IMPLEMENTED "Not implemented";

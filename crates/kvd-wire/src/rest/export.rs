@@ -101,7 +101,17 @@ impl ExportText {
 
     /// Writes a key and what it holds; `now` says what the system clock does.
     pub fn item(&mut self, item: PageItem, now: Now, to: &mut Vec<u8>) {
-        self.push(encode_item(self.format, item.key, item.entry, now), to);
+        self.add(ExportText::record(self.format, item, now), to);
+    }
+
+    /// The record of an item, for [`add`](ExportText::add).
+    pub fn record(format: Format, item: PageItem, now: Now) -> Vec<u8> {
+        encode_item(format, item.key, item.entry, now)
+    }
+
+    /// Writes the record of an item.
+    pub fn add(&mut self, record: Vec<u8>, to: &mut Vec<u8>) {
+        self.push(record, to);
         self.items += 1;
     }
 

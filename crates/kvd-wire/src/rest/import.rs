@@ -10,7 +10,7 @@ use http::HeaderMap;
 use kvd_types::{Condition, Database, Set, Ttl};
 use memchr::memchr;
 
-use super::body::{Format, Record, decode_begin_record, decode_record, item_end, items_of_end};
+use super::body::{Format, Record, decode_begin_record, decode_record, encode_set, item_end, items_of_end};
 use super::code::{BAD_QUERY, INCOMPLETE_FILE, INVALID_ITEM, MALFORMED_BODY};
 use super::negotiate;
 use super::problem::Problem;
@@ -84,6 +84,22 @@ pub fn items_at_end(format: Format, last: &[u8]) -> Option<u64> {
             items_of_end(format, line)
         }
         Format::Cbor => (0..last.len()).rev().find_map(|from| items_of_end(format, &last[from..])),
+    }
+}
+
+/// An item of a file on its way to the node that sets it.
+pub fn pack(set: &Set<'_>) -> Vec<u8> {
+    encode_set(set)
+}
+
+/// Reads what [`pack`] has written.
+///
+/// # Errors
+/// It is something else.
+pub fn unpack(packed: &[u8]) -> Result<Set<'_>, Problem> {
+    match decode_record(Format::Cbor, packed, 0, Ttl::Default)? {
+        Record::Item(set) => Ok(set),
+        Record::End(_) => Err(Problem::internal()),
     }
 }
 

@@ -20,6 +20,7 @@ mod negotiate;
 mod one_key;
 pub mod openapi;
 pub mod origin;
+pub mod partitions;
 pub mod path;
 pub mod plain_get;
 pub mod problem;

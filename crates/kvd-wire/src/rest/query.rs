@@ -342,7 +342,7 @@ fn parse_sorted_cursor(text: &[u8]) -> Result<(Key<'static>, Option<u64>), Probl
     Ok((after.ok_or_else(bad_cursor)?, rest))
 }
 
-fn bad_cursor() -> Problem {
+pub(super) fn bad_cursor() -> Problem {
     Problem::new(BAD_CURSOR, "`cursor` is not one that this server gave for such a list; send it as it came")
 }
 

@@ -2,17 +2,20 @@
 //! Reads no body: what needs one waits as [`Put`], [`Batch`], [`Rollback`] or [`Begin`] until the session has it.
 
 mod about;
+mod scope;
+mod waiting;
 
-use bytes::Bytes;
 use http::{HeaderMap, Method, Uri};
-use kvd_types::{Command, Condition, ContentType, Database, Delete, Key, Limit, Limits, Set, Ttl};
+use kvd_types::{Command, Condition, ContentType, Database, Delete, Key, Limit, Limits, Ttl};
 
 pub(super) use about::{
     cluster, create_tokens, healthz, info, lead, metrics, openapi, partitions, readyz, reload, remove, revoke_token,
     snapshot, stats, tokens, whoami,
 };
+pub use scope::{is_about_keys, is_local, is_open};
+pub use waiting::{Batch, Begin, Put};
 
-use super::body::{self, Bounds, Format, Verb};
+use super::body::{Bounds, Format, Verb};
 use super::code::{BAD_HEADER, BAD_KEY, BAD_QUERY, NO_SUCH_ROUTE, NOT_IMPLEMENTED, UNSUPPORTED};
 use super::condition::{self, if_range_tag};
 use super::database::Selection;
@@ -30,7 +33,7 @@ use super::reads;
 use super::response::{self, Answer, Returning};
 use super::route_path::Named;
 use super::routes::{self, Body, Route};
-use super::transaction::{Mode, TransactionId};
+use super::transaction::TransactionId;
 use super::watch::Watch;
 
 /// A request whose body, if it has one, is still to be read.
@@ -135,65 +138,6 @@ impl Operation<'_> {
     }
 }
 
-/// A set of one key that waits for its value.
-#[derive(Debug)]
-pub struct Put<'a> {
-    key: Key<'a>,
-    content_type: Option<ContentType>,
-    ttl: Ttl,
-    condition: Condition,
-    returning: Option<Returning>,
-}
-
-impl<'a> Put<'a> {
-    /// The command, now that the value is there.
-    pub fn command(self, value: Bytes) -> Command<'a> {
-        let Put { key, content_type, ttl, condition, returning } = self;
-        one_key::set_of(Set { key, value, content_type, ttl, condition }, returning)
-    }
-}
-
-/// A transaction that is to be opened, and waits for its mode.
-#[derive(Debug)]
-pub struct Begin {
-    /// The only database that its requests may name; none for any.
-    pub database: Option<Database>,
-    format: Format,
-}
-
-impl Begin {
-    /// The mode in `body`.
-    ///
-    /// # Errors
-    /// 400 when it is not JSON or CBOR at all, 422 when it names no mode.
-    pub fn mode(&self, body: &[u8]) -> Result<Mode, Problem> {
-        body::decode_begin(self.format, body)
-    }
-}
-
-/// A batch that waits for its body.
-#[derive(Debug)]
-pub struct Batch {
-    verb: Verb,
-    format: Format,
-    bounds: Bounds,
-    database: Database,
-}
-
-impl Batch {
-    /// The command in `body`; keys are borrowed from it. `answer` learns which array the items came in, so that an error can
-    /// point at them.
-    ///
-    /// # Errors
-    /// 400 when it is not JSON or CBOR at all, 422 when it is no such batch, 413 when it has too many items.
-    pub fn command<'b>(&self, body: &'b [u8], answer: &mut Answer) -> Result<Command<'b>, Problem> {
-        let (mut command, array) = body::decode_request(self.verb, self.format, body, self.bounds)?;
-        command.select(self.database);
-        answer.array = array;
-        Ok(command)
-    }
-}
-
 /// A request on its way to its route's function.
 pub(super) struct Asked<'a, 'h> {
     method: &'h Method,
@@ -204,18 +148,8 @@ pub(super) struct Asked<'a, 'h> {
     selection: Option<Selection>,
     answer: Answer,
     limits: &'h Limits,
-}
-
-/// Whether a request is answered to clients that are not known, too: whether there is a server, and what can be asked of it.
-pub fn is_open(method: &Method, uri: &Uri) -> bool {
-    let record = Route::find(uri.path()).and_then(|(route, _)| route.record(method));
-    record.map_or(method == Method::OPTIONS, |record| record.is_open)
-}
-
-/// Whether a request is about the server that it was sent to: no other member of a cluster can answer it.
-pub fn is_local(method: &Method, uri: &Uri) -> bool {
-    let record = Route::find(uri.path()).and_then(|(route, _)| route.record(method));
-    record.is_none_or(|record| record.is_local)
+    /// The store has partitions.
+    is_routed: bool,
 }
 
 /// Reads a request's head. `limits` bound the reading of a batch later; those on keys and values are for the store to hold.
@@ -227,6 +161,21 @@ pub fn parse<'a>(
     uri: &'a Uri,
     headers: &'a HeaderMap,
     limits: &Limits,
+) -> Result<Request<'a>, Problem> {
+    parse_for(method, uri, headers, limits, false)
+}
+
+/// The same, where the store may have partitions. If `is_routed`, `Last-Event-ID` and the cursor of a list outside of
+/// transactions are left for `partitions` to read.
+///
+/// # Errors
+/// As [`parse`].
+pub fn parse_for<'a>(
+    method: &Method,
+    uri: &'a Uri,
+    headers: &'a HeaderMap,
+    limits: &Limits,
+    is_routed: bool,
 ) -> Result<Request<'a>, Problem> {
     if !routes::is_known(method) {
         return Err(Problem::new(
@@ -280,7 +229,7 @@ pub fn parse<'a>(
     let is_read = record.is_read && transaction.is_none();
     let answer = Answer { head: *method == Method::HEAD, is_read, reads, ..Answer::default() };
     let selection = query.take_selection(record.db)?;
-    let mut asked = Asked { method, named, head, headers, query, selection, answer, limits };
+    let mut asked = Asked { method, named, head, headers, query, selection, answer, limits, is_routed };
     let operation = (record.read)(&mut asked)?;
     asked.query.finish()?;
     if transaction.is_some() && matches!(operation, Operation::Run(Command::GetAt { .. })) {
@@ -411,6 +360,9 @@ pub(super) fn transact<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
 pub(super) fn list<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     asked.answers_message(Format::Json)?;
     asked.answer.base64 = asked.query.take_base64()?;
+    if asked.is_routed && asked.head.transaction.is_none() {
+        asked.query.take("cursor");
+    }
     let list = asked.query.take_list()?;
     asked.run(list)
 }
@@ -478,7 +430,8 @@ pub(super) fn abort<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
 }
 
 pub(super) fn watch<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
-    Watch::read(asked.database(), &mut asked.query, asked.headers).map(Operation::Watch)
+    let watch = Watch::read(asked.database(), &mut asked.query, asked.headers)?;
+    Ok(Operation::Watch(if asked.is_routed { watch } else { watch.resumed(asked.headers)? }))
 }
 
 pub(super) fn export<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {

@@ -421,7 +421,7 @@ impl Answer {
     }
 
     /// Takes the body out of an answer to HEAD and says how long it was.
-    fn finish(&self, mut response: Response<Bytes>) -> Response<Bytes> {
+    pub(super) fn finish(&self, mut response: Response<Bytes>) -> Response<Bytes> {
         if self.head {
             let body = std::mem::take(response.body_mut());
             response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(body.len()));

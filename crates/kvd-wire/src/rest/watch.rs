@@ -5,6 +5,7 @@
 //! The HTML standard, section 9.2 "Server-sent events": lines of fields, ended by an empty line; an `id` without data moves a
 //! client's place and is no event.
 
+use std::fmt::Display;
 use std::io::Write;
 
 use base64::display::Base64Display;
@@ -109,10 +110,13 @@ impl<'a> Watch<'a> {
             (Some(_), Some(_)) => return Err(Problem::new(BAD_QUERY, "`key` and `prefix` exclude each other")),
         };
         let base64 = query.take_base64()?;
-        let from = query.take_revision("from")?;
-        // Who comes back asks the same URL again, and says how far it had come.
-        let from = last_event_id(headers)?.map(|seen| Revision(seen.0.saturating_add(1))).or(from);
-        Ok(Watch { filter, from, base64 })
+        Ok(Watch { filter, from: query.take_revision("from")?, base64 })
+    }
+
+    /// Who comes back asks the same URL again, and says how far it had come.
+    pub(super) fn resumed(self, headers: &HeaderMap) -> Result<Watch<'a>, Problem> {
+        let from = last_event_id(headers)?.map(|seen| Revision(seen.0.saturating_add(1))).or(self.from);
+        Ok(Watch { from, ..self })
     }
 }
 
@@ -150,7 +154,7 @@ pub fn head(epoch: Epoch, place: Revision) -> Response<()> {
 }
 
 /// A comment, and the place: who comes back with it goes on after the commit `place`.
-pub fn write_place(comment: &str, place: Revision, to: &mut Vec<u8>) {
+pub fn write_place(comment: &str, place: impl Display, to: &mut Vec<u8>) {
     write(to, format_args!(": {comment}\nid: {place}\n\n"));
 }
 
@@ -161,12 +165,31 @@ pub fn write_lagged(lagged: WatchLagged, to: &mut Vec<u8>) {
     to.extend_from_slice(b"\n\n");
 }
 
+/// The same where one partition was too fast. Who comes back with the event's `id` goes on behind the gap.
+pub fn write_lagged_in(
+    partition: u16,
+    WatchLagged { revision, oldest }: WatchLagged,
+    id: impl Display,
+    to: &mut Vec<u8>,
+) {
+    let data = format_args!("{{\"partition\":{partition},\"revision\":{revision},\"oldest\":{oldest}}}");
+    write(to, format_args!("id: {id}\nevent: lagged\ndata: {data}\n\n"));
+}
+
+/// An event that was written by [`CommitText::in_partition`], with its `id`.
+pub fn write_event(id: impl Display, event: &[u8], to: &mut Vec<u8>) {
+    write(to, format_args!("id: {id}\n"));
+    to.extend_from_slice(event);
+}
+
 /// One commit on its way to becoming an event.
 #[derive(Clone, Debug)]
 pub struct CommitText {
     /// The commit's.
     etag: Etag,
     base64: bool,
+    /// In a store with partitions.
+    partition: Option<u16>,
     /// Something was written: there is an event to end.
     has_begun: bool,
     /// The value that is being written.
@@ -195,7 +218,13 @@ enum Spelling {
 impl CommitText {
     /// A commit of which nothing is written yet; with `base64` values are never written as text.
     pub fn new(etag: Etag, base64: bool) -> CommitText {
-        CommitText { etag, base64, has_begun: false, value: None }
+        CommitText { etag, base64, partition: None, has_begun: false, value: None }
+    }
+
+    /// The same commit, which says its partition. It has no `id`, since that tells of other partitions too.
+    #[must_use]
+    pub fn in_partition(self, partition: u16) -> CommitText {
+        CommitText { partition: Some(partition), ..self }
     }
 
     /// Whether something was written.
@@ -231,7 +260,11 @@ impl CommitText {
             to.push(b',');
         } else {
             self.has_begun = true;
-            write(to, format_args!("id: {revision}\nevent: commit\ndata: {{\"revision\":{revision},\"events\":["));
+            match self.partition {
+                None => write(to, format_args!("id: {revision}\nevent: commit\ndata: {{")),
+                Some(partition) => write(to, format_args!("event: commit\ndata: {{\"partition\":{partition},")),
+            }
+            write(to, format_args!("\"revision\":{revision},\"events\":["));
         }
         let event = WatchEvent::new(effect, self.etag);
         to.extend_from_slice(&encode(

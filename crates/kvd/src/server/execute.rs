@@ -306,10 +306,11 @@ impl Executor {
         self.shared.inside.loaded().is_some_and(|engine| !engine.follows())
     }
 
-    /// The same for plain gets, which this member may answer from what it has.
+    /// The same for plain gets, which this member may answer from what it has. A node's own store has no keys.
     #[inline]
     pub(super) fn answers_gets(&self) -> bool {
-        self.decides() || self.shared.reads.is_local() && self.is_loaded()
+        // In this order: the node is known once the store is loaded.
+        (self.decides() || self.shared.reads.is_local() && self.is_loaded()) && self.shared.node().is_none()
     }
 
     /// Whether the store is there for commands.

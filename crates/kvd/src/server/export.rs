@@ -81,6 +81,9 @@ enum Next {
     At(Cursor),
 }
 
+/// A key and its record.
+pub(super) type Keyed = (Key<'static>, Vec<u8>);
+
 /// Some text of an export.
 pub(super) struct Piece {
     text: Vec<u8>,
@@ -137,6 +140,23 @@ impl Exporter {
         self.text = Some(text);
         self.held.set(self.held_bytes());
         Ok(Piece { text: to, rest: Some(self) })
+    }
+
+    /// The next records of about so many bytes, each with its key, for a node that merges partitions. Returns also whether they
+    /// are the last.
+    ///
+    /// # Errors
+    /// As `piece`.
+    pub(super) fn records(&mut self, bytes_max: usize, awaited: &Awaited) -> Result<(Vec<Keyed>, bool), Error> {
+        let (mut worker, mut records, mut bytes) = (self.engine.worker(), Vec::new(), 0);
+        while bytes < bytes_max {
+            let Some(item) = self.next(&mut worker, awaited)? else { return Ok((records, true)) };
+            let (key, record) = (item.key.clone(), ExportText::record(self.export.format, item, self.engine.now()));
+            bytes += bytes_of(&key) + record.len();
+            records.push((key, record));
+        }
+        self.held.set(self.held_bytes());
+        Ok((records, false))
     }
 
     fn next(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<PageItem>, Error> {

@@ -82,7 +82,7 @@ pub(super) async fn import(
         position,
     };
     let mut importer = Some(importer);
-    let outcome = read_all(shared, &mut importer, body).await;
+    let outcome = read_all(shared, body, &mut importer).await;
     // It is missing when the thread that had it failed: then nobody knows how far it came.
     let Some(Importer { done, position, reader, .. }) = importer else { return Err(Problem::internal()) };
     executor.reach(position, Reads::Linearizable, since).await?;
@@ -93,27 +93,33 @@ pub(super) async fn import(
     }
 }
 
+/// What sets the items of a file.
+pub(super) trait Setter {
+    /// Sets all items that are whole, and takes them out. `is_end`: nothing follows.
+    async fn work_on(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem>;
+}
+
 /// Reads to the end, or to what is wrong.
-async fn read_all(shared: &Shared, importer: &mut Option<Importer>, body: &mut Incoming) -> Result<(), Problem> {
+pub(super) async fn read_all(shared: &Shared, body: &mut Incoming, setter: &mut impl Setter) -> Result<(), Problem> {
     let mut read = Pending { bytes: Vec::new(), reserved: shared.inbound.reserve() };
     let mut enough = PIECE_BYTES;
     loop {
         let frame = timeout(shared.limits.body_idle_timeout, body.frame()).await;
         let Some(frame) = frame.map_err(|_| Problem::request_timeout())? else {
-            return read.work_on(importer, true).await;
+            return setter.work_on(&mut read, true).await;
         };
         // Trailers say nothing to us.
         let Ok(data) = frame.map_err(|_| Problem::incomplete_body())?.into_data() else { continue };
         if !read.take(&data) {
             // What has come whole makes room.
-            read.work_on(importer, false).await?;
+            setter.work_on(&mut read, false).await?;
             if !read.take(&data) {
                 let (needed, max) = (read.bytes.len() + data.len(), shared.inbound.item_bytes_max());
                 return Err(if needed > max { Problem::item_without_room(max) } else { Problem::busy() });
             }
         }
         if read.bytes.len() >= enough {
-            read.work_on(importer, false).await?;
+            setter.work_on(&mut read, false).await?;
             // Twice as much, so that a long item is not looked at again for every packet of it.
             enough = PIECE_BYTES.max(2 * read.bytes.len());
         }
@@ -121,8 +127,8 @@ async fn read_all(shared: &Shared, importer: &mut Option<Importer>, body: &mut I
 }
 
 /// What has come of the file and is not stored yet.
-struct Pending<'a> {
-    bytes: Vec<u8>,
+pub(super) struct Pending<'a> {
+    pub(super) bytes: Vec<u8>,
     reserved: Reserved<'a>,
 }
 
@@ -135,26 +141,27 @@ impl Pending<'_> {
         }
         has_room
     }
+}
 
-    /// Has all items set that are whole.
-    async fn work_on(&mut self, importer: &mut Option<Importer>, is_end: bool) -> Result<(), Problem> {
+impl Setter for Option<Importer> {
+    async fn work_on(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem> {
         loop {
-            let Some(mut on_thread) = importer.take() else { return Err(Problem::internal()) };
-            let bytes = std::mem::take(&mut self.bytes);
+            let Some(mut on_thread) = self.take() else { return Err(Problem::internal()) };
+            let bytes = std::mem::take(&mut read.bytes);
             let (back, bytes, behind) = blocking::run(move |_| {
                 let behind = on_thread.take(&bytes, is_end);
                 (on_thread, bytes, behind)
             })
             .await?;
             let is_done = back.large.is_none();
-            (*importer, self.bytes) = (Some(back), bytes);
-            self.bytes.drain(..behind?);
+            (*self, read.bytes) = (Some(back), bytes);
+            read.bytes.drain(..behind?);
             if is_done {
                 return Ok(());
             }
             // The value is the store's from here on, and counted there.
-            self.bytes.shrink_to_fit();
-            self.reserved.hold(self.bytes.len());
+            read.bytes.shrink_to_fit();
+            read.reserved.hold(read.bytes.len());
         }
     }
 }
@@ -191,37 +198,55 @@ impl Importer {
         refusal.map_or(Ok(()), Err)
     }
 
-    /// One commit. What doesn't meet its condition is passed over, and so is what has expired since it was exported.
+    /// One commit.
     fn set(&mut self, worker: &mut Worker, sets: Vec<Set<'_>>) -> Result<(), Problem> {
-        // A store without expiries moves its time seldom.
-        self.shared.inside.opened().tick();
-        let wall_ms = self.engine.now().wall_ms();
-        let is_alive = |set: &Set<'_>| !matches!(set.ttl, Ttl::At(at_ms) if at_ms <= wall_ms);
-        let commands: Vec<Command<'_>> = sets.into_iter().filter(is_alive).map(Command::Set).collect();
+        let commands = alive(&self.shared, sets);
         if commands.is_empty() {
             return Ok(());
         }
         // Its token may have been changed since the upload began.
         self.principal = self.shared.renewed(&self.principal)?;
         self.shared.enter(&self.principal, &Request::Run(&commands))?;
-        // Not a multi-set, which takes a key once: here the last one of a file wins, wherever it stands.
-        let on_failure = OnFailure::Continue;
-        let command = Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise: None, on_failure });
-        let reply = self.engine.execute_own(worker, &command);
+        let outcome = commit(&self.engine, worker, commands, &mut self.done);
         self.position = self.position.and(worker.position());
-        let Reply::Transaction { revision, replies, .. } = reply.map_err(|error| self.answer.refuse_whole(error))?
-        else {
-            return Err(Problem::internal());
-        };
-        self.done.revision = revision;
-        for reply in replies {
-            match reply {
-                Ok(Reply::Set { created: true, .. }) => self.done.created += 1,
-                Ok(_) => self.done.replaced += 1,
-                Err(Error::PreconditionFailed { .. }) => {}
-                Err(error) => return Err(self.answer.refuse_whole(error)),
-            }
-        }
-        Ok(())
+        outcome.map_err(|error| self.answer.refuse_whole(error))
     }
+}
+
+/// The sets that have not expired since they were exported.
+pub(super) fn alive<'s>(shared: &Shared, sets: Vec<Set<'s>>) -> Vec<Command<'s>> {
+    let opened = shared.inside.opened();
+    // A store without expiries moves its time seldom.
+    opened.tick();
+    let wall_ms = opened.engine.now().wall_ms();
+    let is_alive = |set: &Set<'_>| !matches!(set.ttl, Ttl::At(at_ms) if at_ms <= wall_ms);
+    sets.into_iter().filter(is_alive).map(Command::Set).collect()
+}
+
+/// Makes one commit of sets, and counts them in `done`. What doesn't meet its condition is passed over.
+///
+/// # Errors
+/// The store's.
+pub(super) fn commit(
+    engine: &Engine,
+    worker: &mut Worker,
+    commands: Vec<Command<'_>>,
+    done: &mut ImportAnswer,
+) -> Result<(), Error> {
+    // Not a multi-set, which takes a key once: here the last one of a file wins, wherever it stands.
+    let on_failure = OnFailure::Continue;
+    let command = Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise: None, on_failure });
+    let Reply::Transaction { revision, replies, .. } = engine.execute_own(worker, &command)? else {
+        unreachable!("a transaction is answered as one");
+    };
+    done.revision = revision;
+    for reply in replies {
+        match reply {
+            Ok(Reply::Set { created: true, .. }) => done.created += 1,
+            Ok(_) => done.replaced += 1,
+            Err(Error::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }

@@ -25,6 +25,7 @@ use super::partitions::{Node, Partition};
 use super::reloading::Asker;
 use super::resp::{Channels, Clients};
 use super::resp::{Lanes, Scripts, Threads};
+use super::rest::routed::Bindings;
 use super::tls::Tls;
 use super::transactions::Transactions;
 use crate::config::{Address, Config, ReadsDefault, Script};
@@ -40,6 +41,8 @@ pub(super) struct Shared {
     pub(super) clients: Clients,
     /// What they subscribe to.
     pub(super) channels: Channels,
+    /// On a node: the transactions that were opened here, and the partition of each.
+    pub(super) bindings: Bindings,
     /// The limits of scripts.
     pub(super) script: Script,
     /// The scripts that clients have sent.
@@ -122,6 +125,7 @@ impl Shared {
             policy: config.policy(),
             clients: Clients::default(),
             channels: Channels::new(config),
+            bindings: Bindings::default(),
             script: config.script,
             scripts: Arc::default(),
             threads: Arc::default(),
@@ -161,6 +165,7 @@ impl Shared {
             policy: self.policy,
             clients: Clients::default(),
             channels: Channels::new(config),
+            bindings: Bindings::default(),
             script: self.script,
             scripts: Arc::clone(&self.scripts),
             threads: Arc::clone(&self.threads),

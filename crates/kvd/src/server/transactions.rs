@@ -22,9 +22,10 @@ use tokio::sync::Notify;
 
 use super::body::Counted;
 use super::door::Owner;
+use super::export::Exporter;
 
 /// How long a commit that is repeated gets the answer of the first.
-const OUTCOME_KEPT: Duration = Duration::from_secs(60);
+pub(super) const OUTCOME_KEPT: Duration = Duration::from_secs(60);
 
 /// Most bytes of outcomes that are kept; above it the oldest go sooner. A quarter of a million commits a minute fit.
 const OUTCOME_BYTES_MAX: usize = 64 << 20;
@@ -83,6 +84,8 @@ struct Open {
     begun: Instant,
     /// What it remembers, in bytes.
     bytes: usize,
+    /// Of a partition's part in an export. That takes as long as its client reads, so it has no greatest age.
+    exporter: Option<Box<Exporter>>,
 }
 
 enum Kind {
@@ -187,7 +190,7 @@ impl Transactions {
         });
         let (revision, position, kind) = begun?;
         let now = Instant::now();
-        let open = Open { kind, database, begun: now, bytes: OVERHEAD_BYTES };
+        let open = Open { kind, database, begun: now, bytes: OVERHEAD_BYTES, exporter: None };
         let mut table = self.table();
         table.bytes += open.bytes;
         table.open.insert(name, Slot::Idle { open, since: now });
@@ -239,6 +242,13 @@ impl Transactions {
         self.lease(name, 0).map(Lease::end)
     }
 
+    /// It is not left alone, although no request uses it.
+    pub(super) fn touch(&self, name: Name) {
+        if let Some(Slot::Idle { since, .. }) = self.table().open.get_mut(&name) {
+            *since = Instant::now();
+        }
+    }
+
     /// Ends those that were left alone or open for too long, and forgets old outcomes.
     pub(super) fn sweep(&self, now: Instant) {
         let mut table = self.table();
@@ -286,7 +296,8 @@ impl Transactions {
     }
 
     fn is_overdue(&self, open: &Open, since: Instant, now: Instant) -> bool {
-        now.duration_since(since) > self.idle_timeout || now.duration_since(open.begun) > self.age_max
+        now.duration_since(since) > self.idle_timeout
+            || open.exporter.is_none() && now.duration_since(open.begun) > self.age_max
     }
 
     /// Keeps an outcome for a client that asks again; the newest always.
@@ -345,6 +356,11 @@ impl Lease {
         self.open.as_ref().and_then(|open| open.database)
     }
 
+    /// The export that the transaction was opened for, if any.
+    pub(super) fn exporter(&mut self) -> &mut Option<Box<Exporter>> {
+        &mut self.open.as_mut().expect("a lease that was not ended").exporter
+    }
+
     /// Carries out one command.
     ///
     /// # Errors
@@ -385,7 +401,7 @@ impl Lease {
     }
 
     /// Ends it; nothing of it happens.
-    fn end(mut self) {
+    pub(super) fn end(mut self) {
         // Its read point is given up without the lock.
         drop(self.open.take());
     }
@@ -447,37 +463,4 @@ pub(super) fn remembered_bytes(command: &Command<'_>) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
-    use kvd_engine::Config;
-
-    use super::*;
-
-    /// Commits so many transactions, one after the other.
-    fn commit(transactions: &Arc<Transactions>, engine: &Engine, count: usize) -> Vec<Name> {
-        let mut worker = engine.worker();
-        let mut commit = || {
-            let name = transactions.begin(engine, Mode::ReadWrite, None, Owner::default()).unwrap().name;
-            let Ok(Committing::Leased(lease)) = transactions.commit(name) else { panic!("it was not committed yet") };
-            lease.commit(engine, &mut worker);
-            name
-        };
-        (0..count).map(|_| commit()).collect()
-    }
-
-    #[test]
-    fn what_commits_came_to_is_counted_bounded_and_forgotten() {
-        const MEMORY_BYTES: usize = 1 << 20;
-        let (engine, buffers) = (Engine::open(Config::default()), Buffers::default());
-        let transactions = Arc::new(Transactions::new(&Limits::DEFAULT, Some(MEMORY_BYTES), buffers.clone()));
-        commit(&transactions, &engine, 10);
-        assert_eq!(buffers.bytes(), 10 * OVERHEAD_BYTES as u64);
-
-        let ids = commit(&transactions, &engine, 1_000);
-        assert_eq!(buffers.bytes(), (MEMORY_BYTES / OUTCOME_SHARE) as u64, "no more than their share");
-        assert!(matches!(transactions.commit(ids[999]), Ok(Committing::Ended(_))), "the newest are kept");
-        assert!(transactions.commit(ids[0]).is_err());
-
-        transactions.sweep(Instant::now() + 2 * OUTCOME_KEPT);
-        assert_eq!(buffers.bytes(), 0);
-    }
-}
+mod tests;

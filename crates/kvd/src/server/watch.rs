@@ -22,7 +22,7 @@ use super::body::counted;
 use super::timeouts::Streaming;
 
 /// When nothing was shown for so long, a comment is.
-const QUIET_MAX: Duration = Duration::from_secs(15);
+pub(super) const QUIET_MAX: Duration = Duration::from_secs(15);
 
 /// Bytes from which on a frame is handed to the socket. With the piece of a value that exceeds them it is what a client that does
 /// not read costs.

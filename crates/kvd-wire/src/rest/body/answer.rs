@@ -162,6 +162,12 @@ impl ListAnswer {
         ListAnswer { revision: page.revision, items: ListItem::all(store, values, page.items), prefixes: None, cursor }
     }
 
+    /// One partition's part of a page, without a cursor: the node that merges the parts makes that.
+    pub fn of_partition(store: Store, values: ListValues, page: SortedPage) -> ListAnswer {
+        let items = ListItem::all(store, values, page.items);
+        ListAnswer { revision: page.revision, items, prefixes: Some(page.prefixes), cursor: None }
+    }
+
     /// Where it can, the page ends with a key that the next URL has room for; else the cursor has to stand in a header.
     pub(crate) fn sorted(store: Store, values: ListValues, has_delimiter: bool, mut page: SortedPage) -> ListAnswer {
         let is_short = |key: &Key<'_>| key.len() <= URL_KEY_BYTES_MAX;

@@ -56,7 +56,8 @@ pub(super) use codec::encode;
 pub(super) use commit::EventWire;
 pub(super) use history::decode_rollback;
 pub(super) use record::{
-    Record, decode_begin_record, decode_record, encode_begin_record, encode_end_record, encode_item, items_of_end,
+    Record, decode_begin_record, decode_record, encode_begin_record, encode_end_record, encode_item, encode_set,
+    items_of_end,
 };
 pub(super) use refusal::encode_problem;
 pub(super) use request::{Bounds, Verb, decode_request};

@@ -70,6 +70,13 @@ pub(in crate::rest) fn encode_item(format: Format, key: Key<'_>, entry: Entry, n
     encode(format, &if is_long_as_text { wire.with_base64(&set.value) } else { wire })
 }
 
+/// An item that was read from a file, as one that [`decode_record`] reads the same.
+pub(in crate::rest) fn encode_set(set: &Set<'_>) -> Vec<u8> {
+    let mut wire = SetWire::of(set, Format::Cbor).expect("what a file has said can be written");
+    wire.db = shown(set.key.database()).map(u64::from);
+    encode(Format::Cbor, &wire)
+}
+
 /// The last record.
 pub(in crate::rest) fn encode_end_record(format: Format, items: u64) -> Vec<u8> {
     encode(format, &EndWire { end: True, items })

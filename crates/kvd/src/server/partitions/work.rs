@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::questions;
 use super::router::Sessions;
 use crate::server::door::{Known, Principal};
+use crate::server::rest::routed;
 use crate::server::shared::Shared;
 use crate::tokens::Hash;
 
@@ -25,6 +26,26 @@ pub(in crate::server) enum Kind {
     CatchUp,
     #[n(3)]
     Figures,
+    #[n(10)]
+    Forwarded,
+    #[n(11)]
+    Page,
+    #[n(12)]
+    Bind,
+    #[n(13)]
+    End,
+    #[n(14)]
+    Sets,
+    #[n(15)]
+    OpenExport,
+    #[n(16)]
+    Records,
+    #[n(17)]
+    HoldExport,
+    #[n(18)]
+    Newest,
+    #[n(19)]
+    Commits,
 }
 
 impl Kind {
@@ -35,6 +56,16 @@ impl Kind {
             Kind::IsMember => then.with::<questions::IsMember>().await,
             Kind::CatchUp => then.with::<questions::CatchUp>().await,
             Kind::Figures => then.with::<questions::Figures>().await,
+            Kind::Forwarded => then.with::<routed::Forwarded>().await,
+            Kind::Page => then.with::<routed::Page>().await,
+            Kind::Bind => then.with::<routed::Bind>().await,
+            Kind::End => then.with::<routed::End>().await,
+            Kind::Sets => then.with::<routed::Sets>().await,
+            Kind::OpenExport => then.with::<routed::OpenExport>().await,
+            Kind::Records => then.with::<routed::Records>().await,
+            Kind::HoldExport => then.with::<routed::HoldExport>().await,
+            Kind::Newest => then.with::<routed::Newest>().await,
+            Kind::Commits => then.with::<routed::Commits>().await,
         }
     }
 }

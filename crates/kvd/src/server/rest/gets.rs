@@ -163,7 +163,8 @@ impl Session {
     ) -> (usize, Follows) {
         if !is_newest && !self.executor.answers_gets() {
             // A stranger costs no other member anything.
-            let may_ask = self.executor.is_loaded() && (visitor.is_known() || !self.asks());
+            let may_ask =
+                self.executor.is_loaded() && self.shared.node().is_none() && (visitor.is_known() || !self.asks());
             let is_get = || {
                 self.shared.gate.read(&self.gate, |gate, changes| {
                     matches!(visitor.reader(changes).read(input, &gate.hosts), Next::Get(..))

@@ -85,6 +85,9 @@ impl Session {
         if visitor.is_owner() || is_local(&head.method, &head.uri) || member.leader() == Leader::Here {
             return Ok(HERE);
         }
+        if self.is_routed(head) {
+            return Ok(HERE);
+        }
         // A stranger costs no other member anything. But a token may be newer than what this one has heard of.
         let reads = reads::wanted(&head.method, &head.uri, &head.headers, self.shared.reads);
         match self.identify(head, visitor, timer) {

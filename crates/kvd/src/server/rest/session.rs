@@ -18,8 +18,8 @@ use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use kvd_cluster::Leader;
-use kvd_engine::{Engine, Position, SHARED_BYTES};
-use kvd_types::{Command, Grant, KEY_HEAD_BYTES_MAX, Limit, Limits};
+use kvd_engine::{Position, SHARED_BYTES};
+use kvd_types::{Command, KEY_HEAD_BYTES_MAX, Limit, Limits};
 use kvd_wire::rest::caching;
 use kvd_wire::rest::export::Export;
 use kvd_wire::rest::problem::Problem;
@@ -32,25 +32,25 @@ use tokio::time::Instant;
 
 use super::gets::{Buffers, CurrentHeads};
 use super::hand_on::{NOBODY_LEADS, Relayed, Way};
+use super::routed::{Asker, Merged};
 use super::socket::{Socket, Spare, Turn};
 use crate::server::body::{self, Pieces, Reserved};
 use crate::server::caller::Caller;
 use crate::server::current::Held;
-use crate::server::door::{self, Known, Principal};
+use crate::server::door::{self, Principal};
 use crate::server::execute::Executor;
 use crate::server::export::{self, Exported, Exporter};
 use crate::server::gate::Gate;
 use crate::server::import::import;
-use crate::server::member::{self, Member};
 use crate::server::shared::{Shared, State};
 use crate::server::timeouts::{ConnectionTimer, Streaming};
 use crate::server::visitor::Visitor;
 use crate::server::watch::{Events, Shown, Watches};
-use crate::server::{blocking, reloading, status, tokens};
+use crate::server::{blocking, status};
 
-/// What leaves: a body that is there, commits as they come, keys as they are read, or the answer of another member.
-/// hyper moves it about: what is seldom and large is behind a pointer.
-type Outgoing = Either<Pieces, Pin<Box<Either<Either<Events, Exported>, Relayed>>>>;
+/// What leaves: a body that is there, commits as they come, keys as they are read, the answer of another member, or what
+/// comes from several partitions. hyper moves it about: what is seldom and large is behind a pointer.
+pub(super) type Outgoing = Either<Pieces, Pin<Box<Either<Either<Events, Exported>, Either<Relayed, Merged>>>>>;
 
 /// An answer that goes on, and whether another member may have what it shows.
 struct Streamed {
@@ -113,6 +113,9 @@ impl Session {
     /// Now and then: has quiet watches say something, and ends answers that go on for clients whose tokens have ended.
     pub(in crate::server) fn sweep(&self, now: Instant) {
         self.watches.sweep(now);
+        if self.shared.node().is_some() {
+            self.shared.bindings.sweep(&self.shared.limits, now);
+        }
         // A member that does not lead any more may be cut off, and would show nothing for ever: the client comes back.
         let decides = self.shared.member().is_none_or(|member| member.leader() == Leader::Here);
         self.streams.borrow_mut().retain(|Streamed { timer, principal, reads }| {
@@ -127,7 +130,7 @@ impl Session {
         });
     }
 
-    fn stream_begins(
+    pub(super) fn stream_begins(
         &self,
         principal: &Rc<Principal>,
         timer: &Rc<ConnectionTimer>,
@@ -198,7 +201,8 @@ impl Session {
     ) -> (Response<Outgoing>, bool) {
         let (head, mut body) = request.into_parts();
         let handed_on = |answer: Result<Response<Relayed>, Problem>| {
-            let answer = answer.map(|answer| answer.map(|body| Either::Right(Box::pin(Either::Right(body)))));
+            let answer =
+                answer.map(|answer| answer.map(|body| Either::Right(Box::pin(Either::Right(Either::Left(body))))));
             answer.unwrap_or_else(|problem| self.whole(problem.respond(&self.next_problem_id())))
         };
         let answer = match self.upstream(&head, visitor, connection).await {
@@ -209,7 +213,8 @@ impl Session {
                         if problem.is_no_leader()
                             && head.method.is_safe()
                             && visitor.may_be_handed_on()
-                            && !request::is_local(&head.method, &head.uri) =>
+                            && !request::is_local(&head.method, &head.uri)
+                            && !self.is_routed(&head) =>
                     {
                         return (
                             handed_on(self.hand_on(head, None, None, visitor, connection).await),
@@ -286,15 +291,24 @@ impl Session {
         let shared = &*self.shared;
         let changes = shared.gate.changes();
         let mut principal = self.identify(head, visitor, connection)?;
-        let request = request::parse(&head.method, &head.uri, &head.headers, &shared.limits)?;
+        // In this order: whether the store has partitions is known once it is loaded.
+        let (is_loaded, is_node) = (self.executor.is_loaded(), shared.node().is_some());
+        let request = request::parse_for(&head.method, &head.uri, &head.headers, &shared.limits, is_node)?;
         if request.has_idle_body {
             request::check_idle_body(&body::read_short(body, request::IDLE_BODY_BYTES_MAX, &shared.limits).await?)?;
+        }
+        if (is_node || !is_loaded) && request::is_about_keys(&head.method, &head.uri) {
+            if !is_node || shared.state() == State::Loading {
+                return Err(Problem::loading(shared.inside.progress()));
+            }
+            let asker = Asker { head, principal, changes, socket, connection };
+            // Allocated, so that no other request has to make room for it.
+            return Box::pin(self.routed(request, body, asker)).await;
         }
         let (operation, mut answer, transaction) = (request.operation, request.answer, request.transaction);
         if is_newest {
             answer.read_as_it_is();
         }
-        let is_stranger = matches!(*principal, Principal::Stranger);
 
         // What is reserved for a body is held until its command is carried out.
         let response: Result<Response<Bytes>, Problem> = match operation {
@@ -332,91 +346,14 @@ impl Session {
             Operation::DeletePrefix(prefix) => self.executor.delete_prefix(&principal, prefix, answer).await,
             Operation::Commit(id) => self.executor.commit(&principal, id, answer).await,
             Operation::RollBack(id) => self.executor.roll_back(&principal, id, &answer),
-            Operation::Stats => {
-                let engine = figures(shared, &principal)?;
-                Ok(answer.stats(&match shared.node() {
-                    Some(_) => self.executor.router().stats(shared).await,
-                    None => status::stats(shared, engine),
-                }))
-            }
-            Operation::Partitions => {
-                let revision = figures(shared, &principal)?.revision();
-                Ok(answer.cluster(revision, &shared.node().map(|node| node.places()).unwrap_or_default()))
-            }
-            Operation::Metrics => {
-                let engine = figures(shared, &principal)?;
-                let stats = shared.node().map_or_else(|| status::stats(shared, engine), |node| node.stats(shared));
-                let cluster = shared.member().map(Member::members);
-                Ok(answer.metrics(env!("CARGO_PKG_VERSION"), &stats, cluster.as_ref()))
-            }
-            Operation::Cluster => {
-                let revision = figures(shared, &principal)?.revision();
-                Ok(answer.cluster(revision, &shared.member().map(Member::members).unwrap_or_default()))
-            }
-            Operation::Lead(member) => {
-                shared.enter(&principal, &door::Request::Control("lead"))?;
-                member::lead(shared.member(), member).await.map(|()| answer.done())
-            }
-            Operation::Remove(member) => {
-                shared.enter(&principal, &door::Request::Control("remove"))?;
-                member::remove(shared, member).await.map(|()| answer.done())
-            }
-            Operation::Tokens => {
-                shared.enter(&principal, &door::Request::Settings)?;
-                Ok(answer.tokens(tokens::list(shared)))
-            }
-            Operation::CreateTokens => {
-                shared.enter(&principal, &door::Request::Control("create token"))?;
-                let (text, _reserved) = self.read_body(body, Limit::BatchBytes, &mut principal, changes).await?;
-                tokens::create(shared, self.executor.router(), &text).await.map(|()| answer.done())
-            }
-            Operation::RevokeToken(name) => {
-                shared.enter(&principal, &door::Request::Control("revoke token"))?;
-                tokens::revoke(shared, self.executor.router(), &name).await.map(|()| answer.done())
-            }
-            Operation::Whoami => {
-                let revision = figures(shared, &principal)?.revision();
-                Ok(match &*principal {
-                    Principal::Known(Known { token, .. }) => {
-                        answer.whoami(revision, Some(&token.name), &token.grant, token.expires_ms)
-                    }
-                    _ => answer.whoami(revision, None, &Grant::all(), None),
-                })
-            }
-            Operation::Info => Ok(answer.info(&status::info(shared, figures(shared, &principal)?))),
-            Operation::Snapshot { wait } => {
-                let inside = shared.enter(&principal, &door::Request::Control("snapshot"))?;
-                let durability = || inside.engine().map(Engine::durability);
-                if let Some(reason) = durability()?.ok_or_else(Problem::in_memory)?.failure {
-                    return Err(Problem::journal_failed(reason));
-                }
-                let ticket = inside.snapshots.ask();
-                if !wait {
-                    return Ok(self.whole(answer.accepted()));
-                }
-                inside.snapshots.made(ticket).await.map_err(Problem::no_snapshot)?;
-                let newest = durability()?.and_then(|durability| durability.snapshot);
-                Ok(answer.snapshotted(newest.unwrap_or_default()))
-            }
-            Operation::Reload => {
-                let inside = shared.enter(&principal, &door::Request::Control("reload"))?;
-                inside.engine()?;
-                Ok(answer.reloaded(reloading::ask(&inside.reload_askers).await?))
-            }
-            Operation::OpenApi => Ok(answer.openapi()),
-            Operation::Options => Ok(answer.options()),
-            Operation::Healthz => Ok(answer.probe(None)),
-            Operation::Readyz => match status::readiness(shared) {
-                Ok(warning) => Ok(answer.probe(warning.as_deref().filter(|_| !is_stranger))),
-                Err(problem) => Err(if is_stranger { problem.for_stranger() } else { problem }),
-            },
+            other => self.about(other, &answer, body, principal, changes).await,
         };
         response.map(|response| self.whole(response))
     }
 
     /// Reads a body, which may take long: the client's rights may be others behind it than before, when the gate had seen so many
     /// `changes`.
-    async fn read_body(
+    pub(super) async fn read_body(
         &self,
         body: &mut Incoming,
         limit: Limit,
@@ -483,14 +420,9 @@ impl Session {
         format!("{}-{}-{number}", self.shared.epoch(), self.index)
     }
 
-    fn whole(&self, response: Response<Bytes>) -> Response<Outgoing> {
+    pub(super) fn whole(&self, response: Response<Bytes>) -> Response<Outgoing> {
         response.map(|body| Either::Left(Pieces::new(body, &self.shared.buffers)))
     }
-}
-
-/// The store, for a client that asks for figures.
-fn figures<'s>(shared: &'s Shared, principal: &Principal) -> Result<&'s Engine, Problem> {
-    shared.enter(principal, &door::Request::Figures)?.engine()
 }
 
 /// HTTP/1.1 with our limits. Hyper's own timer is off: `timeouts` does that.

@@ -1,0 +1,157 @@
+//! Requests about the server or its cluster: what it tells of itself, and what it can be told to do. None of them names a key.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use http::Response;
+use hyper::body::Incoming;
+use kvd_engine::Engine;
+use kvd_types::{Grant, Limit, Revision};
+use kvd_wire::rest::partitions::Revisions;
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::request::Operation;
+use kvd_wire::rest::response::Answer;
+
+use super::session::Session;
+use crate::server::door::{self, Known, Principal};
+use crate::server::inside::Inside;
+use crate::server::member::{self, Member};
+use crate::server::shared::{Shared, State};
+use crate::server::{reloading, status, tokens};
+
+impl Session {
+    /// Answers such a request. The gate had seen so many `changes` when the client was identified.
+    pub(super) async fn about(
+        &self,
+        operation: Operation<'_>,
+        answer: &Answer,
+        body: &mut Incoming,
+        mut principal: Rc<Principal>,
+        changes: u64,
+    ) -> Result<Response<Bytes>, Problem> {
+        let (shared, is_stranger) = (&*self.shared, matches!(*principal, Principal::Stranger));
+        match operation {
+            Operation::Stats => {
+                let engine = figures(shared, &principal)?;
+                Ok(answer.stats(&match shared.node() {
+                    Some(_) => self.executor.router().stats(shared).await,
+                    None => status::stats(shared, engine),
+                }))
+            }
+            Operation::Partitions => {
+                let revision = figures(shared, &principal)?.revision();
+                Ok(answer.cluster(revision, &shared.node().map(|node| node.places()).unwrap_or_default()))
+            }
+            Operation::Metrics => {
+                let engine = figures(shared, &principal)?;
+                let stats = shared.node().map_or_else(|| status::stats(shared, engine), |node| node.stats(shared));
+                let cluster = shared.member().map(Member::members);
+                Ok(answer.metrics(env!("CARGO_PKG_VERSION"), &stats, cluster.as_ref()))
+            }
+            Operation::Cluster => {
+                let revision = figures(shared, &principal)?.revision();
+                Ok(answer.cluster(revision, &shared.member().map(Member::members).unwrap_or_default()))
+            }
+            Operation::Lead(member) => {
+                shared.enter(&principal, &door::Request::Control("lead"))?;
+                member::lead(shared.member(), member).await.map(|()| answer.done())
+            }
+            Operation::Remove(member) => {
+                shared.enter(&principal, &door::Request::Control("remove"))?;
+                member::remove(shared, member).await.map(|()| answer.done())
+            }
+            Operation::Tokens => {
+                shared.enter(&principal, &door::Request::Settings)?;
+                Ok(answer.tokens(tokens::list(shared)))
+            }
+            Operation::CreateTokens => {
+                shared.enter(&principal, &door::Request::Control("create token"))?;
+                let (text, _reserved) = self.read_body(body, Limit::BatchBytes, &mut principal, changes).await?;
+                tokens::create(shared, self.executor.router(), &text).await.map(|()| answer.done())
+            }
+            Operation::RevokeToken(name) => {
+                shared.enter(&principal, &door::Request::Control("revoke token"))?;
+                tokens::revoke(shared, self.executor.router(), &name).await.map(|()| answer.done())
+            }
+            Operation::Whoami => {
+                let revision = figures(shared, &principal)?.revision();
+                Ok(match &*principal {
+                    Principal::Known(Known { token, .. }) => {
+                        answer.whoami(revision, Some(&token.name), &token.grant, token.expires_ms)
+                    }
+                    _ => answer.whoami(revision, None, &Grant::all(), None),
+                })
+            }
+            Operation::Info => Ok(answer.info(&status::info(shared, figures(shared, &principal)?))),
+            Operation::Snapshot { wait } => snapshot(shared, &principal, wait, answer).await,
+            Operation::Reload => {
+                let inside = shared.enter(&principal, &door::Request::Control("reload"))?;
+                inside.engine()?;
+                Ok(answer.reloaded(reloading::ask(&inside.reload_askers).await?))
+            }
+            Operation::OpenApi => Ok(answer.openapi()),
+            Operation::Options => Ok(answer.options()),
+            Operation::Healthz => Ok(answer.probe(None)),
+            Operation::Readyz => match status::readiness(shared) {
+                Ok(warning) => Ok(answer.probe(warning.as_deref().filter(|_| !is_stranger))),
+                Err(problem) => Err(if is_stranger { problem.for_stranger() } else { problem }),
+            },
+            of_keys => unreachable!("`session` carries out what is about keys: {of_keys:?}"),
+        }
+    }
+}
+
+/// The store, for a client that asks for figures.
+fn figures<'s>(shared: &'s Shared, principal: &Principal) -> Result<&'s Engine, Problem> {
+    shared.enter(principal, &door::Request::Figures)?.engine()
+}
+
+/// Asks for a snapshot of the server's store, and on a node for one of each replica.
+async fn snapshot(
+    shared: &Shared,
+    principal: &Principal,
+    wait: bool,
+    answer: &Answer,
+) -> Result<Response<Bytes>, Problem> {
+    let inside = shared.enter(principal, &door::Request::Control("snapshot"))?;
+    let ticket = ask_for_snapshot(inside)?;
+    let replicas = shared.node().map(|node| node.replicas()).unwrap_or_default();
+    let tickets = replicas.iter().map(|replica| ask_for_snapshot(&replica.shared.inside));
+    let tickets = tickets.collect::<Result<Vec<_>, _>>()?;
+    if !wait {
+        return Ok(answer.accepted());
+    }
+    let own = snapshot_made(inside, ticket).await?;
+    if shared.node().is_none() {
+        return Ok(answer.snapshotted(own));
+    }
+    let mut revisions = Revisions::default();
+    for (replica, ticket) in replicas.into_iter().zip(tickets) {
+        match snapshot_made(&replica.shared.inside, ticket).await {
+            Ok(revision) => drop(revisions.0.insert(replica.number, revision)),
+            // It has moved to another node.
+            Err(_) if replica.shared.state() == State::Stopping && shared.state() != State::Stopping => {}
+            Err(problem) => {
+                let detail = format!("partition {}: {}", replica.number, problem.detail());
+                return Err(problem.with_detail(detail));
+            }
+        }
+    }
+    let mut response = answer.snapshotted(revisions.highest());
+    revisions.add_to(response.headers_mut());
+    Ok(response)
+}
+
+/// Returns the ticket.
+fn ask_for_snapshot(inside: &Inside) -> Result<u64, Problem> {
+    match inside.engine()?.durability().ok_or_else(Problem::in_memory)?.failure {
+        Some(reason) => Err(Problem::journal_failed(reason)),
+        None => Ok(inside.snapshots.ask()),
+    }
+}
+
+/// Waits for the snapshot, and returns its revision.
+async fn snapshot_made(inside: &Inside, ticket: u64) -> Result<Revision, Problem> {
+    inside.snapshots.made(ticket).await.map_err(Problem::no_snapshot)?;
+    Ok(inside.engine()?.durability().and_then(|durability| durability.snapshot).unwrap_or_default())
+}

@@ -1,0 +1,159 @@
+//! An export of all partitions, each as of the revision that it had at the beginning. A sorted one merges them; any other goes
+//! partition by partition.
+
+use std::cell::RefCell;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::Response;
+use kvd_types::{Database, Databases, Revision};
+use kvd_wire::rest::body::Format;
+use kvd_wire::rest::export::{Export, ExportText};
+use kvd_wire::rest::partitions::Revisions;
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::response::Answer;
+use tokio::time::{Instant, interval_at};
+use tracing::debug;
+
+use super::merged::Writer;
+use super::records::{HoldExport, OpenExport, Record, Records};
+use super::sent::{SentId, SentKey, ask};
+use super::{Asker, spanned};
+use crate::server::export::enter;
+use crate::server::partitions::Router;
+use crate::server::rest::session::{Outgoing, Session};
+
+/// Bytes of records that are asked for at once, of all partitions that are merged together.
+const RECORDS_BYTES: usize = 2 << 20;
+
+/// Bytes from which on text is handed to the client.
+const FRAME_BYTES: usize = 256 << 10;
+
+/// The parts of an export that are still open, by partition.
+struct Parts {
+    router: Rc<Router>,
+    open: RefCell<BTreeMap<u16, SentId>>,
+}
+
+impl Session {
+    /// Answers an export. What can be refused is refused before it begins.
+    pub(super) async fn export_all(
+        &self,
+        export: Export<'_>,
+        answer: &Answer,
+        asker: &Asker<'_>,
+    ) -> Result<Response<Outgoing>, Problem> {
+        let epoch = enter(&self.shared, &asker.principal, &export)?.epoch();
+        let (export, router) = (export.into_owned(), self.router());
+        let partitions = spanned(self.partitions(), &export.prefix);
+        let open = OpenExport {
+            prefix: SentKey(export.prefix.clone()),
+            all_databases: export.all_databases,
+            sorted: export.sorted,
+            is_cbor: export.format == Format::Cbor,
+            reads: self.reads_of(answer, partitions.len())?,
+        };
+        let opened = join_all(partitions.clone().map(|partition| ask(router, partition, &open))).await;
+        let parts = Parts { router: Rc::clone(router), open: RefCell::default() };
+        let (mut revisions, mut used, mut failure) = (Revisions::default(), Databases::default(), None);
+        for (partition, opened) in partitions.clone().zip(opened) {
+            match opened {
+                Ok(opened) => {
+                    parts.open.borrow_mut().insert(partition, opened.id);
+                    revisions.0.insert(partition, Revision(opened.revision));
+                    used = opened.databases.into_iter().filter_map(Database::new).fold(used, Databases::with);
+                }
+                Err(problem) => failure = failure.or(Some(problem)),
+            }
+        }
+        let epoch = if partitions.len() == 1 { router.node().epoch_of(partitions.start) } else { epoch };
+        let mut head = export.head(epoch, revisions.highest(), used);
+        revisions.add_to(head.headers_mut());
+        if failure.is_some() || answer.is_head() {
+            parts.hold(false).await;
+            return failure.map_or_else(|| Ok(self.whole(head.map(|()| Bytes::new()))), Err);
+        }
+        let (response, writer) = self.merged(head, asker, false);
+        let period = self.shared.limits.transaction_idle_timeout / 3;
+        tokio::task::spawn_local(parts.serve(export, revisions.highest(), writer, period));
+        Ok(response)
+    }
+}
+
+impl Parts {
+    /// Writes the export, and tells each part once in a `period` that it is still needed.
+    async fn serve(self, export: Export<'static>, revision: Revision, writer: Writer, period: Duration) {
+        let holding = async {
+            let mut times = interval_at(Instant::now() + period, period);
+            loop {
+                times.tick().await;
+                self.hold(true).await;
+            }
+        };
+        let written = tokio::select! {
+            written = self.write(&export, revision, &writer) => written,
+            never = holding => never,
+        };
+        if let Err(problem) = written {
+            writer.break_off(problem).await;
+        }
+        drop(writer);
+        self.hold(false).await;
+    }
+
+    async fn write(&self, export: &Export<'_>, revision: Revision, writer: &Writer) -> Result<(), Problem> {
+        let mut to = Vec::new();
+        let mut text = ExportText::begin(export, revision, &mut to);
+        let partitions: Vec<u16> = self.open.borrow().keys().copied().collect();
+        for merged in partitions.chunks(if export.sorted { partitions.len() } else { 1 }) {
+            let bytes = RECORDS_BYTES / merged.len();
+            let firsts = join_all(merged.iter().map(|partition| self.next(*partition, bytes))).await;
+            let mut sources = firsts.into_iter().collect::<Result<Vec<_>, _>>()?;
+            // The next record of each source, the least first.
+            let heads = sources.iter_mut().enumerate().filter_map(|(at, source)| Some(Reverse((source.next()?, at))));
+            let mut heads: BinaryHeap<Reverse<(Record, usize)>> = heads.collect();
+            while let Some(Reverse(((_, record), at))) = heads.pop() {
+                text.add(record.into(), &mut to);
+                if to.len() >= FRAME_BYTES {
+                    writer.write(std::mem::take(&mut to)).await;
+                }
+                // Looked at between two questions: a part that is being read can't be ended.
+                if writer.has_left() {
+                    return Ok(());
+                }
+                if sources[at].len() == 0 {
+                    sources[at] = self.next(merged[at], bytes).await?;
+                }
+                heads.extend(sources[at].next().map(|record| Reverse((record, at))));
+            }
+        }
+        text.end(&mut to);
+        writer.write(to).await;
+        Ok(())
+    }
+
+    /// The next records of a partition; none after the last.
+    async fn next(&self, partition: u16, bytes: usize) -> Result<std::vec::IntoIter<Record>, Problem> {
+        let Some(id) = self.open.borrow().get(&partition).copied() else { return Ok(Vec::new().into_iter()) };
+        let (records, is_last) = ask(&self.router, partition, &Records(id, bytes)).await?;
+        if is_last {
+            self.open.borrow_mut().remove(&partition);
+        }
+        Ok(records.into_iter())
+    }
+
+    /// Tells the open parts whether they are needed. One that is not reached ends by itself, and its next read says so.
+    async fn hold(&self, is_needed: bool) {
+        let hold = async |(partition, id)| {
+            if let Err(problem) = ask(&self.router, partition, &HoldExport { id, is_needed }).await {
+                debug!(partition, "a part of an export was not reached: {}", problem.detail());
+            }
+        };
+        let open = self.open.borrow().clone();
+        join_all(open.into_iter().map(hold)).await;
+    }
+}

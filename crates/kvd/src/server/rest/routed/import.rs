@@ -1,0 +1,166 @@
+//! An import that is split by partition, in rounds. A round is done when each partition has committed its items, and only then
+//! the next begins. So all items before `items_done` are set, and of the round that failed some may be.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::Response;
+use hyper::body::Incoming;
+use kvd_engine::Position;
+use kvd_types::{Command, Database, Partitions};
+use kvd_wire::rest::body::ImportAnswer;
+use kvd_wire::rest::import::{Import, ImportReader, Read, pack, unpack};
+use kvd_wire::rest::partitions::Revisions;
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::reads::Reads;
+use kvd_wire::rest::response::Answer;
+use minicbor::{Decode, Encode};
+
+use super::sent::{Done, Sent, ask, unless_moved};
+use crate::server::blocking;
+use crate::server::door::{Principal, Request};
+use crate::server::import::{Pending, Setter, alive, commit, read_all};
+use crate::server::partitions::{Kind, Needs, Sessions, Work, bytes as as_bytes};
+use crate::server::rest::Session;
+use crate::server::shared::Shared;
+
+/// Items of a round. Where all are of one partition, they are as many as a batch may have by default.
+const ROUND_ITEMS: usize = 10_000;
+
+/// The items of one partition in a round. They become one commit.
+#[derive(Clone, Default, Encode, Decode)]
+pub(in crate::server) struct Sets(#[n(0)] Vec<Packed>);
+
+#[derive(Clone, Encode, Decode)]
+#[cbor(transparent)]
+struct Packed(#[cbor(n(0), with = "as_bytes")] Bytes);
+
+/// A file that is being imported.
+struct Splitter<'s> {
+    session: &'s Session,
+    principal: Principal,
+    reader: ImportReader,
+    /// Of the rounds that are done.
+    done: ImportAnswer,
+    revisions: Revisions,
+}
+
+/// What was read at once.
+struct Round {
+    /// So many are behind it.
+    bytes: usize,
+    sets: BTreeMap<u16, Sets>,
+    /// What is wrong behind it.
+    refusal: Option<Problem>,
+}
+
+impl Session {
+    /// Imports the file that is `body`: all of it into `target`, or each item into the database that it names.
+    pub(super) async fn import_all(
+        &self,
+        principal: &Principal,
+        import: Import,
+        target: Option<Database>,
+        answer: &Answer,
+        body: &mut Incoming,
+    ) -> Result<Response<Bytes>, Problem> {
+        self.shared.enter(principal, &Request::Import)?;
+        let (reader, (done, revisions)) = (ImportReader::new(import).with_target(target), Default::default());
+        let mut splitter = Splitter { session: self, principal: principal.clone(), reader, done, revisions };
+        let outcome = read_all(&self.shared, body, &mut splitter).await;
+        let Splitter { reader, done, revisions, .. } = splitter;
+        let (revision, skipped) = (revisions.highest(), done.items - done.created - done.replaced);
+        match outcome {
+            Ok(()) => Ok(answer.merged(&revisions, &ImportAnswer { revision, skipped, ..done })),
+            Err(problem) if reader.can_go_on() => Err(problem.after_items(done.items)),
+            Err(problem) => Err(problem),
+        }
+    }
+}
+
+impl Setter for Splitter<'_> {
+    async fn work_on(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem> {
+        loop {
+            // Its token may have been changed since the upload began.
+            self.principal = self.session.shared.renewed(&self.principal)?;
+            let (shared, partitions) = (Arc::clone(&self.session.shared), self.session.partitions());
+            let (principal, mut reader, mut bytes) =
+                (self.principal.clone(), self.reader.clone(), std::mem::take(&mut read.bytes));
+            let splitting = blocking::run(move |_| {
+                let round = split(&shared, partitions, &principal, reader.read(&bytes, is_end, ROUND_ITEMS))?;
+                bytes.drain(..round.bytes);
+                Ok::<_, Problem>((round, reader, bytes))
+            });
+            let round;
+            (round, self.reader, read.bytes) = splitting.await??;
+            self.set(&round.sets).await?;
+            self.done.items = self.reader.items();
+            if round.bytes == 0 || round.refusal.is_some() {
+                return round.refusal.map_or(Ok(()), Err);
+            }
+        }
+    }
+}
+
+impl Splitter<'_> {
+    async fn set(&mut self, sets: &BTreeMap<u16, Sets>) -> Result<(), Problem> {
+        let setting = sets.iter().map(|(partition, sets)| ask(self.session.router(), *partition, sets));
+        for (partition, outcome) in sets.keys().zip(join_all(setting).await) {
+            let Sent(part) = outcome.map_err(|problem| {
+                let detail = format!("{}; other partitions may have set later items", problem.detail());
+                if sets.len() > 1 { problem.with_detail(detail) } else { problem }
+            })?;
+            self.done.created += part.created;
+            self.done.replaced += part.replaced;
+            self.revisions.0.insert(*partition, part.revision);
+        }
+        Ok(())
+    }
+}
+
+/// Judges the rights for what was read, and sorts it by partition.
+fn split(shared: &Shared, partitions: Partitions, principal: &Principal, read: Read<'_>) -> Result<Round, Problem> {
+    let mut sets: BTreeMap<u16, Sets> = BTreeMap::new();
+    for set in &read.sets {
+        sets.entry(partitions.of(set.key.as_bytes())).or_default().0.push(Packed(pack(set).into()));
+    }
+    shared.enter(principal, &Request::Run(&read.sets.into_iter().map(Command::Set).collect::<Vec<_>>()))?;
+    Ok(Round { bytes: read.bytes, sets, refusal: read.refusal })
+}
+
+impl Work for Sets {
+    const KIND: Kind = Kind::Sets;
+    type Done = Done<Sent<ImportAnswer>>;
+
+    fn needs(&self) -> Needs {
+        Needs::Leader
+    }
+
+    fn is_repeatable(&self) -> bool {
+        false
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<Self::Done> {
+        let (since, shared, sets) = (sessions.executor.reign(), Arc::clone(&sessions.shared), self.clone());
+        let setting = async {
+            let (done, position) = blocking::run(move |_| sets.commit(&shared)).await??;
+            sessions.executor.reach(position, Reads::Linearizable, since).await?;
+            done.map(Sent)
+        };
+        unless_moved(sessions, setting.await)
+    }
+}
+
+impl Sets {
+    /// Returns what it came to, and what that answer waits for. Long work.
+    fn commit(&self, shared: &Shared) -> Result<(Result<ImportAnswer, Problem>, Position), Problem> {
+        let sets = self.0.iter().map(|Packed(set)| unpack(set)).collect::<Result<_, _>>()?;
+        let (engine, commands) = (shared.inside.engine()?, alive(shared, sets));
+        let (mut worker, mut done) =
+            (engine.worker(), ImportAnswer { revision: engine.revision(), ..Default::default() });
+        let outcome = if commands.is_empty() { Ok(()) } else { commit(engine, &mut worker, commands, &mut done) };
+        Ok((outcome.map(|()| done).map_err(|error| Answer::default().refuse_whole(error)), worker.position()))
+    }
+}

@@ -1,0 +1,182 @@
+//! A page of the keys of all partitions. A sorted list merges them; any other goes partition by partition.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use http::Response;
+use http::request::Parts;
+use kvd_types::{Command, Key, List, ListSorted, ListValues};
+use kvd_wire::rest::body::{ListAnswer, ListItem};
+use kvd_wire::rest::partitions::{ListCursor, Revisions};
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::response::Answer;
+use tokio::time::Instant;
+
+use super::page::{Page, Part};
+use super::sent::{Sent, SentKey, ask};
+use super::spanned;
+use crate::server::blocking;
+use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::rest::Session;
+
+/// Bytes of keys and values from which on a page is full. The parts that it is made of take about as much together.
+const PAGE_BYTES: usize = 16 << 20;
+
+/// After so long, a page that goes partition by partition begins no other: it is short instead of slow.
+const PAGE_TIME: Duration = Duration::from_secs(1);
+
+/// Names that a partition is asked for beside twice its share, so that it is seldom asked again.
+const SPARE_NAMES: usize = 8;
+
+/// A page that is being filled.
+struct Filling<'s> {
+    session: &'s Session,
+    /// What every partition is asked, with the limit of the whole page.
+    asked: Page,
+    items: Vec<ListItem>,
+    prefixes: Vec<Key<'static>>,
+    bytes: usize,
+    revisions: Revisions,
+}
+
+/// What one partition has shown, and the page has not taken yet.
+struct Source {
+    partition: u16,
+    /// Sorted. A prefix has no item.
+    names: VecDeque<(Key<'static>, Option<ListItem>)>,
+    rest: Option<u64>,
+    /// Nothing follows the names.
+    is_last: bool,
+}
+
+impl Session {
+    /// Answers a list, sorted or not.
+    pub(super) async fn list_all(
+        &self,
+        head: &Parts,
+        command: Command<'static>,
+        answer: Answer,
+    ) -> Result<Response<Bytes>, Problem> {
+        let is_sorted = matches!(command, Command::ListSorted(_));
+        let (prefix, delimiter, limit, values) = match command {
+            Command::List(List { prefix, limit, values, .. }) => (prefix, None, limit, values),
+            Command::ListSorted(ListSorted { prefix, delimiter, limit, values, .. }) => {
+                (prefix, delimiter, limit, values)
+            }
+            other => unreachable!("it is a list: {other:?}"),
+        };
+        let cursor =
+            ListCursor::of_request(&head.uri, &head.headers, self.partitions(), is_sorted)?.unwrap_or_default();
+        let partitions = spanned(self.partitions(), &prefix);
+        let asked = Page {
+            prefix: SentKey(prefix),
+            delimiter: delimiter.map(SentKey),
+            after: None,
+            rest: None,
+            limit,
+            bytes_max: PAGE_BYTES,
+            has_meta: values != ListValues::None,
+            has_values: values == ListValues::Full,
+            reads: self.reads_of(&answer, partitions.len())?,
+        };
+        let (items, prefixes, revisions) = Default::default();
+        let mut page = Filling { session: self, asked, items, prefixes, bytes: 0, revisions };
+        let cursor = match is_sorted {
+            true => page.merge(partitions, cursor).await?,
+            false => page.one_by_one(partitions, cursor).await?,
+        };
+        let Filling { asked, items, prefixes, bytes, revisions, .. } = page;
+        let (prefixes, cursor) = (asked.delimiter.map(|_| prefixes), cursor.map(|cursor| cursor.to_string()));
+        let page = ListAnswer { revision: revisions.highest(), items, prefixes, cursor };
+        let respond = move || answer.merged(&revisions, &page);
+        Ok(if bytes < LONG_WORK_BYTES { respond() } else { blocking::run(move |_| respond()).await? })
+    }
+}
+
+impl Filling<'_> {
+    /// Takes the keys of one partition after those of another. Returns where to go on; none at the end.
+    async fn one_by_one(&mut self, all: Range<u16>, mut from: ListCursor) -> Result<Option<ListCursor>, Problem> {
+        let (until, first) = (Instant::now() + PAGE_TIME, from.partition.unwrap_or(0).max(all.start));
+        for partition in first..all.end {
+            if partition > first && (self.room() == 0 || Instant::now() >= until) {
+                return Ok(Some(ListCursor { partition: Some(partition), ..ListCursor::default() }));
+            }
+            if let Some(cursor) = self.merge(partition..partition + 1, std::mem::take(&mut from)).await? {
+                return Ok(Some(ListCursor { partition: Some(partition), ..cursor }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes the names of these partitions in their order. Returns where to go on; none at their end.
+    async fn merge(&mut self, partitions: Range<u16>, from: ListCursor) -> Result<Option<ListCursor>, Problem> {
+        let (count, mut after) = (partitions.len(), from.after);
+        let rests = from.rests.into_iter().chain(std::iter::repeat(None));
+        let source = |(partition, rest)| Source { partition, names: VecDeque::new(), rest, is_last: false };
+        let mut sources: Vec<Source> = partitions.zip(rests).map(source).collect();
+        let mut limit = 2 * self.room() / count + SPARE_NAMES;
+        while self.room() > 0 {
+            if sources.iter().any(Source::is_used_up) {
+                let (after, bytes_max) = (after.clone().map(SentKey), (PAGE_BYTES - self.bytes) / count);
+                let asked = Page { after, limit: limit.min(self.room()), bytes_max, ..self.asked.clone() };
+                self.refill(&mut sources, &asked).await?;
+                // A partition that is asked again may have most of the keys.
+                limit = self.asked.limit.min(2 * limit);
+            }
+            let heads = sources.iter().filter_map(|source| source.names.front());
+            let Some(next) = heads.map(|(name, _)| name).min().cloned() else { break };
+            // A prefix may have keys in every partition.
+            let taken = sources.iter_mut().filter_map(|source| source.names.pop_front_if(|(name, _)| *name == next));
+            match taken.fold(None, |_, (_, item)| item) {
+                Some(item) => {
+                    self.bytes += item.value.as_ref().map_or(0, Bytes::len);
+                    self.items.push(item);
+                }
+                None => self.prefixes.push(next.clone()),
+            }
+            self.bytes += next.len();
+            after = Some(next);
+        }
+        let goes_on = sources.iter().any(|source| !source.is_last || !source.names.is_empty());
+        Ok(goes_on.then(|| ListCursor {
+            partition: None,
+            after,
+            rests: sources.iter().map(|source| source.rest).collect(),
+        }))
+    }
+
+    /// Asks each partition whose names are used up for more.
+    async fn refill(&mut self, sources: &mut [Source], asked: &Page) -> Result<(), Problem> {
+        let router = self.session.router();
+        let refill = async |source: &mut Source| {
+            let asked = Page { rest: source.rest, ..asked.clone() };
+            let Part { page: Sent(page), rest, is_last } = ask(router, source.partition, &asked).await?;
+            // In one database, however the part has come.
+            let name = |key: Key<'static>| key.in_database(asked.prefix.0.database());
+            let items = page.items.into_iter().map(|item| (name(item.key.clone()), Some(item)));
+            let prefixes = page.prefixes.into_iter().flatten().map(|prefix| (name(prefix), None));
+            let mut names: Vec<_> = items.chain(prefixes).collect();
+            names.sort_by(|(one, _), (other, _)| one.cmp(other));
+            (source.names, source.rest, source.is_last) = (names.into(), rest, is_last);
+            Ok::<_, Problem>((source.partition, page.revision))
+        };
+        self.revisions
+            .0
+            .extend(try_join_all(sources.iter_mut().filter(|source| source.is_used_up()).map(refill)).await?);
+        Ok(())
+    }
+
+    /// Items and prefixes that the page can still take.
+    fn room(&self) -> usize {
+        if self.bytes < PAGE_BYTES { self.asked.limit - self.items.len() - self.prefixes.len() } else { 0 }
+    }
+}
+
+impl Source {
+    fn is_used_up(&self) -> bool {
+        self.names.is_empty() && !self.is_last
+    }
+}

@@ -1,0 +1,93 @@
+//! The body of an answer that a task makes from several partitions, no faster than the client reads.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http::Response;
+use http_body_util::Either;
+use hyper::body::{Body, Frame};
+use kvd_engine::Buffers;
+use kvd_types::Revision;
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::reads::Reads;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tracing::warn;
+
+use super::Asker;
+use crate::server::body::counted;
+use crate::server::rest::session::{Outgoing, Session};
+use crate::server::timeouts::Streaming;
+
+/// Such a body. It ends when its writer is dropped.
+pub(in crate::server::rest) struct Merged {
+    frames: Receiver<Result<Bytes, BrokenOff>>,
+    /// Keeps the connection from being taken for an idle one.
+    _streaming: Streaming,
+}
+
+/// What the task writes to.
+pub(super) struct Writer {
+    frames: Sender<Result<Bytes, BrokenOff>>,
+    buffers: Buffers,
+}
+
+/// Why an answer ends early. The connection is cut, so that nobody takes the answer for whole.
+#[derive(Debug, thiserror::Error)]
+#[error("an answer from several partitions could not go on: {}", .0.detail())]
+pub(in crate::server::rest) struct BrokenOff(Problem);
+
+impl Session {
+    /// An answer with this head, and the writer of its body.
+    pub(super) fn merged(
+        &self,
+        head: Response<()>,
+        asker: &Asker<'_>,
+        is_endless: bool,
+    ) -> (Response<Outgoing>, Writer) {
+        // As a local read, it goes on whichever node leads the nodes.
+        let _streaming = self.stream_begins(&asker.principal, asker.connection, Reads::Local(Revision(0)), is_endless);
+        let (sender, frames) = channel(1);
+        let body = Either::Right(Box::pin(Either::Right(Either::Right(Merged { frames, _streaming }))));
+        (head.map(|()| body), Writer { frames: sender, buffers: self.shared.buffers.clone() })
+    }
+}
+
+impl Writer {
+    /// Waits until the client has taken what came before. If it has left, the text is dropped: see `is_left`.
+    pub(super) async fn write(&self, text: Vec<u8>) {
+        if let Ok(room) = self.frames.reserve().await {
+            room.send(Ok(counted(text, &self.buffers)));
+        }
+    }
+
+    /// Cuts the answer off.
+    pub(super) async fn break_off(&self, problem: Problem) {
+        let broken = BrokenOff(problem);
+        warn!("{broken}");
+        if let Ok(room) = self.frames.reserve().await {
+            room.send(Err(broken));
+        }
+    }
+
+    pub(super) fn has_left(&self) -> bool {
+        self.frames.is_closed()
+    }
+
+    /// Waits until the client has left.
+    pub(super) async fn is_left(&self) {
+        self.frames.closed().await;
+    }
+}
+
+impl Body for Merged {
+    type Data = Bytes;
+    type Error = BrokenOff;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BrokenOff>>> {
+        self.frames.poll_recv(context).map(|frame| frame.map(|frame| frame.map(Frame::data)))
+    }
+}

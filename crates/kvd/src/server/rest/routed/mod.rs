@@ -1,0 +1,256 @@
+//! Requests about keys in a store with partitions. The node that a client talks to reads the request, judges its rights and
+//! finds the partitions. Their replicas do the work; the node's own store never sees a key.
+//!
+//! | file | what it owns |
+//! |---|---|
+//! | `forwarded` | a request that one partition answers |
+//! | `sent` | how refusals and other values go between nodes |
+//! | `many` | a multi-get and a deletion over several partitions |
+//! | `list`, `page` | a page of all partitions; one partition's part of it |
+//! | `transactions`, `bindings` | open transactions; the table that says which partition each is in |
+//! | `import` | a file that is split by partition |
+//! | `export`, `records` | a file of all partitions; one partition's part of it |
+//! | `watch`, `commits` | the commits of all partitions; the next ones of one |
+//! | `merged` | the body of an export or a watch |
+
+mod bindings;
+mod commits;
+mod export;
+mod forwarded;
+mod import;
+mod list;
+mod many;
+mod merged;
+mod page;
+mod records;
+mod sent;
+mod transactions;
+mod watch;
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::slice;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::request::Parts;
+use http::{Response, Version};
+use hyper::body::Incoming;
+use kvd_types::{Command, Key, List, ListSorted, Partitions, Revision, tag};
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::reads::Reads;
+use kvd_wire::rest::request::{self, Batch, Operation, Request};
+use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::transaction::TransactionId;
+
+pub(in crate::server) use self::bindings::Bindings;
+pub(in crate::server) use self::commits::{Commits, Newest};
+pub(in crate::server) use self::forwarded::Forwarded;
+use self::forwarded::Manner;
+pub(in crate::server) use self::import::Sets;
+pub(super) use self::merged::Merged;
+pub(in crate::server) use self::page::Page;
+pub(in crate::server) use self::records::{HoldExport, OpenExport, Records};
+pub(in crate::server) use self::transactions::{Bind, End};
+use super::session::{Outgoing, Session};
+use super::socket::Socket;
+use crate::server::blocking;
+use crate::server::door::{self, Principal};
+use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::partitions::{Router, Who};
+use crate::server::shared::Shared;
+use crate::server::timeouts::ConnectionTimer;
+
+/// The client of a request.
+pub(super) struct Asker<'a> {
+    pub(super) head: &'a Parts,
+    pub(super) principal: Rc<Principal>,
+    /// So many the gate had seen when the client was identified.
+    pub(super) changes: u64,
+    pub(super) socket: &'a Socket,
+    pub(super) connection: &'a Rc<ConnectionTimer>,
+}
+
+/// Where a command is carried out.
+enum Plan {
+    /// In the partition of this key; in any if the command names none.
+    One(Option<Placed>, Manner),
+    /// A multi-get, a list or a clear that takes several.
+    Several(Command<'static>),
+}
+
+/// A key, or a prefix with a tag, and its partition.
+type Placed = (Key<'static>, u16);
+
+impl Session {
+    /// Whether partitions answer a request, whichever node leads.
+    pub(super) fn is_routed(&self, head: &Parts) -> bool {
+        self.shared.node().is_some() && request::is_about_keys(&head.method, &head.uri)
+    }
+
+    /// Answers a request about keys.
+    pub(super) async fn routed(
+        &self,
+        Request { operation, mut answer, transaction, .. }: Request<'_>,
+        incoming: &mut Incoming,
+        mut asker: Asker<'_>,
+    ) -> Result<Response<Outgoing>, Problem> {
+        // What is reserved for a body is held until its command is carried out.
+        let (body, _reserved) = match operation.body_limit() {
+            Some(limit) => {
+                let (body, reserved) = self.read_body(incoming, limit, &mut asker.principal, asker.changes).await?;
+                (body, Some(reserved))
+            }
+            None => (Bytes::new(), None),
+        };
+        let (principal, is_in_transaction) = (&*asker.principal, transaction.is_some());
+        let plan_of = |command| plan(&self.shared, self.partitions(), principal, command, &answer, is_in_transaction);
+        let planned = match operation {
+            Operation::Run(command) => plan_of(command)?,
+            Operation::Put(put) => plan_of(put.command(body.clone()))?,
+            Operation::Rollback(rollback) => plan_of(rollback.command(&body)?)?,
+            Operation::Batch(batch) => self.plan_batch(principal, batch, &body, &mut answer, is_in_transaction).await?,
+            Operation::Watch(watch) => return self.watch_all(watch, &answer, &asker).await,
+            Operation::Export(export) => return self.export_all(export, &answer, &asker).await,
+            other => {
+                let response = match other {
+                    Operation::Import(file, db) => self.import_all(principal, file, db, &answer, incoming).await,
+                    Operation::DeletePrefix(prefix) => {
+                        self.shared.enter(principal, &door::Request::DeletePrefix(&prefix))?;
+                        self.delete_all(asker.head, spanned(self.partitions(), &prefix), &answer).await
+                    }
+                    Operation::Begin(begin) => self.begin(principal, begin, body, &answer).await,
+                    Operation::Commit(id) => self.end(principal, id, true).await.map(|at| answer.committed(at)),
+                    Operation::RollBack(id) => self.end(principal, id, false).await.map(|_| answer.done()),
+                    about => unreachable!("`about` answers what names no key: {about:?}"),
+                };
+                return response.map(|response| self.whole(response));
+            }
+        };
+        self.carry_out(planned, body, answer, transaction, &asker).await.map(|response| self.whole(response))
+    }
+
+    async fn plan_batch(
+        &self,
+        principal: &Principal,
+        batch: Batch,
+        body: &Bytes,
+        answer: &mut Answer,
+        is_in_transaction: bool,
+    ) -> Result<Plan, Problem> {
+        let partitions = self.partitions();
+        if body.len() < LONG_WORK_BYTES {
+            let command = batch.command(body, answer)?;
+            return plan(&self.shared, partitions, principal, command, answer, is_in_transaction);
+        }
+        let (shared, principal, body, mut own) =
+            (Arc::clone(&self.shared), principal.clone(), body.clone(), answer.clone());
+        let planning = blocking::run(move |_| {
+            let command = batch.command(&body, &mut own)?;
+            plan(&shared, partitions, &principal, command, &own, is_in_transaction).map(|planned| (planned, own))
+        });
+        let planned;
+        (planned, *answer) = planning.await??;
+        Ok(planned)
+    }
+
+    async fn carry_out(
+        &self,
+        planned: Plan,
+        body: Bytes,
+        answer: Answer,
+        transaction: Option<TransactionId>,
+        asker: &Asker<'_>,
+    ) -> Result<Response<Bytes>, Problem> {
+        match planned {
+            Plan::One(placed, manner) => {
+                let mut request = Forwarded::of(asker.head, body, manner);
+                let partition = match transaction {
+                    Some(id) => self.bind(&asker.principal, id, placed, &mut request).await?,
+                    None => {
+                        request.who = Some(Who::of(&asker.principal));
+                        placed.map_or(0, |(_, partition)| partition)
+                    }
+                };
+                request.send(self.router(), partition).await
+            }
+            Plan::Several(command @ Command::MultiGet { .. }) => self.get_all(command, answer).await,
+            Plan::Several(command @ (Command::List(_) | Command::ListSorted(_))) => {
+                let list = self.list_all(asker.head, command, answer);
+                asker.socket.while_there(asker.head.version == Version::HTTP_11, list).await
+            }
+            Plan::Several(_) => self.delete_all(asker.head, 0..self.partitions().count(), &answer).await,
+        }
+    }
+
+    fn router(&self) -> &Rc<Router> {
+        self.executor.router()
+    }
+
+    fn partitions(&self) -> Partitions {
+        self.router().node().partitions
+    }
+
+    /// How new a read of so many partitions must be.
+    fn reads_of(&self, answer: &Answer, partitions: usize) -> Result<Reads, Problem> {
+        match answer.reads(self.shared.reads) {
+            Reads::Local(Revision(1..)) if partitions > 1 => Err(Problem::read_across_partitions()),
+            reads => Ok(reads),
+        }
+    }
+}
+
+/// Judges the rights for all of a command, and finds its partitions.
+fn plan(
+    shared: &Shared,
+    partitions: Partitions,
+    principal: &Principal,
+    command: Command<'_>,
+    answer: &Answer,
+    is_in_transaction: bool,
+) -> Result<Plan, Problem> {
+    let entered = shared.enter(principal, &door::Request::Run(slice::from_ref(&command)));
+    entered.map_err(|denied| answer.forbid(&command, denied.part(), denied.detail()))?;
+    shared.limits.check(&command).map_err(|exceeded| answer.refuse(&command, exceeded.into()))?;
+    let place = |key: &Key<'_>| (key.borrow().into_owned(), partitions.of(key.as_bytes()));
+    let manner = Manner::of(&command, answer.reads(shared.reads));
+    match &command {
+        Command::List(List { prefix, .. }) | Command::ListSorted(ListSorted { prefix, .. }) if is_in_transaction => {
+            tag(prefix.as_bytes()).ok_or_else(Problem::list_across_partitions)?;
+            return Ok(Plan::One(Some(place(prefix)), manner));
+        }
+        Command::List(_) | Command::ListSorted(_) | Command::Clear | Command::ClearDatabases(_) => {
+            return Ok(Plan::Several(command.into_owned()));
+        }
+        _ => {}
+    }
+    let (mut first, mut other): (Option<Placed>, Option<Placed>) = (None, None);
+    command.each_key(&mut |key| match &first {
+        None => first = Some(place(key)),
+        Some((_, partition)) if other.is_none() && partitions.of(key.as_bytes()) != *partition => {
+            other = Some(place(key))
+        }
+        Some(_) => {}
+    });
+    match (first, other) {
+        (Some(_), Some(_)) if matches!(command, Command::MultiGet { .. }) && !is_in_transaction => {
+            Ok(Plan::Several(command.into_owned()))
+        }
+        (Some(first), Some(other)) => Err(Problem::cross_partition([first, other])),
+        (first, _) => Ok(Plan::One(first, manner)),
+    }
+}
+
+/// The partitions in which keys with this prefix can be.
+fn spanned(partitions: Partitions, prefix: &Key<'_>) -> Range<u16> {
+    match tag(prefix.as_bytes()) {
+        Some(_) => only(partitions, prefix),
+        None => 0..partitions.count(),
+    }
+}
+
+/// The partition of a key.
+fn only(partitions: Partitions, key: &Key<'_>) -> Range<u16> {
+    let partition = partitions.of(key.as_bytes());
+    partition..partition + 1
+}

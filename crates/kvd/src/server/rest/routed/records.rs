@@ -1,0 +1,149 @@
+//! One partition's part of an export. It is kept in a read-only transaction at the leader, which so keeps the lead until the last
+//! record is read. The transaction ends by itself if the node that has asked is gone.
+
+use kvd_engine::Position;
+use kvd_types::Database;
+use kvd_wire::rest::body::Format;
+use kvd_wire::rest::export::Export;
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::reads::Reads;
+use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::transaction::Mode;
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+
+use super::sent::{Done, SentId, SentKey, text, unless_moved};
+use crate::server::door::Owner;
+use crate::server::export::Exporter;
+use crate::server::partitions::{Kind, Needs, Sessions, Work};
+use crate::server::transactions::Name;
+use crate::server::{blocking, status};
+
+/// Begins such a part. The fields are those of an export.
+#[derive(Encode, Decode)]
+pub(in crate::server) struct OpenExport {
+    #[n(0)]
+    pub(super) prefix: SentKey,
+    #[n(1)]
+    pub(super) all_databases: bool,
+    #[n(2)]
+    pub(super) sorted: bool,
+    #[n(3)]
+    pub(super) is_cbor: bool,
+    #[cbor(n(4), with = "text")]
+    pub(super) reads: Reads,
+}
+
+/// A part that has begun.
+#[derive(Encode, Decode)]
+pub(in crate::server) struct Opened {
+    #[n(0)]
+    pub(super) id: SentId,
+    /// All of it is of this one.
+    #[n(1)]
+    pub(super) revision: u64,
+    /// The numbers of those that have keys.
+    #[n(2)]
+    pub(super) databases: Vec<u8>,
+}
+
+/// Asks for the next records of a part, of about so many bytes. The part ends with its last one.
+#[derive(Encode, Decode)]
+pub(in crate::server) struct Records(#[n(0)] pub(super) SentId, #[n(1)] pub(super) usize);
+
+/// A key and its record.
+pub(super) type Record = (SentKey, ByteVec);
+
+/// Says whether a part is still needed.
+#[derive(Encode, Decode)]
+pub(in crate::server) struct HoldExport {
+    #[n(0)]
+    pub(super) id: SentId,
+    #[n(1)]
+    pub(super) is_needed: bool,
+}
+
+fn name_of(SentId(id): SentId) -> Name {
+    Name { id, owner: Owner::default() }
+}
+
+impl Work for OpenExport {
+    const KIND: Kind = Kind::OpenExport;
+    type Done = Done<Opened>;
+
+    fn needs(&self) -> Needs {
+        Needs::LeaderForLong
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<Done<Opened>> {
+        unless_moved(sessions, self.open(sessions).await)
+    }
+}
+
+impl OpenExport {
+    async fn open(&self, Sessions { shared, executor, .. }: &Sessions) -> Result<Opened, Problem> {
+        let refuse = |error| Answer::default().refuse_whole(error);
+        executor.has(self.reads).await?;
+        let (since, engine, transactions) = (executor.reign(), shared.inside.engine()?, &shared.inside.transactions);
+        let view = engine.view().map_err(refuse)?;
+        executor.reach(Position::NONE, self.reads, since).await?;
+        let name = transactions.begin(engine, Mode::ReadOnly, None, Owner::default()).map_err(refuse)?.name;
+        let (prefix, format) = (self.prefix.0.clone(), if self.is_cbor { Format::Cbor } else { Format::Json });
+        let export = Export { prefix, all_databases: self.all_databases, sorted: self.sorted, format };
+        let (revision, databases) = (view.revision().0, status::used_databases(engine).iter().map(Database::number));
+        *transactions.lease(name, 0)?.exporter() = Some(Box::new(Exporter::new(engine, view, export, &shared.buffers)));
+        Ok(Opened { id: SentId(name.id), revision, databases: databases.collect() })
+    }
+}
+
+impl Work for Records {
+    const KIND: Kind = Kind::Records;
+    /// And whether they are the last.
+    type Done = Done<(Vec<Record>, bool)>;
+
+    fn needs(&self) -> Needs {
+        Needs::Leader
+    }
+
+    fn is_repeatable(&self) -> bool {
+        false
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<Self::Done> {
+        let (lease, bytes_max) = (sessions.shared.inside.transactions.lease(name_of(self.0), 0), self.1);
+        let reading = blocking::run(move |awaited| {
+            let mut lease = lease?;
+            let read = lease.exporter().as_mut().ok_or_else(Problem::transaction_ended)?.records(bytes_max, &awaited);
+            // After an error, records are missing.
+            if !matches!(read, Ok((_, false))) {
+                lease.end();
+            }
+            let (records, is_last) = read.map_err(|error| Answer::default().refuse_whole(error))?;
+            Ok((records.into_iter().map(|(key, record)| (SentKey(key), record.into())).collect(), is_last))
+        });
+        unless_moved(sessions, reading.await.unwrap_or_else(|failed| Err(failed.into())))
+    }
+}
+
+impl Work for HoldExport {
+    const KIND: Kind = Kind::HoldExport;
+    type Done = Done<()>;
+
+    fn needs(&self) -> Needs {
+        Needs::Leader
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<Done<()>> {
+        let (transactions, name) = (&sessions.shared.inside.transactions, name_of(self.id));
+        transactions.touch(name);
+        unless_moved(sessions, if self.is_needed { Ok(()) } else { transactions.roll_back(name) })
+    }
+}

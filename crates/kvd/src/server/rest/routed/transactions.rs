@@ -1,0 +1,232 @@
+//! Open transactions. One is opened without a key, so it is bound to a partition at its first key, and begins there only then.
+//! The node that has opened it keeps the binding. Its id says which node that is, so any node can serve its requests.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Response};
+use kvd_types::Revision;
+use kvd_wire::rest::body::{BeginAnswer, CommitAnswer, Format, encode_begin};
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::request::Begin;
+use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::transaction::{KVD_TX, PATH, TransactionId};
+use minicbor::{Decode, Encode};
+use tracing::debug;
+
+use super::Placed;
+use super::bindings::{Binding, Bound, Ending};
+use super::forwarded::{Forwarded, Manner};
+use super::sent::{Done, Sent, SentId, SentKey};
+use crate::server::blocking;
+use crate::server::door::{Principal, Request};
+use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::partitions::{Failed, Kind, Needs, Router, Sessions, Who, Work};
+use crate::server::rest::Session;
+use crate::server::transactions::Name;
+
+/// Bits of an id that are random. Those above them are the lowest of the node's number.
+const RANDOM_BITS: u32 = 96;
+
+/// Asks the node that keeps a transaction where a request with this key is to be carried out.
+#[derive(Encode, Decode)]
+pub(in crate::server) struct Bind {
+    #[n(0)]
+    who: Who,
+    #[n(1)]
+    id: SentId,
+    /// None for a request without a key, which binds nothing.
+    #[n(2)]
+    placed: Option<(SentKey, u16)>,
+}
+
+/// Has that node commit it, or give it up.
+#[derive(Encode, Decode)]
+pub(in crate::server) struct End {
+    #[n(0)]
+    who: Who,
+    #[n(1)]
+    id: SentId,
+    #[n(2)]
+    commits: bool,
+}
+
+impl Session {
+    /// Opens a transaction. It has no partition yet, and so no revision.
+    pub(super) async fn begin(
+        &self,
+        principal: &Principal,
+        begin: Begin,
+        body: Bytes,
+        answer: &Answer,
+    ) -> Result<Response<Bytes>, Problem> {
+        let inside = self.shared.enter(principal, &Request::Transaction)?;
+        let (database, is_short) = (begin.database, body.len() < LONG_WORK_BYTES);
+        let mode = if is_short { begin.mode(&body) } else { blocking::run(move |_| begin.mode(&body)).await? }?;
+        let mut random = [0; 16];
+        getrandom::fill(&mut random).expect("the system gave random numbers when the server started");
+        let node = inside.member().expect("a node is a member").cluster().id();
+        let id =
+            TransactionId(u128::from(node) << RANDOM_BITS | u128::from_be_bytes(random) >> (u128::BITS - RANDOM_BITS));
+        let (name, limits) = (Name { id, owner: principal.owner() }, &self.shared.limits);
+        self.shared.bindings.begin(name, mode, database, limits).map_err(|error| answer.refuse_whole(error))?;
+        let idle_timeout_ms = limits.transaction_idle_timeout.as_millis() as u64;
+        Ok(answer.begun(&BeginAnswer { id: id.to_string(), mode, revision: Revision(0), idle_timeout_ms }))
+    }
+
+    /// Makes `request` one of this transaction, and returns its partition.
+    pub(super) async fn bind(
+        &self,
+        principal: &Principal,
+        id: TransactionId,
+        placed: Option<Placed>,
+        request: &mut Forwarded,
+    ) -> Result<u16, Problem> {
+        let placed = placed.map(|(key, partition)| (SentKey(key), partition));
+        let bound = self.ask_keeper(id, &Bind { who: Who::of(principal), id: SentId(id), placed }).await?;
+        // Neither has a key, so any partition can answer.
+        let Some((partition, SentId(there))) = bound else { return Ok(0) };
+        request.headers.0.insert(KVD_TX, HeaderValue::try_from(there.to_string()).expect("an id is digits"));
+        Ok(partition)
+    }
+
+    /// Commits a transaction, or gives it up.
+    pub(super) async fn end(
+        &self,
+        principal: &Principal,
+        id: TransactionId,
+        commits: bool,
+    ) -> Result<Revision, Problem> {
+        self.shared.enter(principal, &Request::Transaction)?;
+        self.ask_keeper(id, &End { who: Who::of(principal), id: SentId(id), commits }).await.map(Revision)
+    }
+
+    /// Has work done by the node that keeps a transaction.
+    async fn ask_keeper<T>(&self, id: TransactionId, work: &impl Work<Done = Done<T>>) -> Result<T, Problem> {
+        let is_keeper = |node: u64| u128::from(node) << RANDOM_BITS >> RANDOM_BITS == id.0 >> RANDOM_BITS;
+        let keeper = || self.router().node().addresses().into_iter().find(|(node, _)| is_keeper(*node));
+        let (_, address) = match keeper() {
+            Some(keeper) => keeper,
+            None => {
+                // It may have joined a moment ago.
+                self.executor.catches_up().await.map_err(|_| Problem::no_leader())?;
+                keeper().ok_or_else(Problem::transaction_ended)?
+            }
+        };
+        // Allocated: work that asks partitions in turn is large.
+        match Box::pin(self.router().ask_node(&address, work)).await {
+            Ok(done) => done.map_err(|Sent(problem)| problem),
+            Err(Failed::OutcomeUnknown) if !work.is_repeatable() => Err(Problem::outcome_unknown()),
+            Err(_) => Err(Problem::no_leader().with_detail(format!(
+                "the node at {address} keeps this transaction, and does not answer. Nothing was done; try again, or begin another"
+            ))),
+        }
+    }
+}
+
+/// What the client's transaction is found by.
+fn name_of(sessions: &Sessions, who: &Who, SentId(id): SentId) -> Result<Name, Problem> {
+    let principal = who.principal(sessions);
+    sessions.shared.enter(&principal, &Request::Transaction)?;
+    Ok(Name { id, owner: principal.owner() })
+}
+
+impl Work for Bind {
+    const KIND: Kind = Kind::Bind;
+    /// The partition, and the transaction's name there.
+    type Done = Done<Option<(u16, SentId)>>;
+
+    fn needs(&self) -> Needs {
+        Needs::Any
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<Self::Done> {
+        let bound = self.bound(sessions).await;
+        Some(bound.map(|bound| bound.map(|Bound { first: (_, partition), id }| (partition, SentId(id)))).map_err(Sent))
+    }
+}
+
+impl Bind {
+    async fn bound(&self, sessions: &Sessions) -> Result<Option<Bound>, Problem> {
+        let (bindings, limits, router) =
+            (&sessions.shared.bindings, &sessions.shared.limits, sessions.executor.router());
+        let name = name_of(sessions, &self.who, self.id)?;
+        let mut binding = bindings.used(name, None, limits)?;
+        let Some((SentKey(key), partition)) = self.placed.clone() else { return Ok(binding.bound) };
+        if binding.bound.is_none() {
+            let begun = begin_at(router, &binding, (key.clone(), partition)).await?;
+            let now = bindings.used(name, Some(begun.clone()), limits);
+            // Another request may have bound or ended it meanwhile.
+            if !now.as_ref().is_ok_and(|now| now.bound.as_ref().is_some_and(|bound| bound.id == begun.id))
+                && let Err(problem) = end_at(router, &begun, false).await
+            {
+                debug!("a transaction that nobody uses will end by itself: {}", problem.detail());
+            }
+            binding = now?;
+        }
+        match binding.bound {
+            Some(Bound { first, .. }) if first.1 != partition => {
+                Err(Problem::cross_partition([first, (key, partition)]))
+            }
+            bound => Ok(bound),
+        }
+    }
+}
+
+impl Work for End {
+    const KIND: Kind = Kind::End;
+    /// The revision of a commit.
+    type Done = Done<u64>;
+
+    fn needs(&self) -> Needs {
+        Needs::Any
+    }
+
+    fn is_repeatable(&self) -> bool {
+        false
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<Done<u64>> {
+        let (bindings, limits) = (&sessions.shared.bindings, &sessions.shared.limits);
+        let ending = async {
+            let name = name_of(sessions, &self.who, self.id)?;
+            let outcome = match bindings.end(name, self.commits, limits)? {
+                Ending::Ended(outcome) => return outcome,
+                Ending::At(bound) => end_at(sessions.executor.router(), &bound, self.commits).await,
+            };
+            match outcome.as_ref().err().map(Problem::code) {
+                // The partition may know more when it is asked again.
+                Some("tx-busy" | "no-leader" | "outcome-unknown") => {}
+                Some("transaction-ended") => bindings.ended(name, None),
+                // Kept here too, since the lead may move once the transaction has ended.
+                _ => bindings.ended(name, self.commits.then(|| outcome.clone())),
+            }
+            outcome
+        };
+        Some(ending.await.map(|revision| revision.0).map_err(Sent))
+    }
+}
+
+/// Begins a transaction in the partition of its first key.
+async fn begin_at(router: &Rc<Router>, binding: &Binding, first: Placed) -> Result<Bound, Problem> {
+    let url = binding.database.map_or(PATH.to_owned(), |database| format!("{PATH}?db={database}"));
+    let request = Forwarded::own(Method::POST, url, encode_begin(binding.mode, Format::Cbor), Manner::Begin);
+    let begun: BeginAnswer = request.message(router, first.1).await?;
+    Ok(Bound { first, id: begun.id.parse().map_err(|()| Problem::internal())? })
+}
+
+/// Ends it there. A rollback has revision 0.
+async fn end_at(router: &Rc<Router>, bound: &Bound, commits: bool) -> Result<Revision, Problem> {
+    let (id, partition) = (bound.id, bound.first.1);
+    if commits {
+        let request = Forwarded::own(Method::POST, format!("{PATH}/{id}/commit"), Vec::new(), Manner::Write);
+        request.message(router, partition).await.map(|CommitAnswer { revision }| revision)
+    } else {
+        let request = Forwarded::own(Method::DELETE, format!("{PATH}/{id}"), Vec::new(), Manner::Write);
+        request.fetch(router, partition).await.map(|_| Revision(0))
+    }
+}
