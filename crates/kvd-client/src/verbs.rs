@@ -85,13 +85,13 @@ pub(crate) fn abandon(id: TransactionId) -> Outgoing {
 }
 
 /// Changes as they happen, from a revision on or behind the last one seen.
-pub(crate) fn watch(prefix: &[u8], from: Option<Revision>, last_seen: Option<Revision>) -> Result<Outgoing, Error> {
+pub(crate) fn watch(prefix: &[u8], from: Option<Revision>, last_seen: Option<HeaderValue>) -> Result<Outgoing, Error> {
     let filter = Filter::Prefix(check_prefix(prefix)?);
     let watch = Watch { filter, from: from.filter(|_| last_seen.is_none()), base64: false };
     let mut request = asking(Method::GET, watch.url());
     request.headers_mut().insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
-    if let Some(revision) = last_seen {
-        request.headers_mut().insert(LAST_EVENT_ID, HeaderValue::from(revision.0));
+    if let Some(id) = last_seen {
+        request.headers_mut().insert(LAST_EVENT_ID, id);
     }
     Ok(Outgoing { request, is_write: false })
 }

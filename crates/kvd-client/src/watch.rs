@@ -2,6 +2,7 @@
 //! text is read by `sse-stream`, their data by `kvd-wire`.
 
 use futures_util::StreamExt as _;
+use http::HeaderValue;
 use hyper::body::Incoming;
 use kvd_types::Revision;
 use kvd_wire::rest::body::{Format, Message, WatchCommit, WatchLagged};
@@ -37,8 +38,8 @@ pub struct Watch {
     store: Option<String>,
     /// The first revision wanted, once it is known; then `last_seen` says more.
     from: Option<Revision>,
-    /// `Last-Event-ID`: the newest revision that the server said it has looked at.
-    last_seen: Option<Revision>,
+    /// `Last-Event-ID`: how far the server said it has looked. With partitions that is more than one revision.
+    last_seen: Option<HeaderValue>,
     /// The server that sends the stream.
     at: usize,
     /// None until the first call, and after the stream broke.
@@ -101,7 +102,7 @@ impl Watch {
     /// Connects, again if need be.
     async fn open(&mut self) -> Result<SseStream<Incoming>, Error> {
         loop {
-            let request = verbs::watch(&self.prefix, self.from, self.last_seen)?;
+            let request = verbs::watch(&self.prefix, self.from, self.last_seen.clone())?;
             match self.client.open(request).await {
                 Ok((at, answer)) => {
                     self.at = at;
@@ -137,11 +138,11 @@ impl Watch {
     /// What an event tells, if it is one for the caller.
     fn read(&mut self, event: Sse) -> Result<Option<Watched>, Error> {
         self.attempts = Some(Attempts::new(Policy::LOST_STREAM));
-        let id = event.id.as_deref().and_then(|id| id.parse().ok()).map(Revision);
+        let id = event.id.as_deref().filter(|id| !id.is_empty()).and_then(|id| id.parse().ok());
         let told = match (event.event.as_deref(), event.data) {
             (Some("lagged"), Some(data)) => {
                 let lagged: WatchLagged = self.decode(&data)?;
-                (self.stream, self.last_seen, self.from) = (None, None, Some(lagged.oldest));
+                (self.stream, self.last_seen, self.from) = (None, id, Some(lagged.oldest));
                 return Ok(Some(Watched::Lagged(lagged)));
             }
             (Some("commit"), Some(data)) => Some(Watched::Commit(self.decode(&data)?)),
@@ -150,7 +151,7 @@ impl Watch {
             // An id alone tells how far the server has looked; what a newer server says besides is passed over.
             _ => None,
         };
-        self.last_seen = id.or(self.last_seen);
+        self.last_seen = id.or(self.last_seen.take());
         Ok(told)
     }
 
