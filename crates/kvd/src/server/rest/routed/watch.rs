@@ -31,6 +31,9 @@ use crate::server::watch::QUIET_MAX;
 /// How soon a client is told its place, when commits have passed that had nothing to show.
 const PASSED_MAX: Duration = Duration::from_secs(1);
 
+/// The commit that a partition begins with. It has no key, and no replica keeps it for watches.
+const FOUNDED: Revision = Revision(1);
+
 /// A watch that has begun.
 struct Watching {
     router: Rc<Router>,
@@ -90,7 +93,7 @@ impl Session {
 async fn begin(router: &Rc<Router>, asked: Commits, seen: Option<Revision>) -> Result<Revision, Problem> {
     let partition = asked.partition;
     let newest = Revision(ask(router, partition, &Newest).await?);
-    let Some(seen) = seen.filter(|seen| *seen != newest) else { return Ok(newest) };
+    let Some(seen) = seen.map(|seen| seen.max(FOUNDED)).filter(|seen| *seen != newest) else { return Ok(newest) };
     let oldest = match seen < newest {
         true => match next(router, &Commits { after: seen.0, ..asked }).await {
             Ok(Polled::Events(..)) => return Ok(seen),
