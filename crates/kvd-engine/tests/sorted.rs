@@ -332,3 +332,26 @@ fn a_walk_that_nobody_waits_for_ends() {
     engine.forget_idle_lists();
     assert_eq!(buffers.bytes(), 0);
 }
+
+#[test]
+fn a_worker_that_keeps_what_it_has_shown_goes_on_after_any_name_without_another_walk() {
+    let engine = Engine::open(Config::default());
+    let mut worker = engine.worker();
+    worker.keep_shown_names();
+    for name in ["a", "b/1", "b/2", "c", "d", "e"] {
+        engine.execute(&mut worker, &Command::Set(Set::new(key(name), "v"))).unwrap();
+    }
+    let (prefix, delimiter, values) = (key(""), Some(key("/")), ListValues::None);
+    let mut list = ListSorted { prefix, delimiter, limit: 3, after: None, rest: None, values };
+    let mut pages = Vec::new();
+    // Only the first name of each page is taken.
+    loop {
+        let shown = page(&engine, &mut worker, list.clone());
+        let Some((first, _)) = names(&shown).into_iter().next() else { break };
+        pages.push(String::from_utf8(names(&shown).into_iter().flat_map(|(name, _)| name).collect()).unwrap());
+        (list.after, list.rest) = (Some(key(first)), shown.rest);
+        // A second walk would find it.
+        engine.execute(&mut worker, &Command::Set(Set::new(key("z"), "v"))).unwrap();
+    }
+    assert_eq!(pages, ["ab/c", "b/cd", "cde", "de", "e"]);
+}

@@ -25,6 +25,8 @@ pub struct Block {
     pub comment: String,
     /// The place to come back to.
     pub id: Option<u64>,
+    /// The same in a watch of several partitions.
+    pub ids: Option<String>,
     /// What kind of event it is.
     pub event: Option<String>,
     /// What it tells. Without it there is no event.
@@ -106,6 +108,7 @@ impl Block {
     fn with_line(mut self, line: &str) -> Block {
         match line.split_once(": ").expect("a name, a colon and a space, or a comment") {
             ("", comment) => self.comment.push_str(comment),
+            ("id", ids) if ids.contains('-') => self.ids = Some(ids.to_owned()),
             ("id", id) => self.id = Some(id.parse().expect("an id is a revision")),
             ("event", event) => self.event = Some(event.to_owned()),
             ("data", data) => assert!(self.data.replace(data.to_owned()).is_none(), "data is one line"),

@@ -1,0 +1,99 @@
+//! REST in a store with partitions: any node answers any request, what covers the store covers all partitions, and what needs one
+//! partition says so. One store serves many checks, since a start takes longer than they do.
+
+mod files;
+mod keys;
+mod lists;
+mod moves;
+mod tokens;
+mod transactions;
+mod watches;
+
+use std::process::Output;
+
+use kvd_client::{Client, Format, Import, blocking};
+use kvd_testkit::{Nodes, RawConnection, RawResponse, Server};
+use kvd_types::Partitions;
+use serde_json::{Value, json};
+
+/// Of every store here. `a` is in partition 3, `b` in 0 and `c` in 1.
+const PARTITIONS: u16 = 4;
+
+#[test]
+fn any_node_answers_for_the_whole_store() {
+    // With four nodes, each lacks a partition.
+    let nodes = Nodes::start_with(PARTITIONS, 4, &["--history", "3"]);
+    for check in [
+        watches::a_watch_shows_all_partitions_and_goes_on_at_any_node,
+        keys::every_request_for_one_key_works_on_any_node,
+        keys::a_write_of_several_partitions_is_refused_whole,
+        keys::a_multi_get_is_merged,
+        lists::lists_cover_all_partitions,
+        lists::large_values_make_pages_short_and_lose_no_key,
+        files::an_export_is_imported_as_it_was,
+        files::an_import_says_how_far_it_has_come,
+        transactions::a_transaction_is_bound_by_its_first_key_and_goes_on_at_any_node,
+        keys::a_snapshot_is_of_all_replicas,
+    ] {
+        client(&nodes[0]).delete_all().unwrap();
+        check(&nodes);
+    }
+}
+
+fn partition_of(key: impl AsRef<[u8]>) -> u16 {
+    Partitions::new(PARTITIONS).unwrap().of(key.as_ref())
+}
+
+fn client(server: &Server) -> blocking::Client {
+    blocking::Client::new(Client::new(&server.url()).unwrap()).unwrap()
+}
+
+fn kvcli(server: &Server, words: &[&str]) -> Output {
+    server.launch().command("kvcli").args(["--url", &server.url()]).args(words).output().unwrap()
+}
+
+/// Sends one request. `head` is the request line, and headers that each end with a newline.
+fn ask(server: &Server, head: &str, body: &str) -> RawResponse {
+    let (line, headers) = head.split_once('\n').unwrap_or((head, ""));
+    let (headers, length) = (headers.replace('\n', "\r\n"), body.len());
+    let length = if length > 0 { format!("Content-Length: {length}\r\n") } else { String::new() };
+    let mut connection = RawConnection::open(server.address());
+    connection.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\n{length}{headers}\r\n{body}").as_bytes());
+    if head.starts_with("HEAD ") { connection.read_head_response() } else { connection.read_response() }
+}
+
+#[track_caller]
+fn done(response: &RawResponse) -> Value {
+    assert!(matches!(response.status, 200 | 201), "{}", response.text());
+    serde_json::from_slice(&response.body).unwrap()
+}
+
+#[track_caller]
+fn refused(response: &RawResponse, status: u16, code: &str) -> Value {
+    let problem: Value = serde_json::from_slice(&response.body).unwrap_or_else(|_| panic!("{response:?}"));
+    assert_eq!((response.status, &problem["code"]), (status, &json!(code)), "{problem}");
+    problem
+}
+
+/// That an answer has the revisions of so many partitions, and the highest as its own.
+#[track_caller]
+fn check_revisions(response: &RawResponse, partitions: usize) {
+    let answer = done(response);
+    let revisions: Vec<_> =
+        answer["revisions"].as_object().unwrap().values().map(|one| one.as_u64().unwrap()).collect();
+    assert_eq!((revisions.len(), revisions.into_iter().max()), (partitions, answer["revision"].as_u64()), "{answer}");
+    assert_eq!(response.header("kvd-revision"), Some(&*answer["revision"].to_string()));
+}
+
+/// A file with these items.
+fn file(items: &[Value]) -> String {
+    let lines: String = items.iter().map(|item| format!("{item}\n")).collect();
+    format!("{{\"kvd_export\":1}}\n{lines}{{\"end\":true,\"items\":{}}}\n", items.len())
+}
+
+/// Gives each key its own name as its value.
+fn fill(server: &Server, keys: &[String]) {
+    let items: Vec<_> = keys.iter().map(|key| json!({"key": key, "value": key})).collect();
+    let import = Import { format: Format::Json, ..Import::default() };
+    assert_eq!(client(server).import(import, std::io::Cursor::new(file(&items))).unwrap().items, keys.len() as u64);
+}

@@ -1,0 +1,107 @@
+//! Single keys and batches.
+
+use std::collections::BTreeSet;
+
+use kvd_client::{Reads, Revision};
+use kvd_testkit::Nodes;
+use serde_json::json;
+
+use super::{ask, check_revisions, client, done, fill, kvcli, partition_of, refused};
+
+pub(super) fn every_request_for_one_key_works_on_any_node(nodes: &Nodes) {
+    let mut epochs = BTreeSet::new();
+    for (key, at) in ["a", "b", "c"].into_iter().flat_map(|key| (0..nodes.len()).map(move |at| (key, at))) {
+        let (one, other, path) = (&nodes[at], &nodes[(at + 1) % nodes.len()], format!("/v1/keys/{key}"));
+        let put = ask(one, &format!("PUT {path}\nContent-Type: text/plain\nIf-None-Match: *\n"), "41");
+        let (etag, revision) = (put.header("etag").unwrap(), put.header("kvd-revision").unwrap());
+        epochs.insert(etag.split_once('-').unwrap().0.to_owned());
+        let got = ask(other, &format!("GET {path}"), "");
+        assert_eq!((put.status, got.text(), got.header("etag")), (201, "41", Some(etag)));
+        assert_eq!((got.header("content-type"), got.header("cache-control")), (Some("text/plain"), Some("no-cache")));
+        assert_eq!(ask(other, &format!("HEAD {path}"), "").header("content-length"), Some("2"));
+        assert_eq!(ask(other, &format!("GET {path}?read={revision}\nRange: bytes=1-\n"), "").text(), "1");
+        assert_eq!(ask(other, &format!("GET {path}\nIf-None-Match: {etag}\n"), "").status, 304);
+        assert_eq!(done(&ask(other, &format!("POST /v1/incr/{key}\nIf-Match: {etag}\n"), ""))["value"], 42);
+        refused(&ask(one, &format!("PUT {path}\nIf-Match: {etag}\n"), "x"), 412, "precondition-failed");
+        assert_eq!(ask(one, &format!("GET {path}?rev={revision}"), "").text(), "41");
+        client(other).rollback(key, Revision(revision.parse().unwrap())).unwrap();
+        assert_eq!(client(one).history(key).unwrap().unwrap().items[2].revision.to_string(), revision);
+        assert_eq!(ask(one, &format!("PUT /v1/ttl/{key}?ttl=1h"), "").status, 204);
+        assert!(client(other).ttl(key).unwrap().unwrap().ttl_ms.is_some());
+        refused(&ask(one, &format!("GET {path}?db=1"), ""), 404, "not-found");
+        assert_eq!(ask(one, &format!("DELETE {path}?return=previous"), "").text(), "41");
+        let missing = ask(other, &format!("GET {path}"), "");
+        assert!(missing.status == 404 && missing.header("kvd-revision").is_some(), "{missing:?}");
+    }
+    assert_eq!(epochs.len(), 3, "an ETag names its partition");
+
+    let large = vec![7; 1 << 20];
+    let revision = client(&nodes[0]).set("large", large.clone()).unwrap().etag.unwrap().revision;
+    for node in nodes.iter() {
+        assert!(client(node).reading(Reads::Local(revision)).get("large").unwrap().unwrap().bytes == large);
+    }
+}
+
+pub(super) fn a_write_of_several_partitions_is_refused_whole(nodes: &Nodes) {
+    client(&nodes[0]).set("a", "old").unwrap();
+    for (route, body) in [
+        (
+            "mset",
+            json!({"items": [{"key": "a", "value": "1"}, {"key": "{a}", "value": "1"}, {"key": "b", "value": "1"}]}),
+        ),
+        ("mdelete", json!({"keys": ["a", "b"]})),
+        ("txn", json!({"checks": [{"key": "a", "exists": true}], "ops": [{"op": "set", "key": "b", "value": "1"}]})),
+    ] {
+        let problem = refused(&ask(&nodes[1], &format!("POST /v1/{route}"), &body.to_string()), 422, "cross-partition");
+        let named = json!([{"key": "a", "detail": "in partition 3"}, {"key": "b", "detail": "in partition 0"}]);
+        assert_eq!(problem["errors"], named);
+    }
+    let output = kvcli(&nodes[2], &["set", "a=1,b=2"]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.code() == Some(2) && said.contains("{tag}") && said.contains("`b`: in partition 0"),
+        "{said}"
+    );
+    assert_eq!(kvcli(&nodes[3], &["get", "a"]).stdout, b"old");
+    assert!(client(&nodes[3]).get("b").unwrap().is_none());
+
+    assert!(kvcli(&nodes[2], &["set", "{t}a=1,{t}b=2"]).status.success());
+    assert_eq!(done(&ask(&nodes[1], "POST /v1/mdelete", r#"{"keys":["{t}a","{t}b"]}"#))["deleted"], 2);
+    refused(&ask(&nodes[1], "POST /v1/mset", r#"{"items":[]}"#), 422, "empty-batch");
+}
+
+pub(super) fn a_multi_get_is_merged(nodes: &Nodes) {
+    // Long enough to be read on another thread.
+    let keys: Vec<_> = (0..1_000).map(|n| format!("{n:0300}")).collect();
+    fill(&nodes[0], &keys);
+    let found = client(&nodes[1]).get_many(&keys).unwrap();
+    assert!(found.items.iter().map(|item| &item.found.as_ref().unwrap().value).eq(&keys));
+
+    fill(&nodes[0], &["a".to_owned(), "b".to_owned()]);
+    let response = ask(&nodes[2], "POST /v1/mget", r#"{"keys":["b","c","a","b"]}"#);
+    check_revisions(&response, 3);
+    let answer = done(&response);
+    assert!(answer["items"].as_array().unwrap().iter().map(|item| item["value"].as_str()).eq([
+        Some("b"),
+        None,
+        Some("a"),
+        Some("b")
+    ]));
+    assert_eq!(answer["revisions"][partition_of("a").to_string()], answer["items"][2]["revision"]);
+    let etag = format!("\"{}\"", answer["items"][2]["etag"].as_str().unwrap());
+    assert_eq!(ask(&nodes[3], "GET /v1/keys/a", "").header("etag"), Some(&*etag));
+
+    let all = r#"{"keys":["b","c","a"],"require_all":true}"#;
+    let problem = refused(&ask(&nodes[3], "POST /v1/mget", all), 404, "not-found");
+    assert_eq!(problem["errors"], json!([{"pointer": "#/keys/1", "key": "c"}]));
+    assert_eq!(
+        done(&ask(&nodes[3], "POST /v1/mget?db=1&read=local", r#"{"keys":["a","b"]}"#))["items"][0]["found"],
+        false
+    );
+    refused(&ask(&nodes[3], "POST /v1/mget?read=2", all), 400, "bad-query");
+}
+
+pub(super) fn a_snapshot_is_of_all_replicas(nodes: &Nodes) {
+    let made = ask(&nodes[0], "POST /v1/admin/snapshot?wait=true", "");
+    assert_eq!((made.status, made.header("kvd-revisions").unwrap().split(", ").count()), (204, 3), "{made:?}");
+}

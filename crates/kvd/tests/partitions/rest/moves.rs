@@ -1,0 +1,111 @@
+//! Nodes that join and fail while clients write, read and watch.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use kvd_client::{Client, Format, ListOptions, WatchEvent, WatchOptions, Watched, blocking};
+use kvd_testkit::Nodes;
+
+use super::files::export;
+use super::{PARTITIONS, ask, client, partition_of, refused};
+
+/// Ends the load also when the test fails.
+struct Ends<'a>(&'a AtomicBool);
+
+impl Drop for Ends<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed); // no partner: it stands for nothing but itself
+    }
+}
+
+/// A key in each partition.
+fn counters() -> Vec<String> {
+    let of = |partition| (0..).map(|n| format!("n{n}")).find(|key| partition_of(key) == partition).unwrap();
+    (0..PARTITIONS).map(of).collect()
+}
+
+/// Checks that the next events count each key up by one, until all have come to `to`.
+fn follow(watch: &mut impl Iterator<Item = Watched>, seen: &mut BTreeMap<String, i64>, to: i64) {
+    while seen.values().any(|count| *count < to) {
+        let Some(Watched::Commit(commit)) = watch.next() else { panic!("the watch has lost its place") };
+        let [WatchEvent::Set { key, value, .. }] = &commit.events[..] else { panic!("{commit:?}") };
+        let count = seen.get_mut(key.as_text().unwrap()).unwrap();
+        *count += 1;
+        assert_eq!(value, &count.to_string(), "no commit is missed or shown twice");
+    }
+}
+
+#[test]
+fn no_request_fails_while_nodes_join_and_a_watch_misses_nothing_when_its_node_fails() {
+    let (mut nodes, keys) = (Nodes::start(PARTITIONS, 3), counters());
+    let (writer, reader) = (client(&nodes[0]), client(&nodes[1]));
+    let watcher = blocking::Client::new(Client::builder(&nodes[2].url()).or(&nodes[1].url()).build().unwrap()).unwrap();
+    let mut watch =
+        watcher.watch(WatchOptions { from: Some(kvd_client::Revision(1)), ..Default::default() }).map(Result::unwrap);
+    let mut seen: BTreeMap<_, _> = keys.iter().map(|key| (key.clone(), 0)).collect();
+    let count_up = |to: i64| {
+        for key in &keys {
+            let counted = if to % 2 == 0 { writer.update(|tx| tx.increment(key, 1)) } else { writer.increment(key, 1) };
+            assert_eq!(counted.unwrap().value, to);
+        }
+    };
+    count_up(1);
+    follow(&mut watch, &mut seen, 1);
+
+    let is_over = AtomicBool::new(false);
+    let goes_on = || !is_over.load(Ordering::Relaxed); // no partner, as above
+    let rounds = thread::scope(|scope| {
+        let ends = Ends(&is_over);
+        let writing = scope.spawn(|| (2..).take_while(|_| goes_on()).inspect(|to| count_up(*to)).last().unwrap_or(1));
+        scope.spawn(|| {
+            while goes_on() {
+                assert!(reader.get_many(&keys).unwrap().items.iter().all(|item| item.found.is_some()));
+                for sorted in [false, true] {
+                    let pages = reader.pages(ListOptions { limit: Some(3), sorted, ..ListOptions::default() });
+                    assert_eq!(pages.map(|page| page.unwrap().items.len()).sum::<usize>(), keys.len());
+                }
+                assert!(export(&reader, true, Format::Json).ends_with(b"{\"end\":true,\"items\":4}\n"));
+            }
+        });
+        nodes.add();
+        nodes.add();
+        nodes.settle();
+        drop(ends);
+        writing.join().unwrap()
+    });
+    follow(&mut watch, &mut seen, rounds);
+
+    // The watch was at this node. A read returns once its partition has a leader again.
+    nodes[2].kill();
+    while writer.get_many(&keys).is_err() {}
+    count_up(rounds + 1);
+    follow(&mut watch, &mut seen, rounds + 1);
+}
+
+#[test]
+fn a_deletion_that_misses_a_partition_says_that_it_is_partial() {
+    let (mut nodes, keys) = (Nodes::start(PARTITIONS, 4), counters());
+    let places = nodes.settle();
+    let replicas = |partition: usize| places["partitions"][partition]["replicas"].as_array().unwrap().clone();
+    let id = |node: usize| {
+        let mut all = places["nodes"].as_array().unwrap().iter();
+        all.find(|one| one["address"] == nodes.peer_address(node)).unwrap()["id"].clone()
+    };
+    let without = |pair: [usize; 2]| {
+        let has_both = |partition: &usize| pair.iter().all(|node| replicas(*partition).contains(&id(*node)));
+        (0..keys.len()).filter(has_both).count()
+    };
+    let mut pairs = (1..4).flat_map(|one| (1..one).map(move |other| [one, other]));
+    let pair = pairs.find(|pair| (1..keys.len()).contains(&without(*pair))).unwrap();
+    let healthy = keys.len() - without(pair);
+    super::fill(&nodes[0], &keys);
+    pair.into_iter().for_each(|node| nodes[node].kill());
+
+    let problem = refused(&ask(&nodes[0], "DELETE /v1/keys?prefix=n", ""), 503, "outcome-unknown");
+    let detail = problem["detail"].as_str().unwrap();
+    let done: usize =
+        detail.strip_prefix("the deletion is partial: ").and_then(|rest| rest[..1].parse().ok()).expect(detail);
+    // A partition whose leader has just failed may not have answered either.
+    assert!(done <= healthy && detail.contains(&format!("deleted {done} keys")), "{detail}");
+}

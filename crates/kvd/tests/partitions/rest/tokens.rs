@@ -1,0 +1,49 @@
+//! Rights, in a store that asks for tokens.
+
+use kvd_testkit::{Launch, Nodes};
+use serde_json::json;
+
+use super::{PARTITIONS, ask, done, file, refused};
+
+#[test]
+fn rights_are_judged_for_the_whole_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("kvd.toml");
+    std::fs::write(&config, format!("security.tokens = '{}'\n", dir.path().join("tokens.toml").display())).unwrap();
+    let config = ["--config", config.to_str().unwrap()];
+    let create = |words: &[&str]| {
+        let mut command = Launch::default().command("kvd");
+        command.args(["token", "create"]).args(words).args(config).arg("--data-dir").arg(dir.path().join("data"));
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        format!("\nAuthorization: Bearer {}\n", String::from_utf8(output.stdout).unwrap().trim())
+    };
+    let (admin, worker) = (create(&["ops", "--admin"]), create(&["worker", "--write=a"]));
+    let nodes = Nodes::start_with(PARTITIONS, 2, &config);
+    for node in nodes.iter() {
+        refused(&ask(node, "GET /v1/keys/a", ""), 401, "unauthenticated");
+        assert!(ask(node, &format!("PUT /v1/keys/a{worker}"), "1").status < 300);
+        assert_eq!(done(&ask(node, &format!("GET /v1/keys?prefix=a{worker}"), ""))["items"][0]["key"], "a");
+        let problem =
+            refused(&ask(node, &format!("POST /v1/mdelete{worker}"), r#"{"keys":["a","b"]}"#), 403, "forbidden");
+        assert_eq!(problem["errors"], json!([{"pointer": "#/keys/1", "key": "b"}]));
+        refused(&ask(node, &format!("POST /v1/mget{worker}"), r#"{"keys":["a","b"]}"#), 403, "forbidden");
+        for line in ["GET /v1/keys/b", "GET /v1/keys", "GET /v1/watch", "GET /v1/export"] {
+            refused(&ask(node, &format!("{line}{worker}"), ""), 403, "forbidden");
+        }
+        for line in ["DELETE /v1/keys?all=true", "DELETE /v1/keys?prefix=b"] {
+            refused(&ask(node, &format!("{line}{worker}"), ""), 403, "forbidden");
+        }
+    }
+    let (import, items) = (format!("POST /v1/import{worker}"), file(&[json!({"key": "b", "value": "1"})]));
+    refused(&ask(&nodes[1], &format!("{import}Content-Type: application/x-ndjson\n"), &items), 403, "forbidden");
+
+    let begun = done(&ask(&nodes[1], &format!("POST /v1/tx{worker}"), r#"{"mode":"read-write"}"#));
+    let id = begun["id"].as_str().unwrap();
+    refused(&ask(&nodes[0], &format!("PUT /v1/keys/b{worker}Kvd-Tx: {id}\n"), "2"), 403, "forbidden");
+    refused(&ask(&nodes[0], &format!("GET /v1/keys/a{admin}Kvd-Tx: {id}\n"), ""), 410, "transaction-ended");
+    assert_eq!(ask(&nodes[0], &format!("PUT /v1/keys/a{worker}Kvd-Tx: {id}\n"), "2").status, 204);
+    refused(&ask(&nodes[0], &format!("POST /v1/tx/{id}/commit{admin}"), ""), 410, "transaction-ended");
+    done(&ask(&nodes[0], &format!("POST /v1/tx/{id}/commit{worker}"), ""));
+    assert_eq!(done(&ask(&nodes[0], &format!("DELETE /v1/keys?all=true{admin}"), ""))["deleted"], 1);
+}
