@@ -12,6 +12,7 @@ use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::Operation;
 use kvd_wire::rest::response::Answer;
 
+use super::routed::judged;
 use super::session::Session;
 use crate::server::door::{self, Known, Principal};
 use crate::server::inside::Inside;
@@ -113,10 +114,11 @@ async fn snapshot(
     wait: bool,
     answer: &Answer,
 ) -> Result<Response<Bytes>, Problem> {
-    let inside = shared.enter(principal, &door::Request::Control("snapshot"))?;
+    let request = door::Request::Control("snapshot");
+    let inside = shared.enter(principal, &request)?;
     let ticket = ask_for_snapshot(inside)?;
     let replicas = shared.node().map(|node| node.replicas()).unwrap_or_default();
-    let tickets = replicas.iter().map(|replica| ask_for_snapshot(&replica.shared.inside));
+    let tickets = replicas.iter().map(|replica| ask_for_snapshot(judged(&replica.shared, &request)?));
     let tickets = tickets.collect::<Result<Vec<_>, _>>()?;
     if !wait {
         return Ok(answer.accepted());
@@ -127,7 +129,7 @@ async fn snapshot(
     }
     let mut revisions = Revisions::default();
     for (replica, ticket) in replicas.into_iter().zip(tickets) {
-        match snapshot_made(&replica.shared.inside, ticket).await {
+        match snapshot_made(judged(&replica.shared, &request)?, ticket).await {
             Ok(revision) => drop(revisions.0.insert(replica.number, revision)),
             // It has moved to another node.
             Err(_) if replica.shared.state() == State::Stopping && shared.state() != State::Stopping => {}

@@ -299,7 +299,7 @@ impl Session {
         }
         if (is_node || !is_loaded) && request::is_about_keys(&head.method, &head.uri) {
             if !is_node || shared.state() == State::Loading {
-                return Err(Problem::loading(shared.inside.progress()));
+                return Err(Problem::loading(shared.enter(&principal, &door::Request::Figures)?.progress()));
             }
             let asker = Asker { head, principal, changes, socket, connection };
             // Allocated, so that no other request has to make room for it.

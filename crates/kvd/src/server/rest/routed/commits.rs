@@ -15,8 +15,10 @@ use minicbor::{Decode, Encode};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
+use super::judged;
 use super::sent::{Done, SentKey, unless_moved};
 use crate::server::blocking;
+use crate::server::door::Request;
 use crate::server::execute::LONG_WORK_BYTES;
 use crate::server::partitions::{Kind, Needs, Sessions, Work};
 
@@ -77,7 +79,8 @@ impl Work for Newest {
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Done<u64>> {
-        let (since, revision) = (sessions.executor.reign(), sessions.shared.inside.loaded()?.revision());
+        let engine = judged(&sessions.shared, &Request::Figures).ok()?.loaded()?;
+        let (since, revision) = (sessions.executor.reign(), engine.revision());
         let confirmed = sessions.executor.reach(Position::NONE, Reads::Linearizable, since).await;
         unless_moved(sessions, confirmed.map(|()| revision.0))
     }
@@ -100,7 +103,8 @@ impl Work for Commits {
             Some(node) => Arc::clone(&node.replica(self.partition)?.shared),
             None => Arc::clone(&sessions.shared),
         };
-        let (engine, member, after) = (shared.inside.loaded()?, shared.member()?, Revision(self.after));
+        let engine = judged(&shared, &Request::Watch(&self.filter())).ok()?.loaded()?;
+        let (member, after) = (shared.member()?, Revision(self.after));
         // It may be cut off, and would show nothing for ever.
         if self.waits && member.leader() == Leader::Unknown {
             return None;
@@ -148,10 +152,13 @@ impl Work for Commits {
 }
 
 impl Commits {
+    fn filter(&self) -> Filter<'_> {
+        if self.is_prefix { Filter::Prefix(self.key.0.borrow()) } else { Filter::Key(self.key.0.borrow()) }
+    }
+
     /// What the watch shows of a commit; empty for nothing.
     fn event(&self, commit: &Change, epoch: Epoch) -> Vec<u8> {
-        let filter =
-            if self.is_prefix { Filter::Prefix(self.key.0.borrow()) } else { Filter::Key(self.key.0.borrow()) };
+        let filter = self.filter();
         let etag = Etag { epoch, revision: commit.revision() };
         let mut text = CommitText::new(etag, self.base64).in_partition(self.partition);
         let (mut place, mut event) = (Place::default(), Vec::new());

@@ -18,6 +18,7 @@ use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::response::Answer;
 use minicbor::{Decode, Encode};
 
+use super::judged;
 use super::sent::{Done, Sent, ask, unless_moved};
 use crate::server::blocking;
 use crate::server::door::{Principal, Request};
@@ -157,7 +158,7 @@ impl Sets {
     /// Returns what it came to, and what that answer waits for. Long work.
     fn commit(&self, shared: &Shared) -> Result<(Result<ImportAnswer, Problem>, Position), Problem> {
         let sets = self.0.iter().map(|Packed(set)| unpack(set)).collect::<Result<_, _>>()?;
-        let (engine, commands) = (shared.inside.engine()?, alive(shared, sets));
+        let (engine, commands) = (judged(shared, &Request::Import)?.engine()?, alive(shared, sets));
         let (mut worker, mut done) =
             (engine.worker(), ImportAnswer { revision: engine.revision(), ..Default::default() });
         let outcome = if commands.is_empty() { Ok(()) } else { commit(engine, &mut worker, commands, &mut done) };

@@ -57,6 +57,7 @@ use super::socket::Socket;
 use crate::server::blocking;
 use crate::server::door::{self, Principal};
 use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::inside::Inside;
 use crate::server::partitions::{Router, Who};
 use crate::server::shared::Shared;
 use crate::server::timeouts::ConnectionTimer;
@@ -198,6 +199,11 @@ impl Session {
             reads => Ok(reads),
         }
     }
+}
+
+/// Enters a replica for its part of a request. The client's node has judged the whole request at its own door, and logged it.
+pub(super) fn judged<'s>(replica: &'s Shared, request: &door::Request<'_>) -> Result<&'s Inside, Problem> {
+    Ok(replica.enter(&Principal::Anyone, request)?)
 }
 
 /// Judges the rights for all of a command, and finds its partitions.

@@ -9,8 +9,10 @@ use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::response::{Answer, Store};
 use minicbor::{Decode, Encode};
 
+use super::judged;
 use super::sent::{Done, Sent, SentKey, text, unless_moved};
 use crate::server::blocking;
+use crate::server::door::Request;
 use crate::server::partitions::{Kind, Needs, Sessions, Work};
 
 /// Asks for such a part. The fields are those of a sorted list.
@@ -62,8 +64,9 @@ impl Work for Page {
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Done<Part>> {
-        let (executor, opened) = (&sessions.executor, sessions.shared.inside.opened());
+        let (executor, SentKey(prefix)) = (&sessions.executor, &self.prefix);
         let reading = async {
+            let opened = judged(&sessions.shared, &Request::Walk(prefix.database(), prefix.as_bytes()))?.opened();
             executor.has(self.reads).await?;
             let (since, asked, engine) = (executor.reign(), self.clone(), opened.engine.clone());
             let store = Store { epoch: engine.epoch(), now: opened.now() };

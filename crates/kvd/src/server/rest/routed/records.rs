@@ -12,8 +12,9 @@ use kvd_wire::rest::transaction::Mode;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
+use super::judged;
 use super::sent::{Done, SentId, SentKey, text, unless_moved};
-use crate::server::door::Owner;
+use crate::server::door::{Owner, Request};
 use crate::server::export::Exporter;
 use crate::server::partitions::{Kind, Needs, Sessions, Work};
 use crate::server::transactions::Name;
@@ -87,8 +88,9 @@ impl Work for OpenExport {
 impl OpenExport {
     async fn open(&self, Sessions { shared, executor, .. }: &Sessions) -> Result<Opened, Problem> {
         let refuse = |error| Answer::default().refuse_whole(error);
+        let inside = judged(shared, &Request::Export(&self.prefix.0))?;
         executor.has(self.reads).await?;
-        let (since, engine, transactions) = (executor.reign(), shared.inside.engine()?, &shared.inside.transactions);
+        let (since, engine, transactions) = (executor.reign(), inside.engine()?, &inside.transactions);
         let view = engine.view().map_err(refuse)?;
         executor.reach(Position::NONE, self.reads, since).await?;
         let name = transactions.begin(engine, Mode::ReadOnly, None, Owner::default()).map_err(refuse)?.name;
@@ -114,7 +116,8 @@ impl Work for Records {
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Self::Done> {
-        let (lease, bytes_max) = (sessions.shared.inside.transactions.lease(name_of(self.0), 0), self.1);
+        let inside = judged(&sessions.shared, &Request::Transaction);
+        let (lease, bytes_max) = (inside.and_then(|inside| inside.transactions.lease(name_of(self.0), 0)), self.1);
         let reading = blocking::run(move |awaited| {
             let mut lease = lease?;
             let read = lease.exporter().as_mut().ok_or_else(Problem::transaction_ended)?.records(bytes_max, &awaited);
@@ -142,8 +145,10 @@ impl Work for HoldExport {
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Done<()>> {
-        let (transactions, name) = (&sessions.shared.inside.transactions, name_of(self.id));
-        transactions.touch(name);
-        unless_moved(sessions, if self.is_needed { Ok(()) } else { transactions.roll_back(name) })
+        let held = judged(&sessions.shared, &Request::Transaction).and_then(|inside| {
+            inside.transactions.touch(name_of(self.id));
+            if self.is_needed { Ok(()) } else { inside.transactions.roll_back(name_of(self.id)) }
+        });
+        unless_moved(sessions, held)
     }
 }
