@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt as _};
 use kvd_journal::Arriving;
@@ -16,6 +17,10 @@ use crate::helm::Helm;
 use crate::log::Log;
 use crate::note::{At, Known};
 use crate::types::{LogId, StoredMembership, Types};
+
+/// How long entries are applied before other tasks have their turn. A member that catches up has thousands of them, and the
+/// members of other partitions answer their heartbeats on the same threads.
+const TURN: Duration = Duration::from_millis(1);
 
 /// A member's store.
 pub(crate) struct Machine {
@@ -68,11 +73,16 @@ impl RaftStateMachine<Types> for Machine {
     where
         Strm: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
+        let mut turn = Instant::now();
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let outcome = self.helm.apply(&entry)?;
             if let Some(responder) = responder {
                 responder.send(outcome);
+            }
+            if turn.elapsed() > TURN {
+                tokio::task::yield_now().await;
+                turn = Instant::now();
             }
         }
         Ok(())
