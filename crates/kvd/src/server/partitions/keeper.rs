@@ -34,12 +34,20 @@ struct Keeper {
     /// For the next hand-over, and when that may begin.
     patience: Duration,
     rests_until: Instant,
+    /// The revision that the next leader must report first.
+    awaited: Option<u64>,
 }
 
 /// Ends with its task.
 pub(super) async fn run(node: Arc<Node>, shared: Arc<Shared>, partition: u16) {
-    let mut keeper =
-        Keeper { node: Arc::clone(&node), shared, partition, patience: PATIENCE[0], rests_until: Instant::now() };
+    let mut keeper = Keeper {
+        node: Arc::clone(&node),
+        shared,
+        partition,
+        patience: PATIENCE[0],
+        rests_until: Instant::now(),
+        awaited: None,
+    };
     let stepping = async {
         let mut told = None;
         loop {
@@ -126,12 +134,19 @@ impl Keeper {
         match leader_step(&cluster.members(), wanted, is_ready) {
             Some(LeaderStep::Remove(id)) => cluster.remove(id).await.context("a replica stays that is not needed")?,
             Some(LeaderStep::HandOver(id)) if Instant::now() >= self.rests_until => {
+                // A new replica has the log long before it has applied it, and would serve nobody until then.
+                let awaited = *self.awaited.get_or_insert(replica.engine().revision().0);
+                let next = map.report(wanted[0]).and_then(|report| report.replicas.get(&self.partition));
+                if next.is_none_or(|next| next.revision < awaited) {
+                    return Ok(());
+                }
                 let is_done = replica.hand_over(Some(id), self.patience).await;
                 self.rests_until = Instant::now() + REST * self.patience;
                 self.patience = if is_done { PATIENCE[0] } else { PATIENCE[1].min(2 * self.patience) };
             }
             _ => {}
         }
+        self.awaited = None;
         Ok(())
     }
 
