@@ -122,16 +122,14 @@ valgrind: ## Run the engine's tests under valgrind's memcheck, in an hour or so
 SECONDS ?= 300
 SEED ?= 1
 PLANT ?=
-FAULTS := $(CARGO) run --release --locked -p kvd-trials -- faults --seconds $(SECONDS) --seed $(SEED) --summary docs/bench/cluster-faults.json
+# One part for each word: a number of partitions, or `none`.
+PARTITIONS ?= none 4
+FAULTS := $(CARGO) run --release --locked -p kvd-trials -- faults --seconds $(SECONDS) --seed $(SEED) --summary docs/bench/cluster-faults.json \
+	$(if $(PLANT),--bin-dir $(TARGET_DIR)/debug --plant $(PLANT),--bin-dir $(BIN))
 
-cluster-faults: has-ip has-nft has-wirefilter ## Have a cluster's members fail for SECONDS=300, and check what clients were told; PLANT=BUG has it find a mistake
-ifeq ($(PLANT),)
-	$(CARGO) build --release --locked -p kvd -p kvcli
-	$(FAULTS) --bin-dir $(BIN)
-else
-	$(CARGO) build --locked --workspace --bins
-	$(FAULTS) --bin-dir $(TARGET_DIR)/debug --plant $(PLANT)
-endif
+cluster-faults: has-ip has-nft has-wirefilter ## Have a cluster's members fail, and check what clients were told: SECONDS=300 for each of PARTITIONS="none 4"; PLANT=BUG has it find a mistake
+	$(CARGO) build --locked $(if $(PLANT),--workspace --bins,--release -p kvd -p kvcli)
+	$(foreach count,$(PARTITIONS),$(FAULTS) $(addprefix --partitions=,$(filter-out none,$(count))) &&) true
 
 cluster-upgrade: has-ip has-nft has-wirefilter ## Upgrade a cluster while it serves: from the first release that had one to this one, and to one that is made up
 	bash dist/try-upgrade.sh $(TARGET_DIR)

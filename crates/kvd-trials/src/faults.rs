@@ -1,6 +1,6 @@
 //! One fault after the other, at random: how each begins and how it is over.
 
-use std::path::PathBuf;
+use std::net::Ipv4Addr;
 use std::thread;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use crate::lab::{Lab, Switch};
-use crate::systems::{Which, path};
+use crate::systems::{Setup, Which, path};
 use crate::time::pass;
 
 /// What can go wrong.
@@ -35,6 +35,7 @@ enum Fault {
     Leave,
     LostDisk,
     Snapshot,
+    KillDuringMove,
 }
 
 /// What any system can meet.
@@ -64,12 +65,13 @@ const OWN: [Fault; 11] = [
     Fault::Snapshot,
 ];
 
+const OF_PARTITIONS: [Fault; 1] = [Fault::KillDuringMove];
+
 /// A cluster whose members fail.
 pub(crate) struct Group {
     pub(crate) lab: Lab,
     pub(crate) which: Which,
-    pub(crate) bin_dir: PathBuf,
-    pub(crate) plant: Option<String>,
+    pub(crate) setup: Setup,
 }
 
 fn pass_some(random: &mut SmallRng, from_ms: u64, to_ms: u64) {
@@ -77,8 +79,12 @@ fn pass_some(random: &mut SmallRng, from_ms: u64, to_ms: u64) {
 }
 
 impl Group {
-    fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.lab.machines.len()
+    }
+
+    pub(crate) fn addresses(&self) -> Vec<Ipv4Addr> {
+        self.lab.machines.iter().map(|machine| machine.address()).collect()
     }
 
     /// Signals a member's process, if it is there.
@@ -92,7 +98,13 @@ impl Group {
 
     /// Has a member of kvd end in order.
     pub(crate) fn stop(&self, at: usize) {
-        self.lab.machines[at].run(&format!("{}kvd stop --data-dir /var/lib/kvd || true", path(&self.bin_dir)));
+        self.lab.machines[at].run(&format!("{}kvd stop --data-dir /var/lib/kvd || true", path(&self.setup.bin_dir)));
+    }
+
+    /// Whether the server of a member of kvd runs.
+    pub(crate) fn runs(&self, at: usize) -> bool {
+        let status = "if kvd status --data-dir /var/lib/kvd >/dev/null 2>&1; then echo runs; fi";
+        !self.lab.machines[at].run(&(path(&self.setup.bin_dir) + status)).is_empty()
     }
 
     /// Whether some member has logged this.
@@ -105,7 +117,7 @@ impl Group {
     pub(crate) fn start(&self, all: &[usize]) {
         thread::scope(|scope| {
             for at in all {
-                scope.spawn(|| self.which.start(&self.lab, &self.bin_dir, self.plant.as_deref(), *at, None));
+                scope.spawn(|| self.which.start(&self.lab, &self.setup, *at, None));
             }
         });
     }
@@ -139,13 +151,13 @@ impl Group {
         })
     }
 
-    fn at(&self, address: &str) -> Option<usize> {
+    pub(crate) fn at(&self, address: &str) -> Option<usize> {
         let host = address.split(':').next()?;
         self.lab.machines.iter().position(|machine| machine.address().to_string() == host)
     }
 
     /// The number of a member of kvd.
-    fn number(&self, at: usize) -> Option<u64> {
+    pub(crate) fn number(&self, at: usize) -> Option<u64> {
         let members = self.client((at + 1) % self.size()).cluster().ok()?.members;
         members.into_iter().find(|member| self.at(&member.address) == Some(at)).map(|member| member.id)
     }
@@ -158,26 +170,38 @@ impl Group {
         }
     }
 
-    /// Has one fault begin and end. Returns its name.
-    pub(crate) fn fail(&self, random: &mut SmallRng) -> String {
-        let count = COMMON.len() + if self.which == Which::Kvd { OWN.len() } else { 0 };
-        let at = random.random_range(0..count);
-        let fault = match self.plant.as_deref() {
+    /// Has one fault begin and end. Its name is added to `names`.
+    ///
+    /// # Errors
+    /// A node has not left.
+    pub(crate) fn fail(&self, random: &mut SmallRng, names: &mut Vec<String>) -> Result<(), String> {
+        let faults = match (self.which, self.setup.partitions) {
+            (Which::Kvd, Some(_)) => [&COMMON[..], &OWN, &OF_PARTITIONS].concat(),
+            (Which::Kvd, None) => [&COMMON[..], &OWN].concat(),
+            _ => COMMON.to_vec(),
+        };
+        let at = random.random_range(0..faults.len());
+        let fault = match self.setup.plant.as_deref() {
             // No other fault shows it.
             Some("own-clock") => Fault::ClockJump,
-            _ => *COMMON.get(at).or_else(|| OWN.get(at - COMMON.len())).expect("it is one of both"),
+            _ => faults[at],
         };
         let one = random.random_range(0..self.size());
-        self.carry_out(fault, one, random);
-        format!("{fault:?}")
+        names.push(format!("{fault:?}"));
+        self.carry_out(fault, one, random)
     }
 
-    fn carry_out(&self, fault: Fault, one: usize, random: &mut SmallRng) {
+    fn carry_out(&self, fault: Fault, one: usize, random: &mut SmallRng) -> Result<(), String> {
         let all: Vec<usize> = (0..self.size()).collect();
         let others = || all.iter().copied().filter(|other| *other != one);
         match fault {
             Fault::Kill | Fault::KillLeader => {
-                let one = if fault == Fault::KillLeader { self.leader().unwrap_or(one) } else { one };
+                let leader = match (fault, self.setup.partitions) {
+                    (Fault::Kill, _) => None,
+                    (_, None) => self.leader(),
+                    (_, Some(partitions)) => self.leader_of(random.random_range(0..partitions.count())),
+                };
+                let one = leader.unwrap_or(one);
                 self.signal(one, "9");
                 pass_some(random, 0, 2_500);
                 self.start(&[one]);
@@ -261,6 +285,20 @@ impl Group {
                 let asked = self.number(one).map(|number| self.client((one + 1) % self.size()).lead(number));
                 drop(asked);
             }
+            Fault::Leave if self.setup.partitions.is_some() => self.leave_and_join(one, || {})?,
+            Fault::LostDisk if self.setup.partitions.is_some() => {
+                // During a move a partition may have two replicas only, and then it needs both.
+                self.settle()?;
+                self.kill(one);
+                self.leave_and_join(one, || {})?;
+            }
+            Fault::KillDuringMove => self.leave_and_join(one, || {
+                let other = (one + random.random_range(1..self.size())) % self.size();
+                pass_some(random, 0, 1_500);
+                self.kill(other);
+                pass_some(random, 0, 1_500);
+                self.start(&[other]);
+            })?,
             Fault::Leave | Fault::LostDisk => {
                 if fault == Fault::LostDisk {
                     self.signal(one, "9");
@@ -270,11 +308,12 @@ impl Group {
             Fault::Snapshot => {
                 let asked = self.lab.machines[one].run(&format!(
                     "{}kvcli --url unix:///var/lib/kvd/kvd.admin.sock snapshot 2>&1 || true",
-                    path(&self.bin_dir)
+                    path(&self.setup.bin_dir)
                 ));
                 drop(asked);
             }
         }
+        Ok(())
     }
 
     /// Takes a member out, and has its machine join again without a disk.
@@ -292,7 +331,12 @@ impl Group {
             return self.start(&[one]);
         }
         self.signal(one, "9");
+        self.join(one, other);
+    }
+
+    /// Has a machine join with an empty disk, by way of the member `other`.
+    pub(crate) fn join(&self, one: usize, other: usize) {
         self.lab.machines[one].run("rm -rf /var/lib/kvd");
-        self.which.start(&self.lab, &self.bin_dir, self.plant.as_deref(), one, Some(other));
+        self.which.start(&self.lab, &self.setup, one, Some(other));
     }
 }

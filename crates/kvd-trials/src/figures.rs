@@ -12,7 +12,7 @@ use kvd_testkit::Network;
 use crate::faults::Group;
 use crate::lab::Lab;
 use crate::load::{self, Load, Work};
-use crate::systems::Which;
+use crate::systems::{Setup, Which};
 use crate::time::pass;
 
 #[derive(clap::Args)]
@@ -59,10 +59,10 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     // Two clusters on machines of their own; only one works at a time.
     for which in [Which::Etcd, Which::Kvd] {
         let machines = lab.machines.drain(..usize::from(MEMBERS)).collect();
-        let group = Group { lab: lab.with(machines), which, bin_dir: options.bin_dir.clone(), plant: None };
-        which.begin(&group.lab, &options.bin_dir, None);
+        let group = Group { lab: lab.with(machines), which, setup: Setup::of(&options.bin_dir) };
+        which.begin(&group.lab, &group.setup);
         group.settle().map_err(anyhow::Error::msg)?;
-        load::fill(which, &addresses(&group), KEYS, VALUE_BYTES);
+        load::fill(which, &group.addresses(), KEYS, VALUE_BYTES);
         groups.push(group);
     }
     let [etcd, kvd] = &groups[..] else { unreachable!("there are two") };
@@ -82,7 +82,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         let (mut theirs, mut ours) = (Vec::new(), Vec::new());
         for _ in 0..options.rounds {
             for (group, results) in [(etcd, &mut theirs), (kvd, &mut ours)] {
-                results.push(measure(group, &addresses(group), work, clients, options.seconds));
+                results.push(measure(group, &group.addresses(), work, clients, options.seconds));
             }
         }
         let rate = |results: &[Load]| median(results.iter().map(Load::rate).collect());
@@ -103,7 +103,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         let rates = (0..options.rounds).map(|_| measure(kvd, members, Work::ReadLocally, 64, options.seconds).rate());
         median(rates.collect())
     };
-    let (one, all) = (from(&addresses(kvd)[..1]), from(&addresses(kvd)));
+    let (one, all) = (from(&kvd.addresses()[..1]), from(&kvd.addresses()));
     anstream::println!(
         "\nlocal reads of kvd: {one:.0} from one member, {all:.0} from three, {:.2} times as many (target 2.4)",
         all / one
@@ -128,10 +128,6 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn addresses(group: &Group) -> Vec<Ipv4Addr> {
-    group.lab.machines.iter().map(|machine| machine.address()).collect()
-}
-
 fn measure(group: &Group, members: &[Ipv4Addr], work: Work, clients: usize, seconds: u64) -> Load {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -147,7 +143,8 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
     let mut gaps: Histogram<u64> = Histogram::new(3).expect("three digits are allowed");
     for _ in 0..count {
         let leader = group.leader().expect("some member leads");
-        let others: Vec<Ipv4Addr> = addresses(group)
+        let others: Vec<Ipv4Addr> = group
+            .addresses()
             .into_iter()
             .enumerate()
             .filter(|(at, _)| *at != leader)
@@ -188,7 +185,7 @@ fn one_is_gone(group: &Group) -> Vec<(&'static str, Load)> {
     let leader = group.leader().expect("some member leads");
     let gone = (0..usize::from(MEMBERS)).find(|at| *at != leader).expect("there are others");
     let members: Vec<Ipv4Addr> =
-        addresses(group).into_iter().enumerate().filter(|(at, _)| *at != gone).map(|(_, address)| address).collect();
+        group.addresses().into_iter().enumerate().filter(|(at, _)| *at != gone).map(|(_, address)| address).collect();
     let phase = |work: &dyn Fn()| {
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {

@@ -7,17 +7,22 @@
 //! | `lab` | the machines, the links between them, and what goes wrong there |
 //! | `systems` | how members of kvd, Redis and etcd are started, and what their clients say |
 //! | `faults` | one fault after the other, at random |
+//! | `nodes`, `majority` | with partitions: a node that leaves and joins; a partition without a majority |
 //! | `clients` | what clients ask meanwhile, and whether the answers fit together |
+//! | `contents` | what the members hold at the end |
 //! | `load` | clients that ask as fast as they are answered |
 //! | `settle` | whether a cluster is whole again |
 //! | `trial` | a run: faults, clients, and the end |
 //! | `summary` | the file that adds up all runs |
 
 mod clients;
+mod contents;
 mod faults;
 mod figures;
 mod lab;
 mod load;
+mod majority;
+mod nodes;
 mod settle;
 mod summary;
 mod systems;
@@ -30,6 +35,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use kvd_testkit::Network;
+use kvd_types::Partitions;
 
 use crate::systems::Which;
 
@@ -61,9 +67,15 @@ struct Faults {
     /// Where to begin; each run has the next one
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Members at the begin
-    #[arg(long, default_value_t = 3)]
-    members: u8,
+    /// Members at the begin: 3, or 5 with partitions
+    #[arg(long)]
+    members: Option<u8>,
+    /// Split the store into so many partitions
+    #[arg(long, value_parser = partitions)]
+    partitions: Option<Partitions>,
+    /// Only runs of this kind; otherwise the seed chooses
+    #[arg(long, value_enum, requires = "partitions")]
+    kind: Option<trial::Kind>,
     /// What is tried
     #[arg(long, value_enum, default_value_t = Which::Kvd)]
     system: Which,
@@ -73,6 +85,14 @@ struct Faults {
     /// A file to which the runs are added
     #[arg(long)]
     summary: Option<PathBuf>,
+}
+
+fn partitions(count: &str) -> Result<Partitions, String> {
+    count
+        .parse()
+        .ok()
+        .and_then(Partitions::new)
+        .ok_or_else(|| format!("a store has 2 to {} partitions", Partitions::MAX))
 }
 
 fn main() -> ExitCode {

@@ -11,11 +11,32 @@ use serde::{Deserialize, Serialize};
 /// All that was tried.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Summary {
-    /// Of kvd without a planted mistake.
+    /// Of runs without partitions.
+    #[serde(flatten)]
+    sums: Sums,
+    #[serde(default)]
+    with_partitions: Sums,
+    parts: Vec<Part>,
+}
+
+/// Of kvd without a planted mistake.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Sums {
     runs: u64,
     acknowledged: u64,
     lost: u64,
-    parts: Vec<Part>,
+}
+
+impl Sums {
+    fn of(parts: &[Part], has_partitions: bool) -> Sums {
+        let own = parts.iter().filter(|part| part.system == "kvd" && part.planted.is_none());
+        let own = own.filter(|part| part.partitions.is_some() == has_partitions);
+        Sums {
+            runs: own.clone().map(|part| part.runs).sum(),
+            acknowledged: own.clone().map(|part| part.acknowledged).sum(),
+            lost: own.filter(|part| part.flaw.is_some()).count() as u64,
+        }
+    }
 }
 
 /// Runs one after the other.
@@ -25,6 +46,8 @@ pub(crate) struct Part {
     /// The mistake in it.
     pub(crate) planted: Option<String>,
     pub(crate) members: u8,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) partitions: Option<u16>,
     pub(crate) commit: String,
     /// The first one; each run has the next.
     pub(crate) seed: u64,
@@ -59,10 +82,7 @@ pub(crate) fn add(file: &Path, part: Part) -> anyhow::Result<()> {
         Err(_) => Summary::default(),
     };
     summary.parts.push(part);
-    let own = || summary.parts.iter().filter(|part| part.system == "kvd" && part.planted.is_none());
-    (summary.runs, summary.acknowledged) =
-        (own().map(|part| part.runs).sum(), own().map(|part| part.acknowledged).sum());
-    summary.lost = own().filter(|part| part.flaw.is_some()).count() as u64;
+    (summary.sums, summary.with_partitions) = (Sums::of(&summary.parts, false), Sums::of(&summary.parts, true));
     let text = serde_json::to_string_pretty(&summary).context("numbers and texts")? + "\n";
     fs::write(file, text).with_context(|| format!("can't write {}", file.display()))
 }

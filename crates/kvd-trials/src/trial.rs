@@ -1,30 +1,55 @@
 //! Runs: clients ask while members fail, then all is mended, and what was answered is compared with what is there.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
-use std::thread;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::thread::{self, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
-use kvd_client::{ListOptions, ListValues, Reads, Revision};
+use anyhow::{bail, ensure};
 use kvd_cluster::Bug;
 use kvd_testkit::Network;
-use kvd_testkit::history::{LogicalClock, linearizable, merge, serializable};
+use kvd_testkit::history::linearizable::{Answer, KeyOperation, Operation};
+use kvd_testkit::history::serializable::Transaction;
+use kvd_testkit::history::{Record, linearizable, merge, serializable};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::Faults;
-use crate::clients::writes::Written;
+use crate::clients::watches::{self, Watcher};
 use crate::clients::{Ground, conditions, expiry, registers, scripts, transactions, writes};
 use crate::faults::Group;
 use crate::lab::Lab;
 use crate::summary::{self, Part};
-use crate::systems::{Client, Which};
+use crate::systems::{Setup, Which};
 use crate::time::pass;
+use crate::{Faults, contents, majority};
 
 /// Clients of each kind.
 const CLIENTS: u32 = 3;
+
+/// The same in each partition, where there are several.
+const CLIENTS_OF_PARTITION: u32 = 2;
+
+/// What happens in a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Kind {
+    /// A node leaves and joins again, and no request may fail
+    Moves,
+    /// Some partitions lose their majority, and the others must serve
+    NoMajority,
+    /// Faults at random
+    Random,
+}
+
+impl Kind {
+    fn of(group: &Group, seed: u64) -> Kind {
+        // It takes faults to show a planted mistake.
+        match (group.setup.partitions.is_some() && group.setup.plant.is_none()).then_some(seed % 5) {
+            Some(1) => Kind::Moves,
+            Some(2) if group.size() >= majority::NODES_MIN => Kind::NoMajority,
+            _ => Kind::Random,
+        }
+    }
+}
 
 /// What a run has come to.
 #[derive(Default)]
@@ -32,6 +57,8 @@ pub(crate) struct Outcome {
     pub(crate) faults: Vec<String>,
     pub(crate) acknowledged: u64,
     pub(crate) unknown: u64,
+    /// Requests of any kind that have failed.
+    pub(crate) failed: u64,
     /// Acknowledged by scripts: counts, and writes under the lock.
     pub(crate) scripted: (usize, usize),
     /// In which no write was answered.
@@ -49,14 +76,22 @@ pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
         let names: Vec<_> = Bug::BY_NAME.iter().map(|(name, _)| *name).collect();
         bail!("--plant is one of: {}", names.join(", "));
     }
+    let partitions = options.partitions;
+    ensure!(partitions.is_none() || options.system == Which::Kvd, "only kvd has partitions");
+    let members = options.members.unwrap_or(if partitions.is_some() { majority::NODES_MIN as u8 } else { 3 });
     let mut lab = Lab::new(network);
-    (0..options.members).for_each(|_| lab.add());
-    options.system.begin(&lab, &options.bin_dir, options.plant.as_deref());
-    let group = Group { lab, which: options.system, bin_dir: options.bin_dir.clone(), plant: options.plant.clone() };
+    (0..members).for_each(|_| lab.add());
+    let setup = Setup { plant: options.plant.clone(), partitions, ..Setup::of(&options.bin_dir) };
+    options.system.begin(&lab, &setup);
+    let group = Group { lab, which: options.system, setup };
+    if partitions.is_some() {
+        group.settle().inspect_err(|_| group.tell_logs()).map_err(anyhow::Error::msg)?;
+    }
     let mut part = Part {
         system: format!("{:?}", options.system).to_lowercase(),
         planted: options.plant.clone(),
-        members: options.members,
+        members,
+        partitions: partitions.map(|partitions| partitions.count()),
         commit: summary::commit(),
         seed: options.seed,
         ..Part::default()
@@ -64,14 +99,14 @@ pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
     let begun = Instant::now();
     while part.flaw.is_none() && begun.elapsed().as_secs() < options.seconds {
         let seed = options.seed + part.runs;
-        let (outcome, flaw) = one(&group, seed);
+        let (outcome, flaw) = one(&group, options.kind.unwrap_or_else(|| Kind::of(&group, seed)), seed);
         let (faults, pause) = (outcome.faults.join(", "), outcome.longest_pause.as_secs_f32());
-        let (acknowledged, unknown) = (outcome.acknowledged, outcome.unknown);
+        let (acknowledged, unknown, failed) = (outcome.acknowledged, outcome.unknown, outcome.failed);
         let (counts, locks) = outcome.scripted;
         let end = flaw.as_deref().unwrap_or("all is right");
         anstream::println!(
             "seed {seed}: {faults}; {acknowledged} writes, {unknown} unknown, {counts} counts, {locks} locks, \
-             no answer for {pause:.1} s: {end}"
+             {failed} failed requests, no answer for {pause:.1} s: {end}"
         );
         part.runs += 1;
         part.acknowledged += acknowledged;
@@ -100,159 +135,170 @@ pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
 }
 
 /// One run. Returns what was wrong, if anything.
-fn one(group: &Group, seed: u64) -> (Outcome, Option<String>) {
+fn one(group: &Group, kind: Kind, seed: u64) -> (Outcome, Option<String>) {
     let mut random = SmallRng::seed_from_u64(seed);
-    during(group, seed, group.which == Which::Kvd, |group, outcome| {
-        for _ in 0..random.random_range(1..4) {
-            outcome.faults.push(group.fail(&mut random));
-            pass(Duration::from_millis(random.random_range(0..800)));
+    let ground = |addresses| Arc::new(Ground::new(group.which, group.setup.partitions, addresses, seed));
+    match kind {
+        Kind::Moves => {
+            // The server of a node that leaves ends, so its operator sends the clients to the others.
+            let (one, mut others) = (random.random_range(0..group.size()), group.addresses());
+            others.remove(one);
+            let ground = ground(others);
+            let (outcome, flaw) = during(group, &ground, true, |outcome| {
+                outcome.faults.push("OnlyLeaveAndJoin".to_owned());
+                group.leave_and_join(one, || {})
+            });
+            let first = ground.failures.lock().unwrap_or_else(PoisonError::into_inner).1.take();
+            (outcome, flaw.or(first.map(|why| format!("a request failed while node {one} left and joined: {why}"))))
         }
-    })
+        Kind::NoMajority => {
+            let ground = ground(group.addresses());
+            during(group, &ground, true, |outcome| {
+                outcome.faults.push("NoMajority".to_owned());
+                majority::lose(group, &ground, &mut random)
+            })
+        }
+        Kind::Random => during(group, &ground(group.addresses()), group.which == Which::Kvd, |outcome| {
+            for _ in 0..random.random_range(1..4) {
+                group.fail(&mut random, &mut outcome.faults)?;
+                pass(Duration::from_millis(random.random_range(0..800)));
+            }
+            Ok(())
+        }),
+    }
 }
 
 /// Has clients ask while something happens to the members. Returns what was wrong, if anything.
 pub(crate) fn during(
     group: &Group,
-    seed: u64,
+    ground: &Arc<Ground>,
     has_scripts: bool,
-    happen: impl FnOnce(&Group, &mut Outcome),
+    happen: impl FnOnce(&mut Outcome) -> Result<(), String>,
 ) -> (Outcome, Option<String>) {
-    let ground = Ground {
-        which: group.which,
-        addresses: group.lab.machines.iter().map(|machine| machine.address()).collect(),
-        prefix: format!("{seed}/"),
-        clock: LogicalClock::new(),
-        is_over: AtomicBool::new(false),
-        newest: Mutex::new((Instant::now(), Duration::ZERO)),
-    };
-    let is_kvd = group.which == Which::Kvd;
-    let mut outcome = Outcome::default();
-    let flaw = thread::scope(|scope| {
-        let ground = &ground;
-        let ids = |kind: u32| (1..=CLIENTS).map(move |id| kind * 10 + id);
-        let writing: Vec<_> = ids(1).map(|id| scope.spawn(move || writes::write(ground, id))).collect();
-        // Redis promises nothing of reads from its replicas.
-        let asking: Vec<_> = ids(2)
-            .filter(|_| group.which != Which::Redis)
-            .map(|id| scope.spawn(move || registers::ask(ground, id)))
-            .collect();
-        let from = if is_kvd {
-            group.client(0).stats().map_or(Revision(1), |stats| Revision(stats.revision + 1))
-        } else {
-            Revision(1)
-        };
-        let own = |kind| ids(kind).filter(move |_| is_kvd);
-        let conditional: Vec<_> = own(3).map(|id| scope.spawn(move || conditions::ask(ground, id))).collect();
-        let several: Vec<_> = own(4).map(|id| scope.spawn(move || transactions::ask(ground, id))).collect();
-        let expiring: Vec<_> = own(5).map(|id| scope.spawn(move || expiry::ask(ground, id))).collect();
-        let scripting: Vec<_> =
-            ids(6).filter(|_| has_scripts).map(|id| scope.spawn(move || scripts::ask(ground, id))).collect();
-        let watching = is_kvd.then(|| scope.spawn(move || conditions::watch(ground, from)));
+    let (is_kvd, mut outcome) = (group.which == Which::Kvd, Outcome::default());
+    let checked = thread::scope(|scope| {
+        let watcher = is_kvd.then(|| Watcher::begin(ground)).transpose()?;
+        let writing: Vec<_> = (1..=CLIENTS).map(|id| scope.spawn(move || writes::write(ground, 10 + id))).collect();
+        let asking: Vec<_> =
+            ground.all().map(|partition| Asking::begin(scope, ground, partition, has_scripts)).collect();
 
         pass(Duration::from_millis(500));
-        happen(group, &mut outcome);
+        let happened = happen(&mut outcome);
         group.lab.heal();
-        let settled = group.settle();
+        let settled = happened.and_then(|()| group.settle());
         ground.is_over.store(true, Ordering::Relaxed); // see `Ground::is_over`
 
-        let written: Vec<Written> =
-            writing.into_iter().map(|client| client.join().expect("it does not panic")).collect();
+        let written = join(writing);
         for client in &written {
             outcome.acknowledged += client.acknowledged.len() as u64;
             outcome.unknown += client.unknown;
         }
         outcome.longest_pause = ground.newest.lock().unwrap_or_else(PoisonError::into_inner).1;
-        let history = merge(asking.into_iter().map(|client| client.join().expect("as above")));
-        let conditional = merge(conditional.into_iter().map(|client| client.join().expect("as above")));
-        let several = merge(several.into_iter().map(|client| client.join().expect("as above")));
-        let expired = expiring.into_iter().map(|client| client.join().expect("as above").map(drop));
-        let mut checks: Vec<Result<(), String>> = vec![settled];
-        checks.extend(expired);
-        if let Some(watching) = watching {
-            let ended = conditions::end_watch(ground).map_err(|error| format!("nothing can be written: {error}"));
-            if ended.is_err() {
-                // It would wait for ever.
-                return ended.err();
-            }
-            let told = watching.join().expect("as above");
-            checks.push(told.and_then(|told| conditions::check(ground, &told, &conditional)));
+        let answers: Vec<Answers> = asking.into_iter().map(Asking::end).collect();
+        settled?;
+        let watched = watcher.map(Watcher::end).transpose()?;
+        let revisions = answers.iter().map(Answers::revisions).collect();
+        for (partition, answers) in answers.into_iter().enumerate() {
+            let watched = watched.as_ref().map(|watched| &watched[partition]);
+            let (counts, locks) =
+                answers.check(ground, partition, watched).map_err(|flaw| match ground.partitions {
+                    Some(_) => format!("partition {partition}: {flaw}"),
+                    None => flaw,
+                })?;
+            outcome.scripted = (outcome.scripted.0 + counts, outcome.scripted.1 + locks);
         }
-        if has_scripts {
-            let told = scripting.into_iter().map(|client| client.join().expect("as above")).collect();
-            checks.push(scripts::check(ground, told).map(|scripted| outcome.scripted = scripted));
+        if !is_kvd {
+            return contents::check_keys(ground, &written);
         }
-        checks.push(linearizable::check(&history).map_err(|violation| violation.to_string()));
-        checks.push(linearizable::check(&conditional).map_err(|violation| violation.to_string()));
-        checks.push(serializable::check(&several).map_err(|anomalies| anomalies.to_string()));
-        checks.push(if is_kvd { check_members(ground, &written) } else { check_keys(ground, &written) });
-        checks.into_iter().find_map(Result::err)
-    });
-    if is_kvd && flaw.is_none() {
+        contents::check_members(group, ground, &written, revisions)?;
         // The next run needs the room.
-        if let Err(error) = group.client(0).delete_all() {
-            return (outcome, Some(format!("the keys can't be removed: {error}")));
-        }
-    }
-    (outcome, flaw)
+        group.client(0).delete_all().map(drop).map_err(|error| format!("the keys can't be removed: {error}"))
+    });
+    outcome.failed = ground.failures.lock().unwrap_or_else(PoisonError::into_inner).0;
+    (outcome, checked.err())
 }
 
-/// Each member by itself must have what was acknowledged, and nothing of what was refused.
-fn check_members(ground: &Ground, written: &[Written]) -> Result<(), String> {
-    let newest = ground.rest(&ground.addresses).set(format!("{}newest", ground.prefix), "1");
-    let newest = newest.map_err(|error| error.to_string())?.etag.ok_or("a write has no revision")?.revision;
-    for (at, address) in ground.addresses.iter().enumerate() {
-        let url = format!("http://{address}:7480");
-        let client = kvd_client::Client::new(&url).map_err(|error| error.to_string())?.reading(Reads::Local(newest));
-        let client = kvd_client::blocking::Client::new(client).map_err(|error| error.to_string())?;
-        let mut found = BTreeMap::new();
-        let options = ListOptions {
-            values: ListValues::Full,
-            limit: Some(10_000),
-            ..ListOptions::of_prefix(format!("{}w/", ground.prefix))
+type Threads<'scope, T> = Vec<ScopedJoinHandle<'scope, T>>;
+
+fn join<T>(clients: Threads<'_, T>) -> Vec<T> {
+    clients.into_iter().map(|client| client.join().expect("it does not panic")).collect()
+}
+
+/// The clients of one partition.
+struct Asking<'scope> {
+    registers: Threads<'scope, Vec<Record<KeyOperation>>>,
+    conditions: Threads<'scope, Vec<Record<KeyOperation>>>,
+    transactions: Threads<'scope, Vec<Record<Transaction>>>,
+    expiry: Threads<'scope, Result<u64, String>>,
+    scripts: Threads<'scope, scripts::Told>,
+}
+
+/// What they were told.
+struct Answers {
+    registers: Vec<Record<KeyOperation>>,
+    conditions: Vec<Record<KeyOperation>>,
+    transactions: Vec<Record<Transaction>>,
+    expiry: Vec<Result<u64, String>>,
+    scripts: Vec<scripts::Told>,
+}
+
+impl<'scope> Asking<'scope> {
+    fn begin(scope: &'scope Scope<'scope, '_>, ground: &'scope Ground, partition: usize, has_scripts: bool) -> Self {
+        let count = if ground.partitions.is_some() { CLIENTS_OF_PARTITION } else { CLIENTS };
+        let ids = |kind: u32, asks: bool| {
+            (1..=count).filter(move |_| asks).map(move |id| partition as u32 * 100 + kind * 10 + id)
         };
-        let mut cursor: Option<String> = None;
-        loop {
-            let page = client.page(&options, cursor.as_deref()).map_err(|error| format!("member {at}: {error}"))?;
-            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            found.extend(page.items.iter().map(|item| {
-                (text(item.key.as_bytes()), item.value.as_ref().map(|value| text(value)).unwrap_or_default())
-            }));
-            cursor = page.cursor;
-            if cursor.is_none() {
-                break;
-            }
-        }
-        compare(&format!("member {at}"), written, |key| Ok(found.get(key).cloned()))?;
-    }
-    Ok(())
-}
-
-/// The same of a system that is asked key by key, by a member that takes writes.
-fn check_keys(ground: &Ground, written: &[Written]) -> Result<(), String> {
-    let mut clients: Vec<Box<dyn Client>> =
-        ground.addresses.iter().map(|address| ground.which.client(*address)).collect();
-    clients.retain_mut(|client| client.set(&[("settled".to_owned(), "1".to_owned())])[0].is_ok());
-    compare("the cluster", written, |key| {
-        let found = clients.iter_mut().find_map(|client| client.get(key).ok());
-        found.ok_or_else(|| format!("{key} can't be read"))
-    })
-}
-
-fn compare(
-    place: &str,
-    written: &[Written],
-    mut get: impl FnMut(&str) -> Result<Option<String>, String>,
-) -> Result<(), String> {
-    let (mut lost, mut example) = (0, String::new());
-    for client in written {
-        for (key, value) in &client.acknowledged {
-            if get(key)?.as_ref() != Some(value) {
-                (lost, example) = (lost + 1, key.clone());
-            }
-        }
-        if let Some(key) = client.refused.iter().find(|key| matches!(get(key), Ok(Some(_)))) {
-            return Err(format!("{place} has {key}, which was refused"));
+        // Redis promises nothing of reads from its replicas.
+        let (has_reads, is_kvd) = (ground.which != Which::Redis, ground.which == Which::Kvd);
+        Asking {
+            registers: ids(2, has_reads).map(|id| scope.spawn(move || registers::ask(ground, partition, id))).collect(),
+            conditions: ids(3, is_kvd).map(|id| scope.spawn(move || conditions::ask(ground, partition, id))).collect(),
+            transactions: ids(4, is_kvd)
+                .map(|id| scope.spawn(move || transactions::ask(ground, partition, id)))
+                .collect(),
+            expiry: ids(5, is_kvd).map(|id| scope.spawn(move || expiry::ask(ground, partition, id))).collect(),
+            scripts: ids(6, has_scripts).map(|id| scope.spawn(move || scripts::ask(ground, partition, id))).collect(),
         }
     }
-    if lost == 0 { Ok(()) } else { Err(format!("{place} has lost {lost} acknowledged writes, {example} among them")) }
+
+    fn end(self) -> Answers {
+        Answers {
+            registers: merge(join(self.registers)),
+            conditions: merge(join(self.conditions)),
+            transactions: merge(join(self.transactions)),
+            expiry: join(self.expiry),
+            scripts: join(self.scripts),
+        }
+    }
+}
+
+impl Answers {
+    /// The revisions that acknowledged writes were told.
+    fn revisions(&self) -> Vec<u64> {
+        let of_keys = self.conditions.iter().filter_map(|record| match record.operation.operation {
+            Operation::Set { answer: Answer::Done { revision }, .. }
+            | Operation::Delete { answer: Answer::Done { revision }, .. } => revision,
+            _ => None,
+        });
+        let of_transactions = self.transactions.iter().filter_map(|record| match record.operation.outcome {
+            serializable::Outcome::Committed { revision } => revision,
+            _ => None,
+        });
+        of_keys.chain(of_transactions).collect()
+    }
+
+    /// Returns how many counts and how many writes under the lock were acknowledged.
+    fn check(
+        self,
+        ground: &Ground,
+        partition: usize,
+        watched: Option<&watches::Told>,
+    ) -> Result<(usize, usize), String> {
+        self.expiry.into_iter().try_for_each(|keys| keys.map(drop))?;
+        watched.map_or(Ok(()), |told| watches::check(ground, partition, told, &self.conditions))?;
+        linearizable::check(&self.registers).map_err(|violation| violation.to_string())?;
+        linearizable::check(&self.conditions).map_err(|violation| violation.to_string())?;
+        serializable::check(&self.transactions).map_err(|anomalies| anomalies.to_string())?;
+        if self.scripts.is_empty() { Ok((0, 0)) } else { scripts::check(ground, partition, self.scripts) }
+    }
 }

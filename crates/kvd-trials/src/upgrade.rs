@@ -2,15 +2,16 @@
 //! made up, whose members write something new once all of them can read it.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{bail, ensure};
 use kvd_testkit::Network;
 
-use crate::clients::scripts;
+use crate::clients::{Ground, scripts};
 use crate::faults::Group;
 use crate::lab::Lab;
 use crate::summary;
-use crate::systems::Which;
+use crate::systems::{Setup, Which};
 use crate::trial::during;
 
 #[derive(clap::Args)]
@@ -28,14 +29,16 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     let [first, later @ ..] = &options.versions[..] else { bail!("name a version to begin with") };
     let mut lab = Lab::new(network);
     (0..3).for_each(|_| lab.add());
-    Which::Kvd.begin(&lab, first, None);
-    let mut group = Group { lab, which: Which::Kvd, bin_dir: first.clone(), plant: None };
+    let setup = Setup::of(first);
+    Which::Kvd.begin(&lab, &setup);
+    let mut group = Group { lab, which: Which::Kvd, setup };
     let mut acknowledged = 0;
     for (seed, version) in later.iter().enumerate() {
         let is_last = seed + 1 == later.len();
         let has_scripts = scripts::are_known(group.lab.machines[0].address()).map_err(anyhow::Error::msg)?;
-        group.bin_dir.clone_from(version);
-        let (outcome, flaw) = during(&group, seed as u64, has_scripts, |group, outcome| {
+        group.setup.bin_dir.clone_from(version);
+        let ground = Arc::new(Ground::new(Which::Kvd, None, group.addresses(), seed as u64));
+        let (outcome, flaw) = during(&group, &ground, has_scripts, |outcome| {
             // Those that follow first: the one that leads hands over before it stops.
             let leader = group.leader();
             let order = (0..3).filter(|at| Some(*at) != leader).chain(leader);
@@ -49,6 +52,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
                 group.stop(at);
                 group.start(&[at]);
             }
+            Ok(())
         });
         ensure!(outcome.faults.is_empty(), "{}", outcome.faults.join(", "));
         if let Some(flaw) = flaw {

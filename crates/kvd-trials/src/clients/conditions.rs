@@ -1,8 +1,8 @@
-//! Keys that are set, deleted and read by REST, under conditions, with their revisions; and a watch of them.
+//! Keys that are set, deleted and read by REST, under conditions, with their revisions.
 
 use std::collections::BTreeMap;
 
-use kvd_client::{Condition as If, Delete, Error, Etag, Key, Revision, Set, WatchEvent, WatchOptions, Watched};
+use kvd_client::{Condition as If, Delete, Error, Etag, Key, Set};
 use kvd_testkit::history::linearizable::{Answer, Condition, KeyOperation, Operation};
 use kvd_testkit::history::{Process, Record, Version};
 use rand::rngs::SmallRng;
@@ -12,12 +12,12 @@ use super::{Ground, unique};
 
 const KEYS: u64 = 3;
 
-fn name(ground: &Ground, key: u64) -> String {
-    format!("{}c/{key}", ground.prefix)
+pub(super) fn name(ground: &Ground, partition: usize, key: u64) -> String {
+    ground.key(partition, &format!("c/{key}"))
 }
 
 /// Asks until the run is over, and tells what was answered.
-pub(crate) fn ask(ground: &Ground, id: u32) -> Vec<Record<KeyOperation>> {
+pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyOperation>> {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut process = Process::new(id, || ground.clock.tick());
     let mut client = ground.rest(&[ground.any(&mut random)]);
@@ -27,7 +27,7 @@ pub(crate) fn ask(ground: &Ground, id: u32) -> Vec<Record<KeyOperation>> {
             break;
         }
         let (key, value) = (random.random_range(0..KEYS), unique(id, count));
-        let name = name(ground, key);
+        let name = name(ground, partition, key);
         let named = Key::new(name.as_bytes()).expect("it is short");
         let (condition, asked) = match (random.random_range(0..4), seen.get(&key)) {
             (0, _) => (Condition::Absent, If::Absent),
@@ -69,7 +69,8 @@ pub(crate) fn ask(ground: &Ground, id: u32) -> Vec<Record<KeyOperation>> {
             // Nothing was done.
             (None, _) => {}
         }
-        if error.is_some() {
+        if let Some(error) = error {
+            ground.note_failure(&error);
             client = ground.rest(&[ground.any(&mut random)]);
         }
         ground.pause();
@@ -85,89 +86,4 @@ fn answered(written: Result<Option<u64>, Error>) -> (Option<Answer>, Option<Erro
         Err(error) if error.outcome_is_unknown() => (Some(Answer::Refused), Some(error)),
         Err(error) => (None, Some(error)),
     }
-}
-
-/// A key, and its value if it has one from then on.
-type Change = (String, Option<String>);
-
-/// What a watch has told.
-#[derive(Default)]
-pub(crate) struct Told {
-    /// By their revisions: keys, and their values if they have one.
-    commits: Vec<(u64, Vec<Change>)>,
-    /// Where something may be missing: behind so many commits, since what came next was not kept any more.
-    gaps: Vec<usize>,
-}
-
-/// The key that ends the watch.
-fn end(ground: &Ground) -> String {
-    format!("{}c/end", ground.prefix)
-}
-
-/// Has the watch end, when all is told.
-pub(crate) fn end_watch(ground: &Ground) -> Result<(), Error> {
-    ground.rest(&ground.addresses).set(end(ground), "1").map(drop)
-}
-
-/// Watches until it is told to end.
-pub(crate) fn watch(ground: &Ground, from: Revision) -> Result<Told, String> {
-    let client = ground.rest(&ground.addresses);
-    let prefix = format!("{}c/", ground.prefix).into_bytes();
-    let mut watch = client.watch(WatchOptions { prefix: prefix.clone(), from: Some(from) });
-    let mut told = Told::default();
-    loop {
-        let commit = match watch.next().expect("it has no end") {
-            Ok(Watched::Commit(commit)) => commit,
-            Ok(Watched::Lagged(_)) => {
-                told.gaps.push(told.commits.len());
-                continue;
-            }
-            Err(error) if error.code() == Some("snapshot-too-old") => {
-                drop(watch);
-                told.gaps.push(told.commits.len());
-                watch = client.watch(WatchOptions { prefix: prefix.clone(), from: None });
-                continue;
-            }
-            Err(error) if error.is_retryable() => continue,
-            Err(error) => return Err(format!("the watch can't go on: {error}")),
-        };
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let events = commit.events.iter().map(|event| match event {
-            WatchEvent::Set { key, value, .. } => (text(key.as_bytes()), Some(text(value))),
-            WatchEvent::Removed { key, .. } => (text(key.as_bytes()), None),
-            WatchEvent::Cleared => (String::new(), None),
-        });
-        let events: Vec<_> = events.collect();
-        let is_end = events.iter().any(|(key, _)| *key == end(ground));
-        told.commits.push((commit.revision.0, events));
-        if is_end {
-            return Ok(told);
-        }
-    }
-}
-
-/// Whether the watch has told each commit once, in order, as it was acknowledged.
-pub(crate) fn check(ground: &Ground, told: &Told, history: &[Record<KeyOperation>]) -> Result<(), String> {
-    if let Some(pair) = told.commits.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
-        return Err(format!("a watch told of revision {} after {}", pair[1].0, pair[0].0));
-    }
-    let by_revision: BTreeMap<u64, _> = told.commits.iter().map(|(revision, events)| (*revision, events)).collect();
-    // Between the last commit before a gap and the first behind it anything may be missing.
-    let unknown = told.gaps.iter().map(|at| {
-        let before = at.checked_sub(1).map_or(0, |before| told.commits[before].0);
-        before..told.commits.get(*at).map_or(u64::MAX, |behind| behind.0)
-    });
-    let unknown: Vec<_> = unknown.collect();
-    for record in history {
-        let KeyOperation { key, operation: Operation::Set { value, answer, .. } } = record.operation else { continue };
-        let (Some(_), Answer::Done { revision: Some(revision) }) = (record.responded, answer) else { continue };
-        if unknown.iter().any(|gap| gap.contains(&revision)) {
-            continue;
-        }
-        let expected = (name(ground, key), Some(value.to_string()));
-        if !by_revision.get(&revision).is_some_and(|events| events.contains(&expected)) {
-            return Err(format!("a watch did not tell that {} was set at revision {revision}", expected.0));
-        }
-    }
-    Ok(())
 }

@@ -26,19 +26,21 @@ const PROMPT: Duration = Duration::from_millis(400);
 ///
 /// # Errors
 /// What was wrong with one.
-pub(crate) fn ask(ground: &Ground, id: u32) -> Result<u64, String> {
+pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Result<u64, String> {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut client = ground.rest(&[ground.any(&mut random)]);
     let (mut keys, mut steady_since) = (0, Instant::now());
     while !ground.is_over() {
-        let name = format!("{}e/{id}/{keys}", ground.prefix);
+        let name = ground.key(partition, &format!("e/{id}/{keys}"));
         let ttl = Duration::from_millis(random.random_range(500..3_000));
         let key = Key::new(name.as_bytes()).expect("it is short");
         let asked = Instant::now();
         let set = client.set_with(Set { ttl: Ttl::Ms(ttl.as_millis() as u64), ..Set::new(key, "1") });
-        if set.is_err() {
+        if let Err(error) = set {
+            ground.note_failure(&error);
             client = ground.rest(&[ground.any(&mut random)]);
             steady_since = Instant::now();
+            ground.pause();
             continue;
         }
         keys += 1;
@@ -53,7 +55,10 @@ pub(crate) fn ask(ground: &Ground, id: u32) -> Result<u64, String> {
                 steady_since = Instant::now();
             }
             match found {
-                Err(_) => client = ground.rest(&[ground.any(&mut random)]),
+                Err(error) => {
+                    ground.note_failure(&error);
+                    client = ground.rest(&[ground.any(&mut random)]);
+                }
                 Ok(None) if Instant::now() + EARLY < first => {
                     return Err(format!("a key that was set for {ttl:?} was gone after {:?}", asked.elapsed()));
                 }

@@ -4,10 +4,14 @@
 //! |---|---|---|
 //! | `writes` | set keys of their own, many at once | what was acknowledged is on every member, what was refused on none |
 //! | `registers` | set and get a few keys | linearizable |
-//! | `conditions` | the same by REST, with conditions and deletes | linearizable; a watch tells each commit once, in order |
+//! | `conditions` | the same by REST, with conditions and deletes | linearizable |
+//! | `watches` | watch those keys, in all partitions at once | each commit comes once, in the order of its partition |
 //! | `transactions` | read and write several keys at once | strictly serializable |
 //! | `expiry` | set keys for some seconds | they go in time, and don't come back |
 //! | `scripts` | count, and take a lock, by scripts | one holder at a time; no number is lost or given twice (`counts`) |
+//!
+//! `writes` spreads its keys over all partitions. A client of the other kinds stays in one, and each partition has its own
+//! history. A store without partitions counts as partition 0.
 
 pub(crate) mod conditions;
 mod counts;
@@ -15,9 +19,12 @@ pub(crate) mod expiry;
 pub(crate) mod registers;
 pub(crate) mod scripts;
 pub(crate) mod transactions;
+pub(crate) mod watches;
 pub(crate) mod writes;
 
+use std::fmt::Debug;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -25,6 +32,7 @@ use std::time::{Duration, Instant};
 use kvd_client::Client;
 use kvd_client::blocking;
 use kvd_testkit::history::LogicalClock;
+use kvd_types::Partitions;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
@@ -37,10 +45,15 @@ pub(crate) struct Ground {
     pub(crate) addresses: Vec<Ipv4Addr>,
     /// What all keys of the run begin with.
     pub(crate) prefix: String,
+    pub(crate) partitions: Option<Partitions>,
+    /// What a key ends with that is to be in a partition, by its number.
+    tags: Vec<String>,
     pub(crate) clock: LogicalClock,
     pub(crate) is_over: AtomicBool,
     /// When a write was answered last, and the longest time without an answer.
     pub(crate) newest: Mutex<(Instant, Duration)>,
+    /// How many requests have failed, and why the first one has.
+    pub(crate) failures: Mutex<(u64, Option<String>)>,
 }
 
 /// Between two questions of a client that need not be fast.
@@ -50,6 +63,46 @@ const PAUSE: Duration = Duration::from_millis(3);
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Ground {
+    pub(crate) fn new(which: Which, partitions: Option<Partitions>, addresses: Vec<Ipv4Addr>, seed: u64) -> Ground {
+        let tags = partitions.map_or(vec![String::new()], |partitions| {
+            let tags = || (0..u32::MAX).map(|number| format!("{{{number}}}"));
+            let tag = |partition| tags().find(|tag| partitions.of(tag.as_bytes()) == partition);
+            (0..partitions.count()).map(|partition| tag(partition).expect("numbers reach every slot")).collect()
+        });
+        Ground {
+            which,
+            addresses,
+            prefix: format!("{seed}/"),
+            partitions,
+            tags,
+            clock: LogicalClock::new(),
+            is_over: AtomicBool::new(false),
+            newest: Mutex::new((Instant::now(), Duration::ZERO)),
+            failures: Mutex::default(),
+        }
+    }
+
+    /// The numbers of all partitions.
+    pub(crate) fn all(&self) -> Range<usize> {
+        0..self.tags.len()
+    }
+
+    /// A key of this run in a partition.
+    pub(crate) fn key(&self, partition: usize, name: &str) -> String {
+        format!("{}{name}{}", self.prefix, self.tags[partition])
+    }
+
+    pub(crate) fn partition_of(&self, key: &str) -> usize {
+        self.partitions.map_or(0, |partitions| partitions.of(key.as_bytes()).into())
+    }
+
+    /// A request has failed.
+    pub(crate) fn note_failure(&self, why: &dyn Debug) {
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.0 += 1;
+        failures.1.get_or_insert_with(|| format!("{why:?}"));
+    }
+
     pub(crate) fn is_over(&self) -> bool {
         self.is_over.load(Ordering::Relaxed) // no partner: some time after it was stored
     }
@@ -75,8 +128,9 @@ impl Ground {
     }
 
     /// Lets others have their turn: what is recorded is checked, which takes longer the more there is.
+    /// More partitions have more clients, so each of them pauses longer.
     pub(crate) fn pause(&self) {
-        pass(PAUSE);
+        pass(PAUSE * self.tags.len() as u32);
     }
 }
 

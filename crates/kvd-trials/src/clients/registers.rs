@@ -11,7 +11,7 @@ use crate::systems::Failure;
 const KEYS: u64 = 4;
 
 /// Asks until the run is over, and tells what was answered.
-pub(crate) fn ask(ground: &Ground, id: u32) -> Vec<Record<KeyOperation>> {
+pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyOperation>> {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut process = Process::new(id, || ground.clock.tick());
     let mut client = ground.which.client(ground.any(&mut random));
@@ -20,9 +20,9 @@ pub(crate) fn ask(ground: &Ground, id: u32) -> Vec<Record<KeyOperation>> {
             break;
         }
         let (key, value) = (random.random_range(0..KEYS), unique(id, count));
-        let name = format!("{}r/{key}", ground.prefix);
+        let name = ground.key(partition, &format!("r/{key}"));
         let invocation = process.invoke();
-        let has_failed = if random.random_range(0..3) == 0 {
+        let failure = if random.random_range(0..3) == 0 {
             let set = |answer| Operation::Set { value, condition: Condition::Always, answer };
             let outcome = client.set(&[(name, value.to_string())]).remove(0);
             match &outcome {
@@ -35,7 +35,7 @@ pub(crate) fn ask(ground: &Ground, id: u32) -> Vec<Record<KeyOperation>> {
                 // Should a reader see it all the same, nobody has written it.
                 Err(Failure::Refused(_)) => {}
             }
-            outcome.is_err()
+            outcome.err()
         } else {
             let found = client.get(&name);
             if let Ok(found) = &found {
@@ -44,9 +44,10 @@ pub(crate) fn ask(ground: &Ground, id: u32) -> Vec<Record<KeyOperation>> {
                     .map(|value| Version { value: value.parse().expect("nobody else writes there"), revision: None });
                 process.respond(invocation, KeyOperation { key, operation: Operation::Get { found, at_least: None } });
             }
-            found.is_err()
+            found.err()
         };
-        if has_failed {
+        if let Some(failure) = failure {
+            ground.note_failure(&failure);
             client = ground.which.client(ground.any(&mut random));
         }
         ground.pause();

@@ -62,21 +62,24 @@ pub(crate) fn are_known(address: Ipv4Addr) -> Result<bool, String> {
 }
 
 /// Counts and locks until the run is over.
-pub(crate) fn ask(ground: &Ground, id: u32) -> Told {
-    ask_until(ground, id, |_| ground.is_over())
+pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Told {
+    ask_until(ground, partition, id, |_| ground.is_over())
 }
 
-fn ask_until(ground: &Ground, id: u32, is_done: impl Fn(&Told) -> bool) -> Told {
+fn ask_until(ground: &Ground, partition: usize, id: u32, is_done: impl Fn(&Told) -> bool) -> Told {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut any = |database| connect(ground.any(&mut random), database);
     let (mut counting, mut locking) = (any(1), any(0));
     let (mut told, mut round) = (Told::default(), 0);
     while !is_done(&told) {
         round += 1;
-        if let Err(failure) = count(ground, &mut counting, &mut told.counter) {
+        if let Err(failure) = count(ground, partition, &mut counting, &mut told.counter) {
+            ground.note_failure(&failure);
             (counting, told.last_failure) = (any(1), Some(failure));
         }
-        if let Err(failure) = add_under_lock(ground, &mut locking, &unique(id, round).to_string(), &mut told) {
+        if let Err(failure) = add_under_lock(ground, partition, &mut locking, &unique(id, round).to_string(), &mut told)
+        {
+            ground.note_failure(&failure);
             (locking, told.last_failure) = (any(0), Some(failure));
         }
         ground.pause();
@@ -100,13 +103,19 @@ fn take(
     outcome
 }
 
-fn count(ground: &Ground, client: &mut Resp, counts: &mut Counts) -> Result<(), Failure> {
-    let key = format!("{}s/counter", ground.prefix);
+fn count(ground: &Ground, partition: usize, client: &mut Resp, counts: &mut Counts) -> Result<(), Failure> {
+    let key = ground.key(partition, "s/counter");
     take(ground, counts, || client.eval(&COUNT, &[&key], &[]).map(Some)).map(drop)
 }
 
-fn add_under_lock(ground: &Ground, client: &mut Resp, owner: &str, told: &mut Told) -> Result<(), Failure> {
-    let names = ["lock", "token", "sum"].map(|name| format!("{}s/{name}", ground.prefix));
+fn add_under_lock(
+    ground: &Ground,
+    partition: usize,
+    client: &mut Resp,
+    owner: &str,
+    told: &mut Told,
+) -> Result<(), Failure> {
+    let names = ["lock", "token", "sum"].map(|name| ground.key(partition, &format!("s/{name}")));
     let keys = names.each_ref().map(String::as_str);
     let acquire = || client.eval(&ACQUIRE, &keys[..2], &[owner]).map(|token| (token != 0).then_some(token));
     let Some(token) = take(ground, &mut told.tokens, acquire)? else { return Ok(()) };
@@ -122,11 +131,11 @@ fn add_under_lock(ground: &Ground, client: &mut Resp, owner: &str, told: &mut To
 }
 
 /// Checks what the clients were told. Returns how many counts and how many writes under the lock were acknowledged.
-pub(crate) fn check(ground: &Ground, clients: Vec<Told>) -> Result<(usize, usize), String> {
+pub(crate) fn check(ground: &Ground, partition: usize, clients: Vec<Told>) -> Result<(usize, usize), String> {
     // One more client shows a loss of the last counts. It also fails a run in which no script ever worked.
     let begun = Instant::now();
     let has_both = |told: &Told| !told.counter.given.is_empty() && !told.sums.given.is_empty();
-    let mut all = ask_until(ground, 0, |told| has_both(told) || begun.elapsed() > PATIENCE);
+    let mut all = ask_until(ground, partition, 0, |told| has_both(told) || begun.elapsed() > PATIENCE);
     if !has_both(&all) {
         return Err(format!("the counter or the lock does not work after all was mended: {:?}", all.last_failure));
     }

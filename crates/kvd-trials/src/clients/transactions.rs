@@ -28,11 +28,11 @@ fn transaction(
 }
 
 /// Asks until the run is over, and tells what was answered.
-pub(crate) fn ask(ground: &Ground, id: u32) -> Vec<Record<Transaction>> {
+pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<Transaction>> {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut process = Process::new(id, || ground.clock.tick());
     let mut client = ground.rest(&[ground.any(&mut random)]);
-    let name = |key: &u64| format!("{}t/{key}", ground.prefix);
+    let name = |key: &u64| ground.key(partition, &format!("t/{key}"));
     for count in 0.. {
         if ground.is_over() {
             break;
@@ -83,6 +83,7 @@ pub(crate) fn ask(ground: &Ground, id: u32) -> Vec<Record<Transaction>> {
         match done {
             Ok(done) => process.respond(invocation, done),
             Err(error) => {
+                ground.note_failure(&error);
                 if error.outcome_is_unknown() {
                     process.give_up(invocation, transaction(Outcome::Unknown, None, Vec::new(), writes));
                 }

@@ -39,7 +39,7 @@ pub(crate) fn write(ground: &Ground, id: u32) -> Written {
         let outcomes = client.set(&items);
         let mut has_failed = false;
         for ((key, value), outcome) in items.into_iter().zip(outcomes) {
-            has_failed |= outcome.is_err();
+            has_failed |= outcome.as_ref().inspect_err(|failure| ground.note_failure(failure)).is_err();
             match outcome {
                 Ok(()) => drop(written.acknowledged.insert(key, value)),
                 Err(Failure::Refused(_)) => written.refused.push(key),

@@ -4,9 +4,10 @@ mod etcd;
 pub(crate) mod resp;
 
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
+use kvd_types::Partitions;
 
 pub(crate) use etcd::{Connection, Etcd};
 pub(crate) use resp::Resp;
@@ -20,6 +21,25 @@ pub(crate) enum Which {
     /// With sentinels, which choose another primary.
     Redis,
     Etcd,
+}
+
+/// How the members of kvd are started.
+#[derive(Clone, Default)]
+pub(crate) struct Setup {
+    pub(crate) bin_dir: PathBuf,
+    /// The name of a planted mistake.
+    pub(crate) plant: Option<String>,
+    pub(crate) partitions: Option<Partitions>,
+    /// A command that runs `kvd start`, such as `taskset`.
+    pub(crate) wrapper: String,
+    /// Further flags of `kvd start`.
+    pub(crate) flags: String,
+}
+
+impl Setup {
+    pub(crate) fn of(bin_dir: &Path) -> Setup {
+        Setup { bin_dir: bin_dir.to_owned(), ..Setup::default() }
+    }
 }
 
 /// Why there is no answer.
@@ -50,25 +70,23 @@ impl Which {
     }
 
     /// Has machines begin as a cluster.
-    pub(crate) fn begin(self, lab: &Lab, bin_dir: &Path, plant: Option<&str>) {
+    pub(crate) fn begin(self, lab: &Lab, setup: &Setup) {
         match self {
             Which::Kvd => {
                 let first = &lab.machines[0];
+                let partitions = setup.partitions.map(|partitions| format!("--partitions={}", partitions.count()));
                 first.run(&format!(
-                    "{}kvd cluster init --data-dir /var/lib/kvd {}:7490",
-                    path(bin_dir),
-                    first.address()
+                    "{}kvd cluster init --data-dir /var/lib/kvd {}:7490 {}
+                    mkdir -p /etc/kvd && cp /var/lib/kvd/cluster.secret /etc/kvd",
+                    path(&setup.bin_dir),
+                    first.address(),
+                    partitions.unwrap_or_default()
                 ));
-                let secret = first.run("cat /var/lib/kvd/cluster.secret");
-                for (at, machine) in lab.machines.iter().enumerate() {
-                    std::fs::create_dir_all(machine.path("/etc/kvd")).expect("a directory can be made");
-                    std::fs::write(machine.path("/etc/kvd/cluster.secret"), &secret).expect("a file can be written");
-                    self.start(lab, bin_dir, plant, at, (at > 0).then_some(0));
-                }
+                (0..lab.machines.len()).for_each(|at| self.start(lab, setup, at, (at > 0).then_some(0)));
             }
             Which::Redis => {
                 for at in 0..lab.machines.len() {
-                    self.start(lab, bin_dir, plant, at, None);
+                    self.start(lab, setup, at, None);
                 }
                 for machine in &lab.machines[1..] {
                     machine.run(&format!("redis-cli replicaof {} 6379", lab.machines[0].address()));
@@ -85,24 +103,28 @@ impl Which {
                 lab.machines[0]
                     .run("until redis-cli -p 26379 info | grep -q 'slaves=2,sentinels=3'; do sleep 0.1; done");
             }
-            Which::Etcd => (0..lab.machines.len()).for_each(|at| self.start(lab, bin_dir, plant, at, None)),
+            Which::Etcd => (0..lab.machines.len()).for_each(|at| self.start(lab, setup, at, None)),
         }
     }
 
     /// Starts a member; `join` is one that is there, for a new one.
-    pub(crate) fn start(self, lab: &Lab, bin_dir: &Path, plant: Option<&str>, at: usize, join: Option<usize>) {
+    pub(crate) fn start(self, lab: &Lab, setup: &Setup, at: usize, join: Option<usize>) {
         let machine = &lab.machines[at];
         let address = machine.address();
         let script = match self {
             Which::Kvd => {
-                let planted = plant.map_or(String::new(), |bug| format!("export KVD_PLANTED={bug}\n"));
+                let Setup { bin_dir, plant, wrapper, flags, .. } = setup;
+                if let Some(other) = join {
+                    machine.run(&format!("scp -r {}:/etc/kvd /etc", lab.machines[other].address()));
+                }
+                let planted = plant.as_ref().map_or(String::new(), |bug| format!("export KVD_PLANTED={bug}\n"));
                 // The first version did not find its own address.
                 let join =
                     join.map(|other| format!("--join {}:7490 --cluster {address}:7490", lab.machines[other].address()));
                 let join = join.unwrap_or_default();
                 format!(
                     "{}{}{planted}kvd status --data-dir /var/lib/kvd >/dev/null 2>&1 ||
-                    kvd start --data-dir /var/lib/kvd --listen 0.0.0.0:7480 --resp 0.0.0.0:6679 {join} \
+                    {wrapper} kvd start --data-dir /var/lib/kvd --listen 0.0.0.0:7480 --resp 0.0.0.0:6679 {join} {flags} \
                      --set security.insecure_no_auth=true --set security.insecure_no_tls=true \
                      --set cluster.secret_file=/etc/kvd/cluster.secret",
                     path(bin_dir),

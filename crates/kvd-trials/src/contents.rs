@@ -1,0 +1,132 @@
+//! What the members hold at the end of a run, compared with what the writers were told and with each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvd_client::{Etag, ListOptions, ListValues, Reads, Revision};
+
+use crate::clients::Ground;
+use crate::clients::writes::Written;
+use crate::faults::Group;
+use crate::settle::SETTLE;
+use crate::systems::Client;
+use crate::time::until;
+
+/// The keys of a run on one member, with their values and versions.
+type Contents = BTreeMap<String, (String, Etag)>;
+
+/// Each member by itself must have what was acknowledged, and nothing of what was refused. All members must have the same.
+/// `revisions` are those that other clients were told for their writes, by partition: none may come twice.
+pub(crate) fn check_members(
+    group: &Group,
+    ground: &Ground,
+    written: &[Written],
+    revisions: Vec<Vec<u64>>,
+) -> Result<(), String> {
+    // A write of unknown outcome may arrive between two lists, and a key may expire there. Nothing else is tried again.
+    let contents = until(SETTLE, || {
+        let all = match list_all(group, ground, written) {
+            Ok(all) => all,
+            Err(flaw) => return Ok(Err(flaw)),
+        };
+        for (at, other) in all.iter().enumerate() {
+            if let Some(key) = all[0].keys().chain(other.keys()).find(|key| all[0].get(*key) != other.get(*key)) {
+                return Err(format!(
+                    "member 0 has {:?} for {key}, and member {at} has {:?}",
+                    all[0].get(key),
+                    other.get(key)
+                ));
+            }
+        }
+        Ok(Ok(all.into_iter().next().expect("there are members")))
+    })??;
+    if ground.partitions.is_some() {
+        let places = group.places()?;
+        let is_foreign = |key: &str, tag: &Etag| tag.epoch.to_string() != places[ground.partition_of(key)].epoch;
+        if let Some((key, (_, tag))) = contents.iter().find(|(key, (_, tag))| is_foreign(key, tag)) {
+            return Err(format!("the ETag {tag} of {key} does not name the key's partition"));
+        }
+    }
+    let told = revisions.into_iter().enumerate();
+    let told = told.flat_map(|(partition, revisions)| revisions.into_iter().map(move |revision| (partition, revision)));
+    let keys = written.iter().flat_map(|client| client.acknowledged.keys());
+    let mut seen = BTreeSet::new();
+    match keys
+        .map(|key| (ground.partition_of(key), contents[key].1.revision.0))
+        .chain(told)
+        .find(|one| !seen.insert(*one))
+    {
+        Some((partition, revision)) => {
+            Err(format!("two acknowledged writes have revision {revision} of partition {partition}"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Lists every member once it has the newest commit of each partition, and compares each list with what was written.
+fn list_all(group: &Group, ground: &Ground, written: &[Written]) -> Result<Vec<Contents>, String> {
+    let mut newest = Vec::new();
+    for key in ground.all().map(|partition| ground.key(partition, "newest")) {
+        let set = ground.rest(&ground.addresses).set(&key, "1").map_err(|error| error.to_string())?;
+        newest.push((key, set.etag.ok_or("a write has no revision")?.revision));
+    }
+    let lists = (0..group.size()).map(|at| {
+        let found = list(group, ground, at, &newest).map_err(|error| format!("member {at}: {error}"))?;
+        compare(&format!("member {at}"), written, |key| Ok(found.get(key).map(|(value, _)| value.clone())))?;
+        Ok(found)
+    });
+    lists.collect()
+}
+
+/// A local read comes from the member's own replica, where it has one.
+fn list(
+    group: &Group,
+    ground: &Ground,
+    at: usize,
+    newest: &[(String, Revision)],
+) -> Result<Contents, kvd_client::Error> {
+    let client = group.client(at);
+    for (key, revision) in newest {
+        client.reading(Reads::Local(*revision)).get(key)?;
+    }
+    let options =
+        ListOptions { values: ListValues::Full, limit: Some(10_000), ..ListOptions::of_prefix(ground.prefix.clone()) };
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let mut found = Contents::new();
+    for page in client.reading(Reads::Local(Revision(0))).pages(options) {
+        for item in page?.items {
+            let tag = item.meta.and_then(|meta| meta.etag).expect("it is committed");
+            found.insert(text(item.key.as_bytes()), (text(&item.value.expect("values were asked for")), tag));
+        }
+    }
+    Ok(found)
+}
+
+/// The same of a system that is asked key by key, by a member that takes writes.
+pub(crate) fn check_keys(ground: &Ground, written: &[Written]) -> Result<(), String> {
+    let mut clients: Vec<Box<dyn Client>> =
+        ground.addresses.iter().map(|address| ground.which.client(*address)).collect();
+    clients.retain_mut(|client| client.set(&[("settled".to_owned(), "1".to_owned())])[0].is_ok());
+    compare("the cluster", written, |key| {
+        let found = clients.iter_mut().find_map(|client| client.get(key).ok());
+        found.ok_or_else(|| format!("{key} can't be read"))
+    })
+}
+
+fn compare(
+    place: &str,
+    written: &[Written],
+    mut get: impl FnMut(&str) -> Result<Option<String>, String>,
+) -> Result<(), String> {
+    let (mut lost, mut example) = (0, String::new());
+    for client in written {
+        for (key, value) in &client.acknowledged {
+            if get(key)?.as_ref() != Some(value) {
+                (lost, example) = (lost + 1, key.clone());
+            }
+        }
+        if let Some(key) = client.refused.iter().find(|key| matches!(get(key), Ok(Some(_)))) {
+            return Err(format!("{place} has {key}, which was refused"));
+        }
+    }
+    if lost == 0 { Ok(()) } else { Err(format!("{place} has lost {lost} acknowledged writes, {example} among them")) }
+}

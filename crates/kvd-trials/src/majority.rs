@@ -1,0 +1,123 @@
+//! A partition without a majority beside healthy ones: two nodes are killed that share some partitions, but not all. The healthy
+//! partitions must serve at every other node, also while requests wait there for the rest. The rest must refuse.
+
+use std::net::Ipv4Addr;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom as _;
+
+use crate::clients::Ground;
+use crate::faults::Group;
+use crate::settle::SETTLE;
+use crate::systems::Failure;
+use crate::time::{pass, until};
+
+/// With fewer nodes the nodes' own group would lose its majority too.
+pub(crate) const NODES_MIN: usize = 5;
+
+/// How long a healthy partition may take once it has a leader. A request waits longer for a partition that has none.
+const SERVE: Duration = Duration::from_secs(8);
+
+/// Between two rounds of questions to the healthy partitions.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Kills two nodes, asks all partitions, and starts both again.
+///
+/// # Errors
+/// A healthy partition has not served, or another one has not refused.
+pub(crate) fn lose(group: &Group, ground: &Ground, random: &mut SmallRng) -> Result<(), String> {
+    if group.size() < NODES_MIN {
+        return Err(format!("this run needs {NODES_MIN} nodes"));
+    }
+    let places = group.places()?;
+    let split = |pair: &[usize; 2]| -> (Vec<usize>, Vec<usize>) {
+        (0..places.len()).partition(|partition| pair.iter().all(|at| places[*partition].replicas.contains(at)))
+    };
+    let pairs = (0..group.size()).flat_map(|one| (0..one).map(move |other| [one, other]));
+    let pairs: Vec<_> = pairs.filter(|pair| (1..places.len()).contains(&split(pair).0.len())).collect();
+    let pair = pairs.choose(random).ok_or("all partitions are on the same nodes")?;
+    let (broken, healthy) = split(pair);
+    let alive = (0..group.size()).filter(|at| !pair.contains(at));
+    let alive: Vec<Ipv4Addr> = alive.map(|at| group.lab.machines[at].address()).collect();
+    let each = |partitions: &[usize]| -> Vec<(usize, Ipv4Addr)> {
+        partitions.iter().flat_map(|partition| alive.iter().map(|node| (*partition, *node))).collect()
+    };
+    let all_serve = |patience| {
+        each(&healthy).into_iter().try_for_each(|(partition, node)| {
+            until(patience, || serves(ground, partition, node))
+                .map_err(|why| format!("partition {partition} has a majority, and does not serve at {node}: {why}"))
+        })
+    };
+
+    pair.iter().for_each(|at| group.kill(*at));
+    all_serve(SETTLE)?;
+    thread::scope(|scope| {
+        let asked = each(&broken).into_iter().flat_map(|(partition, node)| {
+            QUESTIONS.map(|question| scope.spawn(move || refuses(ground, partition, node, question)))
+        });
+        let asked: Vec<_> = asked.collect();
+        while !asked.iter().all(|waiting| waiting.is_finished()) {
+            all_serve(SERVE)?;
+            pass(PAUSE);
+        }
+        asked.into_iter().try_for_each(|refused| refused.join().expect("it does not panic"))
+    })?;
+    group.start(pair);
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Question {
+    RestSet,
+    RestGet,
+    RespSet,
+    RespGet,
+}
+
+const QUESTIONS: [Question; 4] = [Question::RestSet, Question::RestGet, Question::RespSet, Question::RespGet];
+
+/// A failure is `Refused` only if the node says that it has no leader.
+fn ask(ground: &Ground, partition: usize, node: Ipv4Addr, question: Question) -> Result<(), Failure> {
+    let key = ground.key(partition, "majority");
+    let of_rest = |error: kvd_client::Error| match error.code() {
+        Some("no-leader") => Failure::Refused(error.to_string()),
+        _ => Failure::Unknown(error.to_string()),
+    };
+    let of_resp = |failure| match failure {
+        Failure::Refused(text) if !text.starts_with("CLUSTERDOWN") => Failure::Unknown(text),
+        failure => failure,
+    };
+    match question {
+        Question::RestSet => ground.rest(&[node]).set(key, "1").map(drop).map_err(of_rest),
+        Question::RestGet => ground.rest(&[node]).get(key).map(drop).map_err(of_rest),
+        Question::RespSet => ground.which.client(node).set(&[(key, "1".to_owned())]).remove(0).map_err(of_resp),
+        Question::RespGet => ground.which.client(node).get(&key).map(drop).map_err(of_resp),
+    }
+}
+
+fn serves(ground: &Ground, partition: usize, node: Ipv4Addr) -> Result<(), String> {
+    QUESTIONS.into_iter().try_for_each(|question| {
+        let begun = Instant::now();
+        ask(ground, partition, node, question).map_err(|failure| format!("{question:?}: {failure:?}"))?;
+        let took = begun.elapsed();
+        if took < SERVE { Ok(()) } else { Err(format!("{question:?} took {took:?}")) }
+    })
+}
+
+/// The last replica may believe for a moment that it leads. Then the outcome is unknown, and the question is repeated.
+fn refuses(ground: &Ground, partition: usize, node: Ipv4Addr, question: Question) -> Result<(), String> {
+    let is_answered = until(SETTLE, || match ask(ground, partition, node, question) {
+        Ok(()) => Ok(true),
+        Err(Failure::Refused(_)) => Ok(false),
+        Err(Failure::Unknown(why)) => Err(why),
+    });
+    match is_answered {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(format!("partition {partition} has no majority, and serves {question:?} at {node}")),
+        Err(why) => {
+            Err(format!("partition {partition} has no majority, and does not refuse {question:?} at {node}: {why}"))
+        }
+    }
+}
