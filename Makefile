@@ -18,7 +18,7 @@ FISH := share/fish/vendor_completions.d
 SHARED := bin lib/systemd/system lib/sysusers.d share/man/man1 $(BASH) $(ZSH) $(FISH)
 
 .DEFAULT_GOAL := build
-.PHONY: build run stop test test-clients test-libraries test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-compare bench-redis bench-cluster cluster-faults cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
+.PHONY: build run stop test test-clients test-libraries test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-compare bench-redis bench-cluster bench-partitions cluster-faults cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
 
 build: ## Build kvd and kvcli for use
 	$(CARGO) build --release --locked -p kvd -p kvcli
@@ -136,6 +136,9 @@ cluster-upgrade: has-ip has-nft has-wirefilter ## Upgrade a cluster while it ser
 
 bench-cluster: has-ip has-nft has-wirefilter has-etcd has-etcdctl build ## Compare a cluster with one of etcd; takes 15 minutes and a quiet machine
 	$(CARGO) run --release --locked -p kvd-trials -- figures --bin-dir $(BIN)
+
+bench-partitions: has-ip has-nft has-wirefilter build ## Measure a store with partitions on 1 to 12 nodes, or ONLY=throughput, capacity, move or empty; takes 8 minutes, 8 GiB and a quiet machine
+	$(CARGO) run --release --locked -p kvd-trials -- partitions --bin-dir $(BIN) --out docs/bench/partitions.json $(addprefix --only=,$(ONLY))
 
 tree: ## Put every header, library and program of this system in and get it back
 	$(CARGO) build --locked --workspace --bins

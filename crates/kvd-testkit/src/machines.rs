@@ -169,6 +169,11 @@ impl Machine {
         self.dir.join(Path::new(HOME).join(path).strip_prefix("/").expect("it begins there"))
     }
 
+    /// Its `/proc`, as the test reaches it.
+    pub fn processes(&self) -> PathBuf {
+        ["/proc", &self.keeper.id().to_string(), "root", "proc"].iter().collect()
+    }
+
     /// Runs a script there, as root. The workspace's binaries are found by their names. Returns what it has said.
     ///
     /// # Panics

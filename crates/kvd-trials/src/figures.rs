@@ -46,14 +46,14 @@ const KEYS: u64 = 10_000;
 /// Bytes of a value.
 const VALUE_BYTES: usize = 100;
 
-fn median(mut figures: Vec<f64>) -> f64 {
+pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_by(f64::total_cmp);
     figures[figures.len() / 2]
 }
 
 /// Measures, and prints tables in Markdown.
 pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
-    let mut lab = Lab::on_disk(network, options.percent);
+    let mut lab = Lab::on_disk(network, Some(options.percent));
     (0..2 * MEMBERS).for_each(|_| lab.add());
     let mut groups = Vec::new();
     // Two clusters on machines of their own; only one works at a time.
@@ -129,9 +129,10 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
 }
 
 fn measure(group: &Group, members: &[Ipv4Addr], work: Work, clients: usize, seconds: u64) -> Load {
-    let is_over = AtomicBool::new(false);
+    let (is_over, keys) = (AtomicBool::new(false), Vec::from_iter(0..KEYS));
+    let clients = load::spread(members, clients, &keys);
     thread::scope(|scope| {
-        let load = scope.spawn(|| load::run(group.which, members, work, clients, KEYS, VALUE_BYTES, &is_over));
+        let load = scope.spawn(|| load::run(group.which, &clients, work, VALUE_BYTES, None, &is_over));
         pass(Duration::from_secs(seconds));
         is_over.store(true, Ordering::Relaxed); // no partner: soon is enough
         load.join().expect("it does not panic")
@@ -186,11 +187,12 @@ fn one_is_gone(group: &Group) -> Vec<(&'static str, Load)> {
     let gone = (0..usize::from(MEMBERS)).find(|at| *at != leader).expect("there are others");
     let members: Vec<Ipv4Addr> =
         group.addresses().into_iter().enumerate().filter(|(at, _)| *at != gone).map(|(_, address)| address).collect();
+    let keys = Vec::from_iter(0..50 * KEYS);
+    let clients = load::spread(&members, 16, &keys);
     let phase = |work: &dyn Fn()| {
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
-            let load =
-                scope.spawn(|| load::run(Which::Kvd, &members, Work::Write, 16, 50 * KEYS, VALUE_BYTES, &is_over));
+            let load = scope.spawn(|| load::run(Which::Kvd, &clients, Work::Write, VALUE_BYTES, None, &is_over));
             let begun = Instant::now();
             work();
             pass(Duration::from_secs(6).saturating_sub(begun.elapsed()));

@@ -12,12 +12,17 @@ const DISK: &str = "600m";
 /// Processors are shared out anew after so long: a member that has had its share waits no longer.
 const PERIOD_US: u32 = 5_000;
 
+/// The kernel takes no smaller share of a period, so a small cap has a longer period.
+const QUOTA_MIN_US: u32 = 1_000;
+
 /// Machines that come and go, by their numbers.
 pub(crate) struct Lab {
     network: Arc<Network>,
     library: Arc<Faults>,
     pub(crate) machines: Vec<Machine>,
-    /// The share of a core that each machine may take, in percent; for figures, which want a real disk, too.
+    /// Figures want a real disk.
+    is_on_disk: bool,
+    /// The share of a core that each machine may take, in percent.
     percent: Option<u32>,
 }
 
@@ -49,32 +54,51 @@ impl Lab {
             vde_switch --daemon --hub --tap slow-in --sock \"$DIR/slow\" </dev/null >/dev/null 2>&1 &&
             (setsid -f sh -c \"sleep infinity | wirefilter -v $DIR/slow:tap://slow-out -d 30+10\" </dev/null >/dev/null 2>&1)",
         );
-        Lab { network: Arc::new(network), library: Arc::new(Faults::build()), machines: Vec::new(), percent: None }
+        Lab {
+            network: Arc::new(network),
+            library: Arc::new(Faults::build()),
+            machines: Vec::new(),
+            is_on_disk: false,
+            percent: None,
+        }
     }
 
-    /// Machines for figures, with the disk that there is, and a share of a core.
-    pub(crate) fn on_disk(network: Network, percent: u32) -> Lab {
-        Lab { percent: Some(percent), ..Lab::new(network) }
+    /// Machines for figures, with the disk that there is, and perhaps a share of a core.
+    pub(crate) fn on_disk(network: Network, percent: Option<u32>) -> Lab {
+        Lab { is_on_disk: true, percent, ..Lab::new(network) }
     }
 
     /// The same network with these machines.
     pub(crate) fn with(&self, machines: Vec<Machine>) -> Lab {
-        Lab { network: Arc::clone(&self.network), library: Arc::clone(&self.library), machines, percent: self.percent }
+        Lab { network: Arc::clone(&self.network), library: Arc::clone(&self.library), machines, ..*self }
     }
 
     /// What a script begins with whose programs get no more of the processors than they may.
     pub(crate) fn capped(&self, at: usize) -> String {
-        let Some(percent) = self.percent else { return String::new() };
-        let (name, quota_us) = (self.machines[at].address(), percent * PERIOD_US / 100);
+        self.percent.map_or(String::new(), |percent| self.cap_script(at, "$$", Some(percent)))
+    }
+
+    /// Gives a running process a share of a core, or lifts its cap. `process` are a script's words for its number.
+    pub(crate) fn cap(&self, at: usize, process: &str, percent: Option<u32>) {
+        self.machines[at].run(&self.cap_script(at, process, percent));
+    }
+
+    fn cap_script(&self, at: usize, process: &str, percent: Option<u32>) -> String {
+        let name = self.machines[at].address();
+        let period_us = percent.map_or(PERIOD_US, |percent| PERIOD_US.max((100 * QUOTA_MIN_US).div_ceil(percent)));
+        let quota = |none: &str| percent.map_or(none.to_owned(), |percent| (percent * period_us / 100).to_string());
         format!(
             "if [ -d /sys/fs/cgroup/cpu ]; then
                 group=/sys/fs/cgroup/cpu/kvd-trials-{name} && mkdir -p $group
-                echo {PERIOD_US} > $group/cpu.cfs_period_us && echo {quota_us} > $group/cpu.cfs_quota_us
+                echo {period_us} > $group/cpu.cfs_period_us
+                echo {} > $group/cpu.cfs_quota_us
             else
                 group=/sys/fs/cgroup/kvd-trials-{name} && mkdir -p $group
-                echo '{quota_us} {PERIOD_US}' > $group/cpu.max
+                echo '{} {period_us}' > $group/cpu.max
             fi
-            echo $$ > $group/cgroup.procs\n"
+            echo {process} > $group/cgroup.procs\n",
+            quota("-1"),
+            quota("max")
         )
     }
 
@@ -82,9 +106,9 @@ impl Lab {
     pub(crate) fn add(&mut self) {
         let number = self.machines.len() as u8 + 1;
         let machine = self.network.machine(number);
-        let disk = match self.percent {
-            None => format!("mount -t tmpfs -o size={DISK} tmpfs /var/lib"),
-            Some(_) => "true".to_owned(),
+        let disk = match self.is_on_disk {
+            false => format!("mount -t tmpfs -o size={DISK} tmpfs /var/lib"),
+            true => "true".to_owned(),
         };
         machine.run(&format!(
             "{disk} && mkdir -p /var/lib/user /run/faults

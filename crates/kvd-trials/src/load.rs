@@ -1,11 +1,12 @@
-//! Clients that each ask again as soon as they are answered, on one thread: how many answers there are, and how late they come.
+//! Clients that each ask again as soon as they are answered, or at a steady rate, on one thread: how many answers
+//! there are, and how late they come.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -30,19 +31,54 @@ fn is_over(ended: &AtomicBool) -> bool {
     ended.load(Ordering::Relaxed) // no partner: soon is enough
 }
 
+/// One client: whom it asks, and the numbers of its keys.
+#[derive(Clone, Copy)]
+pub(crate) struct Target<'a> {
+    pub(crate) member: Ipv4Addr,
+    pub(crate) keys: &'a [u64],
+}
+
+/// So many clients that share the members evenly, and ask for any of the keys.
+pub(crate) fn spread<'a>(members: &[Ipv4Addr], clients: usize, keys: &'a [u64]) -> Vec<Target<'a>> {
+    members.iter().cycle().take(clients).map(|member| Target { member: *member, keys }).collect()
+}
+
+/// The key with this number.
+pub(crate) fn key(number: u64) -> String {
+    format!("key{number}")
+}
+
 /// What was answered.
 pub(crate) struct Load {
-    took_us: Histogram<u64>,
+    /// When each answer came, and how long it took. The quickest is first.
+    answers: Vec<(Instant, Duration)>,
+    /// When a request failed, and why.
+    pub(crate) failures: Vec<(Instant, String)>,
     elapsed: Duration,
 }
 
 impl Load {
-    pub(crate) fn rate(&self) -> f64 {
-        self.took_us.len() as f64 / self.elapsed.as_secs_f64()
+    pub(crate) fn count(&self) -> usize {
+        self.answers.len()
     }
 
+    pub(crate) fn rate(&self) -> f64 {
+        self.count() as f64 / self.elapsed.as_secs_f64()
+    }
+
+    /// Not a number without an answer.
     pub(crate) fn quantile_ms(&self, quantile: f64) -> f64 {
-        self.took_us.value_at_quantile(quantile) as f64 / 1_000.0
+        let rank = (quantile * self.count() as f64).ceil() as usize;
+        self.answers.get(rank.saturating_sub(1)).map_or(f64::NAN, |(_, took)| took.as_secs_f64() * 1_000.0)
+    }
+
+    /// The part that has ended in this time.
+    pub(crate) fn within(&self, time: &Range<Instant>) -> Load {
+        Load {
+            answers: self.answers.iter().filter(|(at, _)| time.contains(at)).copied().collect(),
+            failures: self.failures.iter().filter(|(at, _)| time.contains(at)).cloned().collect(),
+            elapsed: time.end - time.start,
+        }
     }
 }
 
@@ -85,6 +121,9 @@ impl Line {
             if buffer[0] == b'-' {
                 return Err(io::Error::other(String::from_utf8_lossy(buffer).into_owned()));
             }
+            if buffer.starts_with(b"$-1") {
+                return Err(io::Error::other("a key that was set is missing"));
+            }
             // A value stands behind the line with its length.
             let line = buffer.iter().position(|byte| *byte == b'\n');
             let len = line.filter(|_| buffer[0] == b'$').map(|end| {
@@ -117,8 +156,8 @@ pub(crate) fn fill(which: Which, members: &[Ipv4Addr], keys: u64, value_bytes: u
             let (member, value) = (members[client % members.len()], value.clone());
             clients.spawn(async move {
                 let mut line = Line::open(which, member, Work::Write).await.expect("the cluster is there");
-                for key in (client as u64..keys).step_by(64) {
-                    line.work(Work::Write, &format!("key{key}"), &value).await.expect("the cluster is there");
+                for number in (client as u64..keys).step_by(64) {
+                    line.work(Work::Write, &key(number), &value).await.expect("the cluster is there");
                 }
             });
         }
@@ -126,55 +165,63 @@ pub(crate) fn fill(which: Which, members: &[Ipv4Addr], keys: u64, value_bytes: u
     });
 }
 
-/// Has so many clients ask until it is over. Each comes back where its connection ends.
+/// Has clients ask until it is over. Each comes back where its connection ends. `rate` is for all of them, in requests a second.
 pub(crate) fn run(
     which: Which,
-    members: &[Ipv4Addr],
+    clients: &[Target<'_>],
     work: Work,
-    clients: usize,
-    keys: u64,
     value_bytes: usize,
+    rate: Option<u32>,
     ended: &AtomicBool,
 ) -> Load {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be had");
-    let (value, begun) = ("v".repeat(value_bytes), Instant::now());
-    let took_us = LocalSet::new().block_on(&runtime, async {
-        let mut took_us: Histogram<u64> = Histogram::new(3).expect("three digits are allowed");
-        let asking = (0..clients).map(|client| {
-            let (member, value) = (members[client % members.len()], &value);
-            async move {
-                let mut random = SmallRng::seed_from_u64(client as u64);
-                let (mut took, mut line) = (Vec::new(), None);
-                while !is_over(ended) {
-                    // Counted from the first try, however often it has to come back.
-                    let (asked, key) = (Instant::now(), format!("key{}", random.random_range(0..keys)));
-                    while !is_over(ended) {
-                        let mut open = match line.take() {
-                            Some(open) => open,
-                            None => match Line::open(which, member, work).await {
-                                Ok(open) => open,
-                                Err(_) => {
-                                    wait(Duration::from_millis(5)).await;
-                                    continue;
-                                }
-                            },
-                        };
-                        if open.work(work, &key, value).await.is_ok() {
-                            took.push(asked.elapsed().as_micros() as u64);
-                            line = Some(open);
-                            break;
-                        }
+    let (value, begun) = (&"v".repeat(value_bytes), Instant::now());
+    let asking = clients.iter().enumerate().map(|(client, Target { member, keys })| async move {
+        let mut random = SmallRng::seed_from_u64(client as u64);
+        let (mut answers, mut failures, mut line) = (Vec::new(), Vec::new(), None);
+        for turn in (client as u32..).step_by(clients.len()).take_while(|_| !is_over(ended)) {
+            // Counted from the first try, however often it has to come back.
+            let asked = match rate {
+                Some(rate) => at_its_time(begun + Duration::from_secs(1) * turn / rate).await,
+                None => Instant::now(),
+            };
+            let key = key(keys[random.random_range(0..keys.len())]);
+            while !is_over(ended) {
+                let trying = async {
+                    let mut open = match line.take() {
+                        Some(open) => open,
+                        None => Line::open(which, *member, work).await?,
+                    };
+                    open.work(work, &key, value).await.map(|()| open)
+                };
+                match trying.await {
+                    Ok(open) => {
+                        answers.push((Instant::now(), asked.elapsed()));
+                        line = Some(open);
+                        break;
                     }
+                    Err(error) => failures.push((Instant::now(), error.to_string())),
                 }
-                took
+                wait(Duration::from_millis(5)).await;
             }
-        });
-        for took in futures_util::future::join_all(asking).await {
-            took.into_iter().for_each(|us| took_us.record(us).expect("it fits"));
         }
-        took_us
+        (answers, failures)
     });
-    Load { took_us, elapsed: begun.elapsed() }
+    let all = LocalSet::new().block_on(&runtime, futures_util::future::join_all(asking));
+    let mut load = Load { answers: Vec::new(), failures: Vec::new(), elapsed: begun.elapsed() };
+    for (answers, failures) in all {
+        load.answers.extend(answers);
+        load.failures.extend(failures);
+    }
+    load.answers.sort_unstable_by_key(|(_, took)| *took);
+    load
+}
+
+/// Waits until a request is due. Returns from when its time counts: a slow answer before it counts, and a late timer does not.
+async fn at_its_time(due: Instant) -> Instant {
+    let Some(left) = due.checked_duration_since(Instant::now()) else { return due };
+    wait(left).await;
+    Instant::now()
 }
 
 /// When writes were answered, counted from the begin: one client for each member, which gives up what takes long.

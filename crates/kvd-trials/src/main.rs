@@ -1,6 +1,6 @@
 //! `kvd-trials`: clusters on several machines that are one, each with a network, processes and files of its own. `faults` has
-//! them fail while clients write and read, and checks what those were told; `figures` measures them beside etcd; `upgrade`
-//! changes their version while they serve.
+//! them fail while clients write and read, and checks what those were told; `figures` measures them beside etcd; `partitions`
+//! measures how a store with partitions grows; `upgrade` changes their version while they serve.
 //!
 //! | module | what it owns |
 //! |---|---|
@@ -10,7 +10,8 @@
 //! | `nodes`, `majority` | with partitions: a node that leaves and joins; a partition without a majority |
 //! | `clients` | what clients ask meanwhile, and whether the answers fit together |
 //! | `contents` | what the members hold at the end |
-//! | `load` | clients that ask as fast as they are answered |
+//! | `load` | clients that ask as fast as they are answered, or at a steady rate |
+//! | `scaling` | the figures of a store with partitions |
 //! | `settle` | whether a cluster is whole again |
 //! | `trial` | a run: faults, clients, and the end |
 //! | `summary` | the file that adds up all runs |
@@ -23,6 +24,7 @@ mod lab;
 mod load;
 mod majority;
 mod nodes;
+mod scaling;
 mod settle;
 mod summary;
 mod systems;
@@ -52,6 +54,8 @@ enum Command {
     Faults(Faults),
     /// Measure a cluster beside one of etcd
     Figures(figures::Options),
+    /// Measure how a store with partitions grows with its nodes
+    Partitions(scaling::Options),
     /// Change the version of one member after the other, while clients write and read
     Upgrade(upgrade::Options),
 }
@@ -115,6 +119,7 @@ fn main() -> ExitCode {
     let done = match arguments.command {
         Command::Faults(options) => trial::run(network, &options),
         Command::Figures(options) => figures::run(network, &options),
+        Command::Partitions(options) => scaling::run(network, &options),
         Command::Upgrade(options) => upgrade::run(network, &options),
     };
     match done {

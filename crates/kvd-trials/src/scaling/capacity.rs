@@ -1,0 +1,58 @@
+//! How many keys a store takes at each size until its first refusal, with the same memory for each node.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::Value;
+
+use super::store::{self, Store};
+use super::{Plan, by_doubling, usage};
+use crate::time::pass;
+
+const VALUE_BYTES: usize = 1_000;
+
+/// Keys that are written together, of all partitions. The count is exact to that.
+const CHUNK: u64 = 480;
+
+/// After so long the nodes have shared their memory out anew: they report twice a second.
+const SHARING: Duration = Duration::from_millis(1_500);
+
+#[derive(Serialize)]
+struct Figure {
+    nodes: usize,
+    keys: usize,
+    /// Of the node that has the most.
+    resident_bytes: u64,
+}
+
+pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
+    let mut figures = Vec::new();
+    for size in &plan.sizes {
+        store.begin(plan.partitions, "", &format!("--max-memory {}MiB", plan.memory_mib))?;
+        store.grow(*size)?;
+        pass(SHARING);
+        let (client, mut keys) = (store.group.client(0), 0);
+        for numbers in (0..).flat_map(|chunk| store.split(chunk * CHUNK..(chunk + 1) * CHUNK).into_values()) {
+            match store::set(&client, &numbers, VALUE_BYTES) {
+                Err(error) if error.code() == Some("memory-full") => break,
+                written => written?,
+            }
+            keys += numbers.len();
+        }
+        let mut resident = store.group.lab.machines.iter().map(usage::resident_bytes);
+        let resident_bytes = resident.try_fold(0, |most, bytes| bytes.map(|bytes| bytes.max(most)))?;
+        figures.push(Figure { nodes: *size, keys, resident_bytes });
+    }
+    anstream::println!(
+        "{} partitions, --max-memory {}MiB for each node, values of {VALUE_BYTES} bytes:\n\n\
+         | nodes | keys until the first refusal | by doubling | resident memory of a node |\n|---|---|---|---|",
+        plan.partitions,
+        plan.memory_mib
+    );
+    for (at, Figure { nodes, keys, resident_bytes }) in figures.iter().enumerate() {
+        let growth = by_doubling(&plan.sizes, at, |at| figures[at].keys as f64);
+        anstream::println!("| {nodes} | {keys} | {growth} | {} MB |", resident_bytes / 1_000_000);
+    }
+    anstream::println!();
+    Ok(serde_json::to_value(figures)?)
+}

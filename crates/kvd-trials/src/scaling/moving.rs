@@ -1,0 +1,97 @@
+//! A fourth node joins three full ones, and gets its replicas while clients read and write at a steady rate. No node has a cap.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+
+use super::Plan;
+use super::store::Store;
+use super::usage::Busy;
+use crate::load::{self, Load, Work};
+use crate::systems::Which;
+use crate::time::pass;
+
+/// Before the move. Each of them holds all keys.
+pub(super) const NODES: usize = 3;
+
+const VALUE_BYTES: usize = 1_000;
+
+/// Of each kind.
+const CLIENTS: usize = 30;
+
+const GETS_FOR_A_SET: u32 = 10;
+
+/// A node that takes more of a core still works on the keys that it was given.
+const QUIET_PERCENT: f64 = 15.0;
+
+/// How long that may last.
+const QUIET_PATIENCE: Duration = Duration::from_secs(60);
+
+pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
+    store.begin(plan.partitions, "", "")?;
+    store.grow(NODES)?;
+    // The new node gets three of four partitions.
+    let keys = plan.moved_bytes * (NODES as u64 + 1) / NODES as u64 / VALUE_BYTES as u64;
+    store.fill(keys, VALUE_BYTES)?;
+    wait_for_quiet(store)?;
+
+    let (keys, is_over) = (Vec::from_iter(0..keys), AtomicBool::new(false));
+    let clients = load::spread(&store.group.addresses(), CLIENTS, &keys);
+    let ask = |work, rate| load::run(Which::Kvd, &clients, work, VALUE_BYTES, Some(rate), &is_over);
+    let (gets, sets, times) = thread::scope(|scope| {
+        let gets = scope.spawn(|| ask(Work::Read, plan.gets_a_second));
+        let sets = scope.spawn(|| ask(Work::Write, plan.gets_a_second / GETS_FOR_A_SET));
+        pass(plan.window / 2);
+        let steady = Instant::now();
+        pass(5 * plan.window);
+        let joins = Instant::now();
+        let times = store.grow(NODES + 1).map(|()| [steady..joins, joins..Instant::now()]);
+        is_over.store(true, Ordering::Relaxed); // no partner: soon is enough
+        (gets.join().expect("it does not panic"), sets.join().expect("as above"), times)
+    });
+    let times = times?;
+    let bytes = store.group.client(0).partitions()?.nodes.last().context("there is no node")?.bytes;
+    let seconds = (times[1].end - times[1].start).as_secs_f64();
+    let failures = || gets.failures.iter().chain(&sets.failures);
+    let (failed, first_failure) = (failures().count(), failures().min().map(|(_, why)| why));
+    let (gets, sets) = (times.each_ref().map(|time| gets.within(time)), times.each_ref().map(|time| sets.within(time)));
+    let ratio = gets[1].quantile_ms(0.99) / gets[0].quantile_ms(0.99);
+
+    anstream::println!(
+        "{:.0} MB moved to a fourth node in {seconds:.1} s, from its start until all leaders were in place. \
+         The p99 of gets was {ratio:.2} times that before (target at most 1.5). \
+         {failed} requests failed{}.\n\n\
+         | at any node | a second | median | p99 | p99.9 | longest |\n|---|---|---|---|---|---|",
+        bytes as f64 / 1e6,
+        first_failure.map_or(String::new(), |why| format!(", the first with: {}", why.trim_end()))
+    );
+    let phases =
+        [("GET before", &gets[0]), ("GET during", &gets[1]), ("SET before", &sets[0]), ("SET during", &sets[1])];
+    let phases = phases.map(|(name, load)| row(name, load));
+    anstream::println!();
+    Ok(json!({
+        "bytes": bytes, "seconds": seconds, "p99_ratio": ratio, "phases": phases,
+        "failed": failed, "first_failure": first_failure,
+    }))
+}
+
+/// Snapshots of the new keys would make the time before the move look worse, and the move better.
+fn wait_for_quiet(store: &Store) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    store.group.lab.machines[0].run("sync --file-system /var/lib/kvd");
+    while Busy::during(&store.group, Duration::from_secs(1))?.percents.iter().any(|percent| *percent > QUIET_PERCENT) {
+        ensure!(begun.elapsed() < QUIET_PATIENCE, "the nodes stay busy without clients");
+    }
+    store.settle()
+}
+
+/// Prints a line of the table, and returns its figures.
+fn row(name: &str, load: &Load) -> Value {
+    let (rate, [median, p99, p999, longest]) =
+        (load.rate(), [0.5, 0.99, 0.999, 1.0].map(|quantile| load.quantile_ms(quantile)));
+    anstream::println!("| {name} | {rate:.0} | {median:.2} ms | {p99:.2} ms | {p999:.1} ms | {longest:.0} ms |");
+    json!({ "name": name, "a_second": rate, "median_ms": median, "p99_ms": p99, "p999_ms": p999, "longest_ms": longest })
+}

@@ -1,0 +1,113 @@
+//! A store with partitions that begins on one machine and grows, and the keys that it is filled with.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use kvd_client::{Error, Key, Set, blocking};
+use kvd_testkit::{Machine, Network};
+use kvd_types::Partitions;
+
+use crate::faults::Group;
+use crate::lab::Lab;
+use crate::load;
+use crate::systems::{Setup, Which};
+use crate::time::until;
+
+/// How long replicas may take to move.
+const MOVE: Duration = Duration::from_secs(180);
+
+/// Keys that are written together, of all partitions.
+const CHUNK: u64 = 2_400;
+
+/// Clients that fill a store.
+const WRITERS: usize = 4;
+
+/// The library of faults makes each look at the clock a system call.
+const WITHOUT_FAULTS: &str = "env -u LD_PRELOAD";
+
+pub(super) struct Store {
+    /// Has the machines of the nodes.
+    pub(super) group: Group,
+    /// The other machines, the next one last.
+    spare: Vec<Machine>,
+}
+
+impl Store {
+    /// Machines for so many nodes. None runs yet.
+    pub(super) fn new(network: Network, bin_dir: &Path, nodes_max: usize) -> Store {
+        let mut lab = Lab::on_disk(network, None);
+        (0..nodes_max).for_each(|_| lab.add());
+        let spare = lab.machines.drain(..).rev().collect();
+        Store { group: Group { lab, which: Which::Kvd, setup: Setup::of(bin_dir) }, spare }
+    }
+
+    /// Ends the store that is there, and begins an empty one on one node. `wrapper` and `flags` are those of [`Setup`].
+    pub(super) fn begin(&mut self, partitions: u16, wrapper: &str, flags: &str) -> anyhow::Result<()> {
+        (0..self.group.size()).for_each(|at| self.group.kill(at));
+        while let Some(last) = self.group.size().checked_sub(1) {
+            until(MOVE, || if self.group.runs(last) { Err("a killed server goes on".to_owned()) } else { Ok(()) })
+                .map_err(anyhow::Error::msg)?;
+            self.group.lab.machines[last].run("rm -rf /var/lib/kvd");
+            self.spare.extend(self.group.lab.machines.pop());
+        }
+        let setup = &mut self.group.setup;
+        setup.partitions = Some(Partitions::new(partitions).context("no store has so many partitions")?);
+        (setup.wrapper, setup.flags) = (format!("{WITHOUT_FAULTS} {wrapper}"), flags.to_owned());
+        self.group.lab.machines.extend(self.spare.pop());
+        Which::Kvd.begin(&self.group.lab, &self.group.setup);
+        self.settle()
+    }
+
+    /// Has nodes join until there are so many, and waits until the replicas have moved.
+    pub(super) fn grow(&mut self, size: usize) -> anyhow::Result<()> {
+        for at in self.group.size()..size {
+            self.group.lab.machines.push(self.spare.pop().context("there is no further machine")?);
+            self.group.join(at, 0);
+        }
+        self.settle()
+    }
+
+    /// Waits until all replicas and leaders are in their places.
+    pub(super) fn settle(&self) -> anyhow::Result<()> {
+        until(MOVE, || self.group.is_settled())
+            .map_err(|why| anyhow!("{} nodes don't settle: {why}", self.group.size()))
+    }
+
+    /// Gives each node this share of a core, or lifts the caps.
+    pub(super) fn cap(&self, percent: Option<u32>) {
+        (0..self.group.size()).for_each(|at| self.group.lab.cap(at, Which::Kvd.process(), percent));
+    }
+
+    /// The numbers of keys, by their partitions.
+    pub(super) fn split(&self, numbers: Range<u64>) -> BTreeMap<u16, Vec<u64>> {
+        let (partitions, mut split) =
+            (self.group.setup.partitions.expect("it has begun"), BTreeMap::<_, Vec<_>>::new());
+        numbers.for_each(|number| split.entry(partitions.of(load::key(number).as_bytes())).or_default().push(number));
+        split
+    }
+
+    /// Sets the first so many keys.
+    pub(super) fn fill(&self, keys: u64, value_bytes: usize) -> Result<(), Error> {
+        let write = |writer: usize| {
+            let client = self.group.client(writer % self.group.size());
+            let firsts = (0..keys.div_ceil(CHUNK)).skip(writer).step_by(WRITERS).map(|chunk| chunk * CHUNK);
+            let mut batches = firsts.flat_map(|first| self.split(first..keys.min(first + CHUNK)).into_values());
+            batches.try_for_each(|numbers| set(&client, &numbers, value_bytes))
+        };
+        thread::scope(|scope| {
+            let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(writer))).collect();
+            writers.into_iter().try_for_each(|writer| writer.join().expect("it does not panic"))
+        })
+    }
+}
+
+/// Sets keys of one partition in one commit.
+pub(super) fn set(client: &blocking::Client, numbers: &[u64], value_bytes: usize) -> Result<(), Error> {
+    let value = kvd_client::Bytes::from("v".repeat(value_bytes));
+    let one = |number: &u64| Set::new(Key::new(load::key(*number).into_bytes()).expect("it is short"), value.clone());
+    client.set_many(numbers.iter().map(one).collect()).map(drop)
+}

@@ -1,0 +1,155 @@
+//! Single-key requests a second at each size. All nodes share one core, each with the same cap, and the clients have another
+//! core. In each round a new store grows through all sizes, so the sizes alternate.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use anyhow::{Context as _, bail, ensure};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::store::Store;
+use super::usage::Busy;
+use super::{Plan, by_doubling};
+use crate::figures::median;
+use crate::load::{self, Target, Work};
+use crate::systems::Which;
+use crate::time::pass;
+
+const KEYS: u64 = 12_000;
+
+const VALUE_BYTES: usize = 100;
+
+/// What is measured: its name, and whether clients go straight to the leaders.
+const WORKS: [(&str, Work, bool); 4] = [
+    ("GET at the leader", Work::Read, true),
+    ("SET at the leader", Work::Write, true),
+    ("GET at any node", Work::Read, false),
+    ("SET at any node", Work::Write, false),
+];
+
+/// One size in one round.
+#[derive(Serialize)]
+struct Round {
+    nodes: usize,
+    /// Of a core, by a node without clients.
+    idle_percent: f64,
+    /// In the order of `WORKS`.
+    works: Vec<Figure>,
+}
+
+#[derive(Serialize)]
+struct Figure {
+    work: &'static str,
+    a_second: f64,
+    p99_ms: f64,
+    /// Of all nodes together, with what they take when idle.
+    cpu_us_a_request: f64,
+    /// Of a core. Far below the cap, something else than the cap has set the limit.
+    node_percent: f64,
+    clients_percent: f64,
+    failed: usize,
+    first_failure: Option<String>,
+}
+
+pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
+    let most = plan.sizes.last().context("there is no size")?;
+    ensure!(*most as u32 * plan.percent <= 100, "{most} nodes with {}% each need more than one core", plan.percent);
+    let allowed = sched_getaffinity(None)?;
+    let cores: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect();
+    let [of_clients, .., of_nodes] = cores[..] else { bail!("the nodes and the clients need a core each") };
+    let mut own = CpuSet::new();
+    own.set(of_clients);
+    // The threads of the clients inherit it.
+    sched_setaffinity(None, &own)?;
+    let mut rounds = Vec::new();
+    for _ in 0..plan.rounds {
+        store.begin(plan.partitions, &format!("taskset --cpu-list {of_nodes}"), "")?;
+        store.fill(KEYS, VALUE_BYTES)?;
+        for size in &plan.sizes {
+            store.grow(*size)?;
+            store.cap(Some(plan.percent));
+            let idle_percent = Busy::during(&store.group, plan.window)?.percent_of_a_node();
+            store.cap(None);
+            let works = WORKS.iter().map(|work| one(store, plan, *work)).collect::<anyhow::Result<_>>()?;
+            rounds.push(Round { nodes: *size, idle_percent, works });
+        }
+    }
+    sched_setaffinity(None, &allowed)?;
+    print(plan, &rounds);
+    Ok(serde_json::to_value(rounds)?)
+}
+
+fn one(store: &Store, plan: &Plan, (name, work, is_direct): (&'static str, Work, bool)) -> anyhow::Result<Figure> {
+    // The load before may have cost a leader its lead.
+    store.settle()?;
+    store.cap(Some(plan.percent));
+    let (addresses, all, split) = (store.group.addresses(), Vec::from_iter(0..KEYS), store.split(0..KEYS));
+    let clients = if is_direct {
+        let places = store.group.places().map_err(anyhow::Error::msg)?;
+        let leaders = places
+            .iter()
+            .zip(split.values())
+            .map(|(place, keys)| Some(Target { member: addresses[place.leader?], keys }));
+        leaders.cycle().take(plan.clients).collect::<Option<_>>().context("a partition has no leader")?
+    } else {
+        load::spread(&addresses, plan.clients, &all)
+    };
+    let is_over = AtomicBool::new(false);
+    let (whole, busy) = thread::scope(|scope| {
+        let load = scope.spawn(|| load::run(Which::Kvd, &clients, work, VALUE_BYTES, None, &is_over));
+        // The clients connect meanwhile.
+        pass(plan.window / 3);
+        let busy = Busy::during(&store.group, plan.window);
+        is_over.store(true, Ordering::Relaxed); // no partner: soon is enough
+        (load.join().expect("it does not panic"), busy)
+    });
+    store.cap(None);
+    let busy = busy?;
+    let load = whole.within(&busy.time);
+    Ok(Figure {
+        work: name,
+        a_second: load.rate(),
+        p99_ms: load.quantile_ms(0.99),
+        cpu_us_a_request: busy.percent() * 10_000.0 / load.rate(),
+        node_percent: busy.percent_of_a_node(),
+        clients_percent: busy.own_percent,
+        failed: whole.failures.len(),
+        first_failure: whole.failures.into_iter().min().map(|(_, why)| why),
+    })
+}
+
+fn print(plan: &Plan, rounds: &[Round]) {
+    let of_size = |at: usize| rounds.iter().filter(move |round| round.nodes == plan.sizes[at]);
+    anstream::println!(
+        "{} partitions, {}% of a core for each node, {} clients, values of {VALUE_BYTES} bytes, medians of {}:\n\n\
+         | work | nodes | a second | by doubling (target 1.7) | CPU a request | CPU of a node | of the clients | p99 | failed |\n\
+         |---|---|---|---|---|---|---|---|---|",
+        plan.partitions,
+        plan.percent,
+        plan.clients,
+        plan.rounds
+    );
+    for (work, (name, ..)) in WORKS.iter().enumerate() {
+        let middle =
+            |at, figure: fn(&Figure) -> f64| median(of_size(at).map(|round| figure(&round.works[work])).collect());
+        for (at, size) in plan.sizes.iter().enumerate() {
+            anstream::println!(
+                "| {name} | {size} | {:.0} | {} | {:.0} µs | {:.1}% | {:.0}% | {:.0} ms | {} |",
+                middle(at, |figure| figure.a_second),
+                by_doubling(&plan.sizes, at, |at| middle(at, |figure| figure.a_second)),
+                middle(at, |figure| figure.cpu_us_a_request),
+                middle(at, |figure| figure.node_percent),
+                middle(at, |figure| figure.clients_percent),
+                middle(at, |figure| figure.p99_ms),
+                of_size(at).map(|round| round.works[work].failed).sum::<usize>()
+            );
+        }
+    }
+    anstream::println!("\n| nodes | CPU of an idle node |\n|---|---|");
+    for (at, size) in plan.sizes.iter().enumerate() {
+        anstream::println!("| {size} | {:.2}% |", median(of_size(at).map(|round| round.idle_percent).collect()));
+    }
+    anstream::println!();
+}

@@ -1,0 +1,86 @@
+//! What servers take of processors, memory and disk, as the kernel counts it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use anyhow::Context as _;
+use kvd_testkit::Machine;
+
+use crate::faults::Group;
+use crate::time::pass;
+
+/// What was taken of the processors in some time.
+pub(super) struct Busy {
+    pub(super) time: Range<Instant>,
+    /// Of a core, by each node.
+    pub(super) percents: Vec<f64>,
+    /// The same by this program, which makes the load.
+    pub(super) own_percent: f64,
+}
+
+impl Busy {
+    /// Measures for so long.
+    pub(super) fn during(group: &Group, duration: Duration) -> anyhow::Result<Busy> {
+        let mut processes = group.lab.machines.iter().map(process).collect::<anyhow::Result<Vec<_>>>()?;
+        processes.push("/proc/self".into());
+        let read = || processes.iter().map(|process| run_ns(process)).collect::<anyhow::Result<Vec<_>>>();
+        let (begun, before) = (Instant::now(), read()?);
+        pass(duration);
+        let (time, after) = (begun..Instant::now(), read()?);
+        let percents = before.iter().zip(after).map(|(before, after)| {
+            let ns: u64 = after.iter().map(|(thread, ns)| ns.saturating_sub(*before.get(thread).unwrap_or(&0))).sum();
+            100.0 * ns as f64 / (time.end - time.start).as_nanos() as f64
+        });
+        let mut percents: Vec<f64> = percents.collect();
+        let own_percent = percents.pop().expect("this program is the last");
+        Ok(Busy { time, percents, own_percent })
+    }
+
+    /// Of a core, by all nodes together.
+    pub(super) fn percent(&self) -> f64 {
+        self.percents.iter().sum()
+    }
+
+    pub(super) fn percent_of_a_node(&self) -> f64 {
+        self.percent() / self.percents.len() as f64
+    }
+}
+
+/// The directory of a machine's server in `/proc`.
+fn process(machine: &Machine) -> anyhow::Result<PathBuf> {
+    let pid = fs::read_to_string(machine.path("/var/lib/kvd/kvd.pid")).context("a server has no pid file")?;
+    Ok(machine.processes().join(pid.lines().next().context("a pid file is empty")?))
+}
+
+/// How long each thread has run. The sum for a process comes in ticks of 10 ms, which is too coarse for an idle one.
+fn run_ns(process: &Path) -> anyhow::Result<BTreeMap<PathBuf, u64>> {
+    let mut threads = BTreeMap::new();
+    for thread in fs::read_dir(process.join("task")).context("a server is gone")? {
+        let thread = thread?.path();
+        let text = match fs::read_to_string(thread.join("schedstat")) {
+            // The thread has just ended.
+            Err(error) if error.kind() == io::ErrorKind::NotFound || !thread.exists() => continue,
+            text => text?,
+        };
+        threads.insert(thread, first_number(&text)?);
+    }
+    anyhow::ensure!(!threads.is_empty(), "this kernel does not tell how long threads run");
+    Ok(threads)
+}
+
+fn first_number(text: &str) -> anyhow::Result<u64> {
+    text.split_whitespace().next().and_then(|word| word.parse().ok()).with_context(|| format!("{text:?} has no number"))
+}
+
+pub(super) fn resident_bytes(machine: &Machine) -> anyhow::Result<u64> {
+    let status = fs::read_to_string(process(machine)?.join("status"))?;
+    Ok(1_024 * first_number(status.split_once("VmRSS:").context("a server has no memory")?.1)?)
+}
+
+/// The blocks of the data directory, also those that are only reserved.
+pub(super) fn disk_bytes(machine: &Machine) -> anyhow::Result<u64> {
+    first_number(&machine.run("du --summarize --block-size=1 /var/lib/kvd"))
+}
