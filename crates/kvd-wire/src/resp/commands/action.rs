@@ -5,8 +5,8 @@ use std::fmt;
 use bytes::Bytes;
 use kvd_types::{Database, Key};
 
-use super::Eval;
 use super::messages::{Messages, Tracking};
+use super::{Cluster, Eval};
 use crate::resp::bits::{Bits, Operator};
 use crate::resp::encode::Protocol;
 use crate::resp::lcs::Lcs;
@@ -68,12 +68,16 @@ pub enum Action<'r> {
     },
     /// CLIENT NO-EVICT: nothing to do, connections are not evicted.
     ClientNoEvict,
+    /// CLUSTER, and ASKING.
+    Cluster(Cluster),
     /// COMMAND, or COMMAND INFO of these names.
     CommandInfo(Option<Vec<&'r [u8]>>),
     /// COMMAND COUNT.
     CommandCount,
     /// COMMAND DOCS, of all or of these names.
     CommandDocs(Option<Vec<&'r [u8]>>),
+    /// COMMAND GETKEYS of a command with these keys.
+    CommandKeys(Vec<&'r [u8]>),
     /// HELP of this command.
     Help(&'static str),
     /// INFO, of these sections or of the default ones.
