@@ -18,7 +18,7 @@ FISH := share/fish/vendor_completions.d
 SHARED := bin lib/systemd/system lib/sysusers.d share/man/man1 $(BASH) $(ZSH) $(FISH)
 
 .DEFAULT_GOAL := build
-.PHONY: build run stop test test-clients test-libraries test-cluster-clients test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-compare bench-redis bench-cluster cluster-faults cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
+.PHONY: build run stop test test-clients test-libraries test-cluster-clients test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-compare bench-redis bench-cluster bench-partitions cluster-faults cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
 
 build: ## Build kvd and kvcli for use
 	$(CARGO) build --release --locked -p kvd -p kvcli
@@ -126,22 +126,23 @@ valgrind: ## Run the engine's tests under valgrind's memcheck, in an hour or so
 SECONDS ?= 300
 SEED ?= 1
 PLANT ?=
-FAULTS := $(CARGO) run --release --locked -p kvd-trials -- faults --seconds $(SECONDS) --seed $(SEED) --summary docs/bench/cluster-faults.json
+# One part for each word: a number of partitions, or `none`.
+PARTITIONS ?= none 4
+FAULTS := $(CARGO) run --release --locked -p kvd-trials -- faults --seconds $(SECONDS) --seed $(SEED) --summary docs/bench/cluster-faults.json \
+	$(if $(PLANT),--bin-dir $(TARGET_DIR)/debug --plant $(PLANT),--bin-dir $(BIN))
 
-cluster-faults: has-ip has-nft has-wirefilter ## Have a cluster's members fail for SECONDS=300, and check what clients were told; PLANT=BUG has it find a mistake
-ifeq ($(PLANT),)
-	$(CARGO) build --release --locked -p kvd -p kvcli
-	$(FAULTS) --bin-dir $(BIN)
-else
-	$(CARGO) build --locked --workspace --bins
-	$(FAULTS) --bin-dir $(TARGET_DIR)/debug --plant $(PLANT)
-endif
+cluster-faults: has-ip has-nft has-wirefilter ## Have a cluster's members fail, and check what clients were told: SECONDS=300 for each of PARTITIONS="none 4"; PLANT=BUG has it find a mistake
+	$(CARGO) build --locked $(if $(PLANT),--workspace --bins,--release -p kvd -p kvcli)
+	$(foreach count,$(PARTITIONS),$(FAULTS) $(addprefix --partitions=,$(filter-out none,$(count))) &&) true
 
 cluster-upgrade: has-ip has-nft has-wirefilter ## Upgrade a cluster while it serves: from the first release that had one to this one, and to one that is made up
 	bash dist/try-upgrade.sh $(TARGET_DIR)
 
 bench-cluster: has-ip has-nft has-wirefilter has-etcd has-etcdctl build ## Compare a cluster with one of etcd; takes 15 minutes and a quiet machine
 	$(CARGO) run --release --locked -p kvd-trials -- figures --bin-dir $(BIN)
+
+bench-partitions: has-ip has-nft has-wirefilter build ## Measure a store with partitions on 1 to 12 nodes, or ONLY=throughput, capacity, move or empty; takes 8 minutes, 8 GiB and a quiet machine
+	$(CARGO) run --release --locked -p kvd-trials -- partitions --bin-dir $(BIN) --out docs/bench/partitions.json $(addprefix --only=,$(ONLY))
 
 tree: ## Put every header, library and program of this system in and get it back
 	$(CARGO) build --locked --workspace --bins
