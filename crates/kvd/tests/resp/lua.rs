@@ -35,6 +35,30 @@ fn brief_and_long_scripts_on_the_same_keys_lose_no_write_and_show_no_part() {
 }
 
 #[test]
+fn a_transaction_keeps_its_share_of_memory_while_its_script_runs() {
+    let server = Server::start_with(&[
+        "--set",
+        "limits.inbound_bytes_max=1MiB",
+        "--set",
+        "limits.value_bytes_max=1MiB",
+        "--set",
+        "limits.batch_bytes_max=1MiB",
+        "--set",
+        "script.time_max=50s",
+    ]);
+    let (mut first, mut second, value) = (connect(&server), connect(&server), "v".repeat(2_000));
+    let queue = |client: &mut RespConnection| {
+        client.tell("MULTI");
+        client.ask(&["EVAL", "redis.log(redis.LOG_WARNING, 'it runs') while true do end", "0"]);
+        (0..300).all(|_| client.ask(&["SET", "key", &value]).to_string() == "QUEUED")
+    };
+    assert!(queue(&mut first));
+    first.send(&resp_request(&["EXEC"]));
+    while !server.log().contains("it runs") {}
+    assert!(!queue(&mut second));
+}
+
+#[test]
 fn bits_that_clients_set_in_one_byte_all_stay() {
     let server = Server::start_with(&["--set", "server.workers=4"]);
     thread::scope(|scope| {

@@ -327,17 +327,16 @@ impl<'s> Connection<'s> {
         if !self.has_store {
             return self.refuse(error::LOADING);
         }
-        // As outside of MULTI: large values are the store's from here on, and counted there.
-        queue.held.hold(0);
-        self.run_queued(&queue.records, &queue.requests, checks).await;
+        self.run_queued(&queue.records, &queue.requests, checks, Some(&mut queue.held)).await;
     }
 
-    /// Answers EXEC of these requests.
+    /// Answers EXEC of these requests. `held` is what they take of the memory for all.
     pub(super) async fn run_queued(
         &mut self,
         records: &[&'static Record],
         requests: &Requests,
         checks: Vec<Check<'static>>,
+        held: Option<&mut Reserved<'_>>,
     ) {
         let session = self.session;
         let (mut commands, mut database) = (Vec::new(), self.database);
@@ -372,6 +371,10 @@ impl<'s> Connection<'s> {
         {
             let requests: Vec<_> = requests.iter().collect();
             return Box::pin(self.attempt_all(&requests, &checks)).await;
+        }
+        // Large values are the store's from here on, and counted there. An attempt may wait for long, and keeps its share.
+        if let Some(held) = held {
+            held.hold(0);
         }
         let is_long = requests.iter().map(|request| request.short_bytes()).sum::<usize>() >= LONG_WORK_BYTES;
         let command = if clears {

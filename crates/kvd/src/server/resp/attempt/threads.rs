@@ -80,11 +80,12 @@ pub(super) async fn run(
     let mut kills = has_script.then(|| threads.kills.subscribe());
     let verdict = Verdict(Arc::default());
     let on_thread = Verdict(Arc::clone(&verdict.0));
-    let mut requests = Requests::default();
-    job.requests.iter().for_each(|request| requests.push(request));
     let (shared, engine, checks) = (Arc::clone(shared), engine.clone(), job.checks.to_vec());
     let mut ran = pin!(async {
         let permit = room.acquire_owned().await;
+        // Only now: the permits bound the copies.
+        let mut requests = Requests::default();
+        job.requests.iter().for_each(|request| requests.push(request));
         let ran = blocking::run(move |_| {
             // Until the end, whether or not a client still waits.
             let _permit = permit;

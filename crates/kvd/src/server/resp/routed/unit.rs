@@ -162,7 +162,7 @@ impl Unit {
         match self.requests.iter().map(|request| commands::find(&request)).collect::<Result<Vec<_>, _>>() {
             Ok(records) => {
                 let checks = watched.iter().map(Version::check).collect();
-                Box::pin(connection.run_queued(&records, &self.requests, checks)).await;
+                Box::pin(connection.run_queued(&records, &self.requests, checks, None)).await;
             }
             // The other node runs a newer version.
             Err(refusal) => connection.abort_exec(&refusal),
