@@ -126,7 +126,18 @@ impl Cluster {
         let at = added.log_id.index();
         let has_it = |metrics: &RaftMetrics<Types>| sent_to(metrics, id) >= Some(at);
         // A vote of a member that can't be reached would be missing for the majority at once.
-        let caught_up = self.raft.wait(Some(CATCH_UP)).metrics(has_it, "a new member has the log").await;
+        let is_over = |metrics: &RaftMetrics<Types>| {
+            let members = &metrics.membership_config;
+            let is_removed =
+                members.log_id().as_ref().is_some_and(|since| since.index() > at) && members.get_node(&id).is_none();
+            is_removed || !metrics.state.is_leader()
+        };
+        let wait = self.raft.wait(Some(CATCH_UP));
+        let caught_up = wait.metrics(|metrics| has_it(metrics) || is_over(metrics), "a new member has the log").await;
+        if caught_up.as_ref().is_ok_and(is_over) {
+            // The new member asks again.
+            return Err(Refused::NotLeading);
+        }
         if caught_up.is_err() {
             if !self.helm.known().1.members.votes(id) {
                 self.remove(id).await?;
