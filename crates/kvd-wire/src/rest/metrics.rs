@@ -4,7 +4,7 @@
 use std::fmt::{Display, Write};
 use std::time::Duration;
 
-use super::body::{ClusterAnswer, DatabaseStats, StatsAnswer};
+use super::body::{ClusterAnswer, DatabaseStats, PartitionsAnswer, StatsAnswer};
 
 /// The media type of the text.
 ///
@@ -12,8 +12,11 @@ use super::body::{ClusterAnswer, DatabaseStats, StatsAnswer};
 /// Prometheus, "Exposition formats", text format 0.0.4.
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
+/// The members of a cluster, and its partitions if it has some; none of a server by itself.
+pub(super) type OfCluster<'a> = Option<(&'a ClusterAnswer, Option<&'a PartitionsAnswer>)>;
+
 /// The whole text. A figure that the server does not have is left out, never 0.
-pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: Option<&ClusterAnswer>) -> String {
+pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: OfCluster<'_>) -> String {
     let mut text = Text(String::with_capacity(8 << 10));
     let seconds = |ms| Duration::from_millis(ms).as_secs_f64();
 
@@ -70,8 +73,9 @@ pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: Option<&ClusterA
     text.one("kvd_loaded_bytes", GAUGE, "Bytes of those keys and their values.", durability.loaded_bytes);
     let is_failed = u8::from(durability.error.is_some());
     text.one("kvd_disk_failed", GAUGE, "1 when the disk has failed or is full, else 0.", is_failed);
-    if let Some(cluster) = cluster {
+    if let Some((cluster, partitions)) = cluster {
         text.cluster(cluster);
+        partitions.into_iter().for_each(|partitions| text.partitions(partitions));
     }
     text.0
 }
@@ -117,6 +121,15 @@ impl Text {
         self.each("kvd_cluster_clock_ahead_seconds", "How far a member's clock is ahead of this one's.", {
             others().filter_map(|other| Some((other.id, other.clock_ahead_ms? as f64 / 1_000.0)))
         });
+    }
+
+    /// What one node knows of all partitions.
+    fn partitions(&mut self, PartitionsAnswer { partitions, .. }: &PartitionsAnswer) {
+        self.one("kvd_partitions", GAUGE, "Partitions of the store.", partitions.len());
+        let unled = partitions.iter().filter(|one| one.leader.is_none()).count();
+        self.one("kvd_partitions_without_leader", GAUGE, "Partitions that no node leads.", unled);
+        let missing: usize = partitions.iter().map(|one| one.missing()).sum();
+        self.one("kvd_replicas_missing", GAUGE, "Replicas that have yet to be copied.", missing);
     }
 
     /// A figure of each member, if there is any.

@@ -15,9 +15,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use kvd_types::{Command, ContentType, Entry, Etag, ItemFailure, Modify, Reply, Revision, Rule, Transaction};
 
 use super::body::{
-    BeginAnswer, ClusterAnswer, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer, ImportAnswer, IncrementAnswer,
-    InfoAnswer, ListAnswer, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, ReloadAnswer,
-    SetItem, StatsAnswer, TransactionAnswer, TtlAnswer,
+    BeginAnswer, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer,
+    ListAnswer, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, ReloadAnswer, SetItem,
+    StatsAnswer, TransactionAnswer, TtlAnswer,
 };
 use super::code::PRECONDITION_FAILED;
 use super::condition::TagList;
@@ -240,7 +240,7 @@ impl Answer {
     }
 
     /// The answer to `GET /metrics`.
-    pub fn metrics(&self, version: &str, stats: &StatsAnswer, cluster: Option<&ClusterAnswer>) -> Response<Bytes> {
+    pub fn metrics(&self, version: &str, stats: &StatsAnswer, cluster: metrics::OfCluster<'_>) -> Response<Bytes> {
         self.text(metrics::CONTENT_TYPE, metrics::text(version, stats, cluster).into())
     }
 

@@ -22,7 +22,8 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
     ensure!(old.is_dir(), "{} is no directory", old.display());
     ensure!(
         !old.join(PARTITIONS_DIR).exists(),
-        "{} is of a store with partitions, and each is recovered by itself: name one of the directories in {}. See docs/partitions.md",
+        "{} is of a store with partitions, and each is recovered by itself: name one of the directories in {}. See \
+         docs/partitions.md",
         old.display(),
         old.join(PARTITIONS_DIR).display()
     );

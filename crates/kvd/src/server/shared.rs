@@ -1,6 +1,6 @@
 //! What all threads share: what is behind the door, the limits, the state of the process, and the figures about it that /v1/stats
-//! and /v1/info report. Knows nothing of sockets. Each replica of a partition has its own, and shares what is behind an `Arc` with
-//! its node.
+//! and /v1/info report. Knows nothing of sockets. Each replica of a partition has its own, and shares what is behind an
+//! `Arc` with its node.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};

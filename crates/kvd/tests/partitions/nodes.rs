@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Output;
 
-use kvd_testkit::{Launch, Nodes, Server};
+use kvd_testkit::{Launch, Nodes, RawConnection, RespConnection, Server};
 
 fn kvcli(server: &Server, words: &[&str]) -> Output {
     server.launch().command("kvcli").args(["--url", &server.url()]).args(words).output().unwrap()
@@ -46,6 +46,32 @@ fn replicas_go_to_new_nodes_and_away_from_those_that_leave() {
     nodes.until(4, |places| places["nodes"].as_array().unwrap().len() == 3);
     nodes.settle();
     assert_eq!(nodes[2..].iter().map(replicas).collect::<Vec<_>>(), [4, 4, 4]);
+}
+
+#[test]
+fn a_replica_that_is_far_behind_starts_again_with_a_snapshot() {
+    let mut nodes = Nodes::start(2, 3);
+    nodes[2].kill();
+    let mut client = RespConnection::open(nodes[0].resp_address());
+    // A debug build keeps 200 entries behind a snapshot, and each write is an entry.
+    for _ in 0..2 {
+        (0..220).for_each(|_| assert!(client.tell("INCR a").starts_with("(integer)")));
+        nodes[..2].iter().for_each(|node| drop(said(kvcli(node, &["snapshot"]))));
+    }
+    nodes[2].restart();
+    nodes.until(2, |places| places["nodes"][2]["bytes"] == 4);
+    nodes.settle();
+    assert_eq!(said(kvcli(&nodes[2], &["--read", "local", "get", "a"])), "440");
+    assert!(nodes[2].log().contains("starting again with the data that another node has sent"));
+
+    let mut scraper = RawConnection::open(nodes[2].address());
+    scraper.send(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    let metrics = scraper.read_response();
+    assert!(
+        ["kvd_keys 1", "kvd_partitions 2", "kvd_replicas_missing 0"]
+            .iter()
+            .all(|line| metrics.text().lines().any(|is| is == *line))
+    );
 }
 
 #[test]

@@ -113,7 +113,8 @@ impl Node {
             show(&progress);
             shared.inside.set_progress(progress);
             self.open_replica(shared, partition).with_context(|| {
-                format!("partition {partition} can't start. If other nodes have it, move its directory away, and it is copied again")
+                let advice = "If other nodes have it, move its directory away, and it is copied again";
+                format!("partition {partition} can't start. {advice}")
             })?;
         }
         Ok(())

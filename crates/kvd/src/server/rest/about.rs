@@ -46,8 +46,12 @@ impl Session {
             Operation::Metrics => {
                 let engine = figures(shared, &principal)?;
                 let stats = shared.node().map_or_else(|| status::stats(shared, engine), |node| node.stats(shared));
-                let cluster = shared.member().map(Member::members);
-                Ok(answer.metrics(env!("CARGO_PKG_VERSION"), &stats, cluster.as_ref()))
+                let (cluster, places) = (shared.member().map(Member::members), shared.node().map(|node| node.places()));
+                Ok(answer.metrics(
+                    env!("CARGO_PKG_VERSION"),
+                    &stats,
+                    cluster.as_ref().map(|cluster| (cluster, places.as_ref())),
+                ))
             }
             Operation::Cluster => {
                 let revision = figures(shared, &principal)?.revision();

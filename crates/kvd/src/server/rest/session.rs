@@ -293,7 +293,8 @@ impl Session {
         let mut principal = self.identify(head, visitor, connection)?;
         // In this order: whether the store has partitions is known once it is loaded.
         let (is_loaded, is_node) = (self.executor.is_loaded(), shared.node().is_some());
-        let request = request::parse_for(&head.method, &head.uri, &head.headers, &shared.limits, is_node)?;
+        let request =
+            request::parse_for(&head.method, &head.uri, &head.headers, &shared.limits, is_node || !is_loaded)?;
         if request.has_idle_body {
             request::check_idle_body(&body::read_short(body, request::IDLE_BODY_BYTES_MAX, &shared.limits).await?)?;
         }
