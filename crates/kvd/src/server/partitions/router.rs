@@ -130,7 +130,7 @@ impl Router {
         loop {
             let mut leader = match self.here(group, work).await {
                 Outcome::Done(done) => return Ok(done),
-                Outcome::Elsewhere(leader) => leader.or_else(|| self.leader(group)),
+                Outcome::Elsewhere(leader) => leader.or_else(|| self.next_node(group, work.needs())),
             };
             // The member that has just handed over knows the next one before any report does.
             for _ in 0..2 {
@@ -175,10 +175,14 @@ impl Router {
         }
     }
 
-    /// The address of a group's leader, by the reports.
-    fn leader(&self, group: Group) -> Option<String> {
+    /// The address of a group's leader, by the reports. Without one, that of another node which has a replica, if that will do.
+    fn next_node(&self, group: Group, needs: Needs) -> Option<String> {
         let Group::Partition(partition) = group else { return None };
-        self.map(|map| map.leader(partition).map(str::to_owned))
+        self.map(|map| {
+            let mut others = map.heard().filter(|(address, _)| needs == Needs::Any && *address != self.node().address);
+            let holder = || Some(others.find(|(_, report)| report.replicas.contains_key(&partition))?.0);
+            map.leader(partition).or_else(holder).map(str::to_owned)
+        })
     }
 
     /// Does work on this node, if it can.

@@ -13,6 +13,7 @@ use kvd_wire::resp::parse::{LARGE_BYTES, Request};
 
 use super::scripts;
 use super::unit::{Done, Unit};
+use crate::server::body::counted;
 use crate::server::partitions::{Failed, Group};
 use crate::server::resp::Session;
 use crate::server::resp::connection::{Connection, OUTPUT_BYTES_MAX};
@@ -103,7 +104,11 @@ impl Connection<'_> {
 
     /// Writes answers as a group has given them.
     pub(super) fn pass(&mut self, answers: Bytes) {
-        if answers.len() < LARGE_BYTES { self.output.extend(&answers) } else { self.output.share(answers) }
+        if answers.len() < LARGE_BYTES {
+            self.output.extend(&answers)
+        } else {
+            self.output.share(counted(answers, &self.session.shared.buffers))
+        }
     }
 
     /// Has all pending requests run, and answers them.
