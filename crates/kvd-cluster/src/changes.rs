@@ -100,6 +100,16 @@ impl Cluster {
         self.decide(Note::Leaves(id)).await
     }
 
+    /// Whether the store's time stands for want of a grant. A time to live would then count from the past.
+    pub fn lacks_time(&self) -> bool {
+        self.helm.lacks_time()
+    }
+
+    /// Has the members grant time, and waits for that or for the end of this member's reign.
+    pub async fn gets_time(&self) {
+        self.helm.gets_time().await;
+    }
+
     /// Whether this member votes, by what it has applied.
     pub fn votes(&self) -> bool {
         self.helm.members().votes(self.id())

@@ -96,6 +96,11 @@ impl LeaderClock {
         (self.wanted.min(Duration::from_millis(until_ms).max(self.first))).as_millis() as u64
     }
 
+    /// Whether it stands at `now_ms` for want of a grant.
+    pub(crate) fn is_held_at(&self, now_ms: u64) -> bool {
+        self.wanted.as_millis() as u64 > now_ms
+    }
+
     /// How far time is to be granted next: no further as long as it stands, since another member may lead before it goes on.
     pub(crate) fn until_ms(&self) -> u64 {
         self.wanted.as_millis() as u64 + if self.stands { 0 } else { GRANT_MS }

@@ -11,6 +11,7 @@
 //! | a round of that reign | its commits are here already: readers see them | its commits are applied |
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use kvd_engine::{Batch, Engine, ReplicatedLog, Worker};
 use kvd_journal::SharedState;
 use kvd_types::{Now, Revision};
 use openraft::EntryPayload;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tracing::{Span, error, info};
 
 use crate::clock::{Clocks, LeaderClock};
@@ -62,6 +63,9 @@ pub(crate) struct Helm {
     shown: watch::Sender<Shown>,
     members: watch::Sender<Arc<Members>>,
     layout: watch::Sender<Option<Arc<Layout>>>,
+    /// The store's time stands: while no key has an expiry, only commits bring grants.
+    lacks_time: AtomicBool,
+    has_time_again: Notify,
     on_tokens: OnTokens,
     /// Names the partition in the log.
     span: Span,
@@ -89,6 +93,8 @@ struct Own {
     clock: LeaderClock,
     /// The round that is under way.
     sealed: Vec<Batch>,
+    /// A command waits for a grant.
+    wants_time: bool,
 }
 
 impl Helm {
@@ -117,6 +123,8 @@ impl Helm {
             shown,
             members,
             layout,
+            lacks_time: AtomicBool::new(false),
+            has_time_again: Notify::new(),
             on_tokens,
             span: Span::current(),
         }
@@ -213,7 +221,7 @@ impl Helm {
             let until_ms = state.known.until_ms.max(state.known.now_ms);
             let mut clock = LeaderClock::start(until_ms, agreed_ms);
             self.engine.tick_to(Now::at(clock.now_ms(agreed_ms, until_ms)));
-            state.own = Some(Own { reign, clock, sealed: Vec::new() });
+            state.own = Some(Own { reign, clock, sealed: Vec::new(), wants_time: false });
             self.engine.lead();
             self.reign.send_replace(Some(Reign { number: reign, term: at.term }));
             info!(parent: &self.span, reign, revision = state.revision, "this member leads");
@@ -248,6 +256,7 @@ impl Helm {
     fn close(&self, state: &mut State) -> io::Result<()> {
         let Some(own) = state.own.take() else { return Ok(()) };
         self.reign.send_replace(None);
+        self.set_lacks_time(false);
         if planted::is(Bug::NothingTakenBack) {
             return Ok(());
         }
@@ -345,13 +354,41 @@ impl Helm {
         let State { own, known, .. } = &mut *state;
         if let Some(own) = own {
             let agreed_ms = self.clocks.agreed_ms(known.members.voters_count());
-            self.engine.tick_to(Now::at(own.clock.now_ms(agreed_ms, known.until_ms)));
+            let now_ms = own.clock.now_ms(agreed_ms, known.until_ms);
+            self.engine.tick_to(Now::at(now_ms));
+            let lacks_time = own.clock.is_held_at(now_ms);
+            own.wants_time &= lacks_time;
+            self.set_lacks_time(lacks_time);
         }
+    }
+
+    /// With `state`.
+    fn set_lacks_time(&self, lacks_time: bool) {
+        if self.lacks_time() != lacks_time {
+            self.lacks_time.store(lacks_time, Ordering::Release); // pairs with the load in `lacks_time`
+            self.has_time_again.notify_waiters();
+        }
+    }
+
+    /// Whether this member decides by a time that is past.
+    pub(crate) fn lacks_time(&self) -> bool {
+        self.lacks_time.load(Ordering::Acquire) // pairs with the store in `set_lacks_time`
+    }
+
+    /// Has time granted, and waits until the store has it or the reign is over.
+    pub(crate) async fn gets_time(&self) {
+        let has_time_again = self.has_time_again.notified();
+        match &mut self.state().own {
+            Some(own) if self.lacks_time() => own.wants_time = true,
+            _ => return,
+        }
+        self.engine.wake_flusher();
+        has_time_again.await;
     }
 
     /// Whether time runs out: a round without commits grants more.
     fn needs_time(&self, own: &Own, known: &Known) -> bool {
-        self.engine.has_expiries() && own.clock.until_ms() > known.until_ms + 500
+        (own.wants_time || self.engine.has_expiries()) && own.clock.until_ms() > known.until_ms + 500
     }
 
     /// The next round: what was committed since the last one, which is decided. None outside of a reign, and none where there is

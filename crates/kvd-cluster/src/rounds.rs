@@ -90,6 +90,9 @@ impl Leader {
                 };
                 if !is_decided {
                     self.helm.give_up();
+                } else if self.helm.lacks_time() {
+                    // The round may have brought a grant.
+                    self.helm.tick();
                 }
             } else if self.hears_others() {
                 self.runtime.block_on(self.open());

@@ -88,6 +88,9 @@ impl Executor {
         }
         let reads = answer.reads(self.shared.reads);
         self.has(reads).await?;
+        if self.lacks_time() && goes_by_time(&command, self.shared.default_ttl_ms.is_some()) {
+            self.has_time().await;
+        }
         let since = self.reign();
         let engine = enter(&self.shared, principal, &command, &answer)?;
         let name = transaction.map(|id| Name { id, owner: principal.owner() });
@@ -122,6 +125,7 @@ impl Executor {
             let command = batch.command(&body, &mut answer)?;
             return self.run(principal, command, answer, transaction).await;
         }
+        self.has_time().await;
         let (principal, reads) = (principal.clone(), answer.reads(self.shared.reads));
         self.run_elsewhere(reads, move |shared, awaited| {
             let command = batch.command(&body, &mut answer)?;
@@ -192,6 +196,7 @@ impl Executor {
         id: TransactionId,
         answer: Answer,
     ) -> Result<Response<Bytes>, Problem> {
+        self.has_time().await;
         let since = self.reign();
         let inside = self.shared.enter(principal, &Request::Transaction)?;
         let engine = inside.engine()?;

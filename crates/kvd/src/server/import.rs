@@ -147,6 +147,9 @@ impl Setter for Option<Importer> {
     async fn work_on(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem> {
         loop {
             let Some(mut on_thread) = self.take() else { return Err(Problem::internal()) };
+            if let Some(member) = on_thread.shared.member() {
+                member.cluster().gets_time().await;
+            }
             let bytes = std::mem::take(&mut read.bytes);
             let (back, bytes, behind) = blocking::run(move |_| {
                 let behind = on_thread.take(&bytes, is_end);

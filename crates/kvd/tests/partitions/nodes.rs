@@ -2,8 +2,9 @@
 
 use std::fs;
 use std::process::Output;
+use std::time::SystemTime;
 
-use kvd_testkit::{Launch, Nodes, RawConnection, RespConnection, Server};
+use kvd_testkit::{Answer, Launch, Nodes, RawConnection, RespConnection, Server};
 
 fn kvcli(server: &Server, words: &[&str]) -> Output {
     server.launch().command("kvcli").args(["--url", &server.url()]).args(words).output().unwrap()
@@ -72,6 +73,41 @@ fn a_replica_that_is_far_behind_starts_again_with_a_snapshot() {
             .iter()
             .all(|line| metrics.text().lines().any(|is| is == *line))
     );
+}
+
+#[test]
+fn the_first_time_to_live_of_an_idle_store_counts_from_now() {
+    let (nodes, mut member) = (Nodes::start(4, 1), Server::start());
+    member.stop();
+    let address = nodes.peer_address(0).replace(":17", ":18");
+    said(
+        Launch::default()
+            .command("kvd")
+            .args(["cluster", "init", &address, "--data-dir"])
+            .arg(member.data_dir())
+            .output()
+            .unwrap(),
+    );
+    member.restart();
+    let wall_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    // Time passes, well beyond what was granted.
+    let idle_until = wall_ms() + 4_000;
+    nodes.until(0, |_| wall_ms() > idle_until);
+    // The keys are in three partitions.
+    said(kvcli(&nodes[0], &["set", "a=1", "--ttl", "100s"]));
+    let clients = [&nodes[0], &member].map(|server| RespConnection::open(server.resp_address()));
+    for (mut client, keys) in clients.into_iter().zip([&["a", "b", "c"][..], &["b"]]) {
+        client.tell("SET b 1 EX 100");
+        client.ask(&["EVAL", "redis.call('set', KEYS[1], 1, 'ex', 100)", "1", "c"]);
+        for key in keys {
+            let Answer::Integer(end_ms) = client.ask(&["PEXPIRETIME", key]) else { panic!("{key}") };
+            assert!(
+                end_ms as u64 > idle_until + 99_000,
+                "{key} ends {} ms early",
+                idle_until + 100_000 - end_ms as u64
+            );
+        }
+    }
 }
 
 #[test]

@@ -31,6 +31,19 @@ impl Executor {
         }
     }
 
+    /// Whether the store's time stands, as that of an idle cluster does.
+    #[inline]
+    pub(in crate::server) fn lacks_time(&self) -> bool {
+        self.shared.member().is_some_and(|member| member.cluster().lacks_time())
+    }
+
+    /// Waits until it goes on: for a command that goes by the time.
+    pub(in crate::server) async fn has_time(&self) {
+        if let Some(member) = self.shared.member().filter(|member| member.cluster().lacks_time()) {
+            Box::pin(member.cluster().gets_time()).await;
+        }
+    }
+
     /// Waits until this server has what a read asks for.
     ///
     /// # Errors

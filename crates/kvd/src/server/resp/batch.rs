@@ -13,7 +13,7 @@ use kvd_wire::resp::reply::{self, Shape};
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
 use super::pushes::Screened;
 use crate::server::door;
-use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::execute::{LONG_WORK_BYTES, goes_by_time};
 
 /// Commands of a chunk.
 const CHUNK: usize = 16;
@@ -98,6 +98,9 @@ impl Connection<'_> {
                         return Ok(());
                     }
                 }
+                if self.waits_for_time(&request) {
+                    self.session.executor.has_time().await;
+                }
                 let screened = self.screen(&request);
                 if !matches!(screened, Screened::Run) {
                     self.run_chunk(&mut chunk);
@@ -130,7 +133,23 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// The same without a socket: it stops when the output is full, or where `may_run` says so. Returns how many have run.
+    /// Whether a request may go by the time, while the store's time stands.
+    pub(super) fn waits_for_time(&self, request: &Request<'_>) -> bool {
+        if !self.session.executor.lacks_time() || self.login.is_stranger() {
+            return false;
+        }
+        let counts = |command: &Command<'_>| goes_by_time(command, self.session.shared.default_ttl_ms.is_some());
+        match commands::find(request).and_then(|record| Ok((record, record.plan(request)?))) {
+            Ok((_, Plan::Data(Commands::One(command), _))) => counts(&command),
+            Ok((_, Plan::Data(Commands::Several(commands), _))) => commands.iter().any(counts),
+            Ok((record, Plan::Action(action))) => {
+                record.flags.has(Flags::WRITE) || matches!(action, Action::Eval(_) | Action::Exec)
+            }
+            Ok((_, Plan::Get(_))) | Err(_) => false,
+        }
+    }
+
+    /// As `run`, without a socket: it stops when the output is full, or where `may_run` says so. Returns how many have run.
     pub(super) async fn run_some(&mut self, requests: &Requests, may_run: impl Fn(Request<'_>) -> bool) -> usize {
         let mut chunk = Chunk::new();
         for (count, request) in requests.iter().enumerate() {

@@ -98,7 +98,7 @@ pub(super) struct Connection<'s> {
     pub(super) listener: Option<Box<Listener<'s>>>,
     /// What others are told when the answers leave.
     pub(super) outbox: Outbox,
-    /// It follows, is relaxed, listens or is monitored: one flag, so that other connections pay one branch for a request.
+    /// It follows, is relaxed, listens, is monitored or may wait for time: one flag, so that other connections pay one branch for a request.
     pub(super) is_unusual: bool,
     /// It ends when what is to be sent was sent.
     pub(super) is_ending: bool,
@@ -350,8 +350,11 @@ impl<'s> Connection<'s> {
     }
 
     pub(super) fn note_unusual(&mut self) {
-        self.is_unusual =
-            self.follows || self.is_relaxed || self.listener.is_some() || self.session.shared.clients.monitors.any();
+        self.is_unusual = self.follows
+            || self.is_relaxed
+            || self.is_member && self.session.executor.lacks_time()
+            || self.listener.is_some()
+            || self.session.shared.clients.monitors.any();
     }
 
     /// Counts what the request under way has in memory, if there is one. One that there will never be memory for is refused, and

@@ -151,6 +151,9 @@ impl Unit {
 
     /// Returns how many requests have run.
     async fn run_on(&self, connection: &mut Connection<'_>) -> usize {
+        if self.requests.iter().any(|request| connection.waits_for_time(&request)) {
+            connection.session.executor.has_time().await;
+        }
         let known = &connection.session.shared.scripts;
         let may_run = |request: Request<'_>| {
             self.scripts.is_some() || scripts::digest(&request).is_none_or(|digest| known.has(digest))

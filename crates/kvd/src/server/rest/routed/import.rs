@@ -144,6 +144,7 @@ impl Work for Sets {
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Self::Done> {
+        sessions.executor.has_time().await;
         let (since, shared, sets) = (sessions.executor.reign(), Arc::clone(&sessions.shared), self.clone());
         let setting = async {
             let (done, position) = blocking::run(move |_| sets.commit(&shared)).await??;
