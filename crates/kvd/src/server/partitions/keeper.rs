@@ -150,11 +150,18 @@ impl Keeper {
         Ok(())
     }
 
+    /// By the newest layout. A node that was removed while it was down has an old one, and must not get a vote by that.
+    async fn is_wanted_now(&self) -> bool {
+        let cluster = &self.node.cluster;
+        let newest = if cluster.leads() { cluster.reads().confirm().await } else { cluster.reads().catch_up().await };
+        newest.is_ok() && self.node.layout().places[usize::from(self.partition)].contains(&cluster.id())
+    }
+
     async fn copy(&self) -> anyhow::Result<()> {
         let (node, partition) = (&self.node, self.partition);
         let _turn = node.copying.acquire().await?;
         // Both may have changed while it has waited.
-        let is_wanted = node.layout().places[usize::from(partition)].contains(&node.cluster.id());
+        let is_wanted = self.is_wanted_now().await;
         let Some(leader) = node.map.newest().leader(partition).filter(|_| is_wanted).map(str::to_owned) else {
             return Ok(());
         };
@@ -177,7 +184,9 @@ impl Keeper {
     }
 
     async fn enter(&self, leader: &str) -> anyhow::Result<()> {
-        let Some(replica) = self.node.replica(self.partition) else { return Ok(()) };
+        let (true, Some(replica)) = (self.is_wanted_now().await, self.node.replica(self.partition)) else {
+            return Ok(());
+        };
         let (member, peer, leader) =
             (replica.member(), Peer { address: self.node.address.clone() }, [leader.to_owned()]);
         tokio::select! {
