@@ -23,7 +23,7 @@ pub(crate) use keys::{
     key_raw, key_tsv,
 };
 pub(crate) use rates::Look;
-pub(crate) use report::{Group, dotted, duration_ms, groups, head, info, rows, size, stats};
+pub(crate) use report::{Group, dotted, duration_ms, groups, head, info, rows, stats};
 pub(crate) use results::{history_table, history_tsv, results_raw, results_table, results_tsv};
 use values::preview;
 pub(crate) use values::{hexdump, is_text, pair_table, pair_tsv};

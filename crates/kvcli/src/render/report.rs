@@ -207,7 +207,7 @@ pub(crate) fn head(key: &Key<'_>, meta: &ItemMeta) -> Vec<Row> {
 }
 
 /// Human, and exact where that differs.
-pub(crate) fn size(bytes: u64) -> String {
+pub(super) fn size(bytes: u64) -> String {
     let human = ByteSize(bytes).display().iec().to_string();
     if bytes < 1024 { human } else { format!("{human} ({bytes} bytes)") }
 }

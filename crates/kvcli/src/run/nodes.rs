@@ -2,21 +2,27 @@
 
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use kvd_client::{PartitionNode, PartitionsAnswer};
 
 use super::Connection;
 use crate::exit::Failure;
-use crate::render::{Output, size};
+use crate::render::Output;
 
 /// Between two looks of `--wait`.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// For people: one line for each node, and one for the whole.
+/// One line for each node, and one for the whole.
 pub(super) fn lines(store: &PartitionsAnswer) -> Vec<String> {
     let node_line = |node: &PartitionNode| {
         let leads = store.partitions.iter().filter(|one| one.leader == Some(node.id)).count();
         let state = match node.answers {
-            true => format!("{} replicas, leads {leads}, {} keys, {}", node.replicas, node.keys, size(node.bytes)),
+            true => format!(
+                "{}, leads {leads}, {}, {}",
+                counted(node.replicas, "replica"),
+                counted(node.keys, "key"),
+                size(node.bytes)
+            ),
             false => "does not answer".to_owned(),
         };
         format!(
@@ -28,8 +34,16 @@ pub(super) fn lines(store: &PartitionsAnswer) -> Vec<String> {
     };
     let (keys, bytes) = store.partitions.iter().fold((0, 0), |(keys, bytes), one| (keys + one.keys, bytes + one.bytes));
     let state = progress(store).unwrap_or_else(|| "all replicas are in their places".to_owned());
-    let whole = format!("{} partitions, {keys} keys, {}; {state}", store.partitions.len(), size(bytes));
+    let whole = format!("{} partitions, {}, {}; {state}", store.partitions.len(), counted(keys, "key"), size(bytes));
     store.nodes.iter().map(node_line).chain([whole]).collect()
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn size(bytes: u64) -> String {
+    ByteSize(bytes).display().iec().to_string()
 }
 
 /// What is yet to happen; none when all is at rest.
@@ -43,7 +57,7 @@ fn progress(store: &PartitionsAnswer) -> Option<String> {
     let copies: usize = partitions.iter().map(|one| one.missing()).sum();
     if copies > 0 {
         let bytes = partitions.iter().map(|one| one.missing() as u64 * one.bytes).sum();
-        return Some(format!("moving: {copies} replicas with {} are yet to be copied", size(bytes)));
+        return Some(format!("moving: {} with {} left to copy", counted(copies as u64, "replica"), size(bytes)));
     }
     if let Some(gone) = nodes.iter().find(|node| !node.answers && !node.is_leaving) {
         return Some(format!("member {0} does not answer: start it, or `kvcli member remove {0}`", gone.id));
@@ -97,9 +111,9 @@ mod tests {
         };
         let mut store = PartitionsAnswer { nodes: vec![node(1, 1), node(2, 0)], partitions: vec![place] };
         let expected = [
-            "10.0.0.1:7490          member 1     1 replicas, leads 1, 5 keys, 100 B",
+            "10.0.0.1:7490          member 1     1 replica, leads 1, 5 keys, 100 B",
             "10.0.0.2:7490          member 2     0 replicas, leads 0, 0 keys, 0 B",
-            "1 partitions, 5 keys, 100 B; moving: 1 replicas with 100 B are yet to be copied",
+            "1 partitions, 5 keys, 100 B; moving: 1 replica with 100 B left to copy",
         ];
         assert_eq!(lines(&store), expected);
         (store.nodes[1], store.partitions[0].replicas) = (node(2, 1), vec![1, 2]);

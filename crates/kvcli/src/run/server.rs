@@ -83,7 +83,7 @@ pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Re
     if has_partitions && wait {
         nodes::wait(client, output)?;
     }
-    if has_partitions && output.view.is_for_people() {
+    if has_partitions && (output.view.is_for_people() || matches!(output.view, View::Piped)) {
         nodes::lines(&client.partitions()?).iter().try_for_each(|line| writeln!(output.out, "{line}"))?;
         return Ok(Exit::Ok);
     }
@@ -129,7 +129,7 @@ pub(super) fn change_member(
         MemberChange::Lead => client.lead(member).map(|()| "leads"),
         MemberChange::Remove if has_partitions(client)? => client
             .remove_member(member)
-            .map(|()| "gives its replicas away, and its server ends then; `kvcli status --wait` shows the progress"),
+            .map(|()| "goes once the others have copied its replicas; `kvcli status --wait` shows the progress"),
         MemberChange::Remove => {
             client.remove_member(member).map(|()| "is no member any more; its server ends by itself")
         }

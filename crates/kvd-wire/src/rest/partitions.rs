@@ -77,15 +77,16 @@ impl Problem {
             ..ItemProblem::default()
         };
         let detail = format!(
-            "a write of many keys, or a transaction, needs all its keys in one partition; nothing was done. Give them one tag: \
-             {ONE_TAG}"
+            "a write of many keys, or a transaction, needs all its keys in one partition; nothing was done. Send them \
+             one by one or as an import, or give them one tag: {ONE_TAG}"
         );
         Problem::new(CROSS_PARTITION, detail).with_errors(keys.map(item).into())
     }
 
     /// 422: a list in a transaction would read all partitions.
     pub fn list_across_partitions() -> Problem {
-        let detail = format!("a transaction reads one partition, so a list in it needs a prefix with a tag: {ONE_TAG}");
+        let detail =
+            format!("a transaction reads one partition, so a list needs a read-only one, and a tag: {ONE_TAG}");
         Problem::new(CROSS_PARTITION, detail)
     }
 

@@ -7,8 +7,8 @@ use std::{env, fs};
 use anyhow::{Context, bail};
 use kvd_types::Partitions;
 
-use crate::say;
 use crate::server::{PARTITIONS_DIR, SECRET_FILE};
+use crate::{note, say};
 
 /// Where their data is.
 const DIR: &str = "kvd-try";
@@ -47,6 +47,8 @@ pub(crate) fn begin(partitions: Option<Partitions>) -> anyhow::Result<ExitCode> 
         kvd(first, &["cluster", "init", &address].into_iter().chain(split.as_deref()).collect::<Vec<_>>())?;
     } else if partitions.is_some() && !first.dir().join(PARTITIONS_DIR).exists() {
         bail!("{DIR} has a cluster without partitions: `kvd cluster try --stop`, remove {DIR}, and try again");
+    } else if partitions.is_some() {
+        note(&format!("{DIR} is there already, and keeps its number of partitions"));
     }
     for member in MEMBERS {
         let (rest, resp, peers, join) = (member.rest(), member.resp(), member.peers(), first.peers());
@@ -67,6 +69,9 @@ pub(crate) fn begin(partitions: Option<Partitions>) -> anyhow::Result<ExitCode> 
   kvcli --url http://127.0.0.1:7482 get greeting
   kvcli status
 `kvd cluster try --stop` stops them")?;
+    if first.dir().join(PARTITIONS_DIR).exists() {
+        say("A node may fail once the replicas are copied: `kvcli status --wait` returns then")?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

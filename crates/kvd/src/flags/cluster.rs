@@ -68,7 +68,7 @@ Examples:
 #[derive(Args)]
 pub(crate) struct PartitionsArg {
     /// Split a new store into N partitions (64 without a number), so that more machines hold more. It can't be changed later
-    #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "64")]
+    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "64")]
     #[arg(value_parser = partitions)]
     pub(crate) partitions: Option<Partitions>,
 }
