@@ -20,6 +20,9 @@ use crate::types::{Outcome, Proposal, Raft};
 /// How often an elected member moves the store's time, and looks whether it leads.
 const LOOK: Duration = Duration::from_millis(10);
 
+/// The same while that time stands anyway. A commit wakes it, and so does a command that waits for time.
+const LOOK_IDLE: Duration = Duration::from_millis(200);
+
 /// How long any other member sleeps. It is woken when it is elected.
 const REST: Duration = Duration::from_secs(1);
 
@@ -82,7 +85,8 @@ impl Leader {
     fn run(&self) {
         while !self.is_ending() {
             if self.helm.own_reign().is_some() {
-                self.engine.sleep_until_commits(LOOK);
+                let is_idle = self.helm.lacks_time() && !self.engine.has_expiries();
+                self.engine.sleep_until_commits(if is_idle { LOOK_IDLE } else { LOOK });
                 self.helm.tick();
                 let is_decided = match self.helm.next_round() {
                     Some(proposals) => self.runtime.block_on(self.decide(proposals)),

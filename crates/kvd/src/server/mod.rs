@@ -69,6 +69,7 @@ use self::threads::Threads;
 use self::tls::Tls;
 use self::worker::{Protocol, Workers};
 use crate::config::{Address, Config};
+use crate::daemon::Home;
 use crate::notify;
 use crate::reload::Reload;
 
@@ -115,9 +116,11 @@ pub(crate) fn run(
     show: Show,
     ready: impl FnOnce(&Started),
 ) -> anyhow::Result<End> {
-    // Before the first thread. A node that joins learns only later what it is.
-    if config.data_dir.join(PARTITIONS_DIR).exists() {
-        partitions::avoid_huge_pages();
+    // Before the first thread. A server that is about to join learns only then whether it is a node.
+    let may_be_node = config.data_dir.join(PARTITIONS_DIR).exists()
+        || !config.cluster.join.is_empty() && !Home::new(&config.data_dir).has_data();
+    if may_be_node {
+        partitions::avoid_huge_pages(true);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
     runtime.block_on(async {
@@ -151,6 +154,9 @@ pub(crate) fn run(
             (error, ..) = &mut accepting => return Err(error),
         };
         let (keys, mended) = (opened.loaded.keys, opened.mended.clone());
+        if may_be_node != opened.node.is_some() {
+            partitions::avoid_huge_pages(opened.node.is_some());
+        }
         shared.inside.set_opened(opened);
         let threads = Threads::start(&shared, config.durability)?;
         let peers = match shared.member() {

@@ -61,9 +61,9 @@ pub(in crate::server) struct Node {
 }
 
 /// Each of the replicas' many threads would take a huge page for the little that it allocates.
-pub(in crate::server) fn avoid_huge_pages() {
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        warn!(%error, "huge pages stay on: each replica takes some 3 MB more memory");
+pub(in crate::server) fn avoid_huge_pages(avoids: bool) {
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(avoids) {
+        warn!(%error, "the use of huge pages can't be changed: with them, each replica takes some 3 MB more memory");
     }
 }
 
@@ -102,7 +102,6 @@ impl Node {
     /// # Errors
     /// A replica can't be used.
     pub(in crate::server) fn open(&self, shared: &Shared, show: &dyn Fn(&str)) -> anyhow::Result<()> {
-        avoid_huge_pages();
         for partition in 0..self.partitions.count() {
             let path = directory::path(&self.config, partition);
             if !directory::is_whole(&path).with_context(|| format!("can't read {}", path.display()))? {
