@@ -98,7 +98,7 @@ pub(super) struct Connection<'s> {
     pub(super) listener: Option<Box<Listener<'s>>>,
     /// What others are told when the answers leave.
     pub(super) outbox: Outbox,
-    /// It follows, is relaxed, listens, is monitored or may wait for time: one flag, so that other connections pay one branch for a request.
+    /// It follows, is relaxed, listens, is monitored or may wait for time: one flag, so that others pay one branch.
     pub(super) is_unusual: bool,
     /// It ends when what is to be sent was sent.
     pub(super) is_ending: bool,
