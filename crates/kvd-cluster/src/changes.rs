@@ -1,4 +1,4 @@
-//! Changes on which all members agree: who is in the cluster, which of them leads, whom they let in, and where replicas belong.
+//! Changes on which all members agree: the members, the leader, the tokens, and the places of replicas.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -132,7 +132,7 @@ impl Worker {
     }
 
     /// From now on a sorted list of this worker can go on with its `rest` after any name of the page, not only after the last.
-    /// Whoever merges the pages of several stores shows only a part of each.
+    /// A node that merges the pages of several stores shows only a part of each.
     pub fn keep_shown_names(&mut self) {
         self.keeps_shown = true;
     }

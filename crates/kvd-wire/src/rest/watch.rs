@@ -113,7 +113,7 @@ impl<'a> Watch<'a> {
         Ok(Watch { filter, from: query.take_revision("from")?, base64 })
     }
 
-    /// Who comes back asks the same URL again, and says how far it had come.
+    /// A client that comes back asks the same URL again, and says how far it had come.
     pub(super) fn resumed(self, headers: &HeaderMap) -> Result<Watch<'a>, Problem> {
         let from = last_event_id(headers)?.map(|seen| Revision(seen.0.saturating_add(1))).or(self.from);
         Ok(Watch { from, ..self })
@@ -165,7 +165,7 @@ pub fn write_lagged(lagged: WatchLagged, to: &mut Vec<u8>) {
     to.extend_from_slice(b"\n\n");
 }
 
-/// The same where one partition was too fast. Who comes back with the event's `id` goes on behind the gap.
+/// The same where one partition was too fast. A client that comes back with the event's `id` goes on behind the gap.
 pub fn write_lagged_in(
     partition: u16,
     WatchLagged { revision, oldest }: WatchLagged,

@@ -1,4 +1,4 @@
-//! What a request's method and path tell before it is read: who may ask it, and who can answer it.
+//! What a request's method and path tell before it is read: which clients may ask it, and which server answers.
 
 use http::{Method, Uri};
 
