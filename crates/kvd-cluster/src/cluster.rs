@@ -420,7 +420,7 @@ impl Cluster {
         let Some(leader) = self.leader().filter(|(id, _)| *id == vote.member) else {
             return Err(io::Error::other("the member that leads is not known yet"));
         };
-        let (arriving, at) = fetch(&self.peers, (leader.0, &leader.1), self.log.snapshots()).await?;
+        let (arriving, at) = fetch(&self.peers, (leader.0, &leader.1), self.log.snapshots(), || {}).await?;
         let meta = SnapshotMetaOf::<Types> { last_log_id: Some(at.into()), ..SnapshotMetaOf::<Types>::default() };
         let snapshot = SnapshotOf::<Types, Carried> { meta, snapshot: Carried::Arriving(Box::new(arriving)) };
         tokio::select! {

@@ -26,6 +26,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const HOPS_MAX: usize = 5;
 
 /// Makes an empty directory that of a new member, who starts with it. `members` are addresses of some that are there.
+/// `after_part` is called between the parts of the snapshot.
 ///
 /// # Errors
 /// None of them was reached, or none leads; there is no room.
@@ -35,6 +36,7 @@ pub async fn join(
     disk: &Arc<dyn Disk>,
     options: Options,
     now_ms: u64,
+    after_part: impl Fn(),
 ) -> io::Result<()> {
     let peers = Peers {
         carrier,
@@ -47,7 +49,7 @@ pub async fn join(
     let Answered::Named(named) = answered else { return Err(answered.refused()) };
     let options = Options { epoch: Epoch(named.epoch), ..options };
     let log = found::join(disk, options, named.id, now_ms).map_err(io::Error::other)?;
-    let (arriving, at) = fetch(&peers, (0, &leader), &log.snapshots()).await?;
+    let (arriving, at) = fetch(&peers, (0, &leader), &log.snapshots(), after_part).await?;
     log.close(now_ms).map_err(io::Error::other)?;
     arriving.finish(Revision(at.index)).map_err(io::Error::other)
 }

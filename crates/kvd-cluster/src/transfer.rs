@@ -10,16 +10,21 @@ use crate::peers::{Kind, Peers};
 use crate::wire::{Answered, FilePart, Part, Question};
 
 /// Bytes that are sent at once.
-const PART_BYTES: u64 = 1 << 20;
+const PART_BYTES: u64 = 256 << 10;
 
 /// How long they may take.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Gets a member's newest snapshot. Returns it without its name, with the entry at its end.
+/// Gets a member's newest snapshot. Returns it without its name, with the entry at its end. `after_part` is called between parts.
 ///
 /// # Errors
 /// The member was not reached, or there is no room.
-pub(crate) async fn fetch(peers: &Peers, from: (u64, &Peer), snapshots: &Snapshots) -> io::Result<(Arriving, At)> {
+pub(crate) async fn fetch(
+    peers: &Peers,
+    from: (u64, &Peer),
+    snapshots: &Snapshots,
+    after_part: impl Fn(),
+) -> io::Result<(Arriving, At)> {
     let mut arriving = snapshots.receive().map_err(io::Error::other)?;
     let mut next = Part { index: 0, offset: 0 };
     loop {
@@ -33,6 +38,7 @@ pub(crate) async fn fetch(peers: &Peers, from: (u64, &Peer), snapshots: &Snapsho
         if next.offset >= file_bytes {
             return Ok((arriving, at));
         }
+        after_part();
     }
 }
 

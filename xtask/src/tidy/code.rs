@@ -27,6 +27,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvd-testkit/src/nodes.rs", "replicas move by themselves: nothing tells a client when they are done"),
     ("crates/kvd-trials/src/time.rs", "faults last for some time, and clients pause"),
     ("crates/kvd/src/server/member.rs", "the end of patience with answers of a member that leads no more"),
+    ("crates/kvd/src/server/pace.rs", "a rest that leaves time to others, and waits for nothing"),
     ("crates/kvd/src/server/listener.rs", "out of file descriptors: nothing tells when there is one again"),
     (
         "crates/kvd/src/server/unix_socket.rs",

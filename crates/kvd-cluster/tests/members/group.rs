@@ -111,7 +111,7 @@ impl Group {
         let disk = SimDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let members: Vec<String> = self.running.keys().map(|id| peer(*id).address).collect();
-        join(self.network.carrier(id), &members, &shared, options(1), 1_000).await.unwrap();
+        join(self.network.carrier(id), &members, &shared, options(1), 1_000, || {}).await.unwrap();
         drop(shared);
         self.disks.insert(id, disk);
         self.start(id).await;

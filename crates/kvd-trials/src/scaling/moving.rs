@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::Plan;
 use super::store::Store;
-use super::usage::Busy;
+use super::usage::{Busy, ticks};
 use crate::load::{self, Load, Work};
 use crate::systems::Which;
 use crate::time::pass;
@@ -45,14 +45,17 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
         let gets = scope.spawn(|| ask(Work::Read, plan.gets_a_second));
         let sets = scope.spawn(|| ask(Work::Write, plan.gets_a_second / GETS_FOR_A_SET));
         pass(plan.window / 2);
-        let steady = Instant::now();
+        let (steady, first) = (Instant::now(), ticks());
         pass(5 * plan.window);
-        let joins = Instant::now();
-        let times = store.grow(NODES + 1).map(|()| [steady..joins, joins..Instant::now()]);
+        let (joins, second) = (Instant::now(), ticks());
+        let grown = store.grow(NODES + 1);
+        let times = grown.and_then(|()| Ok(([steady..joins, joins..Instant::now()], [first?, second?, ticks()?])));
         is_over.store(true, Ordering::Relaxed); // no partner: soon is enough
         (gets.join().expect("it does not panic"), sets.join().expect("as above"), times)
     });
-    let times = times?;
+    let (times, ticks) = times?;
+    let stolen =
+        [0, 1].map(|at| 100.0 * (ticks[at + 1][1] - ticks[at][1]) as f64 / (ticks[at + 1][0] - ticks[at][0]) as f64);
     let bytes = store.group.client(0).partitions()?.nodes.last().context("there is no node")?.bytes;
     let seconds = (times[1].end - times[1].start).as_secs_f64();
     let failures = || gets.failures.iter().chain(&sets.failures);
@@ -63,10 +66,12 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     anstream::println!(
         "{:.0} MB moved to a fourth node in {seconds:.1} s, from its start until all leaders were in place. \
          The p99 of gets was {ratio:.2} times that before (target at most 1.5). \
-         {failed} requests failed{}.\n\n\
+         {failed} requests failed{}. The host took {:.1}% of the processors before, and {:.1}% during the move.\n\n\
          | at any node | a second | median | p99 | p99.9 | longest |\n|---|---|---|---|---|---|",
         bytes as f64 / 1e6,
-        first_failure.map_or(String::new(), |why| format!(", the first with: {}", why.trim_end()))
+        first_failure.map_or(String::new(), |why| format!(", the first with: {}", why.trim_end())),
+        stolen[0],
+        stolen[1]
     );
     let phases =
         [("GET before", &gets[0]), ("GET during", &gets[1]), ("SET before", &sets[0]), ("SET during", &sets[1])];
@@ -74,7 +79,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     anstream::println!();
     Ok(json!({
         "bytes": bytes, "seconds": seconds, "p99_ratio": ratio, "phases": phases,
-        "failed": failed, "first_failure": first_failure,
+        "failed": failed, "first_failure": first_failure, "stolen_percents": stolen,
     }))
 }
 

@@ -18,7 +18,7 @@ use crate::systems::{Setup, Which};
 use crate::time::until;
 
 /// How long replicas may take to move.
-const MOVE: Duration = Duration::from_secs(180);
+const MOVE: Duration = Duration::from_secs(400);
 
 /// Keys that are written together, of all partitions.
 const CHUNK: u64 = 2_400;

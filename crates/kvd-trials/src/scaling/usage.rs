@@ -75,6 +75,13 @@ fn first_number(text: &str) -> anyhow::Result<u64> {
     text.split_whitespace().next().and_then(|word| word.parse().ok()).with_context(|| format!("{text:?} has no number"))
 }
 
+/// The ticks of all processors so far, and those of them that the host of a virtual machine has given to others.
+pub(super) fn ticks() -> anyhow::Result<[u64; 2]> {
+    let stat = fs::read_to_string("/proc/stat")?;
+    let ticks: Vec<u64> = stat.split_whitespace().skip(1).take(8).map(first_number).collect::<anyhow::Result<_>>()?;
+    Ok([ticks.iter().sum(), ticks[7]])
+}
+
 pub(super) fn resident_bytes(machine: &Machine) -> anyhow::Result<u64> {
     let status = fs::read_to_string(process(machine)?.join("status"))?;
     Ok(1_024 * first_number(status.split_once("VmRSS:").context("a server has no memory")?.1)?)

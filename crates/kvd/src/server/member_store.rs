@@ -74,7 +74,8 @@ impl Beginning<'_> {
         let join = || {
             let (carrier, members) = (Arc::new(Lines::new(links.clone(), None)), &config.cluster.join);
             info!(?members, "joining the cluster");
-            let joined = runtime.block_on(kvd_cluster::join(carrier, members, &disk, options, member::wall_ms()));
+            let joined =
+                runtime.block_on(kvd_cluster::join(carrier, members, &disk, options, member::wall_ms(), || {}));
             joined.context(
                 "can't join the cluster. Is this the address that `kvd cluster init` was given, do most members run, and is the \
                  secret a copy of theirs?",

@@ -20,6 +20,7 @@ mod inside;
 mod listener;
 mod member;
 mod member_store;
+mod pace;
 mod partitions;
 mod peers;
 mod relay;

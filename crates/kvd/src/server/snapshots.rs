@@ -12,6 +12,7 @@ use kvd_journal::Error;
 use tokio::sync::watch;
 use tracing::{Span, info, warn};
 
+use super::pace::Pace;
 use super::shared::Shared;
 use crate::config::Durability;
 
@@ -20,6 +21,9 @@ const PERIOD: Duration = Duration::from_secs(1);
 
 /// The same while the journal grows: it can fill a disk within seconds.
 const PERIOD_IN_USE: Duration = Duration::from_millis(100);
+
+/// A snapshot is paced until the journal has grown by so much.
+const PACED_GROWTH_BYTES: u64 = 4 << 20;
 
 /// Why there is no snapshot when the server ends meanwhile.
 const STOPPED: &str = "the server is being stopped";
@@ -67,8 +71,8 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
     let (mut seen_bytes, mut last_failure) = (0, None);
     // Acquire: pairs with the store in `end`.
     let is_ending = || is_ending.load(Ordering::Acquire);
-    let goes_on = || {
-        std::thread::yield_now();
+    let goes_on = |pace: Option<&Pace>| {
+        pace.map_or_else(std::thread::yield_now, Pace::rest);
         !is_ending()
     };
     loop {
@@ -95,8 +99,13 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
             continue;
         }
         let turn = shared.snapshot_turn.lock().unwrap_or_else(PoisonError::into_inner);
+        // The replicas of a node are due at about one time.
+        let is_paced =
+            shared.partition.is_some() && asked.is_none_or(|ticket| shared.inside.snapshots.is_paced(ticket));
+        let pace = is_paced.then(Pace::begin);
+        let pace = || pace.as_ref().filter(|_| has_time(engine, journal_bytes));
         let begun = Instant::now();
-        let make = || schedule.make(engine, &mut worker, &|| is_last || goes_on(), &|| clock.elapsed_ms());
+        let make = || schedule.make(engine, &mut worker, &|| is_last || goes_on(pace()), &|| clock.elapsed_ms());
         let made = shared.inside.snapshots.while_made(asked, make);
         drop(turn);
         let failure = made.as_ref().err().map(Error::to_string);
@@ -134,6 +143,11 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
     }
 }
 
+/// Whether a snapshot may stay slow that became due when the journal had so many bytes.
+fn has_time(engine: &Engine, journal_bytes: u64) -> bool {
+    engine.durability().is_some_and(|now| now.pause.is_none() && now.journal_bytes < journal_bytes + PACED_GROWTH_BYTES)
+}
+
 /// Whether a start could load what there is.
 fn fits(engine: &Engine) -> bool {
     engine.memory_limit().is_none_or(|(max, _)| engine.stats().totals.memory_bytes() <= max)
@@ -155,6 +169,8 @@ pub(super) struct Asked {
 struct Tickets {
     asked: u64,
     begun: u64,
+    /// The newest one that is in no hurry.
+    paced: u64,
 }
 
 /// What became of the newest snapshot.
@@ -181,9 +197,25 @@ impl Asked {
 
     /// Has one made that begins after now. Returns what to wait for.
     pub(super) fn ask(&self) -> u64 {
+        self.next_ticket(false)
+    }
+
+    /// The same for one that is made slowly, beside clients.
+    pub(super) fn ask_paced(&self) -> u64 {
+        self.next_ticket(true)
+    }
+
+    fn is_paced(&self, ticket: u64) -> bool {
+        self.tickets().paced == ticket
+    }
+
+    fn next_ticket(&self, is_paced: bool) -> u64 {
         let mut tickets = self.tickets();
         tickets.asked += 1;
         let ticket = tickets.asked;
+        if is_paced {
+            tickets.paced = ticket;
+        }
         drop(tickets);
         self.is_asked.notify_all();
         ticket

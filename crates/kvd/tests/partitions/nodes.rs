@@ -47,6 +47,12 @@ fn replicas_go_to_new_nodes_and_away_from_those_that_leave() {
     nodes.until(4, |places| places["nodes"].as_array().unwrap().len() == 3);
     nodes.settle();
     assert_eq!(nodes[2..].iter().map(replicas).collect::<Vec<_>>(), [4, 4, 4]);
+
+    // By its old layout the removed node is to hold replicas, and it has lost them.
+    fs::remove_dir_all(nodes[1].data_dir().join("partitions")).unwrap();
+    refused(nodes[1].failing_start());
+    let copies = fs::read_dir(nodes[1].data_dir().join("partitions")).map_or(0, Iterator::count);
+    assert_eq!(copies, 0, "it has copied a replica");
 }
 
 #[test]

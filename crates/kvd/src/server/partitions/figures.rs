@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use kvd_wire::rest::body::{Format, Message as _, PartitionNode, PartitionPlace, PartitionsAnswer, StatsAnswer};
+use tracing::warn;
 
 use super::node::Node;
 use super::questions::{CatchUp, Figured, Figures};
@@ -38,9 +39,14 @@ impl Router {
         whole
     }
 
-    /// Waits until each node that answers goes by what the nodes have agreed on.
+    /// Waits until each node that answers goes by what the nodes have agreed on. The log names the others.
     pub(in crate::server) async fn let_nodes_catch_up(self: &Rc<Self>) {
-        self.ask_nodes(&CatchUp).await;
+        let reached = self.ask_nodes(&CatchUp).await;
+        for missed in self.node().addresses().into_values().filter(|node| reached.iter().all(|(one, ())| one != node)) {
+            warn!(
+                "the node at {missed} does not answer: it learns of this change of tokens or settings when it is back"
+            );
+        }
     }
 }
 

@@ -15,10 +15,11 @@ use tracing::{Instrument as _, info, warn};
 use super::directory;
 use super::map::{Map, REPORT_PERIOD};
 use super::node::Node;
-use super::questions::IsMember;
+use super::questions::{IsMember, NewSnapshot};
 use super::replica::{self, Replica};
 use super::router::{Group, Outcome, call};
 use crate::server::member::wall_ms;
+use crate::server::pace::Pace;
 use crate::server::shared::Shared;
 
 /// How long the first try of a hand-over holds new work back. Each further try takes twice as long, up to the second of these.
@@ -165,15 +166,22 @@ impl Keeper {
         let Some(leader) = node.map.newest().leader(partition).filter(|_| is_wanted).map(str::to_owned) else {
             return Ok(());
         };
+        let renewed = call(node, &node.calls, &leader, Group::Partition(partition), &NewSnapshot).await;
+        if let Ok(Outcome::Done(Err(why))) = renewed {
+            warn!("an older snapshot is copied, since the leader can't make a new one: {why}");
+        }
         let copying = leader.clone();
         // It writes to the disk between its questions, which would hold up the other members in this runtime.
         self.blocking(move |node, _| {
-            let (_, options) = directory::settings(&node.config, node.partitions, node.epoch_of(partition), &Buffers::default())?;
+            let (_, options) =
+                directory::settings(&node.config, node.partitions, node.epoch_of(partition), &Buffers::default())?;
             let disk = directory::create(&directory::path(&node.config, partition))?;
             let (carrier, members) = (Arc::new(Lines::new(node.links.clone(), Some(partition))), [copying]);
+            let pace = Pace::begin();
+            let joining = kvd_cluster::join(carrier, &members, &disk, options, wall_ms(), || pace.rest());
             node.runtime.block_on(async {
                 tokio::select! {
-                    joined = kvd_cluster::join(carrier, &members, &disk, options, wall_ms()) => joined.context("no copy is made"),
+                    joined = joining => joined.context("no copy is made"),
                     () = node.stops() => bail!("the node stops"),
                 }
             })
@@ -220,7 +228,7 @@ impl Keeper {
 
     async fn open(&self) -> anyhow::Result<()> {
         let partition = self.partition;
-        self.blocking(move |node, shared| node.open_replica(shared, partition)).await
+        self.blocking(move |node, shared| node.open_replica(shared, partition, Some(Pace::begin()))).await
     }
 
     async fn close(&self) -> anyhow::Result<()> {

@@ -21,6 +21,7 @@ use super::{directory, keeper, planner};
 use crate::config::Config;
 use crate::server::current::Current;
 use crate::server::member::Member;
+use crate::server::pace::Pace;
 use crate::server::shared::Shared;
 
 /// How long a node that stops waits for work under way, before it hands a lead over all the same.
@@ -111,7 +112,7 @@ impl Node {
             let progress = format!("loading: partition {partition} of {}", self.partitions.count());
             show(&progress);
             shared.inside.set_progress(progress);
-            self.open_replica(shared, partition).with_context(|| {
+            self.open_replica(shared, partition, None).with_context(|| {
                 let advice = "If other nodes have it, move its directory away, and it is copied again";
                 format!("partition {partition} can't start. {advice}")
             })?;
@@ -119,10 +120,10 @@ impl Node {
         Ok(())
     }
 
-    pub(super) fn open_replica(&self, shared: &Shared, partition: u16) -> anyhow::Result<()> {
+    pub(super) fn open_replica(&self, shared: &Shared, partition: u16, pace: Option<Pace>) -> anyhow::Result<()> {
         let has_ended = self.has_ended.read().unwrap_or_else(PoisonError::into_inner);
         if !*has_ended {
-            let replica = Replica::open(self, shared, partition)?;
+            let replica = Replica::open(self, shared, partition, pace)?;
             *locked(&self.replicas[usize::from(partition)]) = Some(Arc::new(replica));
         }
         Ok(())
@@ -258,6 +259,10 @@ impl Node {
     pub(super) async fn map_changes(&self) {
         // The sender is here.
         let _ = self.routes.subscribe().changed().await;
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        *self.is_stopping.borrow()
     }
 
     /// Waits until the node ends.

@@ -22,10 +22,6 @@ impl Work for NextReport {
         Needs::Any
     }
 
-    fn is_repeatable(&self) -> bool {
-        true
-    }
-
     async fn run(&self, sessions: &Sessions) -> Option<Report> {
         let mut reports = sessions.shared.node()?.report.subscribe();
         let _ = timeout(REPORT_PERIOD, reports.wait_for(|report| Some(report.version) != self.0)).await;
@@ -41,16 +37,33 @@ impl Work for IsMember {
     const KIND: Kind = Kind::IsMember;
     type Done = bool;
 
-    fn needs(&self) -> Needs {
-        Needs::Leader
-    }
-
-    fn is_repeatable(&self) -> bool {
-        true
-    }
-
     async fn run(&self, sessions: &Sessions) -> Option<bool> {
         sessions.shared.member()?.cluster().has_member(self.0).await.ok()
+    }
+}
+
+/// Has a replica make a snapshot, if its newest is old. A copy is paced, and the log that follows it is not.
+#[derive(Encode, Decode)]
+pub(super) struct NewSnapshot;
+
+/// So many bytes of the log may follow a copy.
+const LOG_BYTES_MAX: u64 = 4 << 20;
+
+impl Work for NewSnapshot {
+    const KIND: Kind = Kind::NewSnapshot;
+    /// Why there is none.
+    type Done = Result<(), String>;
+
+    fn needs(&self) -> Needs {
+        Needs::Any
+    }
+
+    async fn run(&self, sessions: &Sessions) -> Option<Self::Done> {
+        let inside = &sessions.shared.inside;
+        if inside.loaded()?.durability()?.journal_bytes <= LOG_BYTES_MAX {
+            return Some(Ok(()));
+        }
+        Some(inside.snapshots.made(inside.snapshots.ask_paced()).await)
     }
 }
 
@@ -64,10 +77,6 @@ impl Work for CatchUp {
 
     fn needs(&self) -> Needs {
         Needs::Any
-    }
-
-    fn is_repeatable(&self) -> bool {
-        true
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<()> {
@@ -95,10 +104,6 @@ impl Work for Figures {
 
     fn needs(&self) -> Needs {
         Needs::Any
-    }
-
-    fn is_repeatable(&self) -> bool {
-        true
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Vec<Figured>> {

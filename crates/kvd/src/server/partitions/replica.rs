@@ -20,6 +20,7 @@ use super::node::Node;
 use super::work::Needs;
 use crate::server::clock::Clock;
 use crate::server::member::{self, Member};
+use crate::server::pace::Pace;
 use crate::server::shared::Shared;
 use crate::server::snapshots::Asked;
 use crate::server::store::{Loaded, Opened};
@@ -54,11 +55,11 @@ pub(super) fn span(number: u16) -> Span {
 }
 
 impl Replica {
-    /// Opens the replica that is on disk. Takes as long as there is data.
+    /// Opens the replica that is on disk. Takes as long as there is data. A node that serves already gives a `pace`.
     ///
     /// # Errors
     /// Its files can't be used, or are of another store.
-    pub(super) fn open(node: &Node, of_node: &Shared, number: u16) -> anyhow::Result<Replica> {
+    pub(super) fn open(node: &Node, of_node: &Shared, number: u16, pace: Option<Pace>) -> anyhow::Result<Replica> {
         let (config, partitions, _span) = (&node.config, node.partitions, span(number).entered());
         let shared = Arc::new(of_node.for_replica(config, Partition { number, of: partitions }));
         let (path, epoch) = (directory::path(config, number), directory::epoch(node.epoch, number));
@@ -66,8 +67,9 @@ impl Replica {
         // Its keeper lowers that to its share.
         engine.memory_bytes_max = node.memory_bytes_max();
         let (disk, clock): (Arc<dyn Disk>, _) = (Arc::new(RealDisk::open(&path)?), Clock::start());
-        let opened =
-            Engine::recover_member(engine, Arc::clone(&disk), options, clock.begin_ms(), config.workers, &|_| {});
+        let threads = if pace.is_some() { 1 } else { config.workers };
+        let rest = |_| pace.iter().filter(|_| !node.is_stopping()).for_each(Pace::rest);
+        let opened = Engine::recover_member(engine, Arc::clone(&disk), options, clock.begin_ms(), threads, &rest);
         let opened = opened.with_context(|| format!("the replica in {}", path.display()))?;
         let engine = opened.engine.clone();
         ensure!(engine.epoch() == epoch, "{} is not partition {number} of this store: move it away", path.display());

@@ -4,6 +4,7 @@
 use std::io;
 use std::net::SocketAddr;
 
+use kvd_wire::rest::problem::Problem;
 use minicbor::{Decode, Encode};
 use tokio::time::Instant;
 
@@ -27,6 +28,8 @@ pub(in crate::server) enum Kind {
     CatchUp,
     #[n(3)]
     Figures,
+    #[n(4)]
+    NewSnapshot,
     #[n(20)]
     RespUnit,
     #[n(21)]
@@ -63,6 +66,7 @@ impl Kind {
             Kind::IsMember => then.with::<questions::IsMember>().await,
             Kind::CatchUp => then.with::<questions::CatchUp>().await,
             Kind::Figures => then.with::<questions::Figures>().await,
+            Kind::NewSnapshot => then.with::<questions::NewSnapshot>().await,
             Kind::RespUnit => then.with::<resp::Unit>().await,
             Kind::RespScripts => then.with::<resp::ScriptOrder>().await,
             Kind::RespChanges => then.with::<resp::NextChanges>().await,
@@ -103,10 +107,14 @@ pub(in crate::server) trait Work: Encode<()> + for<'b> Decode<'b, ()> + 'static 
     /// Its answer.
     type Done: Encode<()> + for<'b> Decode<'b, ()>;
 
-    fn needs(&self) -> Needs;
+    fn needs(&self) -> Needs {
+        Needs::Leader
+    }
 
     /// Whether it may be sent again when its answer was lost.
-    fn is_repeatable(&self) -> bool;
+    fn is_repeatable(&self) -> bool {
+        true
+    }
 
     /// Does it with the sessions of a replica, or of the node itself. None if this member has lost the lead and nothing was done:
     /// then the next leader is asked.
@@ -148,6 +156,14 @@ impl Who {
             },
             Who::Anyone | Who::Stranger => Principal::Stranger,
         })
+    }
+
+    /// For a part of a request whose rights another node has judged. That node may have missed that the token was revoked.
+    ///
+    /// # Errors
+    /// This node does not know the token.
+    pub(in crate::server) fn check(&self, sessions: &Sessions) -> Result<(), Problem> {
+        if matches!(self.principal(sessions), Principal::Stranger) { Err(Problem::wrong_token()) } else { Ok(()) }
     }
 }
 

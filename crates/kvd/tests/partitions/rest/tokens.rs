@@ -46,4 +46,12 @@ fn rights_are_judged_for_the_whole_request() {
     refused(&ask(&nodes[0], &format!("POST /v1/tx/{id}/commit{admin}"), ""), 410, "transaction-ended");
     done(&ask(&nodes[0], &format!("POST /v1/tx/{id}/commit{worker}"), ""));
     assert_eq!(done(&ask(&nodes[0], &format!("DELETE /v1/keys?all=true{admin}"), ""))["deleted"], 1);
+
+    // One node knows this token, as one that is cut off knows a revoked one.
+    let stale = create(&["stale", "--admin"]);
+    assert!(ask(&nodes[0], &format!("POST /v1/admin/reload{admin}"), "").status < 300);
+    done(&ask(&nodes[0], &format!("GET /v1/info{stale}"), ""));
+    for line in ["GET /v1/keys", "GET /v1/export"] {
+        refused(&ask(&nodes[0], &format!("{line}{stale}"), ""), 401, "unauthenticated");
+    }
 }

@@ -101,10 +101,6 @@ impl Work for NextChanges {
         if self.0.is_none() { Needs::Leader } else { Needs::Any }
     }
 
-    fn is_repeatable(&self) -> bool {
-        true
-    }
-
     async fn run(&self, sessions: &Sessions) -> Option<Changes> {
         let member = sessions.shared.member()?;
         let (engine, mut changes) = (member.cluster().engine(), Vec::new());

@@ -35,10 +35,6 @@ impl Work for ScriptOrder {
         Needs::Any
     }
 
-    fn is_repeatable(&self) -> bool {
-        true
-    }
-
     async fn run(&self, sessions: &Sessions) -> Option<bool> {
         if *self == ScriptOrder::Flush {
             sessions.shared.scripts.flush();

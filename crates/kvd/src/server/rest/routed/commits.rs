@@ -70,14 +70,6 @@ impl Work for Newest {
     const KIND: Kind = Kind::Newest;
     type Done = Done<u64>;
 
-    fn needs(&self) -> Needs {
-        Needs::Leader
-    }
-
-    fn is_repeatable(&self) -> bool {
-        true
-    }
-
     async fn run(&self, sessions: &Sessions) -> Option<Done<u64>> {
         let engine = judged(&sessions.shared, &Request::Figures).ok()?.loaded()?;
         let (since, revision) = (sessions.executor.reign(), engine.revision());
@@ -92,10 +84,6 @@ impl Work for Commits {
 
     fn needs(&self) -> Needs {
         Needs::Any
-    }
-
-    fn is_repeatable(&self) -> bool {
-        true
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Polled> {

@@ -24,7 +24,7 @@ use super::records::{HoldExport, OpenExport, Record, Records};
 use super::sent::{SentId, SentKey, ask};
 use super::{Asker, spanned};
 use crate::server::export::enter;
-use crate::server::partitions::Router;
+use crate::server::partitions::{Router, Who};
 use crate::server::rest::session::{Outgoing, Session};
 
 /// Bytes of records that are asked for at once, of all partitions that are merged together.
@@ -56,6 +56,7 @@ impl Session {
             sorted: export.sorted,
             is_cbor: export.format == Format::Cbor,
             reads: self.reads_of(answer, partitions.len())?,
+            who: Some(Who::of(&asker.principal)),
         };
         let opened = join_all(partitions.clone().map(|partition| ask(router, partition, &open))).await;
         let parts = Parts { router: Rc::clone(router), open: RefCell::default() };

@@ -23,7 +23,7 @@ use super::sent::{Done, Sent, ask, unless_moved};
 use crate::server::blocking;
 use crate::server::door::{Principal, Request};
 use crate::server::import::{Pending, Setter, alive, commit, read_all};
-use crate::server::partitions::{Kind, Needs, Sessions, Work, bytes as as_bytes};
+use crate::server::partitions::{Kind, Sessions, Who, Work, bytes as as_bytes};
 use crate::server::rest::Session;
 use crate::server::shared::Shared;
 
@@ -31,8 +31,8 @@ use crate::server::shared::Shared;
 const ROUND_ITEMS: usize = 10_000;
 
 /// The items of one partition in a round. They become one commit.
-#[derive(Clone, Default, Encode, Decode)]
-pub(in crate::server) struct Sets(#[n(0)] Vec<Packed>);
+#[derive(Clone, Encode, Decode)]
+pub(in crate::server) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<Who>);
 
 #[derive(Clone, Encode, Decode)]
 #[cbor(transparent)]
@@ -125,7 +125,10 @@ impl Splitter<'_> {
 fn split(shared: &Shared, partitions: Partitions, principal: &Principal, read: Read<'_>) -> Result<Round, Problem> {
     let mut sets: BTreeMap<u16, Sets> = BTreeMap::new();
     for set in &read.sets {
-        sets.entry(partitions.of(set.key.as_bytes())).or_default().0.push(Packed(pack(set).into()));
+        sets.entry(partitions.of(set.key.as_bytes()))
+            .or_insert_with(|| Sets(Vec::new(), Some(Who::of(principal))))
+            .0
+            .push(Packed(pack(set).into()));
     }
     shared.enter(principal, &Request::Run(&read.sets.into_iter().map(Command::Set).collect::<Vec<_>>()))?;
     Ok(Round { bytes: read.bytes, sets, refusal: read.refusal })
@@ -135,10 +138,6 @@ impl Work for Sets {
     const KIND: Kind = Kind::Sets;
     type Done = Done<Sent<ImportAnswer>>;
 
-    fn needs(&self) -> Needs {
-        Needs::Leader
-    }
-
     fn is_repeatable(&self) -> bool {
         false
     }
@@ -147,6 +146,7 @@ impl Work for Sets {
         sessions.executor.has_time().await;
         let (since, shared, sets) = (sessions.executor.reign(), Arc::clone(&sessions.shared), self.clone());
         let setting = async {
+            self.1.iter().try_for_each(|who| who.check(sessions))?;
             let (done, position) = blocking::run(move |_| sets.commit(&shared)).await??;
             sessions.executor.reach(position, Reads::Linearizable, since).await?;
             done.map(Sent)

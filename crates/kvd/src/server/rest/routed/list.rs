@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::Response;
-use http::request::Parts;
 use kvd_types::{Command, Key, List, ListSorted, ListValues};
 use kvd_wire::rest::body::{ListAnswer, ListItem};
 use kvd_wire::rest::partitions::{ListCursor, Revisions};
@@ -17,9 +16,10 @@ use tokio::time::Instant;
 
 use super::page::{Page, Part};
 use super::sent::{Sent, SentKey, ask};
-use super::spanned;
+use super::{Asker, spanned};
 use crate::server::blocking;
 use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::partitions::Who;
 use crate::server::rest::Session;
 
 /// Bytes of keys and values from which on a page is full. The parts that it is made of take about as much together.
@@ -56,7 +56,7 @@ impl Session {
     /// Answers a list, sorted or not.
     pub(super) async fn list_all(
         &self,
-        head: &Parts,
+        Asker { head, principal, .. }: &Asker<'_>,
         command: Command<'static>,
         answer: Answer,
     ) -> Result<Response<Bytes>, Problem> {
@@ -74,6 +74,7 @@ impl Session {
         let asked = Page {
             prefix: SentKey(prefix),
             delimiter: delimiter.map(SentKey),
+            who: Some(Who::of(principal)),
             after: None,
             rest: None,
             limit,

@@ -177,7 +177,7 @@ impl Session {
             }
             Plan::Several(command @ Command::MultiGet { .. }) => self.get_all(command, answer).await,
             Plan::Several(command @ (Command::List(_) | Command::ListSorted(_))) => {
-                let list = self.list_all(asker.head, command, answer);
+                let list = self.list_all(asker, command, answer);
                 asker.socket.while_there(asker.head.version == Version::HTTP_11, list).await
             }
             Plan::Several(_) => self.delete_all(asker.head, 0..self.partitions().count(), &answer).await,

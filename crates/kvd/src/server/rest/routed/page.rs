@@ -13,7 +13,7 @@ use super::judged;
 use super::sent::{Done, Sent, SentKey, text, unless_moved};
 use crate::server::blocking;
 use crate::server::door::Request;
-use crate::server::partitions::{Kind, Needs, Sessions, Work};
+use crate::server::partitions::{Kind, Needs, Sessions, Who, Work};
 
 /// Asks for such a part. The fields are those of a sorted list.
 #[derive(Clone, Encode, Decode)]
@@ -37,6 +37,8 @@ pub(in crate::server) struct Page {
     pub(super) has_values: bool,
     #[cbor(n(8), with = "text")]
     pub(super) reads: Reads,
+    #[n(9)]
+    pub(super) who: Option<Who>,
 }
 
 /// Such a part.
@@ -59,13 +61,10 @@ impl Work for Page {
         if self.reads.is_local() { Needs::Any } else { Needs::Leader }
     }
 
-    fn is_repeatable(&self) -> bool {
-        true
-    }
-
     async fn run(&self, sessions: &Sessions) -> Option<Done<Part>> {
         let (executor, SentKey(prefix)) = (&sessions.executor, &self.prefix);
         let reading = async {
+            self.who.iter().try_for_each(|who| who.check(sessions))?;
             let opened = judged(&sessions.shared, &Request::Walk(prefix.database(), prefix.as_bytes()))?.opened();
             executor.has(self.reads).await?;
             let (since, asked, engine) = (executor.reign(), self.clone(), opened.engine.clone());

@@ -16,7 +16,7 @@ use super::judged;
 use super::sent::{Done, SentId, SentKey, text, unless_moved};
 use crate::server::door::{Owner, Request};
 use crate::server::export::Exporter;
-use crate::server::partitions::{Kind, Needs, Sessions, Work};
+use crate::server::partitions::{Kind, Needs, Sessions, Who, Work};
 use crate::server::transactions::Name;
 use crate::server::{blocking, status};
 
@@ -33,6 +33,8 @@ pub(in crate::server) struct OpenExport {
     pub(super) is_cbor: bool,
     #[cbor(n(4), with = "text")]
     pub(super) reads: Reads,
+    #[n(5)]
+    pub(super) who: Option<Who>,
 }
 
 /// A part that has begun.
@@ -76,17 +78,14 @@ impl Work for OpenExport {
         Needs::LeaderForLong
     }
 
-    fn is_repeatable(&self) -> bool {
-        true
-    }
-
     async fn run(&self, sessions: &Sessions) -> Option<Done<Opened>> {
         unless_moved(sessions, self.open(sessions).await)
     }
 }
 
 impl OpenExport {
-    async fn open(&self, Sessions { shared, executor, .. }: &Sessions) -> Result<Opened, Problem> {
+    async fn open(&self, sessions @ Sessions { shared, executor, .. }: &Sessions) -> Result<Opened, Problem> {
+        self.who.iter().try_for_each(|who| who.check(sessions))?;
         let refuse = |error| Answer::default().refuse_whole(error);
         let inside = judged(shared, &Request::Export(&self.prefix.0))?;
         executor.has(self.reads).await?;
@@ -106,10 +105,6 @@ impl Work for Records {
     const KIND: Kind = Kind::Records;
     /// And whether they are the last.
     type Done = Done<(Vec<Record>, bool)>;
-
-    fn needs(&self) -> Needs {
-        Needs::Leader
-    }
 
     fn is_repeatable(&self) -> bool {
         false
@@ -135,14 +130,6 @@ impl Work for Records {
 impl Work for HoldExport {
     const KIND: Kind = Kind::HoldExport;
     type Done = Done<()>;
-
-    fn needs(&self) -> Needs {
-        Needs::Leader
-    }
-
-    fn is_repeatable(&self) -> bool {
-        true
-    }
 
     async fn run(&self, sessions: &Sessions) -> Option<Done<()>> {
         let held = judged(&sessions.shared, &Request::Transaction).and_then(|inside| {

@@ -140,10 +140,6 @@ impl Work for Bind {
         Needs::Any
     }
 
-    fn is_repeatable(&self) -> bool {
-        true
-    }
-
     async fn run(&self, sessions: &Sessions) -> Option<Self::Done> {
         let bound = self.bound(sessions).await;
         Some(bound.map(|bound| bound.map(|Bound { first: (_, partition), id }| (partition, SentId(id)))).map_err(Sent))
