@@ -77,7 +77,8 @@ test-browser: ## Have a page of another site try to reach the server, in Chromiu
 	bash crates/kvd/tests/clients/browser.sh $(TARGET_DIR)/debug $(TARGET_DIR)/test-browser
 
 # Each checker has a build of its own, since it brings its own locks and atomics.
-models: loom shuttle ## Check the engine's concurrency under model checkers: loom and shuttle
+models: loom shuttle ## Check the engine under loom and shuttle, and writes across partitions in a model and a long simulation
+	KVD_SEEDS=20000 $(CARGO) test --release --locked -p kvd-atomic -- --include-ignored
 
 # Buckets are locked by address, so what is explored, and how long it takes, differs from run to run: not part of the gate.
 loom: ## The engine's kernels under loom, in some minutes

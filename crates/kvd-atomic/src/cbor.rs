@@ -1,0 +1,43 @@
+//! Keys and bytes in the CBOR that nodes send each other.
+
+use kvd_types::{Database, Key};
+use minicbor::encode::{self, Write};
+use minicbor::{Decode, Decoder, Encode, Encoder, decode};
+
+/// A key with its database.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SentKey(pub Key<'static>);
+
+impl<C> Encode<C> for SentKey {
+    fn encode<W: Write>(&self, to: &mut Encoder<W>, _: &mut C) -> Result<(), encode::Error<W::Error>> {
+        to.array(2)?.u8(self.0.database().number())?.bytes(self.0.as_bytes()).map(drop)
+    }
+}
+
+impl<C> Decode<'_, C> for SentKey {
+    fn decode(from: &mut Decoder<'_>, _: &mut C) -> Result<Self, decode::Error> {
+        from.array()?;
+        let database = Database::new(from.u8()?).ok_or_else(|| decode::Error::message("there is no such database"))?;
+        let key = Key::new(from.bytes()?.to_vec()).map_err(decode::Error::message)?;
+        Ok(SentKey(key.in_database(database)))
+    }
+}
+
+/// For `#[cbor(with = "bytes")]`.
+pub mod bytes {
+    use ::bytes::Bytes;
+    use minicbor::encode::{Error, Write};
+    use minicbor::{Decoder, Encoder};
+
+    /// # Errors
+    /// The writer's.
+    pub fn encode<C, W: Write>(bytes: &Bytes, to: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
+        to.bytes(bytes).map(drop)
+    }
+
+    /// # Errors
+    /// No bytes stand there.
+    pub fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Bytes, minicbor::decode::Error> {
+        from.bytes().map(Bytes::copy_from_slice)
+    }
+}

@@ -1,0 +1,73 @@
+//! What a partition's log has of holds and decisions: records, each under a key. Both are CBOR.
+//!
+//! # Source
+//! `docs/format.md`, "Records of writes across partitions".
+
+use std::collections::BTreeMap;
+
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+
+use crate::message::Name;
+
+/// Changes of records that are committed together with a change of keys: each gets its bytes, or goes.
+pub type Marks = BTreeMap<ByteVec, Option<ByteVec>>;
+
+/// The key of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum Record {
+    /// Its age and its footprint.
+    #[n(0)]
+    Hold(#[n(0)] Name),
+    /// The change of each partition that is to be released.
+    #[n(1)]
+    Decision(#[n(0)] Name),
+}
+
+impl Record {
+    pub(crate) fn put(self, value: &impl Encode<()>) -> Marks {
+        Marks::from([(to_bytes(&self), Some(to_bytes(value)))])
+    }
+
+    pub(crate) fn erase(self) -> Marks {
+        Marks::from([(to_bytes(&self), None)])
+    }
+}
+
+fn to_bytes(value: &impl Encode<()>) -> ByteVec {
+    minicbor::to_vec(value).expect("memory takes it").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_types::Key;
+
+    use super::*;
+    use crate::cbor::SentKey;
+    use crate::{Ages, Change, Footprint, Parts, Value};
+
+    #[test]
+    fn records_have_fixed_bytes() {
+        let (name, key) = (Name { home: 1, reign: 2, number: 3 }, SentKey(Key::new(&b"k"[..]).unwrap()));
+        let value = Value { bytes: "v".into(), content_type: Some("t".to_owned()), expires_at_ms: Some(9) };
+        let changes = Parts::from([
+            (4, Change::Keys(vec![(key.clone(), Some(value)), (key.clone(), None)])),
+            (5, Change::Clear(vec![0, 15])),
+            (6, Change::DeletePrefix(key.clone())),
+        ]);
+        let text = |marks: Marks| {
+            let hex = |bytes: &ByteVec| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+            marks
+                .iter()
+                .map(|(key, value)| format!("{} {}", hex(key), hex(value.as_ref().unwrap())))
+                .collect::<String>()
+        };
+        let hold = |footprint| text(Record::Hold(name).put(&(Ages::new(7).next(), footprint)));
+        assert_eq!(hold(Footprint::of([&key.0])), "82008183010203 82820107820081811aaa326b08");
+        assert_eq!(hold(Footprint::Whole), "82008183010203 82820107820180");
+        assert_eq!(
+            text(Record::Decision(name).put(&changes)),
+            "82018183010203 a30482008182828200416b834176617409828200416bf60582018182000f068202818200416b"
+        );
+    }
+}

@@ -1,0 +1,178 @@
+//! Clients that read and write a few keys, in one partition or in several. Each writes its request's number.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kvd_types::Key;
+use tokio::time::{Instant, timeout};
+
+use super::history::{self, Outcome, Request};
+use super::world::{PARTITIONS, World, pass};
+use crate::cbor::SentKey;
+use crate::*;
+
+/// Among a crowd, most requests take a tenth of this. A circle of waits lasts until an attempt's time is over, which is longer.
+const WAIT_MAX: Duration = Duration::from_millis(900);
+
+/// What happens in a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Work {
+    /// Few clients, and everything fails.
+    WithFaults,
+    /// Many clients on the same few keys, and nothing fails.
+    Crowded,
+    /// The same on more keys, so that a partition is never at rest.
+    Spread,
+    /// Each of two keys always has a queue of slow writes, and one write needs both.
+    Queues,
+}
+
+/// Key `n` is in partition `n % PARTITIONS`.
+fn key(number: u64) -> SentKey {
+    SentKey(Key::new(vec![number as u8]).unwrap())
+}
+
+fn partition(key: u64) -> u16 {
+    key as u16 % PARTITIONS
+}
+
+fn number(value: &Value) -> usize {
+    str::from_utf8(&value.bytes).unwrap().parse().unwrap()
+}
+
+/// Returns what was wrong.
+pub(super) async fn run(work: Work, seed: u64) -> Result<(), String> {
+    let (world, requests) = (World::start(seed, work == Work::WithFaults), RefCell::new(Vec::new()));
+    let (clients, keys, seconds) = match work {
+        Work::WithFaults => (5, 6, 4),
+        Work::Crowded => (12, 6, 2),
+        Work::Spread => (24, 120, 2),
+        Work::Queues => return between_queues(&world).await,
+    };
+    let end = Instant::now() + Duration::from_secs(seconds);
+    let asking = (0..clients).map(async |client| {
+        while Instant::now() < end {
+            ask(&world, client % PARTITIONS, keys, &requests).await;
+        }
+    });
+    let electing = async {
+        while Instant::now() < end && work == Work::WithFaults {
+            pass(world.below(600)).await;
+            world.change_leader(world.below(PARTITIONS.into()) as u16);
+        }
+    };
+    tokio::join!(biased; join_all(asking), electing);
+    world.0.has_faults.set(false);
+    pass(12_000).await;
+
+    let (requests, mut writers) = (requests.into_inner(), BTreeMap::new());
+    for reign in (0..PARTITIONS).map(|partition| world.reign(partition)) {
+        let data = reign.shown.borrow().clone();
+        if !data.records.is_empty() || timeout(WAIT_MAX, reign.ledger.pass(Footprint::Whole)).await.is_err() {
+            return Err("a hold or a decision stays for ever".to_owned());
+        }
+        for (key, writes) in data.writes {
+            let numbers = writes.iter().map(|(_, value)| number(value.as_ref().unwrap()));
+            writers.insert(u64::from(key.0.as_bytes()[0]), numbers.collect());
+        }
+    }
+    let is_stalled =
+        |one: &&Request| work != Work::WithFaults && (one.outcome != Outcome::Done || one.end - one.begin > WAIT_MAX);
+    match requests.iter().find(is_stalled) {
+        Some(one) => Err(format!("a request has waited {:?}", one.end - one.begin)),
+        None => history::check(&requests, &writers),
+    }
+}
+
+async fn ask(world: &World, node: u16, keys: u64, requests: &RefCell<Vec<Request>>) {
+    let some = |most| (0..=world.below(most)).map(|_| world.below(keys)).collect::<BTreeSet<_>>();
+    // One node holds whole partitions, and seldom.
+    let (kind, one) = (world.below(20).max(u64::from(node > 0 || world.below(keys) >= 12)), world.below(keys));
+    let near = || BTreeSet::from([one, (one + u64::from(PARTITIONS) * world.below(2)) % keys]);
+    let (reads, writes) = match kind {
+        0 => (BTreeSet::new(), (0..6).collect()),
+        1..=3 => (near(), BTreeSet::new()),
+        4..=6 => (BTreeSet::new(), near()),
+        7..=10 => (some(4), BTreeSet::new()),
+        11..=14 => (BTreeSet::new(), some(4)),
+        _ => (some(2), some(3)),
+    };
+    let (id, begin) = (requests.borrow().len(), Instant::now());
+    let request = Request { begin, end: begin, outcome: Outcome::Unknown, reads: Vec::new(), writes: writes.clone() };
+    requests.borrow_mut().push(request);
+
+    let (mut parts, mut changes) = (Parts::<Want>::new(), Parts::<Vec<_>>::new());
+    for one in reads.union(&writes) {
+        let want = parts.entry(partition(*one)).or_default();
+        want.keys.insert(key(*one), reads.contains(one));
+        want.is_whole = kind == 0;
+    }
+    let value = Value { bytes: id.to_string().into(), content_type: None, expires_at_ms: None };
+    writes.iter().for_each(|one| changes.entry(partition(*one)).or_default().push((key(*one), Some(value.clone()))));
+    let changes: Parts<Change> = changes.into_iter().map(|(partition, keys)| (partition, Change::Keys(keys))).collect();
+    let home = if parts.contains_key(&node) { node } else { *parts.keys().next().unwrap() };
+    let plan = Plan { parts: parts.clone(), home, bytes_max: usize::MAX, waits: world.below(2) == 0, is_local: false };
+    let ages = &world.0.ages[usize::from(node)];
+    let asking = async {
+        match kind {
+            1..=6 => {
+                plain(world, home, &parts[&home], changes.get(&home)).await.map(|found| Parts::from([(home, found)]))
+            }
+            7..=10 => read(world, ages, plan).await,
+            _ => write(world, ages, plan, async |found| (found, changes.clone())).await.map(|(found, _)| found),
+        }
+    };
+    // A client may leave at any step.
+    let patience = Duration::from_millis(if world.fails(5) { world.below(30) } else { 60_000 });
+    let answered = timeout(patience, asking).await.unwrap_or(Err(Failure::OutcomeUnknown));
+
+    let request = &mut requests.borrow_mut()[id];
+    request.end = Instant::now();
+    request.outcome = match &answered {
+        Ok(_) => Outcome::Done,
+        Err(Failure::OutcomeUnknown) => Outcome::Unknown,
+        Err(_) => Outcome::Refused,
+    };
+    for (partition, found) in answered.unwrap_or_default() {
+        for ((key, _), version) in
+            parts[&partition].keys.iter().zip(found.versions).filter(|((_, is_read), _)| **is_read)
+        {
+            request.reads.push((key.0.as_bytes()[0].into(), version.map(|version| number(&version.0))));
+        }
+    }
+}
+
+async fn between_queues(world: &World) -> Result<(), String> {
+    let hold = async |keys: &[u64], ms| {
+        let want = |one: &u64| (partition(*one), Want { keys: [(key(*one), false)].into(), ..Want::default() });
+        let plan = Plan { parts: keys.iter().map(want).collect(), home: partition(keys[0]), ..Plan::default() };
+        write(world, &world.0.ages[0], plan, async |_| (pass(ms).await, Parts::new())).await
+    };
+    let slow = [0, 0, 1, 1].map(async |one| {
+        pass(50 * one).await;
+        while hold(&[one], 100).await.is_ok() {}
+    });
+    let both = async {
+        pass(210).await;
+        timeout(2 * WAIT_MAX, hold(&[0, 1], 0)).await
+    };
+    tokio::select! {
+        biased;
+        Ok(Ok(_)) = both => Ok(()),
+        _ = timeout(4 * WAIT_MAX, join_all(slow)) => Err("a request has waited between two queues".to_owned()),
+    }
+}
+
+/// A request of one partition, as a server carries it out.
+async fn plain(world: &World, partition: u16, want: &Want, change: Option<&Change>) -> Result<Found, Failure> {
+    world.delay().await;
+    let (Leader { ledger, store, .. }, refused) = (world.leader(partition), Failure::NoLeader(partition));
+    let _pass = ledger.pass(want.footprint()).await.ok_or(refused.clone())?;
+    let found = store.read(want, false).await.unwrap();
+    match change {
+        Some(_) => store.commit(change, Marks::new()).await.map(|_| found).map_err(|_| Failure::OutcomeUnknown),
+        None => store.confirm().await.then_some(found).ok_or(refused),
+    }
+}

@@ -1,0 +1,75 @@
+//! Whether the answers of a run are strictly serialisable. The logs tell the order of each key's writes, so the graph of
+//! dependencies is known, and it must have no cycle.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::time::Instant;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Done,
+    Refused,
+    Unknown,
+}
+
+/// Its number is its place among all, which are in the order of their begins.
+pub(super) struct Request {
+    pub(super) begin: Instant,
+    pub(super) end: Instant,
+    pub(super) outcome: Outcome,
+    /// Keys, each with the request whose value was read.
+    pub(super) reads: Vec<(u64, Option<usize>)>,
+    pub(super) writes: BTreeSet<u64>,
+}
+
+/// `writers` has for each key the requests that have written it, in order.
+pub(super) fn check(requests: &[Request], writers: &BTreeMap<u64, Vec<usize>>) -> Result<(), String> {
+    let of = |key: &u64| writers.get(key).map_or(&[][..], Vec::as_slice);
+    let mut edges: Vec<(usize, usize)> =
+        writers.values().flat_map(|all| all.windows(2).map(|two| (two[0], two[1]))).collect();
+    for (id, request) in requests.iter().enumerate() {
+        let counts: BTreeSet<_> =
+            request.writes.iter().map(|key| of(key).iter().filter(|one| **one == id).count()).collect();
+        match (counts.first(), counts.last(), request.outcome) {
+            (_, Some(2..), _) => return Err(format!("write {id} is made twice")),
+            (Some(0), Some(1), _) => return Err(format!("write {id} is made in part")),
+            (Some(0), _, Outcome::Done) => return Err(format!("write {id} is lost")),
+            (Some(1), _, Outcome::Refused) => return Err(format!("write {id} was refused, and is made")),
+            _ => {}
+        }
+        for (key, writer) in &request.reads {
+            let next = match writer {
+                Some(writer) => {
+                    1 + of(key).iter().position(|one| one == writer).ok_or("a read has seen what never was")?
+                }
+                None => 0,
+            };
+            edges.extend(writer.map(|writer| (writer, id)));
+            edges.extend(of(key).get(next).filter(|next| **next != id).map(|next| (id, *next)));
+        }
+        if request.outcome == Outcome::Done {
+            // A request that begins after one of these has ended follows by way of that one.
+            let later = || requests.iter().enumerate().skip(id + 1).filter(|(_, later)| later.begin >= request.end);
+            let first_end =
+                later().filter(|(_, later)| later.outcome == Outcome::Done).map(|(_, later)| later.end).min();
+            let next = later().take_while(|(_, later)| first_end.is_none_or(|end| later.begin <= end));
+            edges.extend(next.map(|(later, _)| (id, later)));
+        }
+    }
+    let (mut before, mut after) = (vec![0; requests.len()], vec![Vec::new(); requests.len()]);
+    for (from, to) in edges {
+        before[to] += 1;
+        after[from].push(to);
+    }
+    let mut free: Vec<usize> = (0..requests.len()).filter(|id| before[*id] == 0).collect();
+    while let Some(id) = free.pop() {
+        for next in &after[id] {
+            before[*next] -= 1;
+            free.extend((before[*next] == 0).then_some(*next));
+        }
+    }
+    before
+        .iter()
+        .position(|count| *count > 0)
+        .map_or(Ok(()), |id| Err(format!("no order fits the answers from request {id} on")))
+}

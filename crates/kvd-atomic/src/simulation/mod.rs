@@ -1,0 +1,64 @@
+//! The protocol's own code on simulated partitions, in simulated time. A seed decides all, so a failure can be repeated.
+//!
+//! | file | what it owns |
+//! |---|---|
+//! | `world` | logs that lose their end, leaders that don't know that they are deposed, and a network that is late and loses |
+//! | `clients` | what is asked |
+//! | `history` | whether the answers fit one order |
+
+mod clients;
+mod history;
+mod world;
+
+use tokio::runtime::{Builder, LocalOptions};
+
+use self::clients::Work;
+use crate::planted::{Bug, PLANTED};
+
+/// Returns what was wrong.
+fn run(work: Work, seed: u64) -> Result<(), String> {
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build_local(LocalOptions::default());
+    runtime.unwrap().block_on(clients::run(work, seed))
+}
+
+/// `KVD_SEEDS` makes a run longer.
+fn seeds(default: u64) -> std::ops::Range<u64> {
+    0..std::env::var("KVD_SEEDS").map_or(default, |seeds| seeds.parse().unwrap())
+}
+
+#[test]
+fn histories_are_strictly_serialisable_whatever_fails() {
+    seeds(150).for_each(|seed| assert_eq!(run(Work::WithFaults, seed), Ok(()), "seed {seed}"));
+}
+
+#[test]
+fn no_request_waits_long_among_a_stream_of_others() {
+    for work in [Work::Crowded, Work::Spread, Work::Queues] {
+        seeds(5).for_each(|seed| assert_eq!(run(work, seed), Ok(()), "seed {seed}"));
+    }
+}
+
+#[test]
+fn each_planted_mistake_is_found() {
+    let (wrong, waits) = ("no order", "has waited");
+    for (bug, work, symptoms) in [
+        (Bug::HoldRepeated, Work::WithFaults, &["twice"][..]),
+        (Bug::NameUsedAgain, Work::WithFaults, &[wrong, "in part"]),
+        (Bug::AnswerBeforeDecision, Work::WithFaults, &["is lost"]),
+        (Bug::DropUnderWay, Work::WithFaults, &[wrong, "in part", "is lost"]),
+        (Bug::DeposedSaysDrop, Work::WithFaults, &[wrong, "in part", "is lost"]),
+        (Bug::DeposedSaysReleased, Work::WithFaults, &["in part", "is lost"]),
+        (Bug::ForgottenEarly, Work::WithFaults, &["in part", "is lost"]),
+        (Bug::ComparedNotHeld, Work::WithFaults, &[wrong]),
+        (Bug::HomeNotHeld, Work::WithFaults, &[wrong]),
+        (Bug::CheckPassesHolds, Work::WithFaults, &[wrong]),
+        (Bug::NewAge, Work::Queues, &[waits]),
+        (Bug::QueueOvertaken, Work::Spread, &[waits]),
+        (Bug::WaiterBlocksAll, Work::Crowded, &[waits]),
+    ] {
+        PLANTED.set(Some(bug));
+        let mut flaws = (0..if work == Work::WithFaults { 1_000 } else { 10 }).filter_map(|seed| run(work, seed).err());
+        let is_found = flaws.any(|flaw| symptoms.iter().any(|symptom| flaw.contains(symptom)));
+        assert!(is_found, "{bug:?} is not found");
+    }
+}

@@ -1,0 +1,229 @@
+//! Simulated partitions, and the network between them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::future::pending;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use minicbor::bytes::ByteVec;
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
+use tokio::task::spawn_local;
+use tokio::time::timeout;
+
+use crate::cbor::SentKey;
+use crate::*;
+
+pub(super) const PARTITIONS: u16 = 3;
+
+/// A partition after some commit.
+#[derive(Clone, Default)]
+pub(super) struct Data {
+    revision: u64,
+    /// Every write of each key: its revision, and its value unless it deletes.
+    pub(super) writes: BTreeMap<SentKey, Rc<Vec<(u64, Option<Value>)>>>,
+    pub(super) records: BTreeMap<ByteVec, ByteVec>,
+}
+
+/// One leader in one reign. A deposed one goes on for a while, and commits nothing.
+pub(super) struct Reign {
+    pub(super) ledger: Arc<Ledger>,
+    /// What most members have,
+    pub(super) shown: RefCell<Data>,
+    /// and the state after each later commit.
+    pending: RefCell<VecDeque<Data>>,
+    is_deposed: Cell<bool>,
+    knows_it: Cell<bool>,
+}
+
+pub(super) struct Whole {
+    random: RefCell<SmallRng>,
+    /// Of each partition, the newest last.
+    reigns: RefCell<Vec<Vec<Rc<Reign>>>>,
+    /// Node `n` leads partition `n`.
+    pub(super) ages: Vec<Arc<Ages>>,
+    pub(super) has_faults: Cell<bool>,
+}
+
+#[derive(Clone)]
+pub(super) struct World(pub(super) Rc<Whole>);
+
+#[derive(Clone)]
+pub(super) struct Replica(World, Rc<Reign>);
+
+pub(super) async fn pass(ms: u64) {
+    let _ = timeout(Duration::from_millis(ms), pending::<()>()).await;
+}
+
+impl Data {
+    fn version(&self, key: &SentKey) -> Option<Version> {
+        let (revision, value) = self.writes.get(key)?.last()?;
+        Some(Version(value.clone()?, *revision))
+    }
+}
+
+impl World {
+    pub(super) fn start(seed: u64, has_faults: bool) -> World {
+        let ages = (0..PARTITIONS).map(|node| Arc::new(Ages::new(node.into()))).collect();
+        let (random, reigns) =
+            (RefCell::new(SmallRng::seed_from_u64(seed)), vec![Vec::new(); PARTITIONS.into()].into());
+        let world = World(Rc::new(Whole { random, reigns, ages, has_faults: Cell::new(has_faults) }));
+        (0..PARTITIONS).for_each(|partition| world.elect(partition, Data::default()));
+        world
+    }
+
+    pub(super) fn below(&self, end: u64) -> u64 {
+        self.0.random.borrow_mut().random_range(0..end)
+    }
+
+    /// Whether a fault happens that has this chance in 100.
+    pub(super) fn fails(&self, percent: u64) -> bool {
+        self.0.has_faults.get() && self.below(100) < percent
+    }
+
+    pub(super) async fn delay(&self) {
+        pass(1 + self.below(if self.fails(6) { 400 } else { 3 })).await;
+    }
+
+    pub(super) fn reign(&self, partition: u16) -> Rc<Reign> {
+        Rc::clone(self.0.reigns.borrow()[usize::from(partition)].last().unwrap())
+    }
+
+    /// The leader that a message reaches.
+    pub(super) fn leader(&self, partition: u16) -> Leader<Replica, World> {
+        let reigns = &self.0.reigns.borrow()[usize::from(partition)];
+        let deposed = reigns.iter().find(|reign| !reign.knows_it.get()).filter(|_| self.fails(30));
+        self.leader_in(deposed.or(reigns.last()).unwrap())
+    }
+
+    fn leader_in(&self, reign: &Rc<Reign>) -> Leader<Replica, World> {
+        Leader {
+            ledger: Arc::clone(&reign.ledger),
+            store: Replica(self.clone(), Rc::clone(reign)),
+            network: self.clone(),
+        }
+    }
+
+    fn elect(&self, partition: u16, data: Data) {
+        let reigns = &mut self.0.reigns.borrow_mut()[usize::from(partition)];
+        let ledger =
+            Ledger::new(partition, reigns.len() as u64, &self.0.ages[usize::from(partition)], &data.records).unwrap();
+        let (pending, is_deposed, knows_it) = Default::default();
+        let reign = Rc::new(Reign { ledger, shown: data.into(), pending, is_deposed, knows_it });
+        let leader = self.leader_in(&reign);
+        reigns.push(reign);
+        spawn_local(async move {
+            while !leader.store.1.knows_it.get() {
+                leader.tend();
+                pass(TEND_PERIOD.as_millis() as u64).await;
+            }
+            leader.ledger.end();
+        });
+    }
+
+    /// The next leader has some of the commits that were under way.
+    pub(super) fn change_leader(&self, partition: u16) {
+        let old = self.reign(partition);
+        let kept = old.pending.borrow().get(self.below(3) as usize).cloned();
+        old.is_deposed.set(true);
+        self.elect(partition, kept.unwrap_or_else(|| old.shown.borrow().clone()));
+        let lag = self.below(1_000);
+        spawn_local(async move {
+            pass(lag).await;
+            old.knows_it.set(true);
+        });
+    }
+
+    /// Goes on when the sender has gone.
+    async fn deliver(self, partition: u16, message: Message) -> Option<Answer> {
+        self.delay().await;
+        self.leader(partition).answer(message).await
+    }
+}
+
+impl Network for World {
+    async fn call(&self, partition: u16, message: Message) -> Result<Answer, Unanswered> {
+        for _ in 0..8 {
+            if message.is_repeatable() && self.fails(10) {
+                let (world, message) = (self.clone(), message.clone());
+                spawn_local(async move {
+                    pass(world.below(300)).await;
+                    world.deliver(partition, message).await
+                });
+            }
+            if self.fails(2) {
+                return Err(Unanswered::Unknown);
+            }
+            let answer = spawn_local(self.clone().deliver(partition, message.clone())).await.unwrap();
+            self.delay().await;
+            match answer {
+                Some(_) if self.fails(4) => return Err(Unanswered::Unknown),
+                Some(answer) => return Ok(answer),
+                None => {}
+            }
+        }
+        Err(Unanswered::NotDone)
+    }
+}
+
+impl Replica {
+    fn newest(&self) -> Data {
+        self.1.pending.borrow().back().unwrap_or(&self.1.shown.borrow()).clone()
+    }
+
+    /// Whether most members come to have this commit.
+    async fn reaches(&self, revision: u64) -> bool {
+        self.0.delay().await;
+        while !self.1.is_deposed.get() && self.1.shown.borrow().revision < revision {
+            self.1.shown.replace(self.1.pending.borrow_mut().pop_front().unwrap());
+        }
+        self.1.shown.borrow().revision >= revision
+    }
+}
+
+impl Store for Replica {
+    async fn read(&self, want: &Want, is_held: bool) -> Result<Found, Refusal> {
+        let data = if is_held { self.newest() } else { self.1.shown.borrow().clone() };
+        let versions = want.keys.keys().map(|key| data.version(key)).collect();
+        let room = if self.0.fails(3) { want.room } else { u64::MAX };
+        Ok(Found { versions, revision: data.revision, room, ..Found::default() })
+    }
+
+    async fn unchanged_at(&self, seen: &Seen) -> Option<u64> {
+        let data = self.1.shown.borrow();
+        let mut writes = seen.keys.keys().filter_map(|key| data.writes.get(key)?.last());
+        (data.revision >= seen.revision && writes.all(|(revision, _)| *revision <= seen.revision))
+            .then_some(data.revision)
+    }
+
+    async fn commit(&self, change: Option<&Change>, marks: Marks) -> Result<Applied, NotCommitted> {
+        if self.1.knows_it.get() {
+            return Err(NotCommitted::Deposed);
+        }
+        if self.0.fails(2) {
+            return Err(NotCommitted::Refused(Refusal { problem: "".into(), text: "the disk is full".to_owned() }));
+        }
+        let mut data = self.newest();
+        data.revision += 1;
+        if let Some(Change::Keys(keys)) = change {
+            for (key, value) in keys {
+                Rc::make_mut(data.writes.entry(key.clone()).or_default()).push((data.revision, value.clone()));
+            }
+        }
+        for (key, value) in marks {
+            match value {
+                Some(value) => data.records.insert(key, value),
+                None => data.records.remove(&key),
+            };
+        }
+        let revision = data.revision;
+        self.1.pending.borrow_mut().push_back(data);
+        if self.reaches(revision).await { Ok(Applied { revision, deleted: 0 }) } else { Err(NotCommitted::Unknown) }
+    }
+
+    async fn confirm(&self) -> bool {
+        self.reaches(self.newest().revision).await && !self.1.is_deposed.get()
+    }
+}

@@ -1,0 +1,54 @@
+//! Finds circles among numbered states. It does not know what a state or a step means.
+
+/// For each state, the states that one step leads to.
+pub(crate) type Successors = [Vec<usize>];
+
+/// Takes away states that no step leads to, after Kahn: only a circle can keep states back.
+pub(crate) fn has_circle(successors: &Successors) -> bool {
+    let mut incoming = vec![0_usize; successors.len()];
+    successors.iter().flatten().for_each(|to| incoming[*to] += 1);
+    let mut free: Vec<usize> = (0..successors.len()).filter(|at| incoming[*at] == 0).collect();
+    while let Some(at) = free.pop() {
+        for &to in &successors[at] {
+            incoming[to] -= 1;
+            if incoming[to] == 0 {
+                free.push(to);
+            }
+        }
+    }
+    incoming.iter().any(|count| *count > 0)
+}
+
+pub(crate) fn reversed(successors: &Successors) -> Vec<Vec<usize>> {
+    let mut predecessors = vec![vec![]; successors.len()];
+    for (from, targets) in successors.iter().enumerate() {
+        targets.iter().for_each(|to| predecessors[*to].push(from));
+    }
+    predecessors
+}
+
+/// The strongly connected parts of two or more states, among the states that are `is_in`, after Kosaraju.
+pub(crate) fn connected_parts(successors: &Successors, predecessors: &Successors, is_in: &[bool]) -> Vec<Vec<usize>> {
+    let (mut is_new, mut order) = (is_in.to_vec(), vec![]);
+    for root in 0..successors.len() {
+        let mut stack = Vec::from_iter(std::mem::take(&mut is_new[root]).then_some((root, 0)));
+        while let Some((at, taken)) = stack.pop() {
+            let Some(&to) = successors[at].get(taken) else {
+                order.push(at);
+                continue;
+            };
+            stack.push((at, taken + 1));
+            stack.extend(std::mem::take(&mut is_new[to]).then_some((to, 0)));
+        }
+    }
+    let (mut is_new, mut parts) = (is_in.to_vec(), vec![]);
+    for root in order.into_iter().rev() {
+        let (mut stack, mut part) = (Vec::from_iter(std::mem::take(&mut is_new[root]).then_some(root)), vec![]);
+        while let Some(at) = stack.pop() {
+            part.push(at);
+            stack.extend(predecessors[at].iter().filter(|from| std::mem::take(&mut is_new[**from])));
+        }
+        parts.extend((part.len() > 1).then_some(part));
+    }
+    parts
+}

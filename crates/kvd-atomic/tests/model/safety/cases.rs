@@ -1,0 +1,109 @@
+//! The cases that the tests search: small ones, large ones, and one for each planted mistake.
+
+use super::case::Fault::{Death, Deposed, Leader, Lease, Loss, Refusal, Twice};
+use super::case::{Bug, Case, Fault};
+use super::operation::Operation::{self, Add, Clear, Export, Get, ReadByHolds, ReadTwice, Rotate, Sum, Transfer};
+use crate::violation::Flaw;
+
+const FORTH: Operation = Transfer(0, 1);
+const BACK: Operation = Transfer(1, 0);
+const ALL_FAULTS: [Fault; 9] = [Leader, Leader, Deposed, Loss, Loss, Twice, Lease, Death, Refusal];
+
+fn case(name: &'static str, operations: &[Operation], faults: &[Fault]) -> Case {
+    let faults_max = faults.len() as u8;
+    Case {
+        name,
+        operations: operations.to_vec(),
+        faults: faults.to_vec(),
+        faults_max,
+        attempts: 2,
+        bug: Bug::None,
+        meets_two_holds: false,
+    }
+}
+
+fn any_faults(faults_max: u8, name: &'static str, operations: &[Operation]) -> Case {
+    Case { faults_max, ..case(name, operations, &ALL_FAULTS) }
+}
+
+fn one_attempt(case: Case) -> Case {
+    Case { attempts: 1, ..case }
+}
+
+fn mistake(bug: Bug, name: &'static str, operations: &[Operation], faults: &[Fault], flaw: Flaw) -> (Case, Flaw) {
+    (Case { bug, ..case(name, operations, faults) }, flaw)
+}
+
+pub(crate) fn small() -> Vec<Case> {
+    vec![
+        any_faults(1, "two transfers, money for one, any fault", &[FORTH, FORTH]),
+        any_faults(1, "write skew: each reads what the other sets, any fault", &[Sum(0, 1), Sum(1, 0)]),
+        any_faults(1, "three partitions, an add, any fault", &[Rotate, Add(2)]),
+        any_faults(2, "read twice, two adds, any two faults", &[ReadTwice(0, 1), Add(0), Add(1)]),
+        one_attempt(case(
+            "read by holds, a transfer; a leader, deposed twice",
+            &[ReadByHolds(0, 1), BACK],
+            &[Leader, Deposed, Deposed],
+        )),
+    ]
+}
+
+pub(crate) fn large() -> Vec<Case> {
+    vec![
+        any_faults(2, "crossed transfers, any two faults", &[FORTH, BACK]),
+        one_attempt(case(
+            "crossed transfers, one attempt; a leader, deposed, lost, twice",
+            &[FORTH, BACK],
+            &[Leader, Deposed, Loss, Twice],
+        )),
+        any_faults(3, "a transfer, an add, any three faults", &[FORTH, Add(1)]),
+        case("a transfer, an add; a leader, deposed, lost, twice", &[FORTH, Add(1)], &[Leader, Deposed, Loss, Twice]),
+        any_faults(2, "a transfer, two gets, any two faults", &[FORTH, Get(0), Get(1)]),
+        Case {
+            meets_two_holds: true,
+            ..case("a dropped hold is found beside a newer one", &[FORTH, BACK], &[Leader, Leader])
+        },
+        one_attempt(any_faults(3, "three partitions, an add, one attempt, any three faults", &[Rotate, Add(2)])),
+        one_attempt(any_faults(
+            1,
+            "a circle: x y, y z, z x; one attempt, any fault",
+            &[FORTH, Transfer(1, 2), Transfer(2, 0)],
+        )),
+        any_faults(2, "read twice, a transfer, any two faults", &[FORTH, ReadTwice(0, 1)]),
+        any_faults(2, "clear, an add, any two faults", &[Clear, Add(0)]),
+        one_attempt(any_faults(2, "clear, a transfer, one attempt, any two faults", &[Clear, BACK])),
+        one_attempt(any_faults(2, "export, a transfer, one attempt, any two faults", &[BACK, Export])),
+    ]
+}
+
+/// Each case comes with the flaw that its mistake must cause.
+pub(crate) fn planted() -> Vec<(Case, Flaw)> {
+    vec![
+        mistake(Bug::HoldRepeated, "HoldRepeated", &[FORTH, Add(1)], &[Twice, Loss], Flaw::NotAtomic),
+        mistake(Bug::NameUsedAgain, "NameUsedAgain", &[FORTH], &[Lease], Flaw::NotAtomic),
+        mistake(Bug::AnswerBeforeDecision, "AnswerBeforeDecision", &[FORTH], &[Leader], Flaw::NotSerialisable),
+        mistake(Bug::DropUnderWay, "DropUnderWay", &[FORTH], &[], Flaw::NotAtomic),
+        mistake(Bug::DeposedSaysDrop, "DeposedSaysDrop", &[FORTH], &[Leader, Deposed], Flaw::NotAtomic),
+        mistake(Bug::DeposedSaysReleased, "DeposedSaysReleased", &[FORTH], &[Leader, Deposed], Flaw::NotAtomic),
+        mistake(Bug::ForgottenEarly, "ForgottenEarly", &[Rotate], &[], Flaw::NotAtomic),
+        mistake(Bug::ComparedNotHeld, "ComparedNotHeld", &[Sum(0, 1), Sum(1, 0)], &[], Flaw::NotSerialisable),
+        mistake(Bug::HomeNotHeld, "HomeNotHeld", &[FORTH, Add(0)], &[], Flaw::NotSerialisable),
+        mistake(Bug::CheckPassesHolds, "CheckPassesHolds", &[FORTH, ReadTwice(0, 1)], &[], Flaw::NotSerialisable),
+        mistake(Bug::DecideRepeated, "DecideRepeated", &[FORTH], &[Twice], Flaw::NotAtomic),
+        mistake(
+            Bug::DecideUnconfirmed,
+            "DecideUnconfirmed",
+            &[ReadByHolds(0, 1), Add(0)],
+            &[Leader, Deposed, Deposed],
+            Flaw::NotSerialisable,
+        ),
+        mistake(
+            Bug::CheckUnconfirmed,
+            "CheckUnconfirmed",
+            &[ReadTwice(0, 1), Add(0)],
+            &[Leader, Deposed, Deposed],
+            Flaw::NotSerialisable,
+        ),
+        mistake(Bug::NobodyAsks, "NobodyAsks", &[FORTH], &[Death], Flaw::Leftover),
+    ]
+}

@@ -1,0 +1,130 @@
+//! The steps of a coordinator: it takes a client's request, calls leaders and hears their answers.
+//! It does not know how a leader comes to an answer.
+
+use super::case::Case;
+use super::message::{Answer, Caller, Message};
+use super::operation::Operation;
+use super::state::{CLIENTS_MAX, Coordinator, Phase, State};
+use crate::PARTITIONS;
+
+impl State {
+    /// A plain request needs no coordinator, and takes this one step.
+    pub(super) fn start(&mut self, case: &Case, client: usize) {
+        self.after[client] = (0..CLIENTS_MAX)
+            .filter(|other| self.coordinators[*other].phase == Phase::Done)
+            .map(|other| 1 << other)
+            .sum();
+        let (operation, caller) = (case.operations[client], Caller(client as u8, 0));
+        match operation {
+            Operation::Add(partition) | Operation::Get(partition) => {
+                let mut read = [0; PARTITIONS];
+                read[partition] = self.partitions[partition].value;
+                self.coordinators[client] = Coordinator { phase: Phase::Done, read, ..Coordinator::default() };
+                if let Some(value) = operation.run(read)[partition] {
+                    self.meant[client][partition] += 1;
+                    self.write(client as u8, partition, value);
+                }
+            }
+            Operation::ReadTwice(..) => {
+                self.call_all(client, Phase::Looking, operation.partitions(), |_| Message::Look(caller))
+            }
+            _ => self.call_all(client, Phase::Beginning, operation.partitions().take(1), |_| Message::Begin(caller)),
+        }
+    }
+
+    fn call_all(
+        &mut self,
+        client: usize,
+        phase: Phase,
+        partitions: impl Iterator<Item = usize>,
+        message: impl Fn(usize) -> Message,
+    ) {
+        self.coordinators[client].phase = phase;
+        for partition in partitions {
+            self.coordinators[client].missing |= 1 << partition;
+            self.send(partition, message(partition));
+        }
+    }
+
+    pub(super) fn end(&mut self, client: usize, phase: Phase) {
+        let read = if phase == Phase::Done { self.coordinators[client].read } else { [0; PARTITIONS] };
+        self.coordinators[client] = Coordinator { phase, read, ..Coordinator::default() };
+    }
+
+    /// The coordinator drops all holds, and begins again in the partition that has stopped it.
+    fn begin_again(&mut self, case: &Case, client: usize, home: usize) {
+        let Coordinator { name, attempt, .. } = self.coordinators[client];
+        if let Some(name) = name {
+            case.operations[client].partitions().for_each(|partition| self.send(partition, Message::Drop(name)));
+        }
+        if attempt + 1 == case.attempts {
+            return self.end(client, Phase::Busy);
+        }
+        self.coordinators[client] = Coordinator { attempt: attempt + 1, ..Coordinator::default() };
+        self.call_all(client, Phase::Beginning, [home].into_iter(), |_| {
+            Message::Begin(Caller(client as u8, attempt + 1))
+        });
+    }
+
+    /// Whether a coordinator still waits for the answer of `partition` to this message.
+    pub(super) fn is_awaited(&self, partition: usize, message: Message) -> bool {
+        let Some(Caller(client, attempt)) = message.caller() else { return false };
+        let phase = match message {
+            Message::Begin(_) => Phase::Beginning,
+            Message::Hold(..) => Phase::Holding,
+            Message::Decide(..) => Phase::Deciding,
+            Message::Look(_) => Phase::Looking,
+            _ => Phase::Checking,
+        };
+        let own = &self.coordinators[client as usize];
+        own.phase == phase && own.attempt == attempt && own.missing & 1 << partition != 0
+    }
+
+    /// The sender of a message hears the answer of partition `partition`.
+    pub(super) fn hear(&mut self, case: &Case, partition: usize, message: Message, answer: Answer) {
+        if let (Message::Release(name, _), Answer::Released) = (message, answer) {
+            return self.released(case, name, partition);
+        }
+        let Some(caller) = message.caller().filter(|_| self.is_awaited(partition, message)) else { return };
+        let (client, operation) = (caller.0 as usize, case.operations[caller.0 as usize]);
+        let own = &mut self.coordinators[client];
+        own.missing &= !(1 << partition);
+        match answer {
+            Answer::Begun(name, value) => {
+                (own.name, own.read[partition]) = (Some(name), value);
+                let holders = operation.partitions().filter(|other| *other != partition || operation.is_whole());
+                self.call_all(client, Phase::Holding, holders, |_| Message::Hold(caller, name));
+            }
+            Answer::Found(value) => {
+                own.read[partition] = value;
+                if own.missing == 0 {
+                    let (name, changes) = (own.name.expect("home has answered"), operation.run(own.read));
+                    self.call_all(client, Phase::Deciding, [name.home as usize].into_iter(), |_| {
+                        Message::Decide(caller, name, changes)
+                    });
+                }
+            }
+            Answer::Decided => {
+                let (name, changes) = (own.name.expect("home has answered"), operation.run(own.read));
+                operation
+                    .partitions()
+                    .filter(|other| *other != partition && changes[*other].is_none())
+                    .for_each(|other| self.send(other, Message::Drop(name)));
+                self.end(client, Phase::Done);
+            }
+            Answer::Looked(value, version) => {
+                (own.read[partition], own.versions[partition]) = (value, version);
+                if own.missing == 0 {
+                    let versions = std::mem::take(&mut own.versions);
+                    self.call_all(client, Phase::Checking, operation.partitions(), |other| {
+                        Message::Check(caller, versions[other])
+                    });
+                }
+            }
+            Answer::Unchanged if own.missing == 0 => self.end(client, Phase::Done),
+            Answer::Unchanged => {}
+            Answer::Unknown if own.phase == Phase::Deciding => self.end(client, Phase::Unknown),
+            _ => self.begin_again(case, client, partition),
+        }
+    }
+}

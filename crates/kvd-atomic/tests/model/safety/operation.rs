@@ -1,0 +1,69 @@
+//! What clients ask for, and what one store without partitions would do with it. It knows nothing of the protocol.
+
+use crate::PARTITIONS;
+
+/// The value of each partition's one key.
+pub(super) type Values = [u8; PARTITIONS];
+/// The new value of each key that changes.
+pub(super) type Changes = [Option<u8>; PARTITIONS];
+
+/// Enough for one transfer, and not for two.
+pub(super) const AT_FIRST: Values = [4; PARTITIONS];
+
+/// What a client asks for. The answer has the values of all its keys. The first partition is the first home.
+#[derive(Clone, Copy)]
+pub(super) enum Operation {
+    /// Moves 3 from the first key to the second. Changes nothing if the first has less.
+    Transfer(usize, usize),
+    /// The first key becomes the sum of both. The second is only read.
+    Sum(usize, usize),
+    /// Each of three keys gets the value of the next, and 1 more.
+    Rotate,
+    /// Empties the whole of partitions 0 and 1.
+    Clear,
+    /// Reads the whole of partitions 0 and 1.
+    Export,
+    /// Reads two keys under holds.
+    ReadByHolds(usize, usize),
+    /// Reads two keys, then checks their versions. After one failure it reads by holds.
+    ReadTwice(usize, usize),
+    /// A plain write.
+    Add(usize),
+    /// A plain read.
+    Get(usize),
+}
+
+impl Operation {
+    pub(super) fn partitions(self) -> impl Iterator<Item = usize> {
+        let (all, count) = match self {
+            Operation::Transfer(first, second)
+            | Operation::Sum(first, second)
+            | Operation::ReadByHolds(first, second)
+            | Operation::ReadTwice(first, second) => ([first, second, 0], 2),
+            Operation::Rotate => ([0, 1, 2], 3),
+            Operation::Clear | Operation::Export => ([0, 1, 0], 2),
+            Operation::Add(first) | Operation::Get(first) => ([first, 0, 0], 1),
+        };
+        all.into_iter().take(count)
+    }
+
+    /// Home treats its own part of such an operation as any other partition does: by a hold and a release.
+    pub(super) fn is_whole(self) -> bool {
+        matches!(self, Operation::Clear | Operation::Export)
+    }
+
+    pub(super) fn run(self, read: Values) -> Changes {
+        let mut changes = [None; PARTITIONS];
+        match self {
+            Operation::Transfer(first, second) if read[first] >= 3 => {
+                (changes[first], changes[second]) = (Some(read[first] - 3), Some(read[second] + 3))
+            }
+            Operation::Sum(first, second) => changes[first] = Some(read[first] + read[second]),
+            Operation::Rotate => changes = [1, 2, 0].map(|next| Some(read[next] + 1)),
+            Operation::Clear => changes = [Some(0), Some(0), None],
+            Operation::Add(first) => changes[first] = Some(read[first] + 10),
+            _ => {}
+        }
+        changes
+    }
+}

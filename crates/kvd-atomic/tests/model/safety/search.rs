@@ -1,0 +1,71 @@
+//! Visits every state of a case, breadth first, so that the trace of a violation is a shortest one.
+//! It knows neither the protocol nor the promises.
+
+use std::collections::{HashMap, VecDeque};
+
+use super::case::Case;
+use super::fingerprint::fingerprint;
+use super::state::State;
+use super::steps::next;
+use super::verdict::judge;
+use crate::graph::has_circle;
+use crate::violation::{Flaw, Violation};
+
+/// The steps to state `at`, and its values and answers. `origins` has for each state the one before, and which step led on.
+fn retrace(case: &Case, origins: &[(usize, usize)], mut at: usize) -> String {
+    let mut choices = vec![];
+    while at != 0 {
+        let (before, choice) = origins[at];
+        choices.push(choice);
+        at = before;
+    }
+    let (mut state, mut trace) = (State::at_first(case), String::new());
+    for choice in choices.into_iter().rev() {
+        let taken = next(case, &state).swap_remove(choice);
+        let loss = if taken.loses_answer { ", and the network loses the answer" } else { "" };
+        trace += &format!("{}{loss}\n", taken.step);
+        state = taken.state;
+    }
+    let answers: Vec<_> = state.coordinators[..case.operations.len()].iter().map(|own| (own.phase, own.read)).collect();
+    format!("{trace}values {:?}, answers {answers:?}", state.partitions.map(|one| one.value))
+}
+
+pub(crate) fn explore(case: &Case) -> Result<(), Violation> {
+    let first = State::at_first(case);
+    let mut numbers = HashMap::from([(fingerprint(&first), 0)]);
+    let (mut queue, mut origins, mut owed) = (VecDeque::from([first]), vec![(0, 0)], vec![]);
+    let mut has_met_two_holds = false;
+    while let Some(state) = queue.pop_front() {
+        // States leave the queue in the order of their numbers.
+        let from = owed.len();
+        has_met_two_holds |= state.partitions.iter().any(|one| one.ledger.locks.len() > 1);
+        let mut targets = vec![];
+        for (choice, step) in next(case, &state).into_iter().enumerate() {
+            let to = *numbers.entry(fingerprint(&step.state)).or_insert_with(|| {
+                origins.push((from, choice));
+                queue.push_back(step.state);
+                origins.len() - 1
+            });
+            if step.is_owed {
+                targets.push(to);
+            }
+        }
+        if targets.is_empty()
+            && let Some(flaw) = judge(case, &state)
+        {
+            return Err(Violation { flaw, evidence: retrace(case, &origins, from) });
+        }
+        owed.push(targets);
+    }
+    // A fault is spent for good, so only owed steps can form a circle.
+    if has_circle(&owed) {
+        return Err(Violation { flaw: Flaw::Endless, evidence: "owed steps form a circle".into() });
+    }
+    if case.meets_two_holds && !has_met_two_holds {
+        return Err(Violation {
+            flaw: Flaw::CaseMissesItsPoint,
+            evidence: "no leader finds two holds on one key".into(),
+        });
+    }
+    Ok(())
+}

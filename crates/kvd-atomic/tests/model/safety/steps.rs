@@ -1,0 +1,185 @@
+//! Lists every step that can follow a state, faults included. It does not judge where the steps lead.
+
+use super::case::{Bug, Case, Fault};
+use super::message::{Answer, Message};
+use super::operation::Operation;
+use super::sorted::take;
+use super::state::{Phase, State};
+use super::trace::Step;
+
+pub(super) struct Next {
+    /// For the trace.
+    pub(super) step: Step,
+    /// The step needs no fault, so a run cannot end before it.
+    pub(super) is_owed: bool,
+    /// The network loses the answer that the step gives.
+    pub(super) loses_answer: bool,
+    /// Where the step leads.
+    pub(super) state: State,
+}
+
+/// Collects the steps that can follow one state.
+struct Steps<'from> {
+    /// The operations and the planted mistake.
+    case: &'from Case,
+    /// Each step changes a copy of this.
+    from: &'from State,
+    /// The steps so far. A trace relies on their order being always the same.
+    all: Vec<Next>,
+}
+
+impl Steps<'_> {
+    fn owed(&mut self, step: Step, change: impl FnOnce(&mut State)) {
+        let mut state = self.from.clone();
+        change(&mut state);
+        self.add(step, true, state);
+    }
+
+    fn fault(&mut self, fault: Fault, step: Step, change: impl FnOnce(&mut State)) {
+        if self.from.may(fault) {
+            let mut state = self.from.clone();
+            state.spend(fault);
+            change(&mut state);
+            self.add(step, false, state);
+        }
+    }
+
+    /// The answer of a step arrives, or is lost.
+    fn add(&mut self, step: Step, is_owed: bool, mut state: State) {
+        if let Some((partition, message, answer)) = state.answers.pop() {
+            if state.may(Fault::Loss) {
+                let mut state = state.clone();
+                state.spend(Fault::Loss);
+                state.hear(self.case, partition as usize, message, Answer::Unknown);
+                state.tidy();
+                self.all.push(Next { step, is_owed: false, loses_answer: true, state });
+            }
+            state.hear(self.case, partition as usize, message, answer);
+        }
+        state.tidy();
+        self.all.push(Next { step, is_owed, loses_answer: false, state });
+    }
+
+    fn of_clients(&mut self) {
+        let (case, now) = (self.case, self.from);
+        for (client, operation) in case.operations.iter().enumerate() {
+            let must_wait = match *operation {
+                Operation::Add(partition) | Operation::Get(partition) => !now.partitions[partition].ledger.is_free(),
+                _ => false,
+            };
+            match now.coordinators[client].phase {
+                Phase::Unasked if !must_wait => self.owed(Step::ClientAsks(client), |state| state.start(case, client)),
+                Phase::Beginning | Phase::Holding | Phase::Deciding => {
+                    self.fault(Fault::Death, Step::CoordinatorDies(client), |state| state.end(client, Phase::Unknown));
+                    // What the coordinator has not sent yet dies with it.
+                    for (at, (_, message)) in
+                        now.network.iter().enumerate().filter(|(_, (to, sent))| now.is_awaited(*to as usize, *sent))
+                    {
+                        if message.caller().is_some_and(|caller| caller.0 as usize == client) {
+                            self.fault(Fault::Death, Step::CoordinatorDies(client), |state| {
+                                state.network.remove(at);
+                                state.end(client, Phase::Unknown);
+                            });
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn of_network(&mut self) {
+        let (case, now) = (self.case, self.from);
+        for (at, &(to, message)) in now.network.iter().enumerate() {
+            let partition = to as usize;
+            let mut taken = now.clone();
+            if taken.receive(case, partition, message) {
+                if now.may(Fault::Twice) && message.is_repeatable(case) {
+                    let mut copy = taken.clone();
+                    copy.spend(Fault::Twice);
+                    self.add(Step::LeaderTakesCopy(partition, message), false, copy);
+                }
+                taken.network.remove(at);
+                self.add(Step::LeaderTakes(partition, message), true, taken);
+            }
+            self.fault(Fault::Loss, Step::NetworkLoses(partition, message), |state| {
+                state.network.remove(at);
+                state.hear(case, partition, message, Answer::Unknown);
+            });
+            if now.is_awaited(partition, message) {
+                self.fault(Fault::Loss, Step::CoordinatorStopsWaiting(partition, message), |state| {
+                    state.hear(case, partition, message, Answer::Unknown)
+                });
+            }
+            for which in (0..now.deposed.len()).filter(|which| now.deposed[*which].0 == to) {
+                self.fault(Fault::Deposed, Step::DeposedTakes(partition, message), |state| {
+                    state.network.remove(at);
+                    state.receive_deposed(case, which, message);
+                });
+            }
+        }
+    }
+
+    fn of_leader(&mut self, partition: usize) {
+        let (case, now) = (self.case, self.from);
+        let ledger = &now.partitions[partition].ledger;
+        for &commit in &ledger.commits {
+            self.owed(Step::StoreCommits(partition, commit), |state| state.commit(case, partition, commit));
+            self.fault(Fault::Refusal, Step::StoreRefuses(partition, commit), |state| state.refuse(partition, commit));
+        }
+        for record in &ledger.erased {
+            self.owed(Step::LeaderErases(partition, *record), |state| {
+                take(&mut state.partitions[partition].ledger.erased, record);
+                take(&mut state.partitions[partition].records, record);
+            });
+        }
+        for &name in &ledger.attempts {
+            let end = |state: &mut State| state.partitions[partition].ledger.drop_attempt(name);
+            let is_renewed = now.coordinators[name.operation as usize].name == Some(name);
+            if is_renewed {
+                self.fault(Fault::Lease, Step::LeaseEnds(name), end)
+            } else {
+                self.owed(Step::LeaseEnds(name), end)
+            }
+        }
+        for (to, release) in ledger.releases() {
+            if !now.network.contains(&(to as u8, release)) && !now.partitions[to].ledger.commits.contains(&release) {
+                self.owed(Step::LeaderSends(to, release), |state| state.send(to, release));
+            }
+        }
+        // Each logged hold asks its home.
+        for name in ledger.locks.iter().filter(|lock| lock.is_logged).map(|lock| lock.name) {
+            let drop = Message::Drop(name);
+            if now.network.contains(&(partition as u8, drop)) || case.bug == Bug::NobodyAsks {
+                continue;
+            }
+            if !now.partitions[name.home as usize].ledger.needs(name, partition, case) {
+                self.owed(Step::HomeSaysDrop(partition, name), |state| state.send(partition, drop));
+            }
+            let mut deposed_homes = now.deposed.iter().filter(|(of, _)| *of == name.home);
+            if case.bug == Bug::DeposedSaysDrop
+                && deposed_homes.any(|(_, old)| !old.ledger.needs(name, partition, case))
+            {
+                self.fault(Fault::Deposed, Step::DeposedSends(partition, drop), |state| state.send(partition, drop));
+            }
+        }
+        for surviving in 0..1 << ledger.commits.len() {
+            self.fault(Fault::Leader, Step::LeaderChanges { partition, surviving }, |state| {
+                state.change_leader(case, partition, surviving)
+            });
+        }
+    }
+}
+
+pub(super) fn next(case: &Case, from: &State) -> Vec<Next> {
+    let mut steps = Steps { case, from, all: Vec::with_capacity(16) };
+    steps.of_clients();
+    steps.of_network();
+    let used =
+        case.operations.iter().flat_map(|operation| operation.partitions()).max().expect("a case has operations");
+    (0..=used).for_each(|partition| steps.of_leader(partition));
+    for (to, release) in from.deposed.iter().flat_map(|(_, old)| old.ledger.releases()) {
+        steps.fault(Fault::Deposed, Step::DeposedSends(to, release), |state| state.send(to, release));
+    }
+    steps.all
+}

@@ -1,0 +1,54 @@
+//! Judges the end of a run: nothing is left over, every write is atomic, and the answers are strictly serialisable.
+//! It does not know the steps that led there.
+
+use super::case::Case;
+use super::operation::{AT_FIRST, Values};
+use super::state::{Coordinator, Phase, State};
+use crate::PARTITIONS;
+use crate::violation::Flaw;
+
+/// Is there an order of the operations not yet `placed`, true to real time, that explains each answer and the last values?
+fn has_order(case: &Case, end: &State, placed: u8, values: Values) -> bool {
+    let mut left = (0..case.operations.len()).filter(|client| placed & 1 << client == 0).peekable();
+    if left.peek().is_none() {
+        return (0..PARTITIONS).all(|partition| values[partition] == end.partitions[partition].value);
+    }
+    left.filter(|client| end.after[*client] & !placed == 0).any(|client| {
+        let (operation, Coordinator { phase, read, .. }) = (case.operations[client], end.coordinators[client]);
+        let changes = operation.run(values);
+        let happens = || {
+            has_order(
+                case,
+                end,
+                placed | 1 << client,
+                std::array::from_fn(|partition| changes[partition].unwrap_or(values[partition])),
+            )
+        };
+        let does_not = || has_order(case, end, placed | 1 << client, values);
+        match phase {
+            Phase::Done => operation.partitions().all(|partition| read[partition] == values[partition]) && happens(),
+            Phase::Unknown => happens() || does_not(),
+            _ => does_not(),
+        }
+    })
+}
+
+/// What is wrong with a state in which no step is owed.
+pub(super) fn judge(case: &Case, end: &State) -> Option<Flaw> {
+    let has_ended = |own: &Coordinator| matches!(own.phase, Phase::Done | Phase::Busy | Phase::Unknown);
+    if end
+        .partitions
+        .iter()
+        .any(|one| !one.records.is_empty() || !one.ledger.locks.is_empty() || !one.ledger.decisions.is_empty())
+    {
+        Some(Flaw::Leftover)
+    } else if !end.coordinators[..case.operations.len()].iter().all(has_ended) {
+        Some(Flaw::Unanswered)
+    } else if end.made != end.meant || end.made.iter().flatten().any(|times| *times > 1) {
+        Some(Flaw::NotAtomic)
+    } else if !has_order(case, end, 0, AT_FIRST) {
+        Some(Flaw::NotSerialisable)
+    } else {
+        None
+    }
+}

@@ -1,0 +1,81 @@
+//! The locks of one partition: who waits, who gets the keys, and who is refused. The methods follow those of `src/locks.rs`.
+
+use super::case::{Bug, Case};
+use super::state::{Stage, State};
+
+pub(super) struct Locks<'case> {
+    /// The keys of each request, and the planted mistake.
+    pub(super) case: &'case Case,
+    /// The methods name an attempt by its place in here.
+    pub(super) state: &'case mut State,
+    /// The methods see only the stages of this partition.
+    pub(super) partition: usize,
+}
+
+impl Locks<'_> {
+    fn stage(&self, one: usize) -> Stage {
+        self.state[one].stages[self.partition]
+    }
+
+    fn is_older(&self, one: usize, other: usize) -> bool {
+        self.state[one].age < self.state[other].age
+    }
+
+    fn overlaps(&self, one: usize, other: usize) -> bool {
+        self.case.requests[one / 2].keys[self.partition] & self.case.requests[other / 2].keys[self.partition] != 0
+    }
+
+    fn all(&self, stages: &'static [Stage]) -> impl Iterator<Item = usize> + '_ {
+        (0..self.state.len()).filter(|one| stages.contains(&self.stage(*one)))
+    }
+
+    fn holds(&self) -> impl Iterator<Item = usize> + '_ {
+        self.all(&[Stage::Queued, Stage::Held, Stage::Ending])
+    }
+
+    fn hold_blocks(&self, hold: usize, other: usize) -> bool {
+        let is_ahead =
+            self.stage(hold) != Stage::Queued || self.is_older(hold, other) && self.case.bug != Bug::QueueOvertaken;
+        is_ahead && self.overlaps(hold, other)
+    }
+
+    fn plain_blocks(&self, plain: usize, hold: usize) -> bool {
+        let is_ahead =
+            self.is_older(plain, hold) && self.case.bug != Bug::QueueOvertaken || self.case.bug == Bug::WaiterBlocksAll;
+        is_ahead && self.overlaps(plain, hold)
+    }
+
+    /// A request comes, or goes.
+    pub(super) fn set(&mut self, one: usize, stage: Stage) {
+        self.state[one].stages[self.partition] = stage;
+        loop {
+            let is_free = |plain: &usize| !self.holds().any(|hold| self.hold_blocks(hold, *plain));
+            for plain in self.all(&[Stage::Waiting]).filter(is_free).collect::<Vec<_>>() {
+                (self.state[plain].stages[self.partition], self.state[plain].age) = (Stage::Running, 0);
+            }
+            let mut queued: Vec<_> = self.all(&[Stage::Queued]).collect();
+            queued.sort_by_key(|hold| self.state[*hold].age);
+            let Some(refused) = queued.into_iter().find(|hold| !self.advance(*hold)) else { return };
+            self.state[refused].stages[self.partition] = Stage::Refused;
+        }
+    }
+
+    /// Grants a queued hold if it can. Returns false if the hold must be refused.
+    fn advance(&mut self, own: usize) -> bool {
+        let ahead = || self.all(&[Stage::Waiting]).filter(|plain| self.plain_blocks(*plain, own));
+        if self.holds().any(|hold| self.hold_blocks(hold, own))
+            || ahead().next().is_some()
+            || self.all(&[Stage::Running]).any(|plain| self.overlaps(plain, own))
+        {
+            let mut older = self.holds().filter(|hold| self.is_older(*hold, own) && self.stage(*hold) != Stage::Ending);
+            let is_awaited = |hold| {
+                self.hold_blocks(hold, own)
+                    || ahead().any(|plain| self.is_older(plain, own) && self.hold_blocks(hold, plain))
+            };
+            let is_first = self.state[own].home as usize == self.partition;
+            return is_first || !older.any(is_awaited);
+        }
+        self.state[own].stages[self.partition] = Stage::Held;
+        true
+    }
+}

@@ -1,0 +1,84 @@
+//! Visits every state of a case, and looks for a deadlock and for a fair circle in which one request stays under way.
+
+use std::collections::HashMap;
+
+use super::case::Case;
+use super::state::{Attempt, State};
+use super::steps::step;
+use crate::PARTITIONS;
+use crate::graph::{connected_parts, reversed};
+use crate::violation::{Flaw, Violation};
+
+/// All states of a case, and the steps between them.
+struct Runs {
+    /// The place of a state is its number.
+    states: Vec<State>,
+    /// For each state, where its steps lead.
+    successors: Vec<Vec<usize>>,
+    /// Beside each successor, a bit for the attempt and the partition that take the step.
+    actors: Vec<Vec<u32>>,
+}
+
+fn describe(case: &Case, state: &State) -> String {
+    let attempts = state.iter().skip(1).step_by(2).take(case.requests.len());
+    format!("ages and stages {:?}", attempts.map(|attempt| (attempt.age, attempt.stages)).collect::<Vec<_>>())
+}
+
+impl Runs {
+    fn of(case: &Case) -> Result<Runs, Violation> {
+        let mut runs = Runs { states: vec![State::default()], successors: vec![], actors: vec![] };
+        let mut numbers = HashMap::from([(State::default(), 0)]);
+        while let Some(&state) = runs.states.get(runs.successors.len()) {
+            let (mut targets, mut actors) = (vec![], vec![]);
+            for actor in 0..2 * case.requests.len() * PARTITIONS {
+                let Some(next) = step(case, state, actor / PARTITIONS, actor % PARTITIONS) else { continue };
+                targets.push(*numbers.entry(next).or_insert_with(|| {
+                    runs.states.push(next);
+                    runs.states.len() - 1
+                }));
+                actors.push(1 << actor);
+            }
+            if targets.is_empty() {
+                return Err(Violation { flaw: Flaw::Deadlock, evidence: describe(case, &state) });
+            }
+            runs.successors.push(targets);
+            runs.actors.push(actors);
+        }
+        Ok(runs)
+    }
+
+    /// A fair run can stay in a sorted `part`, unless some actor can take a step all the time and that step always leads out.
+    fn can_stay_in(&self, part: &[usize]) -> bool {
+        let (mut always_able, mut staying) = (u32::MAX, 0);
+        for &at in part {
+            let mut able = 0;
+            for (actor, to) in self.actors[at].iter().zip(&self.successors[at]) {
+                able |= actor;
+                if part.binary_search(to).is_ok() {
+                    staying |= actor;
+                }
+            }
+            always_able &= able;
+        }
+        always_able & !staying == 0
+    }
+}
+
+pub(crate) fn explore(case: &Case) -> Result<(), Violation> {
+    let runs = Runs::of(case)?;
+    let predecessors = reversed(&runs.successors);
+    for watched in 0..case.requests.len() {
+        let is_under_way: Vec<bool> =
+            runs.states.iter().map(|state| state[2 * watched + 1] != Attempt::default()).collect();
+        for mut part in connected_parts(&runs.successors, &predecessors, &is_under_way) {
+            part.sort_unstable();
+            if runs.can_stay_in(&part) {
+                let example = describe(case, &runs.states[part[0]]);
+                let evidence =
+                    format!("request {watched} never gets its turn in {} states, such as {example}", part.len());
+                return Err(Violation { flaw: Flaw::Starvation, evidence });
+            }
+        }
+    }
+    Ok(())
+}

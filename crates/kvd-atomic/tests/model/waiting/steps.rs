@@ -1,0 +1,62 @@
+//! The steps of a request: it begins, holds, is refused and begins again, and ends. The locks decide whose turn it is.
+
+use super::case::{Bug, Case};
+use super::locks::Locks;
+use super::state::{Attempt, Stage, State};
+use crate::PARTITIONS;
+
+/// Above every rank, and still a bit of a `u32`.
+const YOUNGEST: u8 = 31;
+
+fn begin(age: u8, home: usize) -> Attempt {
+    let mut attempt = Attempt { age, home: home as u8, ..Attempt::default() };
+    attempt.stages[home] = Stage::Sent;
+    attempt
+}
+
+/// The one step that attempt `one` can take in partition `partition`, if any.
+pub(super) fn step(case: &Case, mut state: State, one: usize, partition: usize) -> Option<State> {
+    let (request, own, is_given_up) = (case.requests[one / 2], state[one], one.is_multiple_of(2));
+    let parts = || (0..PARTITIONS).filter(|part| request.keys[*part] != 0);
+    let is_home = own.home as usize == partition;
+    let mut locks = Locks { case, state: &mut state, partition };
+    match own.stages[partition] {
+        Stage::None if is_given_up || own != Attempt::default() || partition != request.home => return None,
+        Stage::None if request.is_plain() => {
+            locks.state[one].age = YOUNGEST;
+            locks.set(one, Stage::Waiting);
+        }
+        Stage::None => state[one] = begin(YOUNGEST, partition),
+        Stage::Sent => locks.set(one, Stage::Queued),
+        Stage::Running => locks.set(one, Stage::None),
+        // A drop comes. A hold that came after its drop stays in the queue, and asks only when it has its keys.
+        Stage::Held | Stage::Refused if is_given_up => locks.set(one, Stage::None),
+        // To keep the model finite, the drops of an attempt arrive at the latest when the next one is given up.
+        Stage::Refused => {
+            parts().for_each(|partition| Locks { case, state: &mut state, partition }.set(one - 1, Stage::None));
+            state[one - 1] = state[one];
+            state[one - 1].stages[partition] = Stage::None;
+            state[one] = begin(if case.bug == Bug::NewAge { YOUNGEST } else { own.age }, partition);
+        }
+        // A release begins. As in locks.rs, no queued hold is looked at again for that.
+        Stage::Held if own.is_decided => state[one].stages[partition] = Stage::Ending,
+        Stage::Held if is_home && parts().any(|part| own.stages[part] == Stage::None) => {
+            parts().filter(|part| *part != partition).for_each(|part| state[one].stages[part] = Stage::Sent);
+        }
+        Stage::Held if is_home && parts().all(|part| own.stages[part] == Stage::Held) => {
+            state[one].stages[partition] = Stage::Ending
+        }
+        Stage::Ending => {
+            locks.state[one].is_decided = true;
+            locks.set(one, Stage::None);
+        }
+        _ => return None,
+    }
+    for attempt in state.iter_mut().filter(|attempt| attempt.stages == [Stage::None; PARTITIONS]) {
+        *attempt = Attempt::default();
+    }
+    // Ages become ranks again, so that equal states meet.
+    let ages = state.iter().fold(1u32, |ages, attempt| ages | 1 << attempt.age);
+    state.iter_mut().for_each(|attempt| attempt.age = (ages & ((1 << attempt.age) - 1)).count_ones() as u8);
+    Some(state)
+}
