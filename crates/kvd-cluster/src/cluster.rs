@@ -19,12 +19,13 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::clock::{Clocks, wall_ms};
-use crate::helm::{Helm, MemberLog, OnTokens};
+use crate::helm::{Helm, OnTokens};
 use crate::leader::{self, Heard, Leader};
 use crate::levels;
 use crate::log::Log;
 use crate::log_writer::{Store, Thread};
 use crate::machine::{Carried, Machine};
+use crate::member_log::MemberLog;
 use crate::note::{At, Ballot, Known, LEVEL, Peer, from_bytes, to_bytes};
 use crate::peers::{Carrier, Network, Peers};
 use crate::reads::{self, Reads};

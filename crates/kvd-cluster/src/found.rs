@@ -11,7 +11,7 @@ use kvd_types::{Epoch, Partitions, Revision};
 use crate::entry::from_log;
 use crate::helm::Helm;
 use crate::layout::Layout;
-use crate::note::{At, Ballot, DATABASES_LEVEL, Known, Members, Peer, Remembered, to_bytes};
+use crate::note::{At, Ballot, Known, Members, Peer, RECORDS_LEVEL, Remembered, to_bytes};
 
 /// Makes the store of a directory the first member of a cluster. It keeps its keys, revisions and epoch.
 ///
@@ -49,8 +49,8 @@ fn found_with(
     // The first of all numbers: others are named by an entry each, which comes later.
     let known = Known { now_ms, until_ms: now_ms, members: Members::first(FIRST, peer), layout, ..Known::default() };
     let revision = engine.last().0.max(1);
-    // The store may have other databases than 0 already, and its clients must not wait for an agreement to use them.
-    let known = Known { members_at: Some(At { term: 0, index: revision }), level: DATABASES_LEVEL, ..known };
+    // The store may have other databases than 0 already, and its clients must not wait for an agreement on any level.
+    let known = Known { members_at: Some(At { term: 0, index: revision }), level: RECORDS_LEVEL, ..known };
     engine.make_first_snapshot(&mut worker, known.to_bytes(), now_ms)?;
     drop(worker);
     engine.close();

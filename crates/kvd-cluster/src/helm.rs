@@ -12,21 +12,22 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kvd_engine::{Batch, Engine, ReplicatedLog, Worker};
+use kvd_engine::{Batch, Engine, Worker};
 use kvd_journal::SharedState;
 use kvd_types::{Now, Revision};
+use minicbor::bytes::ByteVec;
 use openraft::EntryPayload;
 use tokio::sync::{Notify, watch};
 use tracing::{Span, error, info};
 
 use crate::clock::{Clocks, LeaderClock};
 use crate::layout::Layout;
-use crate::log::Log;
 use crate::note::{At, DATABASES_LEVEL, Known, Members, Note, Round, Tokens};
 use crate::planted::{self, Bug};
+use crate::records;
 use crate::types::{Entry, Outcome, Proposal};
 
 /// Bytes of commits from which on a round goes on in another entry.
@@ -67,6 +68,8 @@ pub(crate) struct Helm {
     lacks_time: AtomicBool,
     has_time_again: Notify,
     on_tokens: OnTokens,
+    /// Each [`InReign`](crate::InReign) has a clone.
+    pub(crate) unfinished: Arc<()>,
     /// Names the partition in the log.
     span: Span,
 }
@@ -126,6 +129,7 @@ impl Helm {
             lacks_time: AtomicBool::new(false),
             has_time_again: Notify::new(),
             on_tokens,
+            unfinished: Arc::default(),
             span: Span::current(),
         }
     }
@@ -137,6 +141,11 @@ impl Helm {
     /// The newest entry that was applied.
     pub(crate) fn applied(&self) -> u64 {
         self.state().index
+    }
+
+    /// What all members understand.
+    pub(crate) fn level(&self) -> u32 {
+        self.state().known.level
     }
 
     /// How many members vote.
@@ -167,7 +176,8 @@ impl Helm {
             }
             EntryPayload::Normal(proposal) => match Note::of(&proposal.encoded)? {
                 Note::Opens(awaited) => self.open(&mut state, at, awaited)?,
-                Note::Round(round) => self.round(&mut state, round, proposal)?,
+                Note::Round(round) => self.round(&mut state, round, &[], proposal)?,
+                Note::Marked(round, marks) => self.round(&mut state, round, &marks, proposal)?,
                 Note::Named => Outcome::Done,
                 Note::Places(places) => self.change_layout(&mut state.known, |layout| layout.places = places),
                 Note::Leaves(id) => self.change_layout(&mut state.known, |layout| layout.leaving.extend([id])),
@@ -229,10 +239,11 @@ impl Helm {
         Ok(Outcome::Done)
     }
 
-    fn round(&self, state: &mut State, round: Round, proposal: &Proposal) -> io::Result<Outcome> {
+    fn round(&self, state: &mut State, round: Round, marks: &[ByteVec], proposal: &Proposal) -> io::Result<Outcome> {
         if round.reign != state.known.reign || round.first != state.revision + 1 {
             return Ok(Outcome::Void);
         }
+        marks.iter().try_for_each(|mark| records::apply(&mut state.known.records, mark))?;
         if let Some(own) = state.own.as_mut().filter(|own| own.reign == round.reign) {
             if own.sealed.last().is_some_and(|newest| newest.revision.0 == round.last) {
                 self.engine.show(std::mem::take(&mut own.sealed));
@@ -334,8 +345,8 @@ impl Helm {
         self.reign.send_replace(None);
     }
 
-    /// As [`ReplicatedLog::decided`], but for this member's disk.
-    fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)> {
+    /// As [`kvd_engine::ReplicatedLog::decided`], but for this member's disk.
+    pub(crate) fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)> {
         let mut state = self.state();
         while state.revision < commit.0 {
             // Without a reign nothing is under way that could come.
@@ -410,7 +421,7 @@ impl Helm {
             let mut bytes = 0;
             let fits = |batch: &&Batch| {
                 let is_first = bytes == 0;
-                bytes += batch.encoded().size().bytes();
+                bytes += batch.encoded().size().bytes() + batch.mark().map_or(0, <[u8]>::len);
                 is_first || bytes <= ENTRY_BYTES
             };
             let count = rest.iter().take_while(fits).count();
@@ -423,7 +434,9 @@ impl Helm {
                     Some(room) => room.join(taken),
                 }
             }
-            let encoded = Note::Round(round).entry(some.iter().map(|batch| (batch.revision, batch.encoded())));
+            let marks: Vec<ByteVec> = some.iter().filter_map(|batch| Some(batch.mark()?.to_vec().into())).collect();
+            let note = if marks.is_empty() { Note::Round(round) } else { Note::Marked(round, marks) };
+            let encoded = note.entry(some.iter().map(|batch| (batch.revision, batch.encoded())));
             proposals.push(Proposal::new(encoded, room));
             round.first = round.last + 1;
             rest = others;
@@ -441,27 +454,4 @@ impl Helm {
 
 fn diverged(revision: Revision, error: &kvd_engine::NotApplied) -> io::Error {
     io::Error::other(format!("commit {revision} of the log can't be applied: {error}"))
-}
-
-/// What the store asks of its log.
-pub(crate) struct MemberLog {
-    /// Which has the store: each would keep the other.
-    pub(crate) helm: Weak<Helm>,
-    pub(crate) log: Log,
-}
-
-impl ReplicatedLog for MemberLog {
-    fn make_room(&self) {
-        self.log.make_room();
-    }
-
-    fn applied(&self) -> Revision {
-        // A member that has ended makes no snapshots.
-        self.helm.upgrade().map_or(Revision(0), |helm| Revision(helm.applied()))
-    }
-
-    fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)> {
-        let (index, shared) = self.helm.upgrade()?.decided(commit)?;
-        self.log.wait_for(index.0).then_some((index, shared))
-    }
 }

@@ -7,9 +7,11 @@ use std::io;
 use bytes::Bytes;
 use kvd_journal::{Encoded, NOTE_BYTES_MAX};
 use kvd_types::Revision;
+use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use crate::layout::Layout;
+use crate::records::Records;
 use crate::types::{LogId, Membership, StoredMembership, Vote};
 
 /// What an entry is, beside its commits.
@@ -44,17 +46,23 @@ pub(crate) enum Note {
     /// This node is to leave.
     #[n(9)]
     Leaves(#[n(0)] u64),
+    /// A round, and the marks of its commits. Only once all members can read it: see `LEVEL`.
+    #[n(10)]
+    Marked(#[n(0)] Round, #[n(1)] Vec<ByteVec>),
 }
 
-/// What this version understands of others. 1: tokens; 2: levels themselves; 3: databases. An entry that is new in a level is
-/// written only once all members have come to that, and none that has not may join then.
-pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 4 } else { 3 };
+/// What this version understands of others. 1: tokens; 2: levels themselves; 3: databases; 4: records. An entry that is new in a
+/// level is written only once all members have come to that, and none that has not may join then.
+pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 5 } else { 4 };
 
 /// From which on members understand tokens.
 pub(crate) const TOKENS_LEVEL: u32 = 1;
 
 /// From which on members understand effects of databases 1 to 15.
 pub(crate) const DATABASES_LEVEL: u32 = 3;
+
+/// From which on members understand marks and records.
+pub(crate) const RECORDS_LEVEL: u32 = 4;
 
 /// Clients that are let in, or not any more: by a token's name what it is, or nothing once it is revoked.
 pub type Tokens = BTreeMap<String, Option<String>>;
@@ -135,6 +143,9 @@ pub(crate) struct Known {
     /// Where the members are the nodes of a store with partitions.
     #[n(8)]
     pub(crate) layout: Option<Layout>,
+    /// None while there is no record.
+    #[n(9)]
+    pub(crate) records: Option<Records>,
 }
 
 /// A CBOR tag before a `Known` with a layout. An older version can't read past it, and so does not serve an empty store.
@@ -316,6 +327,20 @@ mod tests {
         assert_eq!(known.to_bytes(), &bytes[..]);
         assert_eq!(Known::from_bytes(bytes).unwrap(), known);
         assert!(from_bytes::<Known>(bytes).is_err(), "as older versions read it");
+    }
+
+    #[test]
+    fn marks_and_records_have_fixed_bytes() {
+        let (put, erase) = (b"\xa1\x41k\x41v", b"\xa1\x41k\xf6");
+        let note =
+            Note::Marked(Round { reign: 1, first: 2, last: 3, now_ms: 4, until_ms: 5 }, vec![put.to_vec().into()]);
+        assert_eq!(to_bytes(&note), b"\x82\x0a\x82\x85\x01\x02\x03\x04\x05\x81\x45\xa1\x41k\x41v");
+        let mut known = Known::default();
+        crate::records::apply(&mut known.records, put).unwrap();
+        assert_eq!(known.to_bytes(), &b"\x8a\0\0\0\0\x82\x80\xa0\xf6\xa0\0\xf6\xa1\x41k\x41v"[..]);
+        assert_eq!(Known::from_bytes(&known.to_bytes()).unwrap(), known);
+        crate::records::apply(&mut known.records, erase).unwrap();
+        assert_eq!(known, Known::default());
     }
 
     #[test]

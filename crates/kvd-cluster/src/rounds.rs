@@ -98,7 +98,7 @@ impl Leader {
                     // The round may have brought a grant.
                     self.helm.tick();
                 }
-            } else if self.hears_others() {
+            } else if self.hears_others() && Arc::strong_count(&self.helm.unfinished) == 1 {
                 self.runtime.block_on(self.open());
             } else {
                 self.engine.sleep_until_commits(if self.is_elected() { LOOK } else { REST });

@@ -73,11 +73,7 @@ impl Engine {
 
 fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
     let keys: Vec<&Key<'_>> = effects.iter().map(key).collect();
-    let room = effects.iter().fold(Demand::NONE, |room, effect| match effect {
-        Effect::Put { key, value, content_type, .. } => room.put(key, value.len(), content_type.as_ref()),
-        Effect::Delete { key, .. } => room.delete(key),
-        Effect::Clear(_) => room,
-    });
+    let room = demand(effects);
     let mut has_diverged = false;
     let outcome = commit::many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
         let is_missing = |(effect, current): (&Effect<'_>, &Current<'_>)| {
@@ -94,19 +90,27 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
     }
 }
 
-fn cleared(effect: &Effect<'_>) -> Database {
+pub(crate) fn demand(effects: &[Effect<'_>]) -> Demand {
+    effects.iter().fold(Demand::NONE, |room, effect| match effect {
+        Effect::Put { key, value, content_type, .. } => room.put(key, value.len(), content_type.as_ref()),
+        Effect::Delete { key, .. } => room.delete(key),
+        Effect::Clear(_) => room,
+    })
+}
+
+pub(crate) fn cleared(effect: &Effect<'_>) -> Database {
     let Effect::Clear(database) = effect else { unreachable!("a commit with a clear has clears alone") };
     *database
 }
 
-fn key<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
+pub(crate) fn key<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
     match effect {
         Effect::Put { key, .. } | Effect::Delete { key, .. } => key,
         Effect::Clear(_) => unreachable!("a clear is a commit of its own"),
     }
 }
 
-fn mutation<'e>(effect: &'e Effect<'_>) -> Mutation<'e> {
+pub(crate) fn mutation<'e>(effect: &'e Effect<'_>) -> Mutation<'e> {
     match effect {
         Effect::Put { value, content_type, expires_at_ms, .. } => Mutation::Put {
             value: Cow::Borrowed(value),

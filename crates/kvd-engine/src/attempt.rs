@@ -8,6 +8,7 @@
 //!
 //! So a caller tells nothing of an attempt before its commit, not even an error.
 
+mod given;
 mod keys;
 mod whole;
 
@@ -16,6 +17,7 @@ use std::sync::atomic::Ordering;
 
 use kvd_types::{Check, Command, Database, Databases, Entry, Error, Key, Modify, Now, Reply, Revision, Rule};
 
+pub use self::given::{Draft, Given};
 use self::keys::{Keys, Known};
 use crate::commit::Stop;
 use crate::current::Current;
@@ -82,6 +84,8 @@ pub struct Attempt {
     /// The read point of a long attempt.
     pinned: Option<Arc<Pinned>>,
     keys: Keys,
+    /// `keys` are of other stores, and no other key may be used.
+    is_given: bool,
     /// Databases of which `keys` has every key. Any other commit there is a conflict.
     whole: Databases,
     /// Keys of each database, when the attempt first asked.
@@ -106,6 +110,7 @@ impl Engine {
             now: Now::default(),
             pinned: None,
             keys: Keys::default(),
+            is_given: false,
             whole: Databases::NONE,
             sizes: None,
             counted: 0,
@@ -139,7 +144,7 @@ impl Attempt {
     pub fn discard(&mut self) {
         self.release();
         self.keys.clear();
-        self.sizes = None;
+        (self.sizes, self.is_given) = (None, false);
         (self.whole, self.tally, self.abort) = (Databases::NONE, Tally::default(), None);
     }
 
@@ -280,6 +285,9 @@ impl Attempt {
     fn know(&mut self, key: &Key<'_>) -> Result<usize, Abort> {
         if let Some(at) = self.keys.find(key) {
             return Ok(at);
+        }
+        if self.is_given {
+            return Err(Error::NotInTransaction { what: given::NOT_GIVEN }.into());
         }
         let store = self.engine.parts();
         let guard = self.worker.reader.pin();

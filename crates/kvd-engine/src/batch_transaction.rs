@@ -43,7 +43,7 @@ pub(crate) fn transfer(store: &Store, worker: &mut Worker, transfer: &Transfer<'
 }
 
 fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {
-    let Transaction { checks, commands, otherwise, on_failure } = transaction;
+    let Transaction { checks, commands, .. } = transaction;
     let named = Named::by(transaction)?;
     let seen = planted::is(Bug::ChecksBeforeLock).then(|| {
         let current: Vec<_> = checks.iter().map(|check| read::too_early(store, worker, &check.key)).collect();
@@ -57,16 +57,9 @@ fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Res
     let mut outcome = None;
     let committed = admit::many(store, worker, &named.keys, demand, |current, moment, demand| {
         let failed_checks = seen.clone().unwrap_or_else(|| named.failures(checks, current, store));
-        let (branch, first) = match otherwise {
-            _ if failed_checks.is_empty() => (commands, 0),
-            Some(otherwise) => (otherwise, commands.len()),
-            None => {
-                return Err(Error::PreconditionFailed { failures: failed_checks, total: checks.len() }.into());
-            }
-        };
         let own = vec![None; current.len()];
         let mut keys = Locked { named: &named, current, moment, own, tally: Tally::default() };
-        let replies = carry_out(&mut keys, store, branch, first, *on_failure)?;
+        let replies = carry_out(&mut keys, store, transaction, &failed_checks)?;
         let mutations = keys.mutations();
         let needed = mutations.iter().fold(Demand::NONE, |needed, (at, mutation)| {
             needed.mutation(named.keys[*at], mutation, current[*at].gone(store))
@@ -78,7 +71,7 @@ fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Res
     let mut outcome = outcome.expect("a commit has decided");
     outcome.replies.iter_mut().for_each(|reply| fill_in(reply, committed.revision));
     worker.counters.tally(&outcome.tally);
-    let carried_out = otherwise.as_ref().filter(|_| !outcome.failed_checks.is_empty()).unwrap_or(commands);
+    let carried_out = transaction.branch(outcome.failed_checks.is_empty());
     carried_out.iter().for_each(|command| note_reads(store, worker, command));
     Ok((committed.revision, outcome))
 }
@@ -93,14 +86,19 @@ pub(crate) fn note_reads(store: &Store, worker: &mut Worker, command: &Command<'
     }
 }
 
-/// Each command in turn; `first` is the position of the first for an error.
-fn carry_out(
-    keys: &mut Locked<'_, '_, '_>,
+/// Each command in turn, of the branch that the checks have chosen.
+pub(crate) fn carry_out(
+    keys: &mut impl Overlay,
     store: &Store,
-    commands: &[Command<'_>],
-    first: usize,
-    on_failure: OnFailure,
+    Transaction { checks, commands, otherwise, on_failure }: &Transaction<'_>,
+    failed_checks: &[ItemFailure],
 ) -> Result<Vec<Result<Reply, Error>>, Error> {
+    // `first` is the position of the branch's first command, for an error.
+    let (commands, first) = match otherwise {
+        _ if failed_checks.is_empty() => (commands, 0),
+        Some(otherwise) => (otherwise, commands.len()),
+        None => return Err(Error::PreconditionFailed { failures: failed_checks.to_vec(), total: checks.len() }),
+    };
     let mut replies = Vec::with_capacity(commands.len());
     let (mut values, mut bytes) = (0, 0);
     for (index, command) in commands.iter().enumerate() {
@@ -111,7 +109,7 @@ fn carry_out(
                 let (more, more_bytes) = values_of(command, reply);
                 (values, bytes) = (values + more, bytes + more_bytes);
             }
-            Err(_) if on_failure == OnFailure::Continue => keys.tally.rejected += stats::keys_written(command),
+            Err(_) if *on_failure == OnFailure::Continue => keys.tally().rejected += stats::keys_written(command),
             Err(error) => {
                 return Err(Error::OperationFailed { index: first + index, error: Box::new(error.clone()) });
             }
@@ -262,8 +260,8 @@ fn values_of(command: &Command<'_>, reply: &Reply) -> (usize, usize) {
     (found.clone().count(), found.map(|entry| entry.value.len()).sum())
 }
 
-/// The commit's revision where an answer tells of it.
-fn fill_in(reply: &mut Result<Reply, Error>, committed: Revision) {
+/// Puts the commit's revision where the answer to a command of a transaction tells of it.
+pub fn fill_in(reply: &mut Result<Reply, Error>, committed: Revision) {
     let fill = |revision: &mut Revision| {
         if *revision == PENDING {
             *revision = committed;

@@ -40,7 +40,8 @@ fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result
     let size = effects.iter().fold(BatchSize::EMPTY, |size, _| size.clear());
     let reservation = flusher::reserve(store, worker, size, Purpose::Delete)?;
     // Made in any case: whether it is queued is known only inside SEQ, where there is no memory to be had.
-    let mut batch = Some(Batch::new(Encoded::new(&effects).expect("a clear is small"), reservation));
+    let mut batch =
+        Some(Batch::new(Encoded::new(&effects).expect("a clear is small"), reservation).marked(&worker.mark));
     store.sequence.make_place();
     let reign = store.sequence.reign();
     let guard = worker.reader.pin();

@@ -130,7 +130,7 @@ pub(crate) fn nothing(store: &Store, worker: &mut Worker) -> Result<(), Error> {
     let reservation = flusher::reserve(store, worker, BatchSize::EMPTY, Purpose::Delete)?;
     store.sequence.make_place();
     let reign = store.sequence.reign();
-    let batch = batch(&mut worker.space, None, &[], reservation);
+    let batch = batch(&mut worker.space, None, &[], reservation).marked(&worker.mark);
     let mut seq = store.sequence.enter();
     store.check_writable()?;
     seq.check_own(worker.is_applying)?;
@@ -288,7 +288,7 @@ fn try_many<'c>(
         target.install(change, Some(commit));
         targets.push((target, expiry, index_of(at)));
     }
-    let batch = is_queued.then(|| batch(&mut worker.space, time_ms, &effects, reservation));
+    let batch = is_queued.then(|| batch(&mut worker.space, time_ms, &effects, reservation).marked(&worker.mark));
 
     let ends = current.iter().map(Current::expiry).fold(Ends::NEVER, Ends::or);
     let has_durations = targets.iter().any(|(_, expiry, _)| matches!(expiry, Some(Expiry::Elapsed(_))));

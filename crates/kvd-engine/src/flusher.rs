@@ -240,6 +240,7 @@ pub(crate) fn reserve(
     let Some(journal) = store.durable.get().filter(|_| !worker.is_applying) else { return Ok(None) };
     let size = if store.keeps_history() { size.timed() } else { size };
     let size = if journal.is_member() { size.in_entry() } else { size };
+    let size = worker.mark.as_ref().map_or(size, |mark| size.put(0, mark.len(), 0));
     size.check().map_err(|large| {
         let (max, actual) = (large.max as u64, Some(large.actual as u64));
         Error::LimitExceeded(LimitExceeded { limit: Limit::BatchBytes, max, actual, item: None })

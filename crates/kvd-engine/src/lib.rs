@@ -177,6 +177,7 @@ mod moment;
 mod mutation;
 mod names;
 mod overlay;
+mod part;
 mod pause;
 mod pinned;
 mod planted;
@@ -207,8 +208,9 @@ mod watch;
 mod write;
 
 pub use apply::NotApplied;
-pub use attempt::{Abort, Attempt, Scope};
+pub use attempt::{Abort, Attempt, Draft, Given, Scope};
 pub use awaited::{Awaited, Waiter};
+pub use batch_transaction::fill_in;
 pub use buffers::Buffers;
 pub use change_feed::{Change, NotKept};
 pub use commit_order::Visibility;

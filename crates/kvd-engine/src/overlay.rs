@@ -12,8 +12,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use kvd_types::{
-    Command, ContentType, Delete, Entry, Error, Key, Modify, Reason, Reply, Revision, Rule, Set, Transfer, Transferred,
-    Ttl,
+    Command, ContentType, Delete, Entry, Error, Key, Modify, Now, Reason, Reply, Revision, Rule, Set, Transfer,
+    Transferred, Ttl,
 };
 
 use crate::decide::{Deletes, Sets};
@@ -67,6 +67,16 @@ impl Write {
             }),
             Write::Delete => alive.is_some().then_some(Mutation::Delete(Reason::Asked)),
         }
+    }
+
+    /// The command that does the same.
+    pub(crate) fn into_command(self, key: Key<'static>, now: Now) -> Command<'static> {
+        let Write::Put { value, content_type, end, .. } = self else { return Command::Delete(Delete::new(key)) };
+        let ttl = match end {
+            End::Said(ttl) => ttl,
+            End::Copied(expiry) => expiry.map_or(Ttl::None, |expiry| Ttl::At(now.wall_ms_at(expiry))),
+        };
+        Command::Set(Set { content_type, ttl, ..Set::new(key, value) })
     }
 
     /// As it is when it comes after `before`: a set that says `Keep` keeps what that leaves.

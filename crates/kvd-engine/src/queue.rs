@@ -1,6 +1,8 @@
 //! Commits on their way from SEQ to the journal or to watches. Owns the memory in which they lie, many in one
 //! piece and in order, so that none is asked for inside SEQ; knows nothing of when they are taken.
 
+use std::sync::Arc;
+
 use kvd_journal::{Encoded, Reservation};
 use kvd_types::{Effect, Revision};
 
@@ -9,6 +11,9 @@ const BLOCK: usize = 512;
 
 /// With so few places left the queue is to get another block: for the commits that are on their way meanwhile.
 const PLACES_MIN: usize = 128;
+
+/// See `part`. One word, since every commit has a place for it.
+pub(crate) type Mark = Arc<Vec<u8>>;
 
 /// One commit, as the journal and who watches get it.
 #[derive(Debug)]
@@ -19,12 +24,22 @@ pub struct Batch {
     pub(crate) encoded: Encoded,
     /// Its room in the journal; none where someone else than a journal takes what is queued.
     pub(crate) reservation: Option<Reservation>,
+    mark: Option<Mark>,
 }
 
 impl Batch {
     /// A commit that has no revision yet.
     pub(crate) fn new(encoded: Encoded, reservation: Option<Reservation>) -> Batch {
-        Batch { revision: Revision(0), encoded, reservation }
+        Batch { revision: Revision(0), encoded, reservation, mark: None }
+    }
+
+    pub(crate) fn marked(self, mark: &Option<Mark>) -> Batch {
+        Batch { mark: mark.clone(), ..self }
+    }
+
+    /// What [`commit_marked`](crate::Engine::commit_marked) was given.
+    pub fn mark(&self) -> Option<&[u8]> {
+        self.mark.as_ref().map(|mark| &mark[..])
     }
 
     /// Memory it takes, without large values, which it shares with the store.

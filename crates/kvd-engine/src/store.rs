@@ -19,6 +19,7 @@ use crate::known_past::History;
 use crate::memory_policy::Eviction;
 use crate::moment::Moment;
 use crate::position::Position;
+use crate::queue::Mark;
 use crate::reclaim::{Collector, Guard, Reader, Trash};
 use crate::remainders::Remainders;
 use crate::stats::{Counters, Registry};
@@ -99,6 +100,8 @@ pub struct Worker {
     pub(crate) keeps_shown: bool,
     /// While this is set, a commit is refused with a conflict if one of these databases was changed after this revision.
     pub(crate) unchanged: Option<(Databases, Revision)>,
+    /// What its next commit carries into the log.
+    pub(crate) mark: Option<Mark>,
 }
 
 /// Most bytes of memory, `u64::MAX` for as many as there are. The standard library's atomic also under a model checker, as it
@@ -219,6 +222,7 @@ impl Engine {
             awaited,
             keeps_shown: false,
             unchanged: None,
+            mark: None,
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use kvd_journal::Purpose;
-use kvd_types::{Command, Condition, Delete, Entry, Error, Key, List, Page, Reply, Revision, Set};
+use kvd_types::{Check, Command, Condition, Delete, Entry, Error, Key, List, Page, Reply, Revision, Set};
 
 use crate::commit::Committed;
 use crate::current::Current;
@@ -314,6 +314,20 @@ impl Update {
         let bytes = self.memory.bytes - before + after + if is_new { key.len() } else { 0 };
         limits.check_batch_bytes(bytes)?;
         Ok(bytes)
+    }
+
+    /// Ends it without a commit. Returns what the commit would check and write, for a caller that commits with other stores.
+    ///
+    /// # Errors
+    /// [`Error::SnapshotTooOld`].
+    pub fn into_parts(self) -> Result<(Vec<Check<'static>>, Vec<Command<'static>>), Error> {
+        self.point.pinned.check()?;
+        let (mut checks, mut writes) = (Vec::new(), Vec::new());
+        for (key, Remembered { read, write, .. }) in self.keys.iter() {
+            checks.extend(read.clone().map(|condition| Check { key: key.clone(), condition }));
+            writes.extend(write.clone().map(|write| write.into_command(key.clone(), self.point.pinned.now)));
+        }
+        Ok((checks, writes))
     }
 
     /// Commits: every key that was read still has the version that was read, or is still absent, and all writes happen; or

@@ -417,7 +417,12 @@ impl Set<'_> {
     }
 }
 
-impl Transaction<'_> {
+impl<'a> Transaction<'a> {
+    /// The commands that are carried out, unless a failed check refuses it.
+    pub fn branch(&self, checks_hold: bool) -> &[Command<'a>] {
+        self.otherwise.as_ref().filter(|_| !checks_hold).unwrap_or(&self.commands)
+    }
+
     fn into_owned(self) -> Transaction<'static> {
         let check = |check: Check<'_>| Check { key: check.key.into_owned(), condition: check.condition };
         let owned = |commands: Vec<Command<'_>>| commands.into_iter().map(Command::into_owned).collect();

@@ -8,13 +8,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, Uri};
-use kvd_types::{Key, Partitions, Revision};
+use kvd_types::{Command, Epoch, Error, Key, Now, Partitions, Reply, Revision};
 
-use super::body::{Format, Message, encode};
-use super::code::{BAD_HEADER, BAD_QUERY, CROSS_PARTITION};
+use super::body::{
+    Format, GetItem, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, SetItem, TransactionAnswer,
+    encode,
+};
+use super::code::{BAD_HEADER, BAD_QUERY, CONFLICT, CROSS_PARTITION};
 use super::problem::{ItemProblem, Problem};
 use super::query::{self, Query, bad_cursor, digits};
-use super::response::Answer;
+use super::response::{Answer, Store};
 
 /// `revisions` of an answer that is a stream: `0=17, 1=5`.
 const KVD_REVISIONS: HeaderName = HeaderName::from_static("kvd-revisions");
@@ -42,7 +45,64 @@ impl Revisions {
     }
 }
 
+/// What an answer must know of a command whose keys are in several partitions.
+pub struct Across<'a> {
+    /// The time by which it was judged.
+    pub now: Now,
+    /// Of all those partitions.
+    pub revisions: &'a Revisions,
+    /// The epoch of a key's partition, and the revision of the command's commit there: 0 if there is none, or it is not known.
+    pub place: &'a dyn Fn(&Key<'_>) -> (Epoch, Revision),
+}
+
 impl Answer {
+    /// As [`respond`](Answer::respond), for a batch or a transaction. Each ETag is of its key's partition.
+    ///
+    /// # Errors
+    /// The command was refused.
+    pub fn respond_across(
+        &self,
+        Across { now, revisions, place }: &Across<'_>,
+        command: &Command<'_>,
+        result: Result<Reply, Error>,
+    ) -> Result<Response<Bytes>, Problem> {
+        let (revision, store) = (revisions.highest(), |key: &Key<'_>| Store { epoch: place(key).0, now: *now });
+        let reply = result.map_err(|error| {
+            let problem = self.refuse(command, error);
+            let mut errors = problem.errors().to_vec();
+            for ItemProblem { key, have, .. } in &mut errors {
+                have.iter_mut().flatten().zip(key).for_each(|(have, key)| have.epoch = place(key).0);
+            }
+            problem.with_errors(errors)
+        })?;
+        Ok(match (reply, command) {
+            (Reply::MultiGot { entries, .. }, Command::MultiGet { keys, .. }) => {
+                let items = keys.iter().zip(entries).map(|(key, entry)| GetItem::new(store(key), key, entry));
+                self.merged(revisions, &MultiGetAnswer { revision, items: items.collect() })
+            }
+            (Reply::MultiSet { created, replaced, .. }, Command::MultiSet { sets }) => {
+                let keys = sets.iter().map(|set| &set.key);
+                let items =
+                    keys.map(|key| SetItem { key: key.borrow(), etag: store(key).etag(place(key).1) }).collect();
+                self.merged(
+                    revisions,
+                    &MultiSetAnswer { revision, created: created as u64, replaced: replaced as u64, items },
+                )
+            }
+            (Reply::MultiDeleted { deleted, missing, .. }, _) => self
+                .merged(revisions, &MultiDeleteAnswer { revision, deleted: deleted as u64, missing: missing as u64 }),
+            (Reply::Transaction { failed_checks, replies, .. }, Command::Transaction(asked)) => {
+                let results = asked.branch(failed_checks.is_empty()).iter().zip(replies);
+                let results =
+                    results.map(|(command, reply)| OpResult::new(store(command.single_key()?), command, reply.ok()?));
+                let results = results.collect::<Option<_>>().ok_or_else(Problem::internal)?;
+                let failed_checks = failed_checks.iter().map(|failure| failure.index as u64).collect();
+                self.merged(revisions, &TransactionAnswer { revision, failed_checks, results })
+            }
+            _ => return Err(Problem::internal()),
+        })
+    }
+
     /// An answer from several partitions: `message`, with the field `revisions`. That is no field of the messages' types,
     /// because programs construct and match those.
     pub fn merged(&self, revisions: &Revisions, message: &impl Message) -> Response<Bytes> {
@@ -69,7 +129,7 @@ impl Answer {
 }
 
 impl Problem {
-    /// 422: what has to be done in one partition names keys of two.
+    /// 422: a read-only transaction names keys of two partitions.
     pub fn cross_partition(keys: [(Key<'static>, u16); 2]) -> Problem {
         let item = |(key, partition)| ItemProblem {
             key: Some(key),
@@ -77,16 +137,37 @@ impl Problem {
             ..ItemProblem::default()
         };
         let detail = format!(
-            "a write of many keys, or a transaction, needs all its keys in one partition; nothing was done. Send them \
-             one by one or as an import, or give them one tag: {ONE_TAG}"
+            "a read-only transaction reads one partition. Get all keys in one request, begin a read-write transaction, or give \
+             the keys one tag: {ONE_TAG}"
         );
         Problem::new(CROSS_PARTITION, detail).with_errors(keys.map(item).into())
     }
 
+    /// 409: a request across partitions has not got its keys in time.
+    pub fn keys_held() -> Problem {
+        let detail = "other requests have held some of these keys for 10 s; nothing was changed. Try again. If that fails too, \
+                      look in `kvcli status` for a partition without a leader";
+        Problem::new(CONFLICT, detail)
+    }
+
+    /// 503: the answer to the decision of a write across partitions was lost.
+    pub fn decision_unknown() -> Problem {
+        Problem::outcome_unknown().with_detail(
+            "a leader has failed while this write was decided: it may or may not have happened, but never in part. Read one of \
+             its keys to see which, or send it again under a condition",
+        )
+    }
+
+    /// 422: a replica runs a version without writes across partitions.
+    pub fn older_node() -> Problem {
+        let detail = "this needs several partitions at one moment, which works once every node runs a kvd that can do it; \
+                      nothing was changed. Upgrade and start all nodes, or remove those that are gone";
+        Problem::new(CROSS_PARTITION, detail)
+    }
+
     /// 422: a list in a transaction would read all partitions.
     pub fn list_across_partitions() -> Problem {
-        let detail =
-            format!("a transaction reads one partition, so a list needs a read-only one, and a tag: {ONE_TAG}");
+        let detail = format!("a list in a transaction needs a read-only one, and a prefix with a tag: {ONE_TAG}");
         Problem::new(CROSS_PARTITION, detail)
     }
 

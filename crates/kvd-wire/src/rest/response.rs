@@ -337,10 +337,7 @@ impl Answer {
         failed_checks: &[ItemFailure],
         replies: Vec<Reply>,
     ) -> Result<Response<Bytes>, Problem> {
-        let commands = match &asked.otherwise {
-            Some(otherwise) if !failed_checks.is_empty() => otherwise,
-            _ => &asked.commands,
-        };
+        let commands = asked.branch(failed_checks.is_empty());
         let results = commands.iter().zip(replies).map(|(command, reply)| OpResult::new(store, command, reply));
         let results: Option<Vec<_>> = results.collect();
         let failed_checks = failed_checks.iter().map(|failure| failure.index as u64).collect();

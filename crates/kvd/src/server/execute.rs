@@ -435,7 +435,7 @@ fn store(engine: &Engine, shared: &Shared, command: &Command<'_>) -> Store {
 }
 
 /// Bytes of values that have to be written into a batch's answer. A single value is sent as it lies in the store.
-fn batch_bytes(reply: &Reply) -> usize {
+pub(super) fn batch_bytes(reply: &Reply) -> usize {
     match reply {
         Reply::MultiGot { entries, .. } => entries.iter().flatten().map(|entry| entry.value.len()).sum(),
         Reply::Page(page) => page.items.iter().map(|item| item.key.len() + item.entry.value.len()).sum(),

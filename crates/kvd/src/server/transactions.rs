@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Buffers, Engine, Position, Update, View, Worker};
-use kvd_types::{Command, Database, Error, Limit, LimitExceeded, Limits, Reply, Revision, Transaction};
+use kvd_types::{Check, Command, Database, Error, Limit, LimitExceeded, Limits, Reply, Revision, Transaction};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::transaction::{Mode, TransactionId};
 use tokio::sync::Notify;
@@ -398,6 +398,17 @@ impl Lease {
         // Before the lease is dropped: who asks meanwhile finds the transaction busy, or this.
         self.transactions.remember(self.name, Arc::clone(&outcome));
         outcome
+    }
+
+    /// Ends it. Returns what its commit would check and write.
+    ///
+    /// # Errors
+    /// Its state is no longer kept.
+    pub(super) fn into_parts(mut self) -> Result<(Vec<Check<'static>>, Vec<Command<'static>>), Error> {
+        match self.open.take().expect("a lease that was not ended").kind {
+            Kind::ReadOnly(_) => Ok(Default::default()),
+            Kind::ReadWrite(update) => update.into_parts(),
+        }
     }
 
     /// Ends it; nothing of it happens.

@@ -145,6 +145,9 @@ async fn serve(
     let mut timeouts = Timeouts::new(&shared.limits, shared.connections.len());
     let services =
         Services { index, sessions: Sessions::of_worker(index, &shared), shared, stopping: watch::Sender::new(false) };
+    if index == 0 {
+        tokio::task::spawn_local(Rc::clone(services.sessions.executor.router()).tend());
+    }
     let timeout = loop {
         tokio::select! {
             Some(connection) = incoming.recv() => services.begin(connection, &mut timeouts),

@@ -1,5 +1,5 @@
-//! Redis clients of a store with partitions. Any node answers for any key as a single server would, what needs several
-//! partitions is whole or refused, and no request fails while replicas and leads move.
+//! Redis clients of a store with partitions. Any node answers for any key as a single server would, also where it
+//! needs several partitions, and no request fails while replicas and leads move.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -91,12 +91,20 @@ fn keys(client: &mut RespConnection) {
         r#"mget a c b a => ["2", (nil), "2", "2"]
         exists a b c a => (integer) 3
         touch a b c => (integer) 2
-        mset a 7 b 7 => (error) CROSSSLOT Keys in request don't hash to the same slot: MSET needs
+        msetnx d 7 b 7 => (integer) 0
         mset a 7 b => (error) ERR wrong number
-        del a b => (error) CROSSSLOT
-        rename a b => (error) CROSSSLOT
-        bitop or a b => (error) CROSSSLOT
-        swapdb 0 1 => (error) CROSSSLOT SWAPDB
+        mset a 7 c 1 => OK
+        expire a 5000 => (integer) 1
+        rename a d => OK
+        expire d 4000 lt => (integer) 1
+        expire d 3000 gt => (integer) 0
+        bitop xor a b c d => (integer) 1
+        lcs c d len => (integer) 0
+        mget a b c d => ["4", "2", "1", "7"]
+        del c d nokey => (integer) 2
+        rename c d => (error) ERR no such key
+        copy b a replace => (integer) 1
+        swapdb 0 1 => (error) ERR SWAPDB is not available
         mget a b => ["2", "2"]
         mset {a}1 x {a}2 xy => OK
         lcs {a}1 {a}2 => "x"
@@ -135,7 +143,7 @@ fn transactions(client: &mut RespConnection) {
     expect(
         client,
         r#"watch c => OK
-        watch d => (error) CROSSSLOT
+        watch d a => OK
         subscribe x => (error) ERR a connection that watches
         set c 1 => OK
         multi => OK
@@ -144,14 +152,21 @@ fn transactions(client: &mut RespConnection) {
         watch d => OK
         multi => OK
         set c 3 => QUEUED
-        exec => (error) CROSSSLOT Keys in request don't hash to the same slot: a transaction needs
+        select 0 => QUEUED
+        ping => QUEUED
+        set d x ex 1000 => QUEUED
+        incr d => QUEUED
+        ttl d => QUEUED
+        memory usage d => QUEUED
+        select 1 => QUEUED
+        exec => [OK, OK, PONG, OK, (error) ERR value is not an integer or out of range, (integer) 1000, (integer)
         multi => OK
         set c 4 => QUEUED
-        dbsize => (error) CROSSSLOT DBSIZE needs all partitions
+        dbsize => (error) ERR in a store with partitions, MULTI has only
         exec => (error) EXECABORT
         multi => OK
         exec => []
-        mget c d => ["1", (nil)]"#,
+        mget c d => ["3", (nil)]"#,
     );
 }
 
@@ -170,12 +185,16 @@ fn scripts(client: &mut RespConnection) {
             multi => OK
             evalsha {digest} 1 b => QUEUED
             exec => [(integer) 2]
-            eval "return 1" 2 a b => (error) CROSSSLOT
+            eval "return {{redis.call('incr', KEYS[1]), redis.call('decr', KEYS[2])}}" 2 c d => [(integer) 2, (integer) 0]
+            eval_ro "return redis.call('mget', KEYS[1], KEYS[2])" 2 c d => ["2", "0"]
+            eval "redis.call('del', 'a', 'b') error('no')" 2 a b => (error)
+            eval "redis.call('del', 'a') redis.pcall('get', 'c')" 2 a b => (error) ERR a script whose keys are in several
+            eval "return redis.call('dbsize')" 2 a b => (error) ERR in a store with partitions, a script has only
             eval "return 1" 0 => (integer) 1
             script load "return +" => (error) ERR Error compiling
-            eval "redis.call('del', 'a') redis.pcall('del', 'b')" 1 a => (error) CROSSSLOT the script uses the key 'b'
-            eval "redis.call('del', 'a') redis.pcall('keys', '*')" 1 a => (error) CROSSSLOT KEYS needs all partitions
-            eval "redis.call('del', 'a')" 0 => (error) CROSSSLOT the script uses the key 'a'
+            eval "redis.call('del', 'a') redis.pcall('del', 'b')" 1 a => (error) ERR the script uses the key 'b'
+            eval "redis.call('del', 'a') redis.pcall('keys', '*')" 1 a => (error) ERR in a store with partitions, a script has only
+            eval "redis.call('del', 'a')" 0 => (error) ERR the script uses the key 'a'
             eval "return redis.call('incr', '{{a}}1')" 1 a => (integer) 1
             mget a b => ["3", "2"]"#
         ),
@@ -277,6 +296,9 @@ fn a_token_has_its_rights_in_each_partition() {
                 set c 1 => (error) NOPERM
                 mget a b c => ["1", "1", (nil)]
                 mget a d => (error) NOPERM
+                mset a 2 c 2 => (error) NOPERM
+                eval "redis.call('set', 'a', 2) redis.call('set', 'c', 2)" 2 a c => (error) NOPERM
+                get a => "1"
                 watch d => (error) NOPERM
                 eval "return redis.call('set', KEYS[1], 1)" 1 c => (error) NOPERM
                 keys * => (error) NOPERM
@@ -363,15 +385,15 @@ fn no_request_fails_while_nodes_join_and_leads_move() {
     let mut client = open(&nodes[3]);
     nodes[..2].iter_mut().for_each(Server::kill);
     nodes.until(3, |places| (0..2).all(|node| places["nodes"][node]["answers"] == false));
-    expect(&mut client, "flushall => (error) ERR FLUSHALL has emptied 2 of 4 partitions");
+    expect(&mut client, "flushall => (error) CLUSTERDOWN");
     let places = nodes.places(3);
     let has_majority = |one: &usize| {
         let wanted = places["partitions"][one]["wanted"].as_array().unwrap();
         (2..4).all(|node| wanted.contains(&places["nodes"][node]["id"]))
     };
     let healthy: Vec<_> =
-        (0..4).filter(has_majority).map(|one| format!("incr {}", ["b", "c", "d", "a"][one])).collect();
-    assert_eq!(pipeline(&mut client, &healthy), ["(integer) 1"; 2]);
+        (0..4).filter(has_majority).map(|one| format!("{{{}}}all", ["b", "c", "d", "a"][one])).collect();
+    assert_eq!(client.tell(&format!("del {}", healthy.join(" "))), "(integer) 2", "nothing was flushed");
 }
 
 #[test]
@@ -393,6 +415,7 @@ fn a_node_that_redirects_answers_as_one_of_redis_cluster() {
     }
     for client in &mut clients {
         expect(client, "dbsize => (integer) 2\nexists a b c d => (integer) 4");
+        expect(client, "mset a 2 b 2 => (error) CROSSSLOT Keys in request don't hash to the same slot");
         assert_eq!(things(client.ask(&["keys", "*"])).len(), 2);
         assert_eq!(things(things(client.ask(&["scan", "0"])).remove(1)).len(), 2);
         let (id, lines) = (text(&client.ask(&["cluster", "myid"])), text(&client.ask(&["cluster", "nodes"])));

@@ -1,6 +1,7 @@
-//! REST in a store with partitions: any node answers any request, what covers the store covers all partitions, and what needs one
-//! partition says so. One store serves many checks, since a start takes longer than they do.
+//! REST in a store with partitions: any node answers any request, and what covers the store covers all
+//! partitions. One store serves many checks, since a start takes longer than they do.
 
+mod across;
 mod files;
 mod keys;
 mod lists;
@@ -26,13 +27,14 @@ fn any_node_answers_for_the_whole_store() {
     for check in [
         watches::a_watch_shows_all_partitions_and_goes_on_at_any_node,
         keys::every_request_for_one_key_works_on_any_node,
-        keys::a_write_of_several_partitions_is_refused_whole,
+        across::a_write_is_whole_and_has_the_etag_of_each_partition,
         keys::a_multi_get_is_merged,
         lists::lists_cover_all_partitions,
         lists::large_values_make_pages_short_and_lose_no_key,
         files::an_export_is_imported_as_it_was,
         files::an_import_says_how_far_it_has_come,
-        transactions::a_transaction_is_bound_by_its_first_key_and_goes_on_at_any_node,
+        transactions::a_transaction_goes_on_at_any_node,
+        transactions::a_transaction_in_several_partitions_commits_whole_or_not_at_all,
         keys::a_snapshot_is_of_all_replicas,
     ] {
         client(&nodes[0]).delete_all().unwrap();

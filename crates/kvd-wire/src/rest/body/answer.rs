@@ -120,7 +120,7 @@ impl ItemMeta {
 }
 
 impl<'a> GetItem<'a> {
-    pub(super) fn new(store: Store, key: &'a Key<'_>, entry: Option<Entry>) -> GetItem<'a> {
+    pub(in crate::rest) fn new(store: Store, key: &'a Key<'_>, entry: Option<Entry>) -> GetItem<'a> {
         let found = |entry: Entry| Found { meta: ItemMeta::new(store, &entry), value: entry.value };
         GetItem { key: key.borrow(), found: entry.map(found) }
     }

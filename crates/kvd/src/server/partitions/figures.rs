@@ -17,16 +17,18 @@ impl Router {
     pub(in crate::server) async fn stats(self: &Rc<Self>, shared: &Shared) -> StatsAnswer {
         let mut whole = status::stats(shared, self.node().cluster.engine());
         let mut newest: Vec<Option<StatsAnswer>> = vec![None; self.node().partitions.count().into()];
-        for Figured { partition, stats } in self.ask_nodes(&Figures).await.into_iter().flat_map(|(_, figured)| figured)
-        {
-            let (Ok(stats), Some(newest)) =
-                (StatsAnswer::decode(Format::Cbor, &stats), newest.get_mut(usize::from(partition)))
-            else {
-                continue;
-            };
-            add_counters(&mut whole, &stats);
-            if newest.as_ref().is_none_or(|newest| newest.revision < stats.revision) {
-                *newest = Some(stats);
+        for (address, figured) in self.ask_nodes(&Figures).await {
+            for Figured { partition, stats } in figured {
+                let Ok(stats) = StatsAnswer::decode(Format::Cbor, &stats) else { continue };
+                let newest = newest.get_mut(usize::from(partition));
+                // This node's own counters are there already.
+                if newest.is_some() || address != self.node().address {
+                    add_counters(&mut whole, &stats);
+                }
+                let Some(newest) = newest else { continue };
+                if newest.as_ref().is_none_or(|newest| newest.revision < stats.revision) {
+                    *newest = Some(stats);
+                }
             }
         }
         newest.iter().flatten().for_each(|stats| add_sizes(&mut whole, stats));

@@ -9,9 +9,11 @@
 //! | `keeper`, `planner` | the steps of moves, for one partition; the layout |
 //! | `map` | what the nodes report to each other, and who leads each partition |
 //! | `router`, `work` | where work runs; what work is |
+//! | `across` | requests whose keys are in several partitions |
 //! | `calls` | questions to other nodes, many on one connection |
 //! | `questions`, `figures` | work that is about nodes; what the nodes tell of the whole store |
 
+mod across;
 mod calls;
 mod directory;
 mod figures;
@@ -24,9 +26,10 @@ mod replica;
 mod router;
 mod work;
 
+pub(super) use across::{Access, Ground, Ran, Runnable, Wanted, content_type, each_need, to_value, to_version};
 pub(crate) use directory::{PARTITIONS_DIR, found};
 pub(super) use map::Map;
 pub(super) use node::{Node, avoid_huge_pages};
 pub(super) use replica::Partition;
 pub(super) use router::{Failed, Group, Router, Sessions};
-pub(super) use work::{Kind, Needs, Who, Work, bytes};
+pub(super) use work::{Kind, Needs, Who, Work};

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::join_all;
+use kvd_atomic::Ages;
 use kvd_cluster::{About, Cluster, Layout, Links};
 use kvd_types::{Epoch, Partitions};
 use tokio::runtime::Handle;
@@ -42,6 +43,8 @@ pub(in crate::server) struct Node {
     /// This node's member in that group.
     pub(super) cluster: Arc<Cluster>,
     pub(super) links: Links,
+    /// Of requests across partitions.
+    pub(super) ages: Arc<Ages>,
     /// Of the members of all groups.
     pub(super) runtime: Handle,
     /// For the tasks in that runtime.
@@ -83,6 +86,7 @@ impl Node {
             address: member.address(config)?,
             config: config.clone(),
             epoch: cluster.engine().epoch(),
+            ages: Arc::new(Ages::new(cluster.id())),
             cluster,
             links: member.links().clone(),
             runtime: member.runtime().clone(),

@@ -88,6 +88,9 @@ impl Work for CatchUp {
 #[derive(Encode, Decode)]
 pub(super) struct Figures;
 
+/// Stands for the node itself, which counts the operations of requests across partitions.
+const OF_NODE: u16 = u16::MAX;
+
 /// Of one replica.
 #[derive(Encode, Decode)]
 pub(super) struct Figured {
@@ -107,10 +110,13 @@ impl Work for Figures {
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Vec<Figured>> {
-        let figured = sessions.shared.node()?.replicas().into_iter().map(|replica| {
-            let stats = status::stats(&replica.shared, replica.engine()).encode(Format::Cbor, false);
-            Figured { partition: replica.number, stats: stats.to_vec().into() }
-        });
-        Some(figured.collect())
+        let node = sessions.shared.node()?;
+        let figured = |partition, shared, engine| Figured {
+            partition,
+            stats: status::stats(shared, engine).encode(Format::Cbor, false).to_vec().into(),
+        };
+        let replicas = node.replicas();
+        let of_replicas = replicas.iter().map(|replica| figured(replica.number, &*replica.shared, replica.engine()));
+        Some(of_replicas.chain([figured(OF_NODE, &sessions.shared, node.cluster.engine())]).collect())
     }
 }

@@ -5,13 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use kvd_cluster::{Cluster, Leader, Lines};
+use kvd_atomic::{Ages, Footprint, Ledger, Pass};
+use kvd_cluster::{Cluster, InReign, Leader, Lines};
 use kvd_engine::Engine;
 use kvd_journal::{Disk, RealDisk};
 use kvd_types::Partitions;
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tokio::time::timeout;
-use tracing::{Span, info_span};
+use tracing::{Span, error, info_span};
 
 use super::calls::locked;
 use super::directory;
@@ -29,6 +30,9 @@ use crate::server::threads::Threads;
 /// How long the next leader may take to be elected.
 const ELECTION: Duration = Duration::from_secs(2);
 
+/// How long work waits for held keys, before its router looks for the leader again.
+const HOLD_PATIENCE: Duration = Duration::from_secs(2);
+
 /// Which partition a replica is of.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) struct Partition {
@@ -44,6 +48,9 @@ pub(in crate::server) struct Replica {
     admission: RwLock<()>,
     /// The same for work that opens a transaction. Taken before `admission`.
     opening: RwLock<()>,
+    /// Of the reign in which this member has led last.
+    ledger: Mutex<Option<Arc<Ledger>>>,
+    ages: Arc<Ages>,
     /// None once it is closed.
     threads: Mutex<Option<Threads>>,
     is_closed: watch::Sender<bool>,
@@ -92,6 +99,8 @@ impl Replica {
             shared,
             admission: RwLock::new(()),
             opening: RwLock::new(()),
+            ledger: Mutex::default(),
+            ages: Arc::clone(&node.ages),
             threads,
             is_closed: watch::Sender::new(false),
         })
@@ -119,6 +128,27 @@ impl Replica {
         });
         let bytes = stats.totals.key_bytes + stats.totals.value_bytes;
         Holding { lead, revision: stats.revision.0, keys: stats.totals.keys, bytes }
+    }
+
+    /// What this member knows of writes across partitions. None unless it leads.
+    pub(super) fn ledger(&self) -> Option<Arc<Ledger>> {
+        let (cluster, mut ledger) = (self.member().cluster(), locked(&self.ledger));
+        let reign = cluster.reign();
+        ledger.take_if(|ledger| Some(ledger.reign()) != reign).inspect(|ended| ended.end());
+        if ledger.is_none() && reign.is_some() {
+            let (reign, records) = cluster.records()?;
+            let unreadable =
+                |why: &_| error!(self.number, "a hold or a decision is of a later kvd: install that here ({why})");
+            *ledger = Ledger::new(self.number, reign, &self.ages, &records).inspect_err(unreadable).ok();
+        }
+        ledger.clone()
+    }
+
+    /// Waits until no write across partitions holds these keys. None holds them until this is dropped.
+    pub(super) async fn turn(&self, footprint: Footprint) -> Option<(Pass, InReign)> {
+        let ledger = self.ledger()?;
+        let pass = timeout(HOLD_PATIENCE, ledger.pass(footprint)).await.ok()??;
+        Some((pass, self.member().cluster().in_reign(ledger.reign())?))
     }
 
     /// Waits for a hand-over that is under way. None begins until this is dropped.
@@ -165,6 +195,7 @@ impl Replica {
         let _span = span(self.number).entered();
         self.is_closed.send_replace(true);
         self.shared.set_stopping();
+        locked(&self.ledger).iter().for_each(|ledger| ledger.end());
         self.engine().end_watches();
         self.shared.inside.snapshots.end_waiting();
         locked(&self.threads).take().map_or(Ok(()), |threads| threads.end(&self.shared, Ok(())))

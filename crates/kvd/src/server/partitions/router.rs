@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvd_atomic::Footprint;
 use kvd_cluster::{Duplex, Leader};
 use minicbor::{Decode, Decoder, Encode};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -24,7 +25,7 @@ use crate::server::execute::Executor;
 use crate::server::gate::Gate;
 use crate::server::member::LEADER_TIMEOUT;
 use crate::server::shared::Shared;
-use crate::server::{resp, rest};
+use crate::server::{blocking, resp, rest};
 
 /// Between two tries, unless another member leads sooner.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -82,9 +83,10 @@ pub(in crate::server) struct Router {
     ways: OnceCell<(Calls, Held<Map>)>,
 }
 
-struct Served {
-    replica: Arc<Replica>,
-    sessions: Sessions,
+/// A replica, on one worker.
+pub(super) struct Served {
+    pub(super) replica: Arc<Replica>,
+    pub(super) sessions: Sessions,
 }
 
 impl Sessions {
@@ -110,6 +112,11 @@ impl Router {
     /// The store has no partitions.
     pub(in crate::server) fn node(&self) -> &Arc<Node> {
         self.shared.node().expect("only a store with partitions routes")
+    }
+
+    /// The sessions of the node itself, until the worker ends.
+    pub(super) fn own(&self) -> Option<Rc<Sessions>> {
+        self.own.get()?.upgrade()
     }
 
     fn ways(&self) -> &(Calls, Held<Map>) {
@@ -188,7 +195,7 @@ impl Router {
     /// Does work on this node, if it can.
     async fn here<W: Work>(self: &Rc<Self>, group: Group, work: &W) -> Outcome<W::Done> {
         match group {
-            Group::Nodes => match self.own.get().and_then(Weak::upgrade) {
+            Group::Nodes => match self.own() {
                 Some(sessions) => run(&sessions, None, work).await,
                 None => Outcome::Elsewhere(None),
             },
@@ -199,7 +206,7 @@ impl Router {
         }
     }
 
-    fn served(self: &Rc<Self>, partition: u16) -> Option<Rc<Served>> {
+    pub(super) fn served(self: &Rc<Self>, partition: u16) -> Option<Rc<Served>> {
         let kept = self.replicas.borrow().get(&partition).and_then(Weak::upgrade);
         if let Some(served) = kept.filter(|served| !served.replica.is_closed()) {
             return Some(served);
@@ -256,21 +263,31 @@ async fn run<W: Work>(sessions: &Sessions, replica: Option<&Replica>, work: &W) 
     if replica.is_some() && work.needs() == Needs::Any && !member.cluster().votes() {
         return Outcome::Elsewhere(None);
     }
-    let mut _admitted = None;
-    if work.needs() != Needs::Any {
+    let (needs, mut _admitted, mut turn) = (work.needs(), None, None);
+    if needs != Needs::Any {
         if member.leader() == Leader::Unknown {
             let _ = timeout(ELECTION, member.way(false)).await;
         }
-        if let Some(replica) = replica {
-            _admitted = Some(replica.admit(work.needs()).await);
+        let mut is_admitted = true;
+        if let Some(replica) = replica.filter(|_| needs != Needs::Reign) {
+            // Before the admission: a release must be admitted while this waits for it.
+            let footprint = if needs == Needs::LeaderAfterHolds { Footprint::Whole } else { work.footprint() };
+            if footprint != Footprint::NONE {
+                turn = replica.turn(footprint).await;
+                is_admitted = turn.is_some();
+                turn.take_if(|_| needs == Needs::LeaderAfterHolds);
+            }
+            _admitted = Some(replica.admit(needs).await);
         }
         match member.leader() {
-            Leader::Here => {}
+            Leader::Here if is_admitted => {}
             Leader::There(peer) => return Outcome::Elsewhere(Some(peer.address)),
-            Leader::Unknown => return Outcome::Elsewhere(None),
+            Leader::Here | Leader::Unknown => return Outcome::Elsewhere(None),
         }
     }
-    work.run(sessions).await.map_or(Outcome::Elsewhere(None), Outcome::Done)
+    blocking::keeping(turn.map(|turn| Arc::new(turn) as _), work.run(sessions))
+        .await
+        .map_or(Outcome::Elsewhere(None), Outcome::Done)
 }
 
 /// Sends work to a node once. Waits for the answer as long as that node reports.

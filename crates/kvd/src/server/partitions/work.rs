@@ -4,12 +4,13 @@
 use std::io;
 use std::net::SocketAddr;
 
+use kvd_atomic::Footprint;
 use kvd_wire::rest::problem::Problem;
 use minicbor::{Decode, Encode};
 use tokio::time::Instant;
 
-use super::questions;
 use super::router::Sessions;
+use super::{across, questions};
 use crate::server::door::{Known, Principal};
 use crate::server::resp;
 use crate::server::rest::routed;
@@ -30,6 +31,10 @@ pub(in crate::server) enum Kind {
     Figures,
     #[n(4)]
     NewSnapshot,
+    #[n(5)]
+    Step,
+    #[n(30)]
+    InPart,
     #[n(20)]
     RespUnit,
     #[n(21)]
@@ -67,6 +72,8 @@ impl Kind {
             Kind::CatchUp => then.with::<questions::CatchUp>().await,
             Kind::Figures => then.with::<questions::Figures>().await,
             Kind::NewSnapshot => then.with::<questions::NewSnapshot>().await,
+            Kind::Step => then.with::<across::Step>().await,
+            Kind::InPart => then.with::<routed::InPart>().await,
             Kind::RespUnit => then.with::<resp::Unit>().await,
             Kind::RespScripts => then.with::<resp::ScriptOrder>().await,
             Kind::RespChanges => then.with::<resp::NextChanges>().await,
@@ -96,6 +103,10 @@ pub(in crate::server) enum Needs {
     Leader,
     /// The same to open a transaction. That waits while a hand-over waits for the open ones to end.
     LeaderForLong,
+    /// The same for a walk over keys. It begins when the writes across partitions that are there have ended.
+    LeaderAfterHolds,
+    /// The leader, which may hand its lead over meanwhile: the work is admitted for each commit.
+    Reign,
     /// Any member: this node's own, else the leader.
     Any,
 }
@@ -109,6 +120,11 @@ pub(in crate::server) trait Work: Encode<()> + for<'b> Decode<'b, ()> + 'static 
 
     fn needs(&self) -> Needs {
         Needs::Leader
+    }
+
+    /// The keys that no write across partitions may hold while it runs at a leader.
+    fn footprint(&self) -> Footprint {
+        Footprint::NONE
     }
 
     /// Whether it may be sent again when its answer was lost.
@@ -164,24 +180,5 @@ impl Who {
     /// This node does not know the token.
     pub(in crate::server) fn check(&self, sessions: &Sessions) -> Result<(), Problem> {
         if matches!(self.principal(sessions), Principal::Stranger) { Err(Problem::wrong_token()) } else { Ok(()) }
-    }
-}
-
-/// `Bytes` in CBOR: `#[cbor(with = "bytes")]`.
-pub(in crate::server) mod bytes {
-    use ::bytes::Bytes;
-    use minicbor::encode::{Error, Write};
-    use minicbor::{Decoder, Encoder};
-
-    pub(in crate::server) fn encode<C, W: Write>(
-        bytes: &Bytes,
-        to: &mut Encoder<W>,
-        _: &mut C,
-    ) -> Result<(), Error<W::Error>> {
-        to.bytes(bytes).map(drop)
-    }
-
-    pub(in crate::server) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Bytes, minicbor::decode::Error> {
-        from.bytes().map(Bytes::copy_from_slice)
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kvd_engine::{Engine, Position};
-use kvd_types::{Command, Database, Key, Reply, Revision};
+use kvd_types::{Command, Database, Entry, Key, Reply, Revision};
 use kvd_wire::resp::commands::{self, Action, ClientAttribute, Hello, Kill, Messages};
 use kvd_wire::resp::docs;
 use kvd_wire::resp::encode::{Output, Protocol};
@@ -277,19 +277,21 @@ impl<'s> Connection<'s> {
     /// Finds what two values have in common: on a thread beside, since it takes as long as both lengths multiplied.
     async fn compare(&mut self, keys: [Key<'_>; 2], asked: Lcs) {
         self.note();
-        let session = self.session;
         if !self.has_store {
             return self.refuse(error::LOADING);
         }
-        let (mut values, position) = match self.read(Command::MultiGet { keys: keys.into(), require_all: false }) {
-            Ok((Reply::MultiGot { entries, .. }, position)) => {
-                (entries.into_iter().map(|entry| entry.map_or(Bytes::new(), |entry| entry.value)), position)
-            }
+        match self.read(Command::MultiGet { keys: keys.into(), require_all: false }) {
+            Ok((Reply::MultiGot { entries, .. }, position)) => self.compare_entries(entries, position, asked).await,
             Ok(_) => unreachable!("a multi-get is answered by one"),
-            Err(refusal) => return self.refuse(&refusal),
-        };
+            Err(refusal) => self.refuse(&refusal),
+        }
+    }
+
+    /// The same once both are read.
+    pub(super) async fn compare_entries(&mut self, entries: Vec<Option<Entry>>, position: Position, asked: Lcs) {
+        let mut values = entries.into_iter().map(|entry| entry.map_or(Bytes::new(), |entry| entry.value));
         let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
-        let shared = &session.shared;
+        let shared = &self.session.shared;
         let Some(bytes) = lcs::table_bytes(&a, &b).filter(|bytes| !shared.inbound.never_fits(*bytes as u64)) else {
             self.begin_answer(position);
             return self.output.error("ERR Insufficient memory, transient memory for LCS exceeds 64 MiB");

@@ -6,7 +6,7 @@ use kvd_client::{Reads, Revision};
 use kvd_testkit::Nodes;
 use serde_json::json;
 
-use super::{ask, check_revisions, client, done, fill, kvcli, partition_of, refused};
+use super::{ask, check_revisions, client, done, fill, partition_of, refused};
 
 pub(super) fn every_request_for_one_key_works_on_any_node(nodes: &Nodes) {
     let mut epochs = BTreeSet::new();
@@ -42,34 +42,6 @@ pub(super) fn every_request_for_one_key_works_on_any_node(nodes: &Nodes) {
     }
 }
 
-pub(super) fn a_write_of_several_partitions_is_refused_whole(nodes: &Nodes) {
-    client(&nodes[0]).set("a", "old").unwrap();
-    for (route, body) in [
-        (
-            "mset",
-            json!({"items": [{"key": "a", "value": "1"}, {"key": "{a}", "value": "1"}, {"key": "b", "value": "1"}]}),
-        ),
-        ("mdelete", json!({"keys": ["a", "b"]})),
-        ("txn", json!({"checks": [{"key": "a", "exists": true}], "ops": [{"op": "set", "key": "b", "value": "1"}]})),
-    ] {
-        let problem = refused(&ask(&nodes[1], &format!("POST /v1/{route}"), &body.to_string()), 422, "cross-partition");
-        let named = json!([{"key": "a", "detail": "in partition 3"}, {"key": "b", "detail": "in partition 0"}]);
-        assert_eq!(problem["errors"], named);
-    }
-    let output = kvcli(&nodes[2], &["set", "a=1,b=2"]);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.code() == Some(2) && said.contains("{tag}") && said.contains("`b`: in partition 0"),
-        "{said}"
-    );
-    assert_eq!(kvcli(&nodes[3], &["get", "a"]).stdout, b"old");
-    assert!(client(&nodes[3]).get("b").unwrap().is_none());
-
-    assert!(kvcli(&nodes[2], &["set", "{t}a=1,{t}b=2"]).status.success());
-    assert_eq!(done(&ask(&nodes[1], "POST /v1/mdelete", r#"{"keys":["{t}a","{t}b"]}"#))["deleted"], 2);
-    refused(&ask(&nodes[1], "POST /v1/mset", r#"{"items":[]}"#), 422, "empty-batch");
-}
-
 pub(super) fn a_multi_get_is_merged(nodes: &Nodes) {
     // Long enough to be read on another thread.
     let keys: Vec<_> = (0..1_000).map(|n| format!("{n:0300}")).collect();
@@ -87,7 +59,7 @@ pub(super) fn a_multi_get_is_merged(nodes: &Nodes) {
         Some("a"),
         Some("b")
     ]));
-    assert_eq!(answer["revisions"][partition_of("a").to_string()], answer["items"][2]["revision"]);
+    assert!(answer["revisions"][partition_of("a").to_string()].as_u64() >= answer["items"][2]["revision"].as_u64());
     let etag = format!("\"{}\"", answer["items"][2]["etag"].as_str().unwrap());
     assert_eq!(ask(&nodes[3], "GET /v1/keys/a", "").header("etag"), Some(&*etag));
 

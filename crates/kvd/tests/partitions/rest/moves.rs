@@ -84,7 +84,7 @@ fn no_request_fails_while_nodes_join_and_a_watch_misses_nothing_when_its_node_fa
 }
 
 #[test]
-fn a_deletion_that_misses_a_partition_says_that_it_is_partial() {
+fn a_deletion_that_misses_a_partition_deletes_nothing() {
     let (mut nodes, keys) = (Nodes::start(PARTITIONS, 4), counters());
     let places = nodes.settle();
     let replicas = |partition: usize| places["partitions"][partition]["replicas"].as_array().unwrap().clone();
@@ -98,14 +98,11 @@ fn a_deletion_that_misses_a_partition_says_that_it_is_partial() {
     };
     let mut pairs = (1..4).flat_map(|one| (1..one).map(move |other| [one, other]));
     let pair = pairs.find(|pair| (1..keys.len()).contains(&without(*pair))).unwrap();
-    let healthy = keys.len() - without(pair);
     super::fill(&nodes[0], &keys);
     pair.into_iter().for_each(|node| nodes[node].kill());
 
-    let problem = refused(&ask(&nodes[0], "DELETE /v1/keys?prefix=n", ""), 503, "outcome-unknown");
-    let detail = problem["detail"].as_str().unwrap();
-    let done: usize =
-        detail.strip_prefix("the deletion is partial: ").and_then(|rest| rest[..1].parse().ok()).expect(detail);
-    // A partition whose leader has just failed may not have answered either.
-    assert!(done <= healthy && detail.contains(&format!("deleted {done} keys")), "{detail}");
+    refused(&ask(&nodes[0], "DELETE /v1/keys?prefix=n", ""), 503, "no-leader");
+    nodes[pair[0]].restart();
+    let all = client(&nodes[0]).get_many(&keys).unwrap();
+    assert!(all.items.iter().all(|item| item.found.is_some()), "{all:?}");
 }

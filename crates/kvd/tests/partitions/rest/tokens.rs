@@ -54,4 +54,11 @@ fn rights_are_judged_for_the_whole_request() {
     for line in ["GET /v1/keys", "GET /v1/export"] {
         refused(&ask(&nodes[0], &format!("{line}{stale}"), ""), 401, "unauthenticated");
     }
+    for route in ["mget", "mdelete"] {
+        refused(
+            &ask(&nodes[0], &format!("POST /v1/{route}{stale}"), r#"{"keys":["a","b","c","d"]}"#),
+            401,
+            "unauthenticated",
+        );
+    }
 }

@@ -114,7 +114,10 @@ impl Context {
     pub(super) fn begin(&mut self, job: &Job<'_>, asker: Asker) -> Result<bool, Stop> {
         (self.asker, self.limit.deadline) = (asker, job.deadline);
         self.entered()?.opened().clock.tick(&self.engine);
-        self.attempt.begin(self.limit.scope())?;
+        match &job.given {
+            Some(given) => self.attempt.begin_given(self.limit.scope(), given)?,
+            None => self.attempt.begin(self.limit.scope())?,
+        }
         job.checks.iter().try_fold(true, |all, check| Ok(all && self.attempt.holds(check)?))
     }
 
@@ -339,9 +342,9 @@ impl Context {
     fn answer_call(&mut self, request: &Request<'_>, output: &mut Output) -> Result<(), Stop> {
         match self.plan_call(request) {
             Ok((record, plan)) => {
-                if let Some(partition) = self.shared.partition {
+                if self.shared.partition.is_some() || self.attempt.is_given() {
                     // It ends the run: a script that caught the refusal would write half of what it means.
-                    routed::check_call(partition, self.has_keys, record, request).map_err(Stop::Refused)?;
+                    routed::check_call(self.shared.partition, self.has_keys, record, request).map_err(Stop::Refused)?;
                 }
                 if let Some(tracker) = &self.asker.tracker {
                     tracker.note_request(record, request);

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvd_engine::{Abort, Engine, Position, Scope};
+use kvd_engine::{Abort, Draft, Engine, Given, Position, Scope};
 use kvd_script::{Digest, Failure, Interpreter, Run, Script};
 use kvd_types::{Check, Database, Error, Key};
 use kvd_wire::resp::commands::{Action, Eval, Group, Plan, find};
@@ -31,6 +31,8 @@ pub(super) struct Job<'a> {
     pub(super) requests: &'a [Request<'a>],
     pub(super) checks: &'a [Check<'static>],
     pub(super) deadline: Instant,
+    /// Its keys, where they are of several partitions. Then it ends in a draft.
+    pub(super) given: Option<Arc<Given>>,
 }
 
 /// What a job needs to know of its client.
@@ -48,6 +50,8 @@ pub(super) struct Asker {
 pub(super) struct Done {
     /// What its answers wait for.
     pub(super) position: Position,
+    /// In place of the commit.
+    pub(super) draft: Option<Draft>,
     /// The keys that it has changed, for a client with a cache.
     pub(super) written: Vec<Key<'static>>,
     /// Otherwise no request has run.
@@ -151,9 +155,12 @@ impl Runner {
         }
         let mut context = self.context.borrow_mut();
         let written = if context.asker.is_tracking { context.attempt.written().cloned().collect() } else { Vec::new() };
-        let position = context.commit()?;
+        let (position, draft) = match job.given {
+            Some(_) => (Position::NONE, Some(context.attempt.draft()?)),
+            None => (context.commit()?, None),
+        };
         let (messages, database) = (std::mem::take(&mut context.messages), context.asker.database);
-        Ok(Done { position, written, checks_hold, output, left, messages, database })
+        Ok(Done { position, draft, written, checks_hold, output, left, messages, database })
     }
 
     /// Answers one request. Returns false if only the connection can.

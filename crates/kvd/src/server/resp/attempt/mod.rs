@@ -18,7 +18,8 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvd_engine::{Abort, Engine, Scope};
+use bytes::{Buf as _, Bytes};
+use kvd_engine::{Abort, Draft, Engine, Given, Scope};
 use kvd_script::{Digest, Failure, Script};
 use kvd_types::{Check, Error};
 use kvd_wire::resp::commands::Plan;
@@ -30,6 +31,7 @@ use self::job::{Asker, Done, Job, Runner, Stop};
 pub(in crate::server) use self::lanes::Lanes;
 pub(in crate::server) use self::threads::Threads;
 use super::connection::Connection;
+use super::routed::Message;
 use crate::server::door;
 
 /// How long a job may hold up a serving thread.
@@ -53,7 +55,32 @@ pub(super) struct Jobs {
     busy: Cell<Duration>,
 }
 
+/// The answers of requests that partitions commit.
+pub(super) struct Drafted {
+    /// Otherwise no request has run.
+    pub(super) checks_hold: bool,
+    pub(super) answers: Bytes,
+    /// What is published after the commit.
+    pub(super) messages: Vec<Message>,
+}
+
 impl Connection<'_> {
+    /// Runs requests on keys of several partitions, if the checks hold. Nothing is answered or changed yet.
+    pub(super) async fn draft(
+        &mut self,
+        requests: &[Request<'_>],
+        checks: &[Check<'static>],
+        given: Arc<Given>,
+    ) -> Result<(Drafted, Draft), Refusal> {
+        let Done { draft, checks_hold, mut output, left, messages, .. } =
+            self.finish(requests, checks, Some(given)).await?;
+        assert!(left.is_empty(), "an attempt answers each command that names keys");
+        let messages = messages.into_iter().map(|(channel, text)| Message { channel, text }).collect();
+        let len = output.len();
+        let answers = output.copy_to_bytes(len);
+        Ok((Drafted { checks_hold, answers, messages }, draft.expect("its keys were given")))
+    }
+
     /// Runs one request, and answers it.
     pub(super) async fn attempt(&mut self, request: Request<'_>) {
         self.answer_job(&[request], &[], false).await;
@@ -65,7 +92,7 @@ impl Connection<'_> {
     }
 
     async fn answer_job(&mut self, requests: &[Request<'_>], checks: &[Check<'static>], is_exec: bool) {
-        let mut done = match self.finish(requests, checks).await {
+        let mut done = match self.finish(requests, checks, None).await {
             Ok(done) => done,
             Err(refusal) => return self.refuse(&refusal),
         };
@@ -98,7 +125,12 @@ impl Connection<'_> {
     }
 
     /// Runs a job until it commits, or can't.
-    async fn finish(&mut self, requests: &[Request<'_>], checks: &[Check<'static>]) -> Result<Done, Refusal> {
+    async fn finish(
+        &mut self,
+        requests: &[Request<'_>],
+        checks: &[Check<'static>],
+        given: Option<Arc<Given>>,
+    ) -> Result<Done, Refusal> {
         let engine = &self.enter(&door::Request::Transaction)?.opened().engine;
         let (shared, jobs) = (&self.session.shared, &self.session.jobs);
         let time_max = shared.script.time_max;
@@ -126,9 +158,13 @@ impl Connection<'_> {
             };
             let ran = match scope {
                 _ if begun >= end => Err(Stop::Time),
-                Scope::Brief => self.run_here(engine, &Job { requests, checks, deadline: begun + BRIEF }, asker),
+                Scope::Brief => self.run_here(
+                    engine,
+                    &Job { requests, checks, deadline: begun + BRIEF, given: given.clone() },
+                    asker,
+                ),
                 Scope::Long => {
-                    let job = Job { requests, checks, deadline: end };
+                    let job = Job { requests, checks, deadline: end, given: given.clone() };
                     Box::pin(threads::run(shared, engine, &job, asker, lane.take())).await
                 }
             };

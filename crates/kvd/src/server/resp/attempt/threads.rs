@@ -81,6 +81,7 @@ pub(super) async fn run(
     let verdict = Verdict(Arc::default());
     let on_thread = Verdict(Arc::clone(&verdict.0));
     let (shared, engine, checks) = (Arc::clone(shared), engine.clone(), job.checks.to_vec());
+    let given = job.given.clone();
     let mut ran = pin!(async {
         let permit = room.acquire_owned().await;
         // Only now: the permits bound the copies.
@@ -89,7 +90,7 @@ pub(super) async fn run(
         let ran = blocking::run(move |_| {
             // Until the end, whether or not a client still waits.
             let _permit = permit;
-            let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline };
+            let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, given };
             Runner::new(&shared, &engine, Some(Arc::clone(&on_thread.0))).run(&job, asker, || on_thread.claim())
         });
         ran.await.unwrap_or_else(|failed| Err(Stop::Refused(failed.into())))

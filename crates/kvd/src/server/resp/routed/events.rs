@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use kvd_atomic::cbor::SentKey;
 use kvd_engine::Place;
-use kvd_types::{Effect, Key, Reason, Revision};
+use kvd_types::{Effect, Reason, Revision};
 use kvd_wire::resp::error::Refusal;
 use minicbor::{Decode, Encode};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::parts::failure;
-use super::unit::key;
 use crate::server::partitions::{Group, Kind, Needs, Router, Sessions, Work};
 use crate::server::resp::connection::OUTPUT_BYTES_MAX;
 use crate::server::resp::mailbox::Post;
@@ -49,8 +49,8 @@ pub(in crate::server) struct Changes {
 
 #[derive(Encode, Decode)]
 struct Change {
-    #[cbor(n(0), with = "key")]
-    key: Key<'static>,
+    #[n(0)]
+    key: SentKey,
     #[n(1)]
     event: Event,
 }
@@ -77,12 +77,12 @@ impl Change {
             Effect::Delete { key, reason: Reason::Evicted } => (key, Event::Evicted),
             Effect::Clear(_) => return None,
         };
-        Some(Change { key: key.into_owned(), event })
+        Some(Change { key: SentKey(key.into_owned()), event })
     }
 
     /// As far as a notification tells of it.
     fn effect(self) -> Effect<'static> {
-        let Change { key, event } = self;
+        let Change { key: SentKey(key), event } = self;
         match event {
             Event::Set => Effect::Put { key, value: Bytes::new(), content_type: None, expires_at_ms: None },
             Event::Deleted => Effect::Delete { key, reason: Reason::Asked },
@@ -125,7 +125,7 @@ impl Work for NextChanges {
         for commit in commits {
             let mut at = Place::default();
             while let Some(effect) = commit.next_effect(&mut at, |_| true) {
-                changes.extend(Change::of(effect).inspect(|change| bytes += change.key.len()));
+                changes.extend(Change::of(effect).inspect(|change| bytes += change.key.0.len()));
             }
             place = commit.revision().0;
             if bytes >= OUTPUT_BYTES_MAX {

@@ -49,7 +49,7 @@ fn masters(node: &Node, map: &Map) -> Vec<Master> {
 
 impl Connection<'_> {
     /// A connection that was handed on has reached another node than this one, so MOVED could lead back to that.
-    fn redirects(&self) -> bool {
+    pub(super) fn redirects(&self) -> bool {
         self.router().node().config.cluster.redirect && !self.is_forwarded
     }
 

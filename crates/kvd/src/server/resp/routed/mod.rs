@@ -6,12 +6,14 @@
 //! | `unit` | requests as work, and how a replica runs them |
 //! | `parts` | the units of a pipeline, and the order of their answers |
 //! | `places` | the partition of a request, and what is refused for naming several |
-//! | `whole`, `cursors` | commands that several partitions answer; the cursors of SCAN |
+//! | `across` | requests whose keys are in several partitions |
+//! | `whole`, `cursors` | walks and counts of all keys; the cursors of SCAN |
 //! | `transaction` | WATCH and EXEC |
 //! | `scripts` | the scripts that nodes know |
 //! | `messages`, `events` | subscribers and PUBLISH; keyspace notifications |
 //! | `layout` | CLUSTER and MOVED |
 
+mod across;
 mod cursors;
 mod events;
 mod layout;
@@ -39,6 +41,7 @@ use self::parts::Pending;
 use self::places::Place;
 pub(super) use self::places::check_call;
 pub(in crate::server) use self::scripts::ScriptOrder;
+pub(super) use self::unit::Message;
 pub(in crate::server) use self::unit::Unit;
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
 use super::info;
@@ -102,7 +105,9 @@ impl<'s> Connection<'s> {
         }
         let partition = match Place::of(self.router().node().partitions, record, request) {
             Place::One { partition, slot } => self.check_led(partition, slot, record).map(|()| partition)?,
-            Place::Several if whole::is_merged(record) => return Ok(None),
+            Place::Several if !self.redirects() || matches!(record.name, "mget" | "exists" | "touch") => {
+                return Ok(None);
+            }
             // What is wrong with its arguments comes first.
             Place::Several => return record.plan(request).and(Err(places::crossing(record))),
             Place::Nowhere if record.flags.has(Flags::MOVABLE_KEYS) => self.any_partition(),
@@ -137,9 +142,13 @@ impl<'s> Connection<'s> {
     async fn plan_alone(&mut self, record: &'static Record, request: Request<'_>) -> io::Result<Result<(), Refusal>> {
         let action = match record.plan(&request) {
             Err(refusal) => return Ok(Err(refusal)),
+            // `way` has taken those of one partition.
+            Ok(plan @ Plan::Action(Action::Eval(_) | Action::BitOp(..) | Action::Lcs(..))) => {
+                return Ok(self.answer_across(record, request, plan).await);
+            }
             Ok(Plan::Action(action)) => action,
-            Ok(plan) if whole::is_merged(record) => return Ok(self.merge(record, &request, &plan).await),
-            Ok(plan) => return Ok(self.flush(record, &request, &plan).await),
+            Ok(plan) if record.keys.first != 0 => return Ok(self.answer_across(record, request, plan).await),
+            Ok(plan) => return Ok(self.flush(record, &plan).await),
         };
         Ok(match action {
             Action::Watch(_) if self.queue.is_none() => self.watch_routed(record, &request).await,

@@ -12,8 +12,8 @@ const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 const ONE_TAG: &str = "Give the keys one {tag}, as in {user1}:name and {user1}:mail";
 
-pub(super) const NO_SWAP: &str = "CROSSSLOT SWAPDB would write to all partitions at once, which a store with partitions \
-    can't do; nothing was done. MOVE takes one key to another database";
+pub(super) const NO_SWAP: &str =
+    "ERR SWAPDB is not available in a store with partitions; nothing was done. MOVE takes one key to another database";
 
 /// Where some keys are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,30 +58,37 @@ impl Place {
     }
 }
 
-/// The refusal of a command whose keys are in several partitions.
+/// The refusal of a command whose keys are in several partitions, where clients of Redis Cluster expect one.
 pub(super) fn crossing(record: &Record) -> Refusal {
     let name = if record.name == "exec" { "a transaction".to_owned() } else { record.name.to_ascii_uppercase() };
-    format!("{CROSSSLOT}: {name} needs all its keys in one partition, and nothing was done. {ONE_TAG}").into()
-}
-
-/// Refuses a command that needs all partitions, inside of MULTI or a script.
-pub(super) fn check_inside(record: &Record, inside: &str) -> Result<(), Refusal> {
-    if !matches!(record.name, "keys" | "scan" | "dbsize" | "randomkey" | "flushdb" | "flushall" | "swapdb") {
-        return Ok(());
-    }
-    let name = record.name.to_ascii_uppercase();
-    Err(format!(
-        "CROSSSLOT {name} needs all partitions, and {inside} runs in one; nothing was done. Send {name} by itself"
+    format!(
+        "{CROSSSLOT}: with cluster.redirect, {name} needs all its keys in one partition, and nothing was done. {ONE_TAG}, or \
+         turn cluster.redirect off"
     )
-    .into())
+    .into()
 }
 
-/// Whether a script may make this call on a replica. `has_keys`: the script has declared some.
+/// Refuses a command that needs all keys, inside of MULTI or a script.
+pub(super) fn check_inside(record: &Record, inside: &str) -> Result<(), Refusal> {
+    let name = || record.name.to_ascii_uppercase();
+    match record.name {
+        "swapdb" => Err(NO_SWAP.into()),
+        "keys" | "scan" | "dbsize" | "randomkey" | "flushdb" | "flushall" => Err(format!(
+            "ERR in a store with partitions, {inside} has only the keys that it names; nothing was done. Send {} by itself",
+            name()
+        )
+        .into()),
+        _ => Ok(()),
+    }
+}
+
+/// Whether a script may make this call: on the replica `own`, or on a node, where its attempt knows the keys. `has_keys`: the
+/// script has declared some.
 ///
 /// # Errors
 /// The call needs another partition.
 pub(in crate::server::resp) fn check_call(
-    own: Partition,
+    own: Option<Partition>,
     has_keys: bool,
     record: &Record,
     request: &Request<'_>,
@@ -91,11 +98,9 @@ pub(in crate::server::resp) fn check_call(
         return Err("ERR a script can't call INFO in a store with partitions; nothing was done".into());
     }
     // A script without keys runs in any partition, so it would find a key only by chance.
-    let Some(key) = record.keys.of(request).find(|key| !has_keys || own.of.of(key) != own.number) else {
-        return Ok(());
-    };
+    let is_elsewhere = |key: &&[u8]| own.is_some_and(|own| !has_keys || own.of.of(key) != own.number);
+    let Some(key) = record.keys.of(request).find(is_elsewhere) else { return Ok(()) };
     let (key, why) =
         (shown(key), if has_keys { "which is in another partition than its KEYS" } else { "and has no KEYS" });
-    Err(format!("CROSSSLOT the script uses the key '{key}', {why}; nothing was done. Pass each key in KEYS. {ONE_TAG}")
-        .into())
+    Err(format!("ERR the script uses the key '{key}', {why}; nothing was done. Pass each key in KEYS").into())
 }

@@ -1,14 +1,19 @@
 //! WATCH and EXEC on a node. The node keeps the queue and the versions, so a transaction outlasts a change of leader. At EXEC the
-//! partition runs what is about keys, and the node answers the rest in its place.
+//! partitions run what is about keys, and the node answers the rest in its place.
 
+use std::collections::BTreeMap;
+
+use futures_util::future::try_join_all;
+use kvd_types::Check;
 use kvd_wire::resp::answers;
 use kvd_wire::resp::commands::{Action, Flags, Plan, Record};
 use kvd_wire::resp::error::Refusal;
-use kvd_wire::resp::parse::Request;
+use kvd_wire::resp::parse::{Request, Requests};
 
 use super::parts::Part;
 use super::places::{self, Place};
 use crate::server::partitions::Group;
+use crate::server::resp::attempt::Drafted;
 use crate::server::resp::connection::{Connection, OUTPUT_BYTES_MAX};
 
 /// Whether the partition runs a queued command. It needs SELECT for the keys behind it, and keeps messages in order.
@@ -27,46 +32,52 @@ impl Connection<'_> {
     pub(super) async fn watch_routed(&mut self, record: &'static Record, request: &Request<'_>) -> Result<(), Refusal> {
         let partitions = self.router().node().partitions;
         let before = self.watched.first().map_or(Place::Nowhere, |key| Place::Nowhere.with(partitions, key.as_bytes()));
-        let Place::One { partition, slot } = before.with_request(partitions, record, request) else {
-            return Err(places::crossing(record));
+        match before.with_request(partitions, record, request) {
+            Place::One { partition, slot } => self.check_led(partition, slot, record)?,
+            _ if self.redirects() => return Err(places::crossing(record)),
+            _ => {}
+        }
+        let mut asked = BTreeMap::new();
+        for key in request.from(1) {
+            asked.entry(partitions.of(key)).or_insert_with(|| vec![request.get(0)]).push(key);
+        }
+        let part = |(partition, words): (u16, Vec<&[u8]>)| {
+            self.part(Group::Partition(partition), record, &Requests::default().only(&words))
         };
-        self.check_led(partition, slot, record)?;
-        let mut part = self.part(Group::Partition(partition), record, request);
-        let answer = part.answer(self.session).await?;
-        part.done.watched.iter().try_for_each(|one| self.watched.add(one.check(), &self.session.shared.limits))?;
-        self.pass(answer);
+        let (mut parts, session): (Vec<Part>, _) = (asked.into_iter().map(part).collect(), self.session);
+        try_join_all(parts.iter_mut().map(|part| part.answer(session))).await?;
+        let mut versions = parts.iter().flat_map(|part| &part.done.watched);
+        versions.try_for_each(|one| self.watched.add(one.check(), &session.shared.limits))?;
+        self.ok();
         Ok(())
     }
 
     pub(super) async fn exec_routed(&mut self, exec: &Record) -> Result<(), Refusal> {
         let Some((queue, checks)) = self.begin_exec() else { return Ok(()) };
-        let (partitions, mut unit) = (self.router().node().partitions, self.unit());
-        let mut place =
-            checks.first().map_or(Place::Nowhere, |one| Place::Nowhere.with(partitions, one.key.as_bytes()));
+        let partitions = self.router().node().partitions;
+        let mut place = checks.iter().fold(Place::Nowhere, |place, one| place.with(partitions, one.key.as_bytes()));
         for (record, request) in queue.queued() {
             // It may have been queued while the node was loading.
             places::check_inside(record, "MULTI")?;
             place = place.with_request(partitions, record, &request);
             // Before they run. A bad script is refused in its place among the answers.
             let _ = self.learn_of(record, &request);
-            if is_for_partition(record) {
-                unit.push(record, &request);
-            }
         }
-        let partition = match place {
-            Place::One { partition, slot } => self.check_led(partition, slot, exec).map(|()| partition)?,
-            Place::Several => return Err(places::crossing(exec)),
-            Place::Nowhere => self.any_partition(),
+        let requests: Vec<_> = queue.queued().filter(|(record, _)| is_for_partition(record)).collect();
+        let Drafted { checks_hold, answers: mut rest, messages } = match place {
+            Place::One { partition, slot } => {
+                self.check_led(partition, slot, exec)?;
+                self.run_in(partition, &requests, checks).await?
+            }
+            Place::Nowhere => self.run_in(self.any_partition(), &requests, checks).await?,
+            Place::Several if self.redirects() => return Err(places::crossing(exec)),
+            Place::Several => self.run_across(&requests, &checks, true).await?,
         };
-        unit.set_watched(checks);
-        let mut part = Part::new(Group::Partition(partition), unit);
-        let mut rest = part.answer(self.session).await?;
-        if answers::open(&mut rest).is_none() {
-            // A watched key has changed.
-            self.pass(rest);
+        if !checks_hold {
+            self.output.null_array();
             return Ok(());
         }
-        let published = self.publish_all(&part.done.messages).await;
+        let published = self.publish_all(&messages).await;
         self.output.array(queue.queued().count());
         let mut told_bytes = 0;
         for (record, request) in queue.queued() {
@@ -87,6 +98,20 @@ impl Connection<'_> {
             self.pass(counted.cloned().unwrap_or(answer));
         }
         Ok(())
+    }
+
+    /// Has one partition run a transaction.
+    async fn run_in(
+        &self,
+        partition: u16,
+        requests: &[(&'static Record, Request<'_>)],
+        checks: Vec<Check<'static>>,
+    ) -> Result<Drafted, Refusal> {
+        let mut part = Part::new(Group::Partition(partition), self.unit());
+        requests.iter().for_each(|(record, request)| part.unit.push(record, request));
+        part.unit.set_watched(checks);
+        let mut answers = part.answer(self.session).await?;
+        Ok(Drafted { checks_hold: answers::open(&mut answers).is_some(), answers, messages: part.done.messages })
     }
 
     /// Answers a queued command that is not about keys. `told_bytes` counts such answers.

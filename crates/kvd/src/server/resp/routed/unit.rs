@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use ::bytes::{Buf as _, Bytes};
-use kvd_types::{Check, Condition, Database, Error, Key, Revision};
+use kvd_atomic::Footprint;
+use kvd_atomic::cbor::{SentKey, bytes};
+use kvd_types::{Check, Condition, Database, Error, Revision};
 use kvd_wire::resp::commands::{self, Flags, Record};
 use kvd_wire::resp::encode::Protocol;
 use kvd_wire::resp::error::refusal;
@@ -16,7 +18,7 @@ use minicbor::{Decode, Encode};
 
 use super::scripts;
 use crate::server::execute::Withheld;
-use crate::server::partitions::{Kind, Needs, Sessions, Who, Work, bytes};
+use crate::server::partitions::{Kind, Needs, Sessions, Who, Work};
 use crate::server::resp::clients::{Client, Registered};
 use crate::server::resp::connection::Connection;
 use crate::server::resp::login::Login;
@@ -45,6 +47,9 @@ pub(in crate::server) struct Unit {
     /// The texts for its EVALSHAs. Without them it stops before a script that the replica doesn't know.
     #[n(7)]
     pub(super) scripts: Option<Vec<ByteVec>>,
+    /// None for all keys.
+    #[n(8)]
+    footprint: Option<Footprint>,
 }
 
 /// As [`Reads`], without a revision.
@@ -62,8 +67,8 @@ enum Freshness {
 /// A watched key.
 #[derive(Encode, Decode)]
 pub(super) struct Version {
-    #[cbor(n(0), with = "key")]
-    key: Key<'static>,
+    #[n(0)]
+    key: SentKey,
     /// None if it was absent.
     #[n(1)]
     revision: Option<u64>,
@@ -71,11 +76,11 @@ pub(super) struct Version {
 
 /// What is published after a commit.
 #[derive(Encode, Decode)]
-pub(super) struct Message {
+pub(in crate::server::resp) struct Message {
     #[cbor(n(0), with = "bytes")]
-    pub(super) channel: Bytes,
+    pub(in crate::server::resp) channel: Bytes,
     #[cbor(n(1), with = "bytes")]
-    pub(super) text: Bytes,
+    pub(in crate::server::resp) text: Bytes,
 }
 
 /// What a unit has come to.
@@ -95,12 +100,15 @@ pub(in crate::server) struct Done {
 
 impl Version {
     pub(super) fn of(Check { key, condition }: Check<'static>) -> Version {
-        Version { key, revision: if let Condition::Revision(revision) = condition { Some(revision.0) } else { None } }
+        Version {
+            key: SentKey(key),
+            revision: if let Condition::Revision(revision) = condition { Some(revision.0) } else { None },
+        }
     }
 
     pub(super) fn check(&self) -> Check<'static> {
         let condition = self.revision.map_or(Condition::Absent, |revision| Condition::Revision(Revision(revision)));
-        Check { key: self.key.clone(), condition }
+        Check { key: self.key.0.clone(), condition }
     }
 }
 
@@ -120,6 +128,7 @@ impl Connection<'_> {
             requests: Requests::default(),
             watched: None,
             scripts: None,
+            footprint: Some(Footprint::NONE),
         }
     }
 }
@@ -135,11 +144,17 @@ impl Unit {
             self.freshness = Freshness::Linearizable;
             self.may_write |= !record.flags.has(Flags::READ) && record.name != "watch";
         }
+        // A script may use keys that it has not declared.
+        self.footprint.take_if(|_| record.flags.has(Flags::MOVABLE_KEYS));
+        self.footprint.iter_mut().for_each(|footprint| record.keys.of(request).for_each(|key| footprint.add(key)));
         self.requests.share(request);
     }
 
     /// Makes its requests a transaction.
     pub(super) fn set_watched(&mut self, checks: Vec<Check<'static>>) {
+        self.footprint
+            .iter_mut()
+            .for_each(|footprint| checks.iter().for_each(|check| footprint.add(check.key.as_bytes())));
         (self.watched, self.freshness) = (Some(checks.into_iter().map(Version::of).collect()), Freshness::Linearizable);
     }
 
@@ -179,7 +194,16 @@ impl Work for Unit {
     type Done = Done;
 
     fn needs(&self) -> Needs {
-        if self.freshness == Freshness::Local { Needs::Any } else { Needs::Leader }
+        match self.freshness {
+            Freshness::Local => Needs::Any,
+            // KEYS, SCAN, DBSIZE and RANDOMKEY.
+            _ if !self.may_write && self.footprint == Some(Footprint::NONE) => Needs::LeaderAfterHolds,
+            _ => Needs::Leader,
+        }
+    }
+
+    fn footprint(&self) -> Footprint {
+        self.footprint.clone().unwrap_or(Footprint::Whole)
     }
 
     fn is_repeatable(&self) -> bool {
@@ -250,30 +274,6 @@ mod database {
 
     pub(super) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Database, minicbor::decode::Error> {
         Database::new(from.u8()?).ok_or_else(|| minicbor::decode::Error::message("there is no such database"))
-    }
-}
-
-/// A key in CBOR: its database and its bytes.
-pub(super) mod key {
-    use kvd_types::Key;
-    use minicbor::encode::{Error, Write};
-    use minicbor::{Decoder, Encoder};
-
-    pub(in super::super) fn encode<C, W: Write>(
-        key: &Key<'_>,
-        to: &mut Encoder<W>,
-        _: &mut C,
-    ) -> Result<(), Error<W::Error>> {
-        to.array(2)?.u8(key.database().number())?.bytes(key.as_bytes()).map(drop)
-    }
-
-    pub(in super::super) fn decode<C>(
-        from: &mut Decoder<'_>,
-        context: &mut C,
-    ) -> Result<Key<'static>, minicbor::decode::Error> {
-        from.array()?;
-        let database = super::database::decode(from, context)?;
-        Ok(Key::new(from.bytes()?).map_err(minicbor::decode::Error::message)?.in_database(database).into_owned())
     }
 }
 

@@ -1,21 +1,18 @@
-//! Commands that several partitions answer, each as a store by itself would. Owns how their answers become one. They are not of
-//! one moment.
-
-use std::collections::BTreeMap;
+//! Walks and counts of all keys. Each partition answers at a moment of its own, and this file makes one answer of theirs.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use kvd_types::Error;
 use kvd_wire::resp::answers;
-use kvd_wire::resp::commands::{Commands, Plan, Record, Scan};
+use kvd_wire::resp::commands::{Record, Scan};
 use kvd_wire::resp::error::{Refusal, refusal};
 use kvd_wire::resp::parse::{Request, Requests};
 
 use super::cursors;
 use super::parts::Part;
 use crate::server::partitions::Group;
+use crate::server::resp::Session;
 use crate::server::resp::connection::Connection;
-use crate::server::resp::{Session, rights};
 
 /// Partitions that are asked at one time. It bounds the memory of their answers.
 const AT_ONCE: usize = 16;
@@ -24,11 +21,6 @@ const AT_ONCE: usize = 16;
 const FRAME_BYTES: usize = 16;
 
 const OTHER_SHAPE: &str = "ERR a partition has answered in a shape that this version of kvd does not know";
-
-/// Whether its keys may be in several partitions.
-pub(super) fn is_merged(record: &Record) -> bool {
-    matches!(record.name, "mget" | "exists" | "touch")
-}
 
 /// The answer of each part, in their order.
 fn ask_all(session: &Session, parts: Vec<Part>) -> impl Stream<Item = Result<Bytes, Refusal>> + Unpin {
@@ -63,60 +55,6 @@ impl Connection<'_> {
             arrays.push(array);
         }
         Ok((arrays, count))
-    }
-
-    /// MGET, EXISTS or TOUCH of keys in several partitions.
-    pub(super) async fn merge(
-        &mut self,
-        record: &Record,
-        request: &Request<'_>,
-        plan: &Plan<'_>,
-    ) -> Result<(), Refusal> {
-        if let Plan::Data(Commands::One(command), _) = plan {
-            self.session.shared.limits.check(command).map_err(|over| refusal(&Error::LimitExceeded(over)))?;
-        }
-        let (partitions, mut asked) = (self.router().node().partitions, BTreeMap::new());
-        for key in request.from(1) {
-            asked.entry(partitions.of(key)).or_insert_with(|| vec![request.get(0)]).push(key);
-        }
-        let part = |(partition, arguments): (&u16, &Vec<&[u8]>)| {
-            self.part(Group::Partition(*partition), record, &Requests::default().only(arguments))
-        };
-        let parts = asked.iter().map(part).collect();
-        if record.name != "mget" {
-            return self.add_up(parts).await;
-        }
-        let (arrays, count) = self.gather(parts).await?;
-        let mut arrays: BTreeMap<u16, Bytes> = asked.into_keys().zip(arrays).collect();
-        self.output.array(count);
-        for key in request.from(1) {
-            self.pass(answers::take(arrays.get_mut(&partitions.of(key)).expect("its partition was asked")));
-        }
-        Ok(())
-    }
-
-    /// FLUSHDB or FLUSHALL.
-    pub(super) async fn flush(
-        &mut self,
-        record: &Record,
-        request: &Request<'_>,
-        plan: &Plan<'_>,
-    ) -> Result<(), Refusal> {
-        let (shared, principal) = (&self.session.shared, &self.login.principal);
-        rights::check(record, plan, self.database, |request| shared.enter(principal, request).map(drop))?;
-        let count = self.router().node().partitions.count();
-        let all: Vec<_> = ask_all(self.session, self.parts(0..count, record, request)).collect().await;
-        let failed: Vec<_> =
-            all.iter().enumerate().filter_map(|(one, answer)| Some((one, answer.as_ref().err()?))).collect();
-        let Some((first, why)) = failed.first() else {
-            self.ok();
-            return Ok(());
-        };
-        let (name, flushed) = (record.name.to_ascii_uppercase(), all.len() - failed.len());
-        Err(format!(
-            "ERR {name} has emptied {flushed} of {count} partitions; send it again. Partition {first} says: {why}"
-        )
-        .into())
     }
 
     /// DBSIZE.

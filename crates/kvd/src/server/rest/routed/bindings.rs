@@ -1,15 +1,17 @@
-//! The transactions that were opened on this node: the partition that each is bound to, and for a while what its commit came to.
-//! What a transaction reads and writes is kept by that partition's leader.
+//! The transactions that were opened on this node: the partitions that each has a part in, and for a while what its commit came to.
+//! What a transaction reads and writes is kept by their leaders.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use kvd_atomic::Parts;
 use kvd_types::{Database, Error, Limits, Revision};
 use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::transaction::{Mode, TransactionId};
+use kvd_wire::rest::transaction::Mode;
 use tokio::time::Instant;
 
 use super::Placed;
+use super::sent::SentId;
 use crate::server::transactions::{Name, OUTCOME_KEPT};
 
 /// Most bytes of outcomes that are kept; above it the oldest go sooner.
@@ -41,25 +43,23 @@ pub(super) struct Binding {
     /// The only one that its requests may name; none for any.
     pub(super) database: Option<Database>,
     /// None before its first key.
-    pub(super) bound: Option<Bound>,
+    pub(super) first: Option<Placed>,
+    /// Its name at each partition's leader, which no client learns.
+    pub(super) parts: Parts<SentId>,
+    /// Its parts are being taken for a commit.
+    is_committing: bool,
+    /// When all its parts were last told that it is in use.
+    touched: Instant,
     begun: Instant,
     used: Instant,
-}
-
-/// Where a transaction is.
-#[derive(Clone)]
-pub(super) struct Bound {
-    pub(super) first: Placed,
-    /// Its name at the partition's leader, which no client learns.
-    pub(super) id: TransactionId,
 }
 
 /// What is left to do for a commit or a rollback.
 pub(super) enum Ending {
     /// Nothing.
     Ended(Outcome),
-    /// The partition has to do it.
-    At(Bound),
+    /// These parts have to do it.
+    At(Parts<SentId>),
 }
 
 impl Bindings {
@@ -81,19 +81,38 @@ impl Bindings {
         if table.open.len() >= limits.transactions_max {
             return Err(Error::TooManyTransactions { max: limits.transactions_max });
         }
-        table.open.insert(name, Binding { mode, database, bound: None, begun: now, used: now });
+        let (first, parts, is_committing) = Default::default();
+        table
+            .open
+            .insert(name, Binding { mode, database, first, parts, is_committing, touched: now, begun: now, used: now });
         Ok(())
     }
 
-    /// A request uses one. `bound` becomes its place if it has none yet.
+    /// A request uses one. A part that was `begun` becomes its own if it may have one there, and has none.
     ///
     /// # Errors
     /// It is not open.
-    pub(super) fn used(&self, name: Name, bound: Option<Bound>, limits: &Limits) -> Result<Binding, Problem> {
+    pub(super) fn used(
+        &self,
+        name: Name,
+        begun: Option<(Placed, SentId)>,
+        limits: &Limits,
+    ) -> Result<Binding, Problem> {
         let mut table = self.table();
         let binding = table.used(name, limits)?;
-        binding.bound = binding.bound.take().or(bound);
+        if let Some((placed, id)) = begun.filter(|_| binding.may_grow()) {
+            binding.parts.entry(placed.1).or_insert(id);
+            binding.first.get_or_insert(placed);
+        }
         Ok(binding.clone())
+    }
+
+    /// Whether its parts must be told now that it is in use. A request reaches only some of them.
+    pub(super) fn is_to_touch(&self, name: Name, limits: &Limits) -> bool {
+        let (mut table, now) = (self.table(), Instant::now());
+        let is_due =
+            |one: &&mut Binding| one.parts.len() > 1 && now - one.touched > limits.transaction_idle_timeout / 10;
+        table.open.get_mut(&name).filter(is_due).map(|binding| binding.touched = now).is_some()
     }
 
     /// Begins to end one. One without a key ends here.
@@ -105,8 +124,10 @@ impl Bindings {
         if let Some(outcome) = table.outcomes.get(&name).filter(|_| commits) {
             return Ok(Ending::Ended(outcome.clone()));
         }
-        if let Some(bound) = &table.used(name, limits)?.bound {
-            return Ok(Ending::At(bound.clone()));
+        let binding = table.used(name, limits)?;
+        if !binding.parts.is_empty() {
+            binding.is_committing = commits && binding.parts.len() > 1;
+            return Ok(Ending::At(binding.parts.clone()));
         }
         let outcome = Ok(Revision(0));
         table.ended(name, commits.then(|| outcome.clone()));
@@ -134,6 +155,11 @@ impl Bindings {
 }
 
 impl Binding {
+    /// Parts begin at different moments. Only a commit that checks all reads makes one moment of them.
+    pub(super) fn may_grow(&self) -> bool {
+        self.mode == Mode::ReadWrite || self.parts.is_empty()
+    }
+
     fn is_overdue(&self, limits: &Limits, now: Instant) -> bool {
         now.duration_since(self.used) > limits.transaction_idle_timeout
             || now.duration_since(self.begun) > limits.transaction_age_max
@@ -145,6 +171,9 @@ impl Table {
         let now = Instant::now();
         let binding = self.open.get_mut(&name).filter(|binding| !binding.is_overdue(limits, now));
         let binding = binding.ok_or_else(Problem::transaction_ended)?;
+        if binding.is_committing {
+            return Err(Problem::transaction_busy());
+        }
         binding.used = now;
         Ok(binding)
     }
@@ -174,6 +203,8 @@ fn bytes_of(outcome: &Outcome) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use kvd_wire::rest::transaction::TransactionId;
+
     use super::*;
     use crate::server::door::Owner;
 

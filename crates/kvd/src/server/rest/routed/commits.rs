@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_atomic::cbor::SentKey;
 use kvd_cluster::Leader;
 use kvd_engine::{Change, Place, Position};
 use kvd_types::{Epoch, Etag, Revision};
@@ -16,7 +17,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
 use super::judged;
-use super::sent::{Done, SentKey, unless_moved};
+use super::sent::{Done, unless_moved};
 use crate::server::blocking;
 use crate::server::door::Request;
 use crate::server::execute::LONG_WORK_BYTES;

@@ -1,15 +1,18 @@
-//! An export of all partitions, each as of the revision that it had at the beginning. A sorted one merges them; any other goes
-//! partition by partition.
+//! An export of all partitions, as of one moment: all keys are held while its parts begin. A sorted one merges them; any
+//! other goes partition by partition.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::Response;
+use kvd_atomic::Failure;
+use kvd_atomic::cbor::SentKey;
 use kvd_types::{Database, Databases, Revision};
 use kvd_wire::rest::body::Format;
 use kvd_wire::rest::export::{Export, ExportText};
@@ -21,7 +24,7 @@ use tracing::debug;
 
 use super::merged::Writer;
 use super::records::{HoldExport, OpenExport, Record, Records};
-use super::sent::{SentId, SentKey, ask};
+use super::sent::{SentId, ask};
 use super::{Asker, spanned};
 use crate::server::export::enter;
 use crate::server::partitions::{Router, Who};
@@ -57,26 +60,37 @@ impl Session {
             is_cbor: export.format == Format::Cbor,
             reads: self.reads_of(answer, partitions.len())?,
             who: Some(Who::of(&asker.principal)),
+            is_held: partitions.len() > 1 && !answer.reads(self.shared.reads).is_local(),
         };
-        let opened = join_all(partitions.clone().map(|partition| ask(router, partition, &open))).await;
         let parts = Parts { router: Rc::clone(router), open: RefCell::default() };
-        let (mut revisions, mut used, mut failure) = (Revisions::default(), Databases::default(), None);
-        for (partition, opened) in partitions.clone().zip(opened) {
-            match opened {
-                Ok(opened) => {
-                    parts.open.borrow_mut().insert(partition, opened.id);
-                    revisions.0.insert(partition, Revision(opened.revision));
-                    used = opened.databases.into_iter().filter_map(Database::new).fold(used, Databases::with);
-                }
-                Err(problem) => failure = failure.or(Some(problem)),
+        let opened = match open.is_held {
+            true => {
+                let holding = router.with_all_held(Who::of(&asker.principal), partitions.clone(), None, async || {
+                    parts.open(partitions.clone(), &open).await
+                });
+                Box::pin(holding)
+                    .await
+                    .map_err(|failure| match failure {
+                        Failure::OutcomeUnknown => Problem::no_leader(),
+                        failure => self.failed(failure),
+                    })
+                    .and_then(|(opened, _)| opened)
             }
-        }
+            false => parts.open(partitions.clone(), &open).await,
+        };
+        let (revisions, used) = match opened {
+            Ok(opened) => opened,
+            Err(problem) => {
+                parts.hold(false).await;
+                return Err(problem);
+            }
+        };
         let epoch = if partitions.len() == 1 { router.node().epoch_of(partitions.start) } else { epoch };
         let mut head = export.head(epoch, revisions.highest(), used);
         revisions.add_to(head.headers_mut());
-        if failure.is_some() || answer.is_head() {
+        if answer.is_head() {
             parts.hold(false).await;
-            return failure.map_or_else(|| Ok(self.whole(head.map(|()| Bytes::new()))), Err);
+            return Ok(self.whole(head.map(|()| Bytes::new())));
         }
         let (response, writer) = self.merged(head, asker, false);
         let period = self.shared.limits.transaction_idle_timeout / 3;
@@ -86,6 +100,25 @@ impl Session {
 }
 
 impl Parts {
+    /// Opens a part in each partition, in place of those of an earlier try. Returns their revisions, and the databases with keys.
+    async fn open(&self, partitions: Range<u16>, open: &OpenExport) -> Result<(Revisions, Databases), Problem> {
+        self.hold(false).await;
+        self.open.borrow_mut().clear();
+        let opened = join_all(partitions.clone().map(|partition| ask(&self.router, partition, open))).await;
+        let (mut revisions, mut used, mut failure) = (Revisions::default(), Databases::default(), None);
+        for (partition, opened) in partitions.zip(opened) {
+            match opened {
+                Ok(opened) => {
+                    self.open.borrow_mut().insert(partition, opened.id);
+                    revisions.0.insert(partition, Revision(opened.revision));
+                    used = opened.databases.into_iter().filter_map(Database::new).fold(used, Databases::with);
+                }
+                Err(problem) => failure = failure.or(Some(problem)),
+            }
+        }
+        failure.map_or(Ok((revisions, used)), Err)
+    }
+
     /// Writes the export, and tells each part once in a `period` that it is still needed.
     async fn serve(self, export: Export<'static>, revision: Revision, writer: Writer, period: Duration) {
         let holding = async {

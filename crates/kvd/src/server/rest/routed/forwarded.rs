@@ -6,6 +6,8 @@ use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri};
+use kvd_atomic::Footprint;
+use kvd_atomic::cbor::bytes as as_bytes;
 use kvd_types::Command;
 use kvd_wire::rest::body::{Format, Message};
 use kvd_wire::rest::problem::Problem;
@@ -17,14 +19,14 @@ use tracing::error;
 
 use super::sent::{has_moved, text, unanswered};
 use crate::server::door::Principal;
-use crate::server::partitions::{Group, Kind, Needs, Router, Sessions, Who, Work, bytes as as_bytes};
+use crate::server::partitions::{Group, Kind, Needs, Router, Sessions, Who, Work};
 
 const CBOR: HeaderValue = HeaderValue::from_static(Format::Cbor.content_type());
 
 /// A request for a replica.
 #[derive(Encode, Decode)]
 pub(in crate::server) struct Forwarded {
-    /// None for a part of a request, or one in a transaction: the node that sends it has judged the rights.
+    /// None in a transaction: the node that sends it has judged the rights.
     #[n(0)]
     pub(super) who: Option<Who>,
     #[cbor(n(1), with = "text")]
@@ -37,6 +39,12 @@ pub(in crate::server) struct Forwarded {
     body: Bytes,
     #[n(5)]
     manner: Manner,
+    /// None from a version that did not know holds.
+    #[n(6)]
+    pub(super) footprint: Option<Footprint>,
+    /// In a transaction: the client, whose token must still be known.
+    #[n(7)]
+    pub(super) sender: Option<Who>,
 }
 
 /// What the router has to know of a request.
@@ -82,14 +90,14 @@ impl Manner {
         }
     }
 
-    pub(super) fn of_read(reads: Reads) -> Manner {
+    fn of_read(reads: Reads) -> Manner {
         if reads.is_local() { Manner::LocalRead } else { Manner::Read }
     }
 }
 
 impl Forwarded {
     /// A client's request, with the headers that say what is to be done. Its token stays on this node.
-    pub(super) fn of(head: &Parts, body: Bytes, manner: Manner) -> Forwarded {
+    pub(super) fn of(head: &Parts, body: Bytes, manner: Manner, footprint: Footprint) -> Forwarded {
         let matters = |name: &str| {
             matches!(name, "accept" | "content-type" | "prefer" | "range")
                 || name.starts_with("if-")
@@ -97,14 +105,25 @@ impl Forwarded {
         };
         let headers = head.headers.iter().filter(|(name, _)| matters(name.as_str()));
         let headers = Headers(headers.map(|(name, value)| (name.clone(), value.clone())).collect());
-        Forwarded { who: None, method: head.method.clone(), uri: head.uri.clone(), headers, body, manner }
+        Forwarded {
+            who: None,
+            method: head.method.clone(),
+            uri: head.uri.clone(),
+            headers,
+            body,
+            manner,
+            footprint: Some(footprint),
+            sender: None,
+        }
     }
 
-    /// A request of this node. Its body is CBOR.
+    /// A request of this node that begins or ends a transaction. Its body is CBOR.
     pub(super) fn own(method: Method, url: String, body: Vec<u8>, manner: Manner) -> Forwarded {
         let uri = url.try_into().expect("this node has written the URL");
         let headers = Headers(HeaderMap::from_iter([(CONTENT_TYPE, CBOR)]));
-        Forwarded { who: None, method, uri, headers, body: body.into(), manner }
+        // A begin pins all keys, and only the leader knows those of a commit.
+        let footprint = Some(if method == Method::DELETE { Footprint::NONE } else { Footprint::Whole });
+        Forwarded { who: None, method, uri, headers, body: body.into(), manner, footprint, sender: None }
     }
 
     /// Returns the answer of a partition as it is, a refusal too.
@@ -141,6 +160,7 @@ impl Forwarded {
     }
 
     async fn answer(&self, sessions: &Sessions) -> Result<Response<Bytes>, Problem> {
+        self.sender.iter().try_for_each(|who| who.check(sessions))?;
         let principal = &self.who.as_ref().map_or(Principal::Anyone, |who| who.principal(sessions));
         let Request { operation, answer, transaction, .. } =
             request::parse(&self.method, &self.uri, &self.headers.0, &sessions.shared.limits)?;
@@ -162,7 +182,7 @@ impl Forwarded {
     }
 }
 
-fn read_as<M: Message>(format: Format, body: &[u8]) -> Result<M, Problem> {
+pub(super) fn read_as<M: Message>(format: Format, body: &[u8]) -> Result<M, Problem> {
     M::decode(format, body).map_err(|error| {
         error!(%error, "the answer of a partition is not understood");
         Problem::internal()
@@ -179,6 +199,10 @@ impl Work for Forwarded {
             Manner::Read | Manner::Write => Needs::Leader,
             Manner::Begin => Needs::LeaderForLong,
         }
+    }
+
+    fn footprint(&self) -> Footprint {
+        self.footprint.clone().unwrap_or(Footprint::Whole)
     }
 
     fn is_repeatable(&self) -> bool {

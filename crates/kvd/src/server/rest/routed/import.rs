@@ -8,6 +8,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::Response;
 use hyper::body::Incoming;
+use kvd_atomic::Footprint;
+use kvd_atomic::cbor::bytes as as_bytes;
 use kvd_engine::Position;
 use kvd_types::{Command, Database, Partitions};
 use kvd_wire::rest::body::ImportAnswer;
@@ -23,7 +25,7 @@ use super::sent::{Done, Sent, ask, unless_moved};
 use crate::server::blocking;
 use crate::server::door::{Principal, Request};
 use crate::server::import::{Pending, Setter, alive, commit, read_all};
-use crate::server::partitions::{Kind, Sessions, Who, Work, bytes as as_bytes};
+use crate::server::partitions::{Kind, Sessions, Who, Work};
 use crate::server::rest::Session;
 use crate::server::shared::Shared;
 
@@ -137,6 +139,10 @@ fn split(shared: &Shared, partitions: Partitions, principal: &Principal, read: R
 impl Work for Sets {
     const KIND: Kind = Kind::Sets;
     type Done = Done<Sent<ImportAnswer>>;
+
+    fn footprint(&self) -> Footprint {
+        Footprint::Whole
+    }
 
     fn is_repeatable(&self) -> bool {
         false

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::Response;
+use kvd_atomic::cbor::SentKey;
 use kvd_types::{Command, Key, List, ListSorted, ListValues};
 use kvd_wire::rest::body::{ListAnswer, ListItem};
 use kvd_wire::rest::partitions::{ListCursor, Revisions};
@@ -15,7 +16,7 @@ use kvd_wire::rest::response::Answer;
 use tokio::time::Instant;
 
 use super::page::{Page, Part};
-use super::sent::{Sent, SentKey, ask};
+use super::sent::{Sent, ask};
 use super::{Asker, spanned};
 use crate::server::blocking;
 use crate::server::execute::LONG_WORK_BYTES;

@@ -1,100 +1,106 @@
-//! A multi-get and a deletion over several partitions. Each partition does its part at a moment of its own.
+//! Commands whose keys are in several partitions, and deletions of all keys or of a prefix. Each acts at one moment.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use futures_util::{StreamExt as _, stream};
-use http::request::Parts;
-use http::{Method, Response};
-use kvd_types::{Command, Error};
-use kvd_wire::rest::body::{DeletePrefixAnswer, Format, GetItem, MultiGetAnswer, encode_request};
-use kvd_wire::rest::partitions::Revisions;
+use http::Response;
+use kvd_atomic::{Change, Failure};
+use kvd_engine::fill_in;
+use kvd_types::{Command, Error, Key, Reply, Revision, Transaction};
+use kvd_wire::rest::body::{DeletePrefixAnswer, Format};
+use kvd_wire::rest::partitions::{Across, Revisions};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::response::Answer;
 
-use super::forwarded::{Forwarded, Manner};
+use super::forwarded::read_as;
+use super::sent::unanswered;
 use crate::server::blocking;
-use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::execute::{LONG_WORK_BYTES, batch_bytes};
+use crate::server::partitions::{Access, Failed, Ran, Runnable, Who};
 use crate::server::rest::Session;
 
-/// Partitions that one multi-get reads at once. Each may answer as much as the limit allows for all.
-const GETS_AT_ONCE: usize = 16;
-
 impl Session {
-    /// Answers a multi-get.
-    pub(super) async fn get_all(&self, command: Command<'static>, answer: Answer) -> Result<Response<Bytes>, Problem> {
-        let Command::MultiGet { keys, require_all } = &command else { unreachable!("it is a multi-get: {command:?}") };
-        let mut places: BTreeMap<u16, Vec<usize>> = BTreeMap::new();
-        for (index, key) in keys.iter().enumerate() {
-            places.entry(self.partitions().of(key.as_bytes())).or_default().push(index);
-        }
-        let reads = self.reads_of(&answer, places.len())?;
-        let get = async |(partition, indexes): (u16, Vec<usize>)| {
-            let part = indexes.iter().map(|index| keys[*index].borrow()).collect();
-            let part = encode_request(&Command::MultiGet { keys: part, require_all: false }, Format::Cbor);
-            let part = part.expect("a multi-get is a batch");
-            let url = format!("{}?db={}&read={reads}", part.path, keys[0].database());
-            let request = Forwarded::own(Method::POST, url, part.body, Manner::of_read(reads));
-            (partition, indexes, request.message::<MultiGetAnswer<'static>>(self.router(), partition).await)
+    /// Answers a multi-get, a multi-set, a multi-delete or a transaction.
+    pub(super) async fn run_across(
+        &self,
+        who: Who,
+        command: Command<'static>,
+        answer: Answer,
+    ) -> Result<Response<Bytes>, Problem> {
+        let access = match &command {
+            Command::MultiGet { .. } if self.reads_of(&answer, 2)?.is_local() => Access::LocalRead,
+            Command::MultiGet { .. } => Access::Read,
+            Command::Transaction(transaction) if only_reads(transaction) => Access::Read,
+            _ => Access::WriteWithRevisions,
         };
-        let mut parts = stream::iter(places).map(get).buffer_unordered(GETS_AT_ONCE);
-        let (mut found, mut revisions) = (vec![None; keys.len()], Revisions::default());
-        let (mut values, mut bytes) = (0, 0);
-        while let Some((partition, indexes, part)) = parts.next().await {
-            let part = part?;
-            revisions.0.insert(partition, part.revision);
-            for (index, item) in indexes.into_iter().zip(part.items) {
-                values += usize::from(item.found.is_some());
-                bytes += item.found.as_ref().map_or(0, |found| found.value.len());
-                found[index] = item.found;
+        let (runnable, wanted) = Runnable::new(self.router().node(), command);
+        let ran = runnable.across(self.router(), who, wanted, access).await;
+        self.respond_across(runnable.command, ran.map_err(|failure| self.failed(failure))?, answer).await
+    }
+
+    /// Each key has the epoch and the revision of its own partition.
+    pub(super) async fn respond_across(
+        &self,
+        command: Arc<Command<'static>>,
+        ran: Ran<Result<Result<Reply, Error>, blocking::Failed>>,
+        answer: Answer,
+    ) -> Result<Response<Bytes>, Problem> {
+        let (node, revisions, Ran { outcome, now, written, .. }) =
+            (Arc::clone(self.router().node()), ran.revisions(), ran);
+        let mut result = outcome?;
+        let is_short = result.as_ref().map_or(0, batch_bytes) < LONG_WORK_BYTES;
+        let respond = move || {
+            let place = |key: &Key<'_>| {
+                let partition = node.partitions.of(key.as_bytes());
+                (node.epoch_of(partition), written.0.get(&partition).copied().unwrap_or_default())
+            };
+            if let (Command::Transaction(asked), Ok(Reply::Transaction { failed_checks, replies, .. })) =
+                (&*command, &mut result)
+            {
+                let keys = asked.branch(failed_checks.is_empty()).iter().map(Command::single_key);
+                keys.zip(replies)
+                    .for_each(|(key, reply)| fill_in(reply, key.map(|key| place(key).1).unwrap_or_default()));
             }
-            self.shared.limits.check_answer(values, bytes)?;
-        }
-        if *require_all && values < keys.len() {
-            let missing = (0..keys.len()).filter(|index| found[*index].is_none()).collect();
-            return Err(answer.refuse(&command, Error::Missing { missing, total: keys.len() }));
-        }
-        let items = keys.iter().cloned().zip(found).map(|(key, found)| GetItem { key, found }).collect();
-        let respond = move || answer.merged(&revisions, &MultiGetAnswer { revision: revisions.highest(), items });
-        Ok(if bytes < LONG_WORK_BYTES { respond() } else { blocking::run(move |_| respond()).await? })
+            answer.respond_across(&Across { now, revisions: &revisions, place: &place }, &command, result)
+        };
+        if is_short { respond() } else { blocking::run(move |_| respond()).await? }
     }
 
     /// Has each of these partitions carry out a deletion whose rights were judged.
     pub(super) async fn delete_all(
         &self,
-        head: &Parts,
+        who: Who,
         partitions: Range<u16>,
+        change: Change,
         answer: &Answer,
     ) -> Result<Response<Bytes>, Problem> {
-        let delete = |partition| {
-            Forwarded::of(head, Bytes::new(), Manner::Write).message::<DeletePrefixAnswer>(self.router(), partition)
-        };
-        let (mut deleted, mut revisions, mut failure) = (0, Revisions::default(), None);
-        for (partition, part) in partitions.clone().zip(join_all(partitions.clone().map(delete)).await) {
-            match part {
-                Ok(part) => {
-                    deleted += part.deleted;
-                    revisions.0.insert(partition, part.revision);
-                }
-                Err(problem) => drop(failure.get_or_insert((partition, problem))),
-            }
+        let deleting = self.router().with_all_held(who, partitions.clone(), Some(change), async || ());
+        let ((), applied) = Box::pin(deleting).await.map_err(|failure| self.failed(failure))?;
+        if let Some(late) = partitions.into_iter().find(|partition| !applied.contains_key(partition)) {
+            return Err(Problem::outcome_unknown().with_detail(format!(
+                "the deletion has happened, but the number of keys is not known: partition {late} has not told its own. \
+                 Do not send it again"
+            )));
         }
+        let revisions =
+            Revisions(applied.iter().map(|(partition, one)| (*partition, Revision(one.revision))).collect());
+        let deleted = applied.values().map(|one| one.deleted).sum();
+        Ok(answer.merged(&revisions, &DeletePrefixAnswer { deleted, revision: revisions.highest() }))
+    }
+
+    /// What a client is told of a request across partitions that was not carried out.
+    pub(super) fn failed(&self, failure: Failure) -> Problem {
         match failure {
-            None => Ok(answer.merged(&revisions, &DeletePrefixAnswer { deleted, revision: revisions.highest() })),
-            Some((_, problem)) if partitions.len() == 1 => Err(problem),
-            Some((partition, problem)) => {
-                let detail = format!(
-                    "the deletion is partial: {} of {} partitions have done it, and deleted {deleted} keys; send it again for \
-                     the others. Partition {partition} says: {}",
-                    revisions.0.len(),
-                    partitions.len(),
-                    problem.detail()
-                );
-                // `no-leader` would promise that nothing was done.
-                Err(if problem.is_no_leader() { Problem::outcome_unknown() } else { problem }.with_detail(detail))
-            }
+            Failure::Busy => Problem::keys_held(),
+            Failure::NoLeader(partition) => unanswered(partition, Failed::NoLeader),
+            Failure::Refused(refusal) => read_as(Format::Cbor, &refusal.problem).unwrap_or_else(|problem| problem),
+            Failure::TooLarge(bytes) => self.shared.limits.check_batch_bytes(bytes).expect_err("it is too much").into(),
+            Failure::OutcomeUnknown => Problem::decision_unknown(),
         }
     }
+}
+
+fn only_reads(Transaction { commands, otherwise, .. }: &Transaction<'_>) -> bool {
+    commands.iter().chain(otherwise.iter().flatten()).all(|command| matches!(command, Command::Get { .. }))
 }

@@ -5,9 +5,10 @@
 //! |---|---|
 //! | `forwarded` | a request that one partition answers |
 //! | `sent` | how refusals and other values go between nodes |
-//! | `many` | a multi-get and a deletion over several partitions |
+//! | `many` | commands and deletions over several partitions |
 //! | `list`, `page` | a page of all partitions; one partition's part of it |
-//! | `transactions`, `bindings` | open transactions; the table that says which partition each is in |
+//! | `transactions`, `bindings` | open transactions; the table that says which partitions each is in |
+//! | `opened` | an open transaction in several partitions |
 //! | `import` | a file that is split by partition |
 //! | `export`, `records` | a file of all partitions; one partition's part of it |
 //! | `watch`, `commits` | the commits of all partitions; the next ones of one |
@@ -21,6 +22,7 @@ mod import;
 mod list;
 mod many;
 mod merged;
+mod opened;
 mod page;
 mod records;
 mod sent;
@@ -34,14 +36,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::request::Parts;
-use http::{Response, Version};
+use http::{HeaderValue, Response, Version};
 use hyper::body::Incoming;
+use kvd_atomic::cbor::SentKey;
+use kvd_atomic::{Change, Footprint};
 use kvd_types::{Command, Key, List, ListSorted, Partitions, Revision, tag};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::request::{self, Batch, Operation, Request};
 use kvd_wire::rest::response::Answer;
-use kvd_wire::rest::transaction::TransactionId;
+use kvd_wire::rest::transaction::{KVD_TX, TransactionId};
 
 pub(in crate::server) use self::bindings::Bindings;
 pub(in crate::server) use self::commits::{Commits, Newest};
@@ -49,8 +53,10 @@ pub(in crate::server) use self::forwarded::Forwarded;
 use self::forwarded::Manner;
 pub(in crate::server) use self::import::Sets;
 pub(super) use self::merged::Merged;
+pub(in crate::server) use self::opened::InPart;
 pub(in crate::server) use self::page::Page;
 pub(in crate::server) use self::records::{HoldExport, OpenExport, Records};
+use self::sent::SentId;
 pub(in crate::server) use self::transactions::{Bind, End};
 use super::session::{Outgoing, Session};
 use super::socket::Socket;
@@ -75,8 +81,8 @@ pub(super) struct Asker<'a> {
 /// Where a command is carried out.
 enum Plan {
     /// In the partition of this key; in any if the command names none.
-    One(Option<Placed>, Manner),
-    /// A multi-get, a list or a clear that takes several.
+    One(Option<Placed>, Manner, Footprint),
+    /// In several.
     Several(Command<'static>),
 }
 
@@ -118,7 +124,9 @@ impl Session {
                     Operation::Import(file, db) => self.import_all(principal, file, db, &answer, incoming).await,
                     Operation::DeletePrefix(prefix) => {
                         self.shared.enter(principal, &door::Request::DeletePrefix(&prefix))?;
-                        self.delete_all(asker.head, spanned(self.partitions(), &prefix), &answer).await
+                        let partitions = spanned(self.partitions(), &prefix);
+                        let change = Change::DeletePrefix(SentKey(prefix.into_owned()));
+                        self.delete_all(Who::of(principal), partitions, change, &answer).await
                     }
                     Operation::Begin(begin) => self.begin(principal, begin, body, &answer).await,
                     Operation::Commit(id) => self.end(principal, id, true).await.map(|at| answer.committed(at)),
@@ -163,24 +171,36 @@ impl Session {
         transaction: Option<TransactionId>,
         asker: &Asker<'_>,
     ) -> Result<Response<Bytes>, Problem> {
-        match planned {
-            Plan::One(placed, manner) => {
-                let mut request = Forwarded::of(asker.head, body, manner);
-                let partition = match transaction {
-                    Some(id) => self.bind(&asker.principal, id, placed, &mut request).await?,
-                    None => {
-                        request.who = Some(Who::of(&asker.principal));
-                        placed.map_or(0, |(_, partition)| partition)
-                    }
-                };
-                request.send(self.router(), partition).await
+        let (principal, who) = (&*asker.principal, Who::of(&asker.principal));
+        match (planned, transaction) {
+            (Plan::One(placed, manner, footprint), None) => {
+                let mut request = Forwarded::of(asker.head, body, manner, footprint);
+                request.who = Some(who);
+                request.send(self.router(), placed.map_or(0, |(_, partition)| partition)).await
             }
-            Plan::Several(command @ Command::MultiGet { .. }) => self.get_all(command, answer).await,
-            Plan::Several(command @ (Command::List(_) | Command::ListSorted(_))) => {
+            (Plan::One(placed, manner, _), Some(id)) => {
+                // It reads what the begin has pinned, and its writes wait for the commit.
+                let mut request = Forwarded::of(asker.head, body, manner, Footprint::NONE);
+                request.sender = Some(who);
+                // If neither has a key, any partition can answer.
+                let bound = self.bind(principal, id, placed).await?;
+                if let Some((_, SentId(there))) = bound {
+                    request
+                        .headers
+                        .0
+                        .insert(KVD_TX, HeaderValue::try_from(there.to_string()).expect("an id is digits"));
+                }
+                request.send(self.router(), bound.map_or(0, |(partition, _)| partition)).await
+            }
+            (Plan::Several(command @ (Command::List(_) | Command::ListSorted(_))), _) => {
                 let list = self.list_all(asker, command, answer);
                 asker.socket.while_there(asker.head.version == Version::HTTP_11, list).await
             }
-            Plan::Several(_) => self.delete_all(asker.head, 0..self.partitions().count(), &answer).await,
+            (Plan::Several(command), transaction) => match (Change::clear(&command), transaction) {
+                (Some(change), _) => self.delete_all(who, 0..self.partitions().count(), change, &answer).await,
+                (None, Some(id)) => Box::pin(self.run_in_parts(principal, id, command, answer)).await,
+                (None, None) => self.run_across(who, command, answer).await,
+            },
         }
     }
 
@@ -223,28 +243,22 @@ fn plan(
     match &command {
         Command::List(List { prefix, .. }) | Command::ListSorted(ListSorted { prefix, .. }) if is_in_transaction => {
             tag(prefix.as_bytes()).ok_or_else(Problem::list_across_partitions)?;
-            return Ok(Plan::One(Some(place(prefix)), manner));
+            return Ok(Plan::One(Some(place(prefix)), manner, Footprint::NONE));
         }
         Command::List(_) | Command::ListSorted(_) | Command::Clear | Command::ClearDatabases(_) => {
             return Ok(Plan::Several(command.into_owned()));
         }
         _ => {}
     }
-    let (mut first, mut other): (Option<Placed>, Option<Placed>) = (None, None);
-    command.each_key(&mut |key| match &first {
-        None => first = Some(place(key)),
-        Some((_, partition)) if other.is_none() && partitions.of(key.as_bytes()) != *partition => {
-            other = Some(place(key))
+    let (mut first, mut is_several, mut footprint) = (None::<Placed>, false, Footprint::NONE);
+    command.each_key(&mut |key| {
+        footprint.add(key.as_bytes());
+        match &first {
+            None => first = Some(place(key)),
+            Some((_, partition)) => is_several = is_several || partitions.of(key.as_bytes()) != *partition,
         }
-        Some(_) => {}
     });
-    match (first, other) {
-        (Some(_), Some(_)) if matches!(command, Command::MultiGet { .. }) && !is_in_transaction => {
-            Ok(Plan::Several(command.into_owned()))
-        }
-        (Some(first), Some(other)) => Err(Problem::cross_partition([first, other])),
-        (first, _) => Ok(Plan::One(first, manner)),
-    }
+    Ok(if is_several { Plan::Several(command.into_owned()) } else { Plan::One(first, manner, footprint) })
 }
 
 /// The partitions in which keys with this prefix can be.

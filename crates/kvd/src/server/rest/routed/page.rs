@@ -1,6 +1,7 @@
 //! One partition's part of a page. It is always sorted, because a place among sorted keys is good at every replica, and a place
 //! among hashes only at one.
 
+use kvd_atomic::cbor::SentKey;
 use kvd_engine::{Awaited, Engine, Position};
 use kvd_types::{Command, ListSorted, ListValues, Reply, SortedPage};
 use kvd_wire::rest::body::ListAnswer;
@@ -10,7 +11,7 @@ use kvd_wire::rest::response::{Answer, Store};
 use minicbor::{Decode, Encode};
 
 use super::judged;
-use super::sent::{Done, Sent, SentKey, text, unless_moved};
+use super::sent::{Done, Sent, text, unless_moved};
 use crate::server::blocking;
 use crate::server::door::Request;
 use crate::server::partitions::{Kind, Needs, Sessions, Who, Work};
@@ -58,7 +59,7 @@ impl Work for Page {
     type Done = Done<Part>;
 
     fn needs(&self) -> Needs {
-        if self.reads.is_local() { Needs::Any } else { Needs::Leader }
+        if self.reads.is_local() { Needs::Any } else { Needs::LeaderAfterHolds }
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Done<Part>> {

@@ -1,6 +1,8 @@
 //! One partition's part of an export. It is kept in a read-only transaction at the leader, which so keeps the lead until the last
 //! record is read. The transaction ends by itself if the node that has asked is gone.
 
+use kvd_atomic::Footprint;
+use kvd_atomic::cbor::SentKey;
 use kvd_engine::Position;
 use kvd_types::Database;
 use kvd_wire::rest::body::Format;
@@ -13,7 +15,7 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use super::judged;
-use super::sent::{Done, SentId, SentKey, text, unless_moved};
+use super::sent::{Done, SentId, text, unless_moved};
 use crate::server::door::{Owner, Request};
 use crate::server::export::Exporter;
 use crate::server::partitions::{Kind, Needs, Sessions, Who, Work};
@@ -35,6 +37,10 @@ pub(in crate::server) struct OpenExport {
     pub(super) reads: Reads,
     #[n(5)]
     pub(super) who: Option<Who>,
+    /// The sender holds all keys of the partition.
+    #[n(6)]
+    #[cbor(default)]
+    pub(super) is_held: bool,
 }
 
 /// A part that has begun.
@@ -66,7 +72,7 @@ pub(in crate::server) struct HoldExport {
     pub(super) is_needed: bool,
 }
 
-fn name_of(SentId(id): SentId) -> Name {
+pub(super) fn name_of(SentId(id): SentId) -> Name {
     Name { id, owner: Owner::default() }
 }
 
@@ -76,6 +82,10 @@ impl Work for OpenExport {
 
     fn needs(&self) -> Needs {
         Needs::LeaderForLong
+    }
+
+    fn footprint(&self) -> Footprint {
+        if self.is_held { Footprint::NONE } else { Footprint::Whole }
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Done<Opened>> {

@@ -4,7 +4,6 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::str::FromStr;
 
-use kvd_types::{Database, Key};
 use kvd_wire::rest::body::{Format, Message};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::transaction::TransactionId;
@@ -21,12 +20,8 @@ pub(in crate::server) type Done<T> = Result<T, Sent<Problem>>;
 #[derive(Clone)]
 pub(in crate::server) struct Sent<M>(pub(super) M);
 
-/// A key with its database.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::server) struct SentKey(pub(super) Key<'static>);
-
 /// The name of a transaction.
-#[derive(Clone, Copy, Encode, Decode)]
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(in crate::server) struct SentId(#[cbor(n(0), with = "text")] pub(super) TransactionId);
 
 /// Has work done in a partition.
@@ -75,21 +70,6 @@ impl<C, M: Message> Encode<C> for Sent<M> {
 impl<C, M: Message> Decode<'_, C> for Sent<M> {
     fn decode(from: &mut Decoder<'_>, _: &mut C) -> Result<Self, decode::Error> {
         M::decode(Format::Cbor, from.bytes()?).map(Sent).map_err(decode::Error::message)
-    }
-}
-
-impl<C> Encode<C> for SentKey {
-    fn encode<W: Write>(&self, to: &mut Encoder<W>, _: &mut C) -> Result<(), encode::Error<W::Error>> {
-        to.array(2)?.u8(self.0.database().number())?.bytes(self.0.as_bytes()).map(drop)
-    }
-}
-
-impl<C> Decode<'_, C> for SentKey {
-    fn decode(from: &mut Decoder<'_>, _: &mut C) -> Result<Self, decode::Error> {
-        from.array()?;
-        let database = Database::new(from.u8()?).ok_or_else(|| decode::Error::message("there is no such database"))?;
-        let key = Key::new(from.bytes()?.to_vec()).map_err(decode::Error::message)?;
-        Ok(SentKey(key.in_database(database)))
     }
 }
 

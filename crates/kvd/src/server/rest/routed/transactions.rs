@@ -1,23 +1,27 @@
-//! Open transactions. One is opened without a key, so it is bound to a partition at its first key, and begins there only then.
-//! The node that has opened it keeps the binding. Its id says which node that is, so any node can serve its requests.
+//! Open transactions. One is opened without a key, so it begins in a partition at its first key there.
+//! The node that has opened it keeps its parts. Its id says which node that is, so any node can serve its requests.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Response};
+use futures_util::future::join_all;
+use http::{Method, Response};
+use kvd_atomic::Parts;
+use kvd_atomic::cbor::SentKey;
 use kvd_types::Revision;
 use kvd_wire::rest::body::{BeginAnswer, CommitAnswer, Format, encode_begin};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::Begin;
 use kvd_wire::rest::response::Answer;
-use kvd_wire::rest::transaction::{KVD_TX, PATH, TransactionId};
+use kvd_wire::rest::transaction::{PATH, TransactionId};
 use minicbor::{Decode, Encode};
 use tracing::debug;
 
 use super::Placed;
-use super::bindings::{Binding, Bound, Ending};
+use super::bindings::{Binding, Ending};
 use super::forwarded::{Forwarded, Manner};
-use super::sent::{Done, Sent, SentId, SentKey};
+use super::records::HoldExport;
+use super::sent::{Done, Sent, SentId, ask};
 use crate::server::blocking;
 use crate::server::door::{Principal, Request};
 use crate::server::execute::LONG_WORK_BYTES;
@@ -74,20 +78,15 @@ impl Session {
         Ok(answer.begun(&BeginAnswer { id: id.to_string(), mode, revision: Revision(0), idle_timeout_ms }))
     }
 
-    /// Makes `request` one of this transaction, and returns its partition.
+    /// The partition of a request with this key, and the transaction's name there. None if neither has a key.
     pub(super) async fn bind(
         &self,
         principal: &Principal,
         id: TransactionId,
         placed: Option<Placed>,
-        request: &mut Forwarded,
-    ) -> Result<u16, Problem> {
+    ) -> Result<Option<(u16, SentId)>, Problem> {
         let placed = placed.map(|(key, partition)| (SentKey(key), partition));
-        let bound = self.ask_keeper(id, &Bind { who: Who::of(principal), id: SentId(id), placed }).await?;
-        // Neither has a key, so any partition can answer.
-        let Some((partition, SentId(there))) = bound else { return Ok(0) };
-        request.headers.0.insert(KVD_TX, HeaderValue::try_from(there.to_string()).expect("an id is digits"));
-        Ok(partition)
+        self.ask_keeper(id, &Bind { who: Who::of(principal), id: SentId(id), placed }).await
     }
 
     /// Commits a transaction, or gives it up.
@@ -141,34 +140,36 @@ impl Work for Bind {
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Self::Done> {
-        let bound = self.bound(sessions).await;
-        Some(bound.map(|bound| bound.map(|Bound { first: (_, partition), id }| (partition, SentId(id)))).map_err(Sent))
+        Some(self.bound(sessions).await.map_err(Sent))
     }
 }
 
 impl Bind {
-    async fn bound(&self, sessions: &Sessions) -> Result<Option<Bound>, Problem> {
+    async fn bound(&self, sessions: &Sessions) -> Result<Option<(u16, SentId)>, Problem> {
         let (bindings, limits, router) =
             (&sessions.shared.bindings, &sessions.shared.limits, sessions.executor.router());
         let name = name_of(sessions, &self.who, self.id)?;
         let mut binding = bindings.used(name, None, limits)?;
-        let Some((SentKey(key), partition)) = self.placed.clone() else { return Ok(binding.bound) };
-        if binding.bound.is_none() {
-            let begun = begin_at(router, &binding, (key.clone(), partition)).await?;
-            let now = bindings.used(name, Some(begun.clone()), limits);
+        if bindings.is_to_touch(name, limits) {
+            // A part that is not reached ends by itself, and the commit says so.
+            let touch = async |(partition, id)| ask(router, partition, &HoldExport { id, is_needed: true }).await;
+            join_all(binding.parts.clone().into_iter().map(touch)).await;
+        }
+        let Some((SentKey(key), partition)) = self.placed.clone() else { return Ok(binding.parts.pop_first()) };
+        if !binding.parts.contains_key(&partition) && binding.may_grow() {
+            let begun = begin_at(router, &binding, partition).await?;
+            let now = bindings.used(name, Some(((key.clone(), partition), begun)), limits);
             // Another request may have bound or ended it meanwhile.
-            if !now.as_ref().is_ok_and(|now| now.bound.as_ref().is_some_and(|bound| bound.id == begun.id))
-                && let Err(problem) = end_at(router, &begun, false).await
+            if !now.as_ref().is_ok_and(|now| now.parts.get(&partition) == Some(&begun))
+                && let Err(problem) = end_at(router, &self.who, (partition, begun), false).await
             {
                 debug!("a transaction that nobody uses will end by itself: {}", problem.detail());
             }
             binding = now?;
         }
-        match binding.bound {
-            Some(Bound { first, .. }) if first.1 != partition => {
-                Err(Problem::cross_partition([first, (key, partition)]))
-            }
-            bound => Ok(bound),
+        match (binding.parts.get(&partition), binding.first) {
+            (Some(id), _) => Ok(Some((partition, *id))),
+            (None, first) => Err(Problem::cross_partition([first.ok_or_else(Problem::internal)?, (key, partition)])),
         }
     }
 }
@@ -192,7 +193,11 @@ impl Work for End {
             let name = name_of(sessions, &self.who, self.id)?;
             let outcome = match bindings.end(name, self.commits, limits)? {
                 Ending::Ended(outcome) => return outcome,
-                Ending::At(bound) => end_at(sessions.executor.router(), &bound, self.commits).await,
+                Ending::At(parts) if parts.len() > 1 => return self.end_all(sessions, name, parts).await,
+                Ending::At(mut parts) => {
+                    let part = parts.pop_first().ok_or_else(Problem::internal)?;
+                    end_at(sessions.executor.router(), &self.who, part, self.commits).await
+                }
             };
             match outcome.as_ref().err().map(Problem::code) {
                 // The partition may know more when it is asked again.
@@ -207,19 +212,39 @@ impl Work for End {
     }
 }
 
-/// Begins a transaction in the partition of its first key.
-async fn begin_at(router: &Rc<Router>, binding: &Binding, first: Placed) -> Result<Bound, Problem> {
+impl End {
+    /// Whatever comes of it, the transaction has ended afterwards.
+    async fn end_all(&self, sessions: &Sessions, name: Name, parts: Parts<SentId>) -> Result<Revision, Problem> {
+        if self.commits {
+            let outcome = Box::pin(sessions.rest.commit_parts(&self.who, parts)).await;
+            sessions.shared.bindings.ended(name, Some(outcome.clone()));
+            return outcome;
+        }
+        sessions.shared.bindings.ended(name, None);
+        // A part that is not reached ends by itself, and no commit can name it any more.
+        join_all(parts.into_iter().map(|part| end_at(sessions.executor.router(), &self.who, part, false))).await;
+        Ok(Revision(0))
+    }
+}
+
+/// Begins a transaction's part in a partition.
+async fn begin_at(router: &Rc<Router>, binding: &Binding, partition: u16) -> Result<SentId, Problem> {
     let url = binding.database.map_or(PATH.to_owned(), |database| format!("{PATH}?db={database}"));
     let request = Forwarded::own(Method::POST, url, encode_begin(binding.mode, Format::Cbor), Manner::Begin);
-    let begun: BeginAnswer = request.message(router, first.1).await?;
-    Ok(Bound { first, id: begun.id.parse().map_err(|()| Problem::internal())? })
+    let begun: BeginAnswer = request.message(router, partition).await?;
+    begun.id.parse().map(SentId).map_err(|()| Problem::internal())
 }
 
 /// Ends it there. A rollback has revision 0.
-async fn end_at(router: &Rc<Router>, bound: &Bound, commits: bool) -> Result<Revision, Problem> {
-    let (id, partition) = (bound.id, bound.first.1);
+async fn end_at(
+    router: &Rc<Router>,
+    who: &Who,
+    (partition, SentId(id)): (u16, SentId),
+    commits: bool,
+) -> Result<Revision, Problem> {
     if commits {
-        let request = Forwarded::own(Method::POST, format!("{PATH}/{id}/commit"), Vec::new(), Manner::Write);
+        let mut request = Forwarded::own(Method::POST, format!("{PATH}/{id}/commit"), Vec::new(), Manner::Write);
+        request.sender = Some(who.clone());
         request.message(router, partition).await.map(|CommitAnswer { revision }| revision)
     } else {
         let request = Forwarded::own(Method::DELETE, format!("{PATH}/{id}"), Vec::new(), Manner::Write);

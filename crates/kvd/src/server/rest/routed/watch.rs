@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::Response;
+use kvd_atomic::cbor::SentKey;
 use kvd_engine::NotKept;
 use kvd_types::Revision;
 use kvd_wire::rest::body::WatchLagged;
@@ -21,7 +22,7 @@ use tracing::error;
 
 use super::commits::{Commits, Newest, Polled};
 use super::merged::Writer;
-use super::sent::{SentKey, ask, unanswered};
+use super::sent::{ask, unanswered};
 use super::{Asker, only, spanned};
 use crate::server::door::Request;
 use crate::server::partitions::{Failed, Group, Router};

@@ -1,0 +1,33 @@
+//! The replicated log as the store sees it.
+
+use std::sync::Weak;
+
+use kvd_engine::ReplicatedLog;
+use kvd_journal::SharedState;
+use kvd_types::Revision;
+
+use crate::helm::Helm;
+use crate::log::Log;
+
+/// What the store asks of its log.
+pub(crate) struct MemberLog {
+    /// Which has the store: each would keep the other.
+    pub(crate) helm: Weak<Helm>,
+    pub(crate) log: Log,
+}
+
+impl ReplicatedLog for MemberLog {
+    fn make_room(&self) {
+        self.log.make_room();
+    }
+
+    fn applied(&self) -> Revision {
+        // A member that has ended makes no snapshots.
+        self.helm.upgrade().map_or(Revision(0), |helm| Revision(helm.applied()))
+    }
+
+    fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)> {
+        let (index, shared) = self.helm.upgrade()?.decided(commit)?;
+        self.log.wait_for(index.0).then_some((index, shared))
+    }
+}

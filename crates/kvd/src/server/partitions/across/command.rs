@@ -1,0 +1,106 @@
+//! One command of the store on keys of several partitions. It runs on the node's own store, which lends its limits and its epoch.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kvd_atomic::Failure;
+use kvd_engine::{Abort, Draft, Engine, Given, Scope};
+use kvd_types::{Command, Condition, Error, Key, Reply};
+
+use super::{Access, Ran, Wanted};
+use crate::server::blocking;
+use crate::server::partitions::{Node, Router, Who};
+
+/// What a command has come to. The outer error is a defect of the server.
+type Outcome = Result<Result<Reply, Error>, blocking::Failed>;
+
+/// A command whose ETags are those of the node's own store.
+pub(in crate::server) struct Runnable {
+    pub(in crate::server) command: Arc<Command<'static>>,
+    engine: Engine,
+}
+
+/// Shows each key of a command, and whether the command looks at the bytes of its value.
+pub(in crate::server) fn each_need(command: &Command<'_>, see: &mut impl FnMut(&Key<'_>, bool)) {
+    let compares = |condition: &Condition| matches!(condition, Condition::Value(_));
+    match command {
+        Command::Set(set) => see(&set.key, compares(&set.condition)),
+        Command::MultiSet { sets } => sets.iter().for_each(|set| see(&set.key, compares(&set.condition))),
+        Command::Delete(delete) => see(&delete.key, compares(&delete.condition)),
+        Command::MultiDelete { deletes, .. } => deletes.iter().for_each(|one| see(&one.key, compares(&one.condition))),
+        Command::Transaction(transaction) => {
+            transaction.checks.iter().for_each(|check| see(&check.key, compares(&check.condition)));
+            let all = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());
+            all.for_each(|command| each_need(command, see));
+        }
+        other => other.each_key(&mut |key| see(key, true)),
+    }
+}
+
+/// An ETag counts only for a key of the partition that it names.
+fn adopt_tags(node: &Node, command: &mut Command<'_>) {
+    let adopt = |key: &Key<'_>, condition: &mut Condition| {
+        if let Condition::AnyOf(tags) | Condition::NoneOf(tags) = condition {
+            tags.retain(|tag| tag.epoch == node.epoch_of(node.partitions.of(key.as_bytes())));
+            tags.iter_mut().for_each(|tag| tag.epoch = node.epoch);
+        }
+    };
+    match command {
+        Command::Set(set) => adopt(&set.key, &mut set.condition),
+        Command::MultiSet { sets } => sets.iter_mut().for_each(|set| adopt(&set.key, &mut set.condition)),
+        Command::Delete(delete) => adopt(&delete.key, &mut delete.condition),
+        Command::MultiDelete { deletes, .. } => deletes.iter_mut().for_each(|one| adopt(&one.key, &mut one.condition)),
+        Command::Modify(modify) => adopt(&modify.key, &mut modify.condition),
+        Command::Transaction(transaction) => {
+            transaction.checks.iter_mut().for_each(|check| adopt(&check.key, &mut check.condition));
+            let all = transaction.commands.iter_mut().chain(transaction.otherwise.iter_mut().flatten());
+            all.for_each(|command| adopt_tags(node, command));
+        }
+        _ => {}
+    }
+}
+
+impl Runnable {
+    /// Of a command whose rights and limits were judged. Returns its keys too.
+    pub(in crate::server) fn new(node: &Node, mut command: Command<'static>) -> (Runnable, Wanted) {
+        let mut wanted = Wanted::new(node.partitions);
+        each_need(&command, &mut |key, needs_value| wanted.add(key, needs_value));
+        adopt_tags(node, &mut command);
+        (Runnable { command: Arc::new(command), engine: node.cluster.engine().clone() }, wanted)
+    }
+
+    /// A command that is refused has no draft.
+    pub(in crate::server) async fn run(&self, given: Arc<Given>) -> (Outcome, Option<Draft>) {
+        let (engine, command) = (self.engine.clone(), Arc::clone(&self.command));
+        let run = move |scope| {
+            let mut attempt = engine.attempt();
+            attempt.begin_given(scope, &given)?;
+            let reply = attempt.execute_whole(&engine, &command)?.map_err(Abort::Refused)?;
+            Ok((reply, attempt.draft()?))
+        };
+        let ran = match run(Scope::Brief) {
+            Err(Abort::NotBrief) => blocking::run(move |_| run(Scope::Long)).await,
+            ran => Ok(ran),
+        };
+        match ran {
+            Ok(Ok((reply, draft))) => (Ok(Ok(reply)), Some(draft)),
+            Ok(Err(Abort::Refused(error))) => (Ok(Err(error)), None),
+            Ok(Err(abort)) => unreachable!("a long attempt on given keys has no conflict: {abort:?}"),
+            Err(failed) => (Err(failed), None),
+        }
+    }
+
+    /// Carries it out in all its partitions at one moment.
+    ///
+    /// # Errors
+    /// [`Failure`].
+    pub(in crate::server) async fn across(
+        &self,
+        router: &Rc<Router>,
+        who: Who,
+        wanted: Wanted,
+        access: Access,
+    ) -> Result<Ran<Outcome>, Failure> {
+        Box::pin(router.across(who, wanted, access, async |given| self.run(given).await)).await
+    }
+}

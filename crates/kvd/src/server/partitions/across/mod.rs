@@ -1,0 +1,120 @@
+//! Requests whose keys are in several partitions. `kvd-atomic` has the protocol. The client's node gets what the keys hold, runs
+//! the request on an attempt as a single store would, and has the partitions commit its draft.
+//!
+//! | file | what it owns |
+//! |---|---|
+//! | `ground` | from what partitions have found to an attempt, and from its draft to their changes |
+//! | `command` | a command of the store on such an attempt |
+//! | `steps` | the protocol's messages as work, and the task that tends the leaders |
+//! | `part` | a replica as the protocol's store |
+
+mod command;
+mod ground;
+mod part;
+mod steps;
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kvd_atomic::{Applied, Change, Failure, Found, Parts, Plan, Want};
+use kvd_engine::{Draft, Given};
+use kvd_types::{Now, Revision};
+use kvd_wire::rest::partitions::Revisions;
+
+pub(in crate::server) use self::command::{Runnable, each_need};
+pub(in crate::server) use self::ground::{Ground, Wanted, content_type, to_value, to_version};
+pub(super) use self::steps::Step;
+use self::steps::Way;
+use super::router::Router;
+use super::work::Who;
+
+/// What a request may do with its keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::server) enum Access {
+    /// It reads any replica of each partition.
+    LocalRead,
+    Read,
+    Write,
+    /// Its answer tells the revisions of its writes, which takes one more round of the logs.
+    WriteWithRevisions,
+}
+
+/// What a request has come to.
+pub(in crate::server) struct Ran<T> {
+    pub(in crate::server) outcome: T,
+    /// By which it was judged.
+    pub(in crate::server) now: Now,
+    /// At which each partition was read.
+    pub(in crate::server) read: Revisions,
+    /// The commits that are known.
+    pub(in crate::server) written: Revisions,
+}
+
+impl Router {
+    /// Has `run` work on these keys at one moment, and commits its draft. `run` may be called again; its last call counts.
+    ///
+    /// # Errors
+    /// [`Failure`].
+    pub(in crate::server) async fn across<T>(
+        self: &Rc<Self>,
+        who: Who,
+        wanted: Wanted,
+        access: Access,
+        mut run: impl AsyncFnMut(Arc<Given>) -> (T, Option<Draft>),
+    ) -> Result<Ran<T>, Failure> {
+        let (is_local, waits) = (access == Access::LocalRead, access == Access::WriteWithRevisions);
+        let (way, plan) =
+            (Way::new(self, Some(who), is_local), Plan { is_local, waits, ..self.plan(wanted.parts.clone()) });
+        let mut work = async |found: Parts<Found>| {
+            let ground = Ground::new(&wanted, found);
+            let (outcome, draft) = run(Arc::clone(&ground.given)).await;
+            let changes = draft.as_ref().map(|draft| ground.changes(draft)).unwrap_or_default();
+            ((ground.ran(outcome), draft), changes)
+        };
+        let ages = &self.node().ages;
+        let ((mut ran, draft), applied) = match access {
+            Access::LocalRead | Access::Read => (work(kvd_atomic::read(&way, ages, plan).await?).await.0, Parts::new()),
+            Access::Write | Access::WriteWithRevisions => kvd_atomic::write(&way, ages, plan, work).await?,
+        };
+        ran.written.0.extend(applied.into_iter().map(|(partition, applied)| (partition, Revision(applied.revision))));
+        if let (Some(draft), Some(sessions)) = (draft, self.own()) {
+            sessions.executor.with_worker(self.node().cluster.engine(), |worker| draft.count(worker));
+        }
+        Ok(ran)
+    }
+
+    /// Holds all keys of these partitions while `run` works. Then each of them makes the change, if there is one.
+    ///
+    /// # Errors
+    /// [`Failure`].
+    pub(in crate::server) async fn with_all_held<T>(
+        self: &Rc<Self>,
+        who: Who,
+        partitions: Range<u16>,
+        change: Option<Change>,
+        mut run: impl AsyncFnMut() -> T,
+    ) -> Result<(T, Parts<Applied>), Failure> {
+        let whole = partitions.clone().map(|partition| (partition, Want { is_whole: true, ..Want::default() }));
+        let plan = Plan { waits: true, ..self.plan(whole.collect()) };
+        let changes = || partitions.clone().filter_map(|partition| Some((partition, change.clone()?))).collect();
+        let way = Way::new(self, Some(who), false);
+        kvd_atomic::write(&way, &self.node().ages, plan, async |_| (run().await, changes())).await
+    }
+
+    /// Home is a partition without a leader if there is one: there the request waits, and holds nothing.
+    fn plan(&self, parts: Parts<Want>) -> Plan {
+        let node = self.node();
+        let rank = |leader: Option<&str>| leader.map(|leader| leader != node.address);
+        let home = self.map(|map| parts.keys().copied().min_by_key(|partition| rank(map.leader(*partition))));
+        let (home, bytes_max) = (home.expect("a request has a key"), node.config.limits.batch_bytes_max);
+        Plan { parts, home, bytes_max, ..Plan::default() }
+    }
+}
+
+impl<T> Ran<T> {
+    /// Of each partition the revision of its commit, or else the one that was read.
+    pub(in crate::server) fn revisions(&self) -> Revisions {
+        Revisions(self.read.0.iter().chain(&self.written.0).map(|(partition, at)| (*partition, *at)).collect())
+    }
+}

@@ -1,0 +1,186 @@
+//! A replica as the store of the protocol: what it reads for a coordinator, and how it commits a change with its marks.
+
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::time::Duration;
+
+use kvd_atomic::cbor::SentKey;
+use kvd_atomic::{Applied, Change, Found, Marks, NotCommitted, Refusal, Seen, Store, Want};
+use kvd_engine::{Engine, Place, Position, Worker};
+use kvd_types::{Database, Effect, Error, Key, Reason, Revision};
+use kvd_wire::rest::body::{Format, Message as _};
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::reads::Reads;
+use kvd_wire::rest::response::Answer;
+use tokio::time::timeout;
+
+use super::ground::{content_type, to_version};
+use crate::server::blocking;
+use crate::server::delete_prefix::delete_prefix;
+use crate::server::partitions::Needs;
+use crate::server::partitions::router::Served;
+
+/// Work on more keys would hold up the worker's connections.
+const BRIEF_KEYS_MAX: usize = 512;
+
+/// Of the commits between two readings, so many bytes are searched for keys that were absent. More count as a change.
+const SEARCHED_BYTES_MAX: u64 = 1 << 20;
+
+/// Watches get a commit just after readers do.
+const FEED_PATIENCE: Duration = Duration::from_millis(100);
+
+#[derive(Clone)]
+pub(super) struct Part {
+    served: Rc<Served>,
+    /// None for a local read.
+    reign: Option<u64>,
+}
+
+pub(super) fn refusal(problem: &Problem, text: String) -> Refusal {
+    Refusal { problem: problem.encode(Format::Cbor, false).into(), text }
+}
+
+fn of_error(error: Error) -> Refusal {
+    let text = kvd_wire::resp::error::refusal(&error).into_owned();
+    refusal(&Answer::default().refuse_whole(error), text)
+}
+
+fn of_problem(problem: &Problem) -> Refusal {
+    refusal(problem, format!("ERR {}", problem.detail()))
+}
+
+impl Part {
+    pub(super) fn new(served: Rc<Served>, reign: Option<u64>) -> Part {
+        Part { served, reign }
+    }
+
+    fn engine(&self) -> &Engine {
+        self.served.replica.engine()
+    }
+
+    /// Does work on so many keys: here, or on a thread that serves no connections.
+    async fn work<T: Send + 'static>(
+        &self,
+        keys: usize,
+        work: impl FnOnce(&Engine, &mut Worker) -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let engine = self.engine();
+        if keys <= BRIEF_KEYS_MAX {
+            return Ok(self.served.sessions.executor.with_worker(engine, |worker| work(engine, worker)));
+        }
+        let engine = engine.clone();
+        blocking::run(move |_| work(&engine, &mut engine.worker())).await.map_err(|failed| of_problem(&failed.into()))
+    }
+
+    /// Whether no commit after `from`, up to `to`, has written one of these keys.
+    async fn are_untouched(&self, keys: &[&[u8]], from: Revision, to: Revision) -> Option<bool> {
+        let (mut watch, mut bytes) = (self.engine().watch(Some(Revision(from.0 + 1))).ok()?, 0);
+        while watch.place() < to {
+            let commits =
+                timeout(FEED_PATIENCE, poll_fn(|context| watch.poll_commits(context, 64))).await.ok()?.ok()?;
+            watch.saw(commits.last()?.revision());
+            for commit in commits {
+                bytes += commit.bytes();
+                let is_wanted = |key: &[u8]| keys.binary_search(&key).is_ok();
+                if bytes > SEARCHED_BYTES_MAX || commit.next_effect(&mut Place::default(), is_wanted).is_some() {
+                    return Some(false);
+                }
+            }
+        }
+        Some(true)
+    }
+}
+
+impl Store for Part {
+    async fn read(&self, want: &Want, is_held: bool) -> Result<Found, Refusal> {
+        let (executor, limits) = (&self.served.sessions.executor, self.served.sessions.shared.limits.clone());
+        if is_held && !want.is_whole {
+            executor.has_time().await;
+        }
+        let (want, has_time) = (want.clone(), !executor.lacks_time() || self.engine().has_expiries());
+        let reading = self.work(want.keys.len(), move |engine, worker| {
+            // First: it may evict.
+            let room = if is_held { engine.make_room(worker, want.room)? } else { 0 };
+            // Before the keys: all that are found are alive then.
+            let (revision, now) =
+                if is_held { (engine.last(), engine.now()) } else { (engine.revision(), engine.readers_now()) };
+            let (mut versions, mut bytes) = (Vec::with_capacity(want.keys.len()), 0);
+            for (SentKey(key), needs_value) in &want.keys {
+                let mut entry = engine.look(worker, key, is_held);
+                entry.iter_mut().filter(|_| !needs_value).for_each(|entry| entry.value.clear());
+                bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
+                limits.check_batch_bytes(bytes)?;
+                versions.push(entry.map(|entry| to_version(entry, now)));
+            }
+            Ok(Found { versions, revision: revision.0, now_ms: has_time.then(|| now.wall_ms()), room, count: 0 })
+        });
+        reading.await?.map_err(of_error)
+    }
+
+    async fn unchanged_at(&self, seen: &Seen) -> Option<u64> {
+        let (keys, before) = (seen.keys.clone(), self.engine().revision());
+        let comparing = self.work(keys.len(), move |engine, worker| {
+            let mut look = |key: &Key<'_>| engine.look(worker, key, false).map(|entry| entry.revision.0);
+            keys.iter().all(|(SentKey(key), revision)| look(key) == *revision).then(|| engine.revision())
+        });
+        let after = comparing.await.ok()??;
+        let mut absent: Vec<&[u8]> =
+            seen.keys.iter().filter(|(_, at)| at.is_none()).map(|(key, _)| key.0.as_bytes()).collect();
+        absent.sort_unstable();
+        let is_known = absent.is_empty() || after.0 == seen.revision;
+        (is_known || self.are_untouched(&absent, Revision(seen.revision), after).await?).then_some(before.0)
+    }
+
+    async fn commit(&self, change: Option<&Change>, marks: Marks) -> Result<Applied, NotCommitted> {
+        let (replica, cluster) = (&self.served.replica, self.served.replica.member().cluster());
+        let _admitted = replica.admit(Needs::Leader).await;
+        let _in_reign = self.reign.and_then(|reign| cluster.in_reign(reign)).ok_or(NotCommitted::Deposed)?;
+        if !marks.is_empty() && !cluster.takes_marks() {
+            return Err(NotCommitted::Refused(of_problem(&Problem::older_node())));
+        }
+        let (mut effects, mut deleted) = (Vec::new(), 0);
+        match change {
+            None => {}
+            Some(Change::Keys(keys)) => effects.extend(keys.iter().map(|(SentKey(key), value)| match value {
+                Some(value) => Effect::Put {
+                    key: key.clone(),
+                    value: value.bytes.clone(),
+                    content_type: content_type(value),
+                    expires_at_ms: value.expires_at_ms,
+                },
+                None => Effect::Delete { key: key.clone(), reason: Reason::Asked },
+            })),
+            Some(Change::Clear(numbers)) => {
+                effects.extend(numbers.iter().copied().filter_map(Database::new).map(Effect::Clear))
+            }
+            Some(Change::DeletePrefix(SentKey(prefix))) => {
+                let prefix = prefix.clone();
+                let deleting =
+                    self.work(usize::MAX, move |engine, _| delete_prefix(engine, &prefix, &Answer::default()));
+                let deletion = deleting.await.map_err(NotCommitted::Refused)?;
+                // The hold stays, so no client sees the part that is done. Home sends the release again.
+                deletion.failure.map_or(Ok(()), |problem| Err(NotCommitted::Refused(of_problem(&problem))))?;
+                deleted = deletion.deleted;
+            }
+        }
+        let mark = (!marks.is_empty()).then(|| minicbor::to_vec(&marks).expect("memory takes it"));
+        let committing = self.work(effects.len(), move |engine, worker| {
+            engine.commit_marked(worker, &effects, mark).map(|cleared| (cleared, worker.position()))
+        });
+        match committing.await.map_err(|_| NotCommitted::Unknown)? {
+            Ok((cleared, position)) => {
+                self.engine().reached(position).await.map_err(|_| NotCommitted::Unknown)?;
+                Ok(Applied { revision: position.revision().0, deleted: deleted + cleared })
+            }
+            // The store follows another one by now, and has taken no commit.
+            Err(Error::OutcomeUnknown | Error::Closed) => Err(NotCommitted::Deposed),
+            Err(error) => Err(NotCommitted::Refused(of_error(error))),
+        }
+    }
+
+    async fn confirm(&self) -> bool {
+        let executor = &self.served.sessions.executor;
+        self.engine().reached(self.engine().newest_position()).await.is_ok()
+            && executor.reached(Position::NONE, Reads::Linearizable, self.reign).await.is_ok()
+    }
+}

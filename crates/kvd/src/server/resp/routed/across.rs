@@ -1,0 +1,140 @@
+//! Requests whose keys are in several partitions. The node runs them on an attempt that is given those keys, so scripts and
+//! transactions mean what they mean in a single store.
+
+use std::slice;
+
+use kvd_atomic::{Change, Failure};
+use kvd_engine::Position;
+use kvd_types::{Check, Command, Error, Key, Reply};
+use kvd_wire::resp::commands::{Action, Commands, Flags, Plan, Record};
+use kvd_wire::resp::error::{Refusal, refusal};
+use kvd_wire::resp::lcs::Lcs;
+use kvd_wire::resp::parse::Request;
+use kvd_wire::rest::problem::Problem;
+
+use super::unit::Message;
+use crate::server::partitions::{Access, Runnable, Wanted, Who, each_need};
+use crate::server::resp::attempt::Drafted;
+use crate::server::resp::connection::Connection;
+use crate::server::resp::hand_on::NO_LEADER;
+use crate::server::resp::rights;
+
+impl Connection<'_> {
+    /// Answers one request outside of MULTI.
+    pub(super) async fn answer_across(
+        &mut self,
+        record: &'static Record,
+        request: Request<'_>,
+        plan: Plan<'_>,
+    ) -> Result<(), Refusal> {
+        // Before any key is held. The attempt asks the door.
+        rights::check(record, &plan, self.database, |request| self.login.principal.may(request))?;
+        if let Plan::Data(Commands::One(command), _) = &plan {
+            self.session.shared.limits.check(command).map_err(|over| refusal(&over.into()))?;
+        }
+        if let Plan::Action(Action::Lcs(keys, asked)) = plan {
+            return self.compare_across(keys, asked).await;
+        }
+        let done = self.run_across(&[(record, request)], &[], false).await?;
+        self.publish_after(done.messages).await;
+        self.pass(done.answers);
+        Ok(())
+    }
+
+    /// Runs requests as one transaction, if the checks hold.
+    pub(super) async fn run_across(
+        &mut self,
+        requests: &[(&'static Record, Request<'_>)],
+        checks: &[Check<'static>],
+        is_exec: bool,
+    ) -> Result<Drafted, Refusal> {
+        let (router, mut database) = (self.router(), self.database);
+        let mut wanted = Wanted::new(router.node().partitions);
+        checks.iter().for_each(|check| wanted.add(&check.key, false));
+        for (record, request) in requests {
+            let needs_values = !matches!(record.name, "exists" | "touch");
+            let mut add = |key: &Key<'_>, needs_value| wanted.add(key, needs_value && needs_values);
+            match record.plan(&request.in_database(database)) {
+                Ok(Plan::Get(key) | Plan::Action(Action::Bits(key, _))) => add(&key, true),
+                Ok(Plan::Data(Commands::One(command), _)) => each_need(&command, &mut add),
+                Ok(Plan::Data(Commands::Several(all), _)) => all.iter().for_each(|one| each_need(one, &mut add)),
+                Ok(Plan::Action(Action::BitOp(_, target, sources))) => {
+                    sources.iter().for_each(|key| add(key, true));
+                    add(&target, false);
+                }
+                Ok(Plan::Action(Action::Eval(eval))) => {
+                    eval.keys()
+                        .iter()
+                        .filter_map(|key| Key::new(*key).ok())
+                        .for_each(|key| add(&key.in_database(database), true));
+                }
+                Ok(Plan::Action(Action::Select(selected))) => database = selected,
+                // The attempt answers it without a key.
+                _ => {}
+            }
+        }
+        let keys = wanted.parts.values().map(|want| want.keys.len()).sum();
+        self.session.shared.limits.check_batch_items(keys).map_err(|over| refusal(&over.into()))?;
+        if keys == 0 {
+            // Each request has a mistake in it.
+            wanted.add(&Key::empty(), false);
+        }
+        let writes = |record: &Record| !record.flags.has(Flags::READ) && !matches!(record.name, "select" | "publish");
+        let access = match requests {
+            _ if requests.iter().any(|(record, _)| writes(record)) => Access::Write,
+            [_] if !is_exec && self.reads.is_local() => Access::LocalRead,
+            _ => Access::Read,
+        };
+        let (who, requests) =
+            (Who::of(&self.login.principal), Vec::from_iter(requests.iter().map(|(_, request)| *request)));
+        let run = async |given| match Box::pin(self.draft(&requests, checks, given)).await {
+            Ok((drafted, draft)) => (Ok(drafted), Some(draft)),
+            Err(refusal) => (Err(refusal), None),
+        };
+        let ran = Box::pin(router.across(who, wanted, access, run)).await;
+        ran.map_err(|failure| self.failed(failure))?.outcome
+    }
+
+    async fn publish_after(&self, messages: Vec<Message>) {
+        if !messages.is_empty() {
+            Box::pin(self.publish_all(&messages)).await;
+        }
+    }
+
+    async fn compare_across(&mut self, keys: [Key<'_>; 2], asked: Lcs) -> Result<(), Refusal> {
+        let command = Command::MultiGet { keys: keys.map(Key::into_owned).into(), require_all: false };
+        self.enter(&crate::server::door::Request::Run(slice::from_ref(&command)))?;
+        let (runnable, wanted) = Runnable::new(self.router().node(), command);
+        let ran = runnable.across(self.router(), Who::of(&self.login.principal), wanted, Access::Read).await;
+        match ran.map_err(|failure| self.failed(failure))?.outcome?.map_err(|error| refusal(&error))? {
+            Reply::MultiGot { entries, .. } => self.compare_entries(entries, Position::NONE, asked).await,
+            other => unreachable!("a multi-get is answered by one: {other:?}"),
+        }
+        Ok(())
+    }
+
+    /// FLUSHDB or FLUSHALL.
+    pub(super) async fn flush(&mut self, record: &Record, plan: &Plan<'_>) -> Result<(), Refusal> {
+        let (shared, principal) = (&self.session.shared, &self.login.principal);
+        rights::check(record, plan, self.database, |request| shared.enter(principal, request).map(drop))?;
+        let Plan::Data(Commands::One(command), _) = plan else { unreachable!("a flush is one command") };
+        let change = Change::clear(command).expect("no other command of the store names no key");
+        let all = 0..self.router().node().partitions.count();
+        let cleared = Box::pin(self.router().with_all_held(Who::of(principal), all, Some(change), async || ())).await;
+        cleared.map_err(|failure| self.failed(failure))?;
+        self.ok();
+        Ok(())
+    }
+
+    fn failed(&self, failure: Failure) -> Refusal {
+        match failure {
+            Failure::Busy => format!("TRYAGAIN {}", Problem::keys_held().detail()).into(),
+            Failure::NoLeader(_) => NO_LEADER.into(),
+            Failure::Refused(refusal) => refusal.text.into(),
+            Failure::TooLarge(bytes) => {
+                refusal(&Error::from(self.session.shared.limits.check_batch_bytes(bytes).expect_err("it is too much")))
+            }
+            Failure::OutcomeUnknown => format!("MISCONF {}", Problem::decision_unknown().detail()).into(),
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Requests whose keys are in several partitions.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use kvd_client::{Format, Key, Set, Txn, blocking};
+use kvd_testkit::{Nodes, RespConnection};
+use serde_json::{Value, json};
+
+use super::{PARTITIONS, ask, check_revisions, client, done, files, kvcli, refused};
+
+/// One in each partition.
+const ACCOUNTS: [&str; 4] = ["a", "b", "c", "d"];
+
+pub(super) fn a_write_is_whole_and_has_the_etag_of_each_partition(nodes: &Nodes) {
+    let post = |route: &str, body: Value| ask(&nodes[1], &format!("POST /v1/{route}"), &body.to_string());
+    let etag =
+        |key: &str| json!(ask(&nodes[2], &format!("GET /v1/keys/{key}"), "").header("etag").unwrap().trim_matches('"'));
+    let values = || kvcli(&nodes[3], &["get", "key1,key2,key3"]).stdout;
+    assert!(kvcli(&nodes[0], &["set", "key1=val,key2=123,key3=xyz"]).status.success());
+    assert_eq!(values(), b"key1\tval\nkey2\t123\nkey3\txyz\n");
+    assert_eq!(kvcli(&nodes[0], &["delete", "key1,key2,key3,a"]).stderr, b"deleted 3, missing 1\n");
+
+    let items =
+        json!([{"key": "a", "value": "1", "ttl": "1h", "content_type": "text/plain"}, {"key": "b", "value": "2"}]);
+    let set = post("mset", json!({"items": items}));
+    check_revisions(&set, 2);
+    let (set, a, b) = (done(&set), etag("a"), etag("b"));
+    assert_eq!((&set["items"][0]["etag"], &set["items"][1]["etag"], &set["created"]), (&a, &b, &json!(2)));
+
+    // An ETag of one partition says nothing of a key in another.
+    for wrong in [json!({"etag": a}), json!({"absent": true}), json!({"value": "3"})] {
+        let items = json!([{"key": "a", "value": "x", "if": {"etag": a}}, {"key": "b", "value": "x", "if": wrong}]);
+        let problem = refused(&post("mset", json!({"items": items})), 412, "precondition-failed");
+        assert_eq!((&problem["errors"][0]["key"], &problem["errors"][0]["have"]), (&json!("b"), &b), "{problem}");
+    }
+    let ops =
+        json!([{"op": "delete", "key": "b"}, {"op": "set", "key": "c", "value": "x"}, {"op": "incr", "key": "c"}]);
+    refused(&post("txn", json!({"ops": ops})), 422, "not-an-integer");
+    refused(&post("mdelete", json!({"keys": ["a", "c"], "require_all": true})), 404, "not-found");
+    assert_eq!([etag("a"), etag("b")], [a.clone(), b.clone()], "nothing was changed");
+
+    let ops = json!([{"op": "incr", "key": "a"}, {"op": "get", "key": "a"}, {"op": "get", "key": "b"}]);
+    let checks = json!([{"key": "b", "etag": b}, {"key": "c", "exists": true}]);
+    let answer = done(&post("txn", json!({"checks": checks, "ops": [], "else": ops})));
+    let [sum, own, other] = [0, 1, 2].map(|at| &answer["results"][at]);
+    assert_eq!((&sum["value"], &sum["etag"], &own["etag"], &other["etag"]), (&json!(2), &etag("a"), &etag("a"), &b));
+    assert!(own["content_type"] == "text/plain" && own["ttl_ms"].as_u64().unwrap() > 3_000_000, "{own}");
+    refused(&post("mset", json!({"items": []})), 422, "empty-batch");
+
+    // More than a serving thread takes.
+    let set = |n| Set::new(Key::new(format!("many/{n}").into_bytes()).unwrap(), vec![7; 300]);
+    assert_eq!(client(&nodes[0]).set_many((0..3_000).map(set).collect()).unwrap().created, 3_000);
+    assert_eq!(done(&ask(&nodes[3], "DELETE /v1/keys?prefix=many/", ""))["deleted"], 3_000);
+    assert_eq!(done(&ask(&nodes[3], "DELETE /v1/keys?all=true", ""))["deleted"], 2);
+}
+
+fn sum(client: &blocking::Client) -> Result<i64, kvd_client::Error> {
+    let found = client.get_many(&ACCOUNTS)?.items.into_iter().filter_map(|item| item.found);
+    Ok(found.map(|found| str::from_utf8(&found.value).unwrap().parse::<i64>().unwrap()).sum())
+}
+
+/// Has two clients of a node move amounts between the accounts while `happen` runs, and two others add them up.
+fn beside_transfers(nodes: &mut Nodes, at: usize, may_fail: bool, happen: impl FnOnce(&mut Nodes)) {
+    let (is_over, clients) = (&AtomicBool::new(false), [0, 1, 2, 3].map(|number| (number, client(&nodes[at]))));
+    thread::scope(|scope| {
+        for (number, client) in clients {
+            scope.spawn(move || {
+                let mut count = 0;
+                // Relaxed: the flag stands for nothing but itself.
+                while count < 10 || !is_over.load(Ordering::Relaxed) {
+                    let (from, to) = (ACCOUNTS[count % 4], ACCOUNTS[(count + 1 + number) % 4]);
+                    let transfer = || client.transaction(&Txn::new().increment(from, -7).increment(to, 7));
+                    match if number < 2 { transfer().map(|_| 0) } else { sum(&client) } {
+                        Ok(sum) => assert_eq!(sum, 0),
+                        Err(error) => assert!(may_fail && error.outcome_is_unknown(), "{error}"),
+                    }
+                    count += 1;
+                }
+            });
+        }
+        let happened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| happen(nodes)));
+        is_over.store(true, Ordering::Relaxed); // no partner, as above
+        happened.unwrap();
+    });
+}
+
+#[test]
+fn readers_see_the_same_sum_while_nodes_join_and_die() {
+    let mut nodes = Nodes::start(PARTITIONS, 3);
+    beside_transfers(&mut nodes, 0, false, |nodes| {
+        nodes.add();
+        nodes.settle();
+        for _ in 0..5 {
+            let export = String::from_utf8(files::export(&client(&nodes[1]), false, Format::Json)).unwrap();
+            let records = export.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+            let values = records.filter_map(|record| record["value"].as_str()?.parse::<i64>().ok());
+            assert_eq!(values.sum::<i64>(), 0, "{export}");
+            done(&ask(&nodes[2], "DELETE /v1/keys?all=true", ""));
+        }
+    });
+    beside_transfers(&mut nodes, 0, true, |nodes| {
+        for node in [1, 2] {
+            nodes[node].kill();
+            assert_eq!(sum(&client(&nodes[3])).unwrap(), 0);
+            nodes[node].restart();
+            nodes.settle();
+        }
+    });
+
+    // A coordinator dies while its script has all four keys.
+    let mut script = RespConnection::open(nodes[0].resp_address());
+    let revisions = |places: &Value| Vec::from_iter((0..4).map(|one| places["partitions"][one]["revision"].as_u64()));
+    let before = revisions(&nodes.settle());
+    script.send(b"eval \"redis.call('incr', KEYS[1]) while true do end\" 4 a b c d\r\n");
+    nodes.until(3, |places| revisions(places).iter().zip(&before).filter(|(now, before)| now > before).count() >= 3);
+    nodes[0].kill();
+    assert_eq!(sum(&client(&nodes[3])).unwrap(), 0);
+}
+
+#[test]
+fn a_full_partition_refuses_the_whole_write() {
+    let nodes = Nodes::start_with(PARTITIONS, 1, &["--set", "memory.max=16MiB"]);
+    let (client, large) = (client(&nodes[0]), |len| vec![7; len]);
+    let set = |key: &'static str, len| Set::new(Key::new(key.as_bytes()).unwrap(), large(len));
+    // Each replica gets its part of the limit within a moment.
+    while client.set_many(vec![set("a", 5 << 20), set("b", 1)]).is_ok() {
+        client.delete_all().unwrap();
+    }
+    client.set("{a}1", large(3 << 20)).unwrap();
+    let error = client.set_many(vec![set("b", 1), set("a", 2 << 20)]).unwrap_err();
+    assert_eq!(error.code(), Some("memory-full"));
+    assert!(client.get("b").unwrap().is_none());
+    assert_eq!(done(&ask(&nodes[0], "POST /v1/mdelete", r#"{"keys":["{a}1","b"]}"#))["deleted"], 1);
+    client.set_many(vec![set("b", 1), set("a", 2 << 20)]).unwrap();
+}
