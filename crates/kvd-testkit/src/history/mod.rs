@@ -7,6 +7,7 @@
 //! |---|---|
 //! | single keys are linearizable | [`linearizable::check`] |
 //! | transactions are strictly serializable, in the order of their revisions | [`serializable::check`] |
+//! | the same across partitions, where revisions order only the versions of one key | [`serializable::check_by_key`] |
 //!
 //! Neither checker accuses a correct store, whatever was not answered or can't be known; what each may overlook instead
 //! is said where it stands. Both want **values that are written once**: a read then says by itself which write it saw.

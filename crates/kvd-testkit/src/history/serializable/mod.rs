@@ -121,7 +121,29 @@ pub enum Outcome {
 /// # Panics
 /// When two transactions write the same value to the same key, or an instant of response lies before its invocation.
 pub fn check(history: &[Record<Transaction>]) -> Result<(), Anomalies> {
-    let (versions, mut found) = Versions::of(history);
+    judge(history, Versions::of(history))
+}
+
+/// As [`check`], where revisions order only the versions of one key, as in a store with partitions. `written` has the keys and
+/// versions that writers were told; reads tell of the others. The checker may overlook that a read missed a version whose
+/// revision nobody told.
+///
+/// # Errors
+/// As [`check`].
+///
+/// # Panics
+/// As [`check`]; also when a transaction deletes, or has a revision as a whole. Absences after deletes are told apart by an
+/// order of all commits, and here is none.
+pub fn check_by_key(history: &[Record<Transaction>], written: &[(u64, Version)]) -> Result<(), Anomalies> {
+    for Record { operation, .. } in history {
+        let has_revision = matches!(operation.outcome, Outcome::Committed { revision: Some(_) });
+        let deletes = operation.writes.iter().any(|(_, value)| value.is_none());
+        assert!(!has_revision && !deletes && operation.read_revision.is_none(), "can't be checked by key: {operation}");
+    }
+    judge(history, Versions::by_key(history, written))
+}
+
+fn judge(history: &[Record<Transaction>], (versions, mut found): (Versions, Vec<Anomaly>)) -> Result<(), Anomalies> {
     // The order of versions means nothing when two commits have the same place in it.
     if found.iter().all(|anomaly| anomaly.kind != Kind::RevisionReused) {
         found.extend(versions.wrong_states(history));

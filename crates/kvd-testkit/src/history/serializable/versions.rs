@@ -1,10 +1,10 @@
 //! Versions: who wrote what with which revision, and what a read therefore saw. Finds the anomalies that need no cycle.
 //! Knows nothing of the order of transactions beside revisions.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::placement::takes_part;
-use super::{Anomaly, Kind, Mode, Outcome, Record, Transaction, outcome};
+use super::{Anomaly, Kind, Mode, Outcome, Record, Transaction, Version, outcome};
 
 /// What is known of all versions of a history. Transactions are meant by their places in it.
 #[derive(Debug)]
@@ -16,8 +16,10 @@ pub(super) struct Versions {
     is_writer: Vec<bool>,
     /// For each transaction, the revision of its commit as it was answered, or else as readers were told.
     revisions: Vec<Option<u64>>,
-    /// By transaction and key: what readers were told instead, which is an anomaly already.
-    contradicted: HashMap<(usize, u64), u64>,
+    /// By transaction and key: the revision of this version alone. Where commits have revisions, that is an anomaly already.
+    of_keys: HashMap<(usize, u64), u64>,
+    /// Whether revisions order only the versions of one key. Then no commit has one.
+    is_by_key: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,25 +72,45 @@ pub(super) enum Sight {
 impl Versions {
     /// The versions, and what is wrong with them.
     pub(super) fn of(history: &[Record<Transaction>]) -> (Versions, Vec<Anomaly>) {
-        let mut versions = Versions {
-            chains: HashMap::new(),
-            writes: writes_of(history),
-            is_writer: history.iter().map(is_answered_writer).collect(),
-            revisions: vec![None; history.len()],
-            contradicted: HashMap::new(),
-        };
+        let mut versions = Versions::new(history, false);
         for (index, record) in history.iter().enumerate() {
             if let (Outcome::Committed { revision }, true) = (outcome(record), versions.is_writer[index]) {
                 versions.revisions[index] = revision;
             }
         }
+        versions.complete(history)
+    }
+
+    /// The same where revisions order only the versions of one key. `written` is what writers were told.
+    pub(super) fn by_key(history: &[Record<Transaction>], written: &[(u64, Version)]) -> (Versions, Vec<Anomaly>) {
+        let mut versions = Versions::new(history, true);
+        for &(key, Version { value, revision }) in written {
+            let writer = versions.writes.get(&(key, value)).expect("its writer is in the history").transaction;
+            versions.of_keys.extend(revision.map(|revision| ((writer, key), revision)));
+        }
+        versions.complete(history)
+    }
+
+    fn new(history: &[Record<Transaction>], is_by_key: bool) -> Versions {
+        Versions {
+            chains: HashMap::new(),
+            writes: writes_of(history),
+            is_writer: history.iter().map(is_answered_writer).collect(),
+            revisions: vec![None; history.len()],
+            of_keys: HashMap::new(),
+            is_by_key,
+        }
+    }
+
+    /// Adds what readers were told, and puts the versions in order.
+    fn complete(mut self, history: &[Record<Transaction>]) -> (Versions, Vec<Anomaly>) {
         let mut found = Vec::new();
         for reader in 0..history.len() {
-            found.extend(versions.learn(history, reader));
+            found.extend(self.learn(history, reader));
         }
-        found.extend(versions.reused(history));
-        versions.build_chains(history);
-        (versions, found)
+        found.extend(self.reused(history));
+        self.build_chains(history);
+        (self, found)
     }
 
     pub(super) fn is_writer(&self, transaction: usize) -> bool {
@@ -120,7 +142,7 @@ impl Versions {
     }
 
     fn revision_of_key(&self, transaction: usize, key: u64) -> Option<u64> {
-        self.contradicted.get(&(transaction, key)).copied().or(self.revision(transaction))
+        self.of_keys.get(&(transaction, key)).copied().or(self.revision(transaction))
     }
 
     /// Takes from a transaction's reads what they say of others.
@@ -153,26 +175,34 @@ impl Versions {
                 Outcome::Unknown | Outcome::Committed { .. } => self.is_writer[transaction] = true,
             }
             let Some(told) = version.revision else { continue };
-            let own = *self.revisions[transaction].get_or_insert(told);
+            let own = match self.is_by_key {
+                true => *self.of_keys.entry((transaction, key)).or_insert(told),
+                false => *self.revisions[transaction].get_or_insert(told),
+            };
             if own != told {
                 let text = format!("T1 was told that {key} = {value} is of revision {told}, but T2 wrote it at {own}");
                 report(Kind::WrongRevision, &[reader, transaction], text);
-                self.contradicted.entry((transaction, key)).or_insert(told);
+                self.of_keys.entry((transaction, key)).or_insert(told);
             }
         }
         found
     }
 
     fn reused(&self, history: &[Record<Transaction>]) -> Vec<Anomaly> {
-        let mut owners: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
+        // By revision, and by key where each has its own.
+        let mut owners: BTreeMap<(u64, Option<u64>), BTreeSet<usize>> = BTreeMap::new();
         for transaction in 0..history.len() {
             if let Some(revision) = self.revision(transaction) {
-                owners.entry(revision).or_default().push(transaction);
+                owners.entry((revision, None)).or_default().insert(transaction);
             }
+        }
+        for (&(transaction, key), &revision) in self.of_keys.iter().filter(|_| self.is_by_key) {
+            owners.entry((revision, Some(key))).or_default().insert(transaction);
         }
         let shared = owners.into_iter().filter(|(_, owners)| owners.len() > 1);
         shared
-            .map(|(revision, owners)| {
+            .map(|((revision, _), owners)| {
+                let owners = Vec::from_iter(owners);
                 Anomaly::direct(history, Kind::RevisionReused, &owners, format!("all were committed as {revision}"))
             })
             .collect()
