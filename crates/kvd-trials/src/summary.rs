@@ -56,10 +56,19 @@ pub(crate) struct Part {
     /// Writes that were answered with success, and those of which nobody knows.
     pub(crate) acknowledged: u64,
     pub(crate) unknown: u64,
+    /// Across partitions: transfers that were acknowledged, and reads of all accounts whose sum was checked.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) transfers: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) checked_sums: u64,
     /// How often there was each fault.
     pub(crate) faults: BTreeMap<String, u64>,
     /// What was found wrong, at the end.
     pub(crate) flaw: Option<String>,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// The commit that is tried, with a mark if there is more.

@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::clients::watches::{self, Watcher};
-use crate::clients::{Ground, conditions, expiry, registers, scripts, transactions, writes};
+use crate::clients::{Ground, across, conditions, expiry, registers, scripts, transactions, writes};
 use crate::faults::Group;
 use crate::lab::Lab;
 use crate::summary::{self, Part};
@@ -51,6 +51,14 @@ impl Kind {
     }
 }
 
+/// What clients do that not every run can bear.
+#[derive(Clone, Copy)]
+pub(crate) struct Besides {
+    pub(crate) has_scripts: bool,
+    /// With partitions: exports and deletes by prefix. They hold the keys of healthy partitions while they wait for the others.
+    pub(crate) holds_all: bool,
+}
+
 /// What a run has come to.
 #[derive(Default)]
 pub(crate) struct Outcome {
@@ -61,6 +69,8 @@ pub(crate) struct Outcome {
     pub(crate) failed: u64,
     /// Acknowledged by scripts: counts, and writes under the lock.
     pub(crate) scripted: (usize, usize),
+    /// Acknowledged across partitions.
+    pub(crate) across: across::Tally,
     /// In which no write was answered.
     pub(crate) longest_pause: Duration,
 }
@@ -103,14 +113,18 @@ pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
         let (faults, pause) = (outcome.faults.join(", "), outcome.longest_pause.as_secs_f32());
         let (acknowledged, unknown, failed) = (outcome.acknowledged, outcome.unknown, outcome.failed);
         let (counts, locks) = outcome.scripted;
+        let across::Tally { transfers, sums } = outcome.across;
+        let across = partitions.map_or(String::new(), |_| format!("{transfers} transfers, {sums} sums, "));
         let end = flaw.as_deref().unwrap_or("all is right");
         anstream::println!(
             "seed {seed}: {faults}; {acknowledged} writes, {unknown} unknown, {counts} counts, {locks} locks, \
-             {failed} failed requests, no answer for {pause:.1} s: {end}"
+             {across}{failed} failed requests, no answer for {pause:.1} s: {end}"
         );
         part.runs += 1;
         part.acknowledged += acknowledged;
         part.unknown += unknown;
+        part.transfers += transfers;
+        part.checked_sums += sums;
         outcome.faults.into_iter().for_each(|fault| *part.faults.entry(fault).or_default() += 1);
         part.flaw = flaw;
     }
@@ -138,13 +152,14 @@ pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
 fn one(group: &Group, kind: Kind, seed: u64) -> (Outcome, Option<String>) {
     let mut random = SmallRng::seed_from_u64(seed);
     let ground = |addresses| Arc::new(Ground::new(group.which, group.setup.partitions, addresses, seed));
+    let besides = Besides { has_scripts: group.which == Which::Kvd, holds_all: kind != Kind::NoMajority };
     match kind {
         Kind::Moves => {
             // The server of a node that leaves ends, so its operator sends the clients to the others.
             let (one, mut others) = (random.random_range(0..group.size()), group.addresses());
             others.remove(one);
             let ground = ground(others);
-            let (outcome, flaw) = during(group, &ground, true, |outcome| {
+            let (outcome, flaw) = during(group, &ground, besides, |outcome| {
                 outcome.faults.push("OnlyLeaveAndJoin".to_owned());
                 group.leave_and_join(one, || {})
             });
@@ -153,12 +168,12 @@ fn one(group: &Group, kind: Kind, seed: u64) -> (Outcome, Option<String>) {
         }
         Kind::NoMajority => {
             let ground = ground(group.addresses());
-            during(group, &ground, true, |outcome| {
+            during(group, &ground, besides, |outcome| {
                 outcome.faults.push("NoMajority".to_owned());
                 majority::lose(group, &ground, &mut random)
             })
         }
-        Kind::Random => during(group, &ground(group.addresses()), group.which == Which::Kvd, |outcome| {
+        Kind::Random => during(group, &ground(group.addresses()), besides, |outcome| {
             for _ in 0..random.random_range(1..4) {
                 group.fail(&mut random, &mut outcome.faults)?;
                 pass(Duration::from_millis(random.random_range(0..800)));
@@ -172,15 +187,17 @@ fn one(group: &Group, kind: Kind, seed: u64) -> (Outcome, Option<String>) {
 pub(crate) fn during(
     group: &Group,
     ground: &Arc<Ground>,
-    has_scripts: bool,
+    Besides { has_scripts, holds_all }: Besides,
     happen: impl FnOnce(&mut Outcome) -> Result<(), String>,
 ) -> (Outcome, Option<String>) {
     let (is_kvd, mut outcome) = (group.which == Which::Kvd, Outcome::default());
     let checked = thread::scope(|scope| {
+        ground.partitions.map_or(Ok(()), |_| across::open(ground))?;
         let watcher = is_kvd.then(|| Watcher::begin(ground)).transpose()?;
         let writing: Vec<_> = (1..=CLIENTS).map(|id| scope.spawn(move || writes::write(ground, 10 + id))).collect();
         let asking: Vec<_> =
             ground.all().map(|partition| Asking::begin(scope, ground, partition, has_scripts)).collect();
+        let across = ground.partitions.map(|_| scope.spawn(move || across::ask(ground, holds_all)));
 
         pass(Duration::from_millis(500));
         let happened = happen(&mut outcome);
@@ -195,7 +212,9 @@ pub(crate) fn during(
         }
         outcome.longest_pause = ground.newest.lock().unwrap_or_else(PoisonError::into_inner).1;
         let answers: Vec<Answers> = asking.into_iter().map(Asking::end).collect();
+        let across = join(Vec::from_iter(across)).pop().transpose();
         settled?;
+        outcome.across = across.map_err(|flaw| format!("across partitions: {flaw}"))?.unwrap_or_default();
         let watched = watcher.map(Watcher::end).transpose()?;
         let revisions = answers.iter().map(Answers::revisions).collect();
         for (partition, answers) in answers.into_iter().enumerate() {

@@ -12,7 +12,7 @@ use crate::faults::Group;
 use crate::lab::Lab;
 use crate::summary;
 use crate::systems::{Setup, Which};
-use crate::trial::during;
+use crate::trial::{Besides, during};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -38,7 +38,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         let has_scripts = scripts::are_known(group.lab.machines[0].address()).map_err(anyhow::Error::msg)?;
         group.setup.bin_dir.clone_from(version);
         let ground = Arc::new(Ground::new(Which::Kvd, None, group.addresses(), seed as u64));
-        let (outcome, flaw) = during(&group, &ground, has_scripts, |outcome| {
+        let (outcome, flaw) = during(&group, &ground, Besides { has_scripts, holds_all: false }, |outcome| {
             // Those that follow first: the one that leads hands over before it stops.
             let leader = group.leader();
             let order = (0..3).filter(|at| Some(*at) != leader).chain(leader);

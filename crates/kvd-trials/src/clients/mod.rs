@@ -9,10 +9,12 @@
 //! | `transactions` | read and write several keys at once | strictly serializable |
 //! | `expiry` | set keys for some seconds | they go in time, and don't come back |
 //! | `scripts` | count, and take a lock, by scripts | one holder at a time; no number is lost or given twice (`counts`) |
+//! | `across` | read and write keys of several partitions at once | all or nothing, and strictly serializable |
 //!
-//! `writes` spreads its keys over all partitions. A client of the other kinds stays in one, and each partition has its own
-//! history. A store without partitions counts as partition 0.
+//! `writes` and `across` spread their keys over all partitions. A client of the other kinds stays in one, and each partition
+//! has its own history. A store without partitions counts as partition 0.
 
+pub(crate) mod across;
 pub(crate) mod conditions;
 mod counts;
 pub(crate) mod expiry;

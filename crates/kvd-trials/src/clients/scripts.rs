@@ -47,7 +47,7 @@ pub(crate) struct Told {
     last_failure: Option<Failure>,
 }
 
-fn connect(address: Ipv4Addr, database: u8) -> Resp {
+pub(super) fn connect(address: Ipv4Addr, database: u8) -> Resp {
     Resp::new((address, 6679).into()).in_database(database)
 }
 

@@ -10,15 +10,15 @@ use super::{Ground, unique};
 
 const KEYS: u64 = 5;
 
-type Reads = Vec<(u64, Option<Version>)>;
+pub(super) type Reads = Vec<(u64, Option<Version>)>;
 
-fn version(found: &Option<kvd_client::Found>) -> Option<Version> {
+pub(super) fn version(found: &Option<kvd_client::Found>) -> Option<Version> {
     let found = found.as_ref()?;
     let value = std::str::from_utf8(&found.value).ok()?.parse().ok()?;
     Some(Version { value, revision: found.meta.etag.map(|tag| tag.revision.0) })
 }
 
-fn transaction(
+pub(super) fn transaction(
     outcome: Outcome,
     read_revision: Option<u64>,
     reads: Reads,

@@ -51,6 +51,13 @@ pub(crate) enum Failure {
     Unknown(String),
 }
 
+impl From<kvd_client::Error> for Failure {
+    fn from(error: kvd_client::Error) -> Failure {
+        let why = format!("{error:?}");
+        if error.outcome_is_unknown() { Failure::Unknown(why) } else { Failure::Refused(why) }
+    }
+}
+
 /// A client that sets keys and gets them.
 pub(crate) trait Client: Send {
     /// Sets each of these by itself, and returns what has become of each.

@@ -35,7 +35,9 @@ pub(crate) enum Answer {
     /// OK.
     Done,
     Number(i64),
+    /// Also the nothing that EXEC answers when a watched key has changed.
     Value(Option<String>),
+    List(Vec<Answer>),
     Error(String),
 }
 
@@ -60,6 +62,40 @@ impl Resp {
             Answer::Number(number) => Ok(number),
             Answer::Error(text) => Err(failure(text)),
             other => panic!("a script that returns a number was answered with {other:?}"),
+        }
+    }
+
+    /// Sends one command. An error is a failure.
+    pub(crate) fn command(&mut self, words: Vec<&str>) -> Result<Answer, Failure> {
+        accepted(self.ask(&[words]).remove(0)?)
+    }
+
+    /// MGET.
+    pub(crate) fn get_many(&mut self, keys: &[String]) -> Result<Vec<Option<String>>, Failure> {
+        let value = |answer| match answer {
+            Answer::Value(value) => value,
+            other => panic!("MGET was answered with {other:?} for a key"),
+        };
+        match self.command(["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect())? {
+            Answer::List(values) if values.len() == keys.len() => Ok(values.into_iter().map(value).collect()),
+            other => panic!("MGET of {} keys was answered with {other:?}", keys.len()),
+        }
+    }
+
+    /// MSET of one value.
+    pub(crate) fn set_many(&mut self, keys: &[String], value: &str) -> Result<(), Failure> {
+        self.command(["MSET"].into_iter().chain(keys.iter().flat_map(|key| [key, value])).collect()).map(drop)
+    }
+
+    /// Runs commands between MULTI and EXEC. Returns false if a watched key has changed.
+    pub(crate) fn exec(&mut self, mut commands: Vec<Vec<&str>>) -> Result<bool, Failure> {
+        // Sent alone: after a refused MULTI each command would run by itself.
+        self.command(vec!["MULTI"])?;
+        commands.push(vec!["EXEC"]);
+        match accepted(self.ask(&commands).pop().expect("EXEC is among them")?)? {
+            Answer::List(answers) if answers.iter().all(|answer| !matches!(answer, Answer::Error(_))) => Ok(true),
+            Answer::Value(None) => Ok(false),
+            other => Err(Failure::Unknown(format!("EXEC was answered with {other:?}"))),
         }
     }
 
@@ -116,7 +152,11 @@ fn read(connection: &mut BufReader<TcpStream>) -> io::Result<Answer> {
         b'+' => Ok(Answer::Done),
         b':' => rest.parse().map(Answer::Number).map_err(io::Error::other),
         b'-' => Ok(Answer::Error(rest.to_owned())),
-        b'$' if rest == "-1" => Ok(Answer::Value(None)),
+        b'$' | b'*' if rest == "-1" => Ok(Answer::Value(None)),
+        b'*' => {
+            let len: usize = rest.parse().map_err(io::Error::other)?;
+            (0..len).map(|_| read(connection)).collect::<io::Result<_>>().map(Answer::List)
+        }
         b'$' => {
             let len: usize = rest.parse().map_err(io::Error::other)?;
             let mut bytes = vec![0; len + 2];
@@ -125,6 +165,13 @@ fn read(connection: &mut BufReader<TcpStream>) -> io::Result<Answer> {
             Ok(Answer::Value(Some(String::from_utf8(bytes).map_err(io::Error::other)?)))
         }
         _ => Err(io::Error::other(format!("an answer that was not expected: {line}"))),
+    }
+}
+
+fn accepted(answer: Answer) -> Result<Answer, Failure> {
+    match answer {
+        Answer::Error(text) => Err(failure(text)),
+        answer => Ok(answer),
     }
 }
 
@@ -143,7 +190,7 @@ impl Client for Resp {
         let done = |answer| match answer? {
             Answer::Done => Ok(()),
             Answer::Error(text) => Err(failure(text)),
-            Answer::Value(_) | Answer::Number(_) => Err(Failure::Unknown("a value".to_owned())),
+            Answer::Value(_) | Answer::Number(_) | Answer::List(_) => Err(Failure::Unknown("a value".to_owned())),
         };
         answers.into_iter().map(done).collect()
     }
@@ -152,7 +199,7 @@ impl Client for Resp {
         match self.ask(&[vec!["GET", key]]).remove(0)? {
             Answer::Value(value) => Ok(value),
             Answer::Error(text) => Err(Failure::Refused(text)),
-            Answer::Done | Answer::Number(_) => Err(Failure::Refused("no value".to_owned())),
+            Answer::Done | Answer::Number(_) | Answer::List(_) => Err(Failure::Refused("no value".to_owned())),
         }
     }
 }

@@ -1,0 +1,198 @@
+//! One history of all partitions: transactions of several keys, and gets and sets of single ones among the same keys. Only the
+//! revisions in ETags are recorded, which order the versions of one key. The Redis protocol tells none, so the checker learns
+//! those of its writes from readers by REST.
+
+use kvd_client::{Etag, OpResult, Txn};
+use kvd_testkit::history::serializable::{self, Outcome, Transaction};
+use kvd_testkit::history::{Process, Record, Version, merge};
+use rand::RngExt;
+use rand::seq::SliceRandom as _;
+
+use super::session::{PAUSE, Session};
+use crate::clients::transactions::{transaction, version};
+use crate::clients::{Ground, unique};
+use crate::systems::{Client as _, Failure};
+
+/// Of one request.
+const KEYS_MAX: usize = 4;
+
+/// What clients were told.
+#[derive(Default)]
+pub(super) struct Told {
+    records: Vec<Record<Transaction>>,
+    /// Keys, and the versions that their writers were told.
+    written: Vec<(u64, Version)>,
+}
+
+/// What a request has found in each key that it read, and the ETag of each key that it wrote.
+type Answer = (Vec<Option<Version>>, Vec<Option<Etag>>);
+
+/// The keys that a request reads, those that it writes, and their new value.
+struct Request<'a> {
+    reads: &'a [u64],
+    writes: &'a [u64],
+    value: u64,
+}
+
+fn names(ground: &Ground) -> Vec<String> {
+    super::keys(ground, "h/", KEYS_MAX.max(ground.all().len() + 1))
+}
+
+/// Asks until the run is over, and tells what was answered.
+pub(super) fn ask(ground: &Ground, id: u32) -> Told {
+    let (names, mut told) = (names(ground), Told::default());
+    let mut keys = Vec::from_iter(0..names.len() as u64);
+    Session::repeat(ground, id, PAUSE, |session, turn| {
+        keys.shuffle(&mut session.random);
+        let keys =
+            &keys[..if session.random.random_ratio(1, 3) { 1 } else { session.random.random_range(2..=KEYS_MAX) }];
+        let (reads, writes) = match session.random.random_range(0..5) {
+            0 | 1 => (keys, &[][..]),
+            2 => (&[][..], keys),
+            3 => (keys, keys),
+            // Write skew shows only where a transaction reads keys that it does not write.
+            _ => keys.split_at(keys.len() / 2),
+        };
+        let request = Request { reads, writes, value: unique(id, turn) };
+        told.record(ground, id, &request, || request.send(session, &names)).map(|()| true)
+    });
+    told
+}
+
+impl Request<'_> {
+    fn send(&self, session: &mut Session, names: &[String]) -> Result<Answer, Failure> {
+        let named = |keys: &[u64]| keys.iter().map(|key| names[*key as usize].clone()).collect::<Vec<_>>();
+        let (reads, writes, value) = (named(self.reads), named(self.writes), self.value.to_string());
+        let number = |value: &[u8]| String::from_utf8_lossy(value).parse().expect("nobody else writes there");
+        let untagged = |value: Option<String>| Some(Version { value: number(value?.as_bytes()), revision: None });
+        let by_redis = session.random.random_ratio(1, 3);
+        Ok(match (&reads[..], &writes[..]) {
+            ([key], []) if by_redis => (vec![untagged(session.resp.get(key)?)], Vec::new()),
+            ([key], []) => {
+                let found = session.rest.get(key)?.map(|found| tagged(number(&found.bytes), found.meta.etag));
+                (vec![found], Vec::new())
+            }
+            (_, []) if by_redis => (session.resp.get_many(&reads)?.into_iter().map(untagged).collect(), Vec::new()),
+            (_, []) => {
+                (session.rest.get_many(&reads)?.items.iter().map(|item| version(&item.found)).collect(), Vec::new())
+            }
+            ([], [key]) if by_redis => session.resp.command(vec!["SET", key, &value]).map(|_| Answer::default())?,
+            ([], [key]) => (Vec::new(), vec![session.rest.set(key, value)?.etag]),
+            ([], _) => {
+                let items = session.set_many(&writes, &value)?.into_iter().flat_map(|answer| answer.items);
+                (Vec::new(), items.map(|item| item.etag).collect())
+            }
+            _ => {
+                let txn = reads.iter().fold(Txn::new(), Txn::get);
+                let txn = writes.iter().fold(txn, |txn, key| txn.set(key, value.clone()));
+                let mut answer = Answer::default();
+                for result in session.rest.transaction(&txn)?.results {
+                    match result {
+                        OpResult::Got(item) => answer.0.push(version(&item.found)),
+                        OpResult::Set(item) => answer.1.push(item.etag),
+                        other => panic!("gets and sets were answered with {other:?}"),
+                    }
+                }
+                answer
+            }
+        })
+    }
+}
+
+fn tagged(value: u64, tag: Option<Etag>) -> Version {
+    Version { value, revision: tag.map(|tag| tag.revision.0) }
+}
+
+impl Told {
+    fn record(
+        &mut self,
+        ground: &Ground,
+        id: u32,
+        request: &Request<'_>,
+        send: impl FnOnce() -> Result<Answer, Failure>,
+    ) -> Result<(), Failure> {
+        let mut process = Process::new(id, || ground.clock.tick());
+        let writes = request.writes.iter().map(|key| (*key, Some(request.value))).collect();
+        let invocation = process.invoke();
+        let outcome = send();
+        match &outcome {
+            Ok((found, tags)) => {
+                assert_eq!(found.len(), request.reads.len(), "each key that is read has an answer");
+                let reads = request.reads.iter().copied().zip(found.iter().copied()).collect();
+                process.respond(invocation, transaction(Outcome::Committed { revision: None }, None, reads, writes));
+                let versions = tags.iter().map(|tag| tagged(request.value, *tag));
+                self.written.extend(request.writes.iter().copied().zip(versions));
+            }
+            Err(Failure::Refused(_)) => {
+                process.respond(invocation, transaction(Outcome::Aborted, None, Vec::new(), writes))
+            }
+            Err(Failure::Unknown(_)) => {
+                process.give_up(invocation, transaction(Outcome::Unknown, None, Vec::new(), writes))
+            }
+        }
+        self.records.extend(process.into_records());
+        outcome.map(drop)
+    }
+}
+
+/// Checks what the clients were told, with one more read of all keys, which shows a loss of the last writes.
+pub(super) fn check(ground: &Ground, clients: impl IntoIterator<Item = Told>) -> Result<(), String> {
+    let (names, mut last) = (names(ground), Told::default());
+    let request = Request { reads: &Vec::from_iter(0..names.len() as u64), writes: &[], value: 0 };
+    let read = |session: &mut Session| last.record(ground, 0, &request, || request.send(session, &names));
+    Session::insist(ground, "read the keys of the history", read)?;
+    judge(clients.into_iter().chain([last]))
+}
+
+fn judge(clients: impl IntoIterator<Item = Told>) -> Result<(), String> {
+    let (records, written): (Vec<_>, Vec<_>) = clients.into_iter().map(|told| (told.records, told.written)).unzip();
+    serializable::check_by_key(&merge(records), &written.concat()).map_err(|anomalies| anomalies.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_client::{Epoch, Revision};
+
+    use super::*;
+    use crate::systems::Which;
+
+    /// Keys 0 and 1 get the value 1, and then 2. The revisions of the two keys have nothing to do with each other.
+    const REVISIONS: [[u64; 2]; 2] = [[7, 3], [9, 7]];
+
+    /// Checks a read of both keys that finds these values. The second write has this outcome, and runs during the read if its
+    /// outcome is unknown.
+    fn read_after(second: Result<(), Failure>, found: [Option<u64>; 2]) -> Result<(), String> {
+        let (ground, mut told) = (Ground::new(Which::Kvd, None, Vec::new(), 0), Told::default());
+        let tag = |value: u64, key: usize| {
+            Some(Etag { epoch: Epoch(1), revision: Revision(REVISIONS[value as usize - 1][key]) })
+        };
+        for (value, outcome) in [(1, Ok(())), (2, second)] {
+            let answer = || outcome.clone().map(|()| (Vec::new(), vec![tag(value, 0), tag(value, 1)]));
+            assert_eq!(told.record(&ground, 1, &Request { reads: &[], writes: &[0, 1], value }, answer), outcome);
+        }
+        let found = [0, 1].map(|key| found[key].map(|value| tagged(value, tag(value, key))));
+        let request = Request { reads: &[0, 1], writes: &[], value: 0 };
+        told.record(&ground, 2, &request, || Ok((found.to_vec(), Vec::new()))).unwrap();
+        judge([told])
+    }
+
+    #[test]
+    fn torn_stale_and_refused_reads_are_found_and_whole_ones_pass() {
+        let (unknown, refused) = (Err(Failure::Unknown(String::new())), Err(Failure::Refused(String::new())));
+        for (second, found, is_right) in [
+            (Ok(()), [Some(2), Some(2)], true),
+            (Ok(()), [Some(2), Some(1)], false),
+            (Ok(()), [Some(1), Some(2)], false),
+            (Ok(()), [Some(2), None], false),
+            (Ok(()), [Some(1), Some(1)], false),
+            (unknown.clone(), [Some(1), Some(1)], true),
+            (unknown.clone(), [Some(2), Some(2)], true),
+            (unknown.clone(), [Some(2), Some(1)], false),
+            (refused.clone(), [Some(1), Some(1)], true),
+            (refused, [Some(2), Some(2)], false),
+        ] {
+            let checked = read_after(second.clone(), found);
+            assert_eq!(checked.is_ok(), is_right, "{second:?}, {found:?}: {checked:?}");
+        }
+    }
+}
