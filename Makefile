@@ -127,12 +127,14 @@ valgrind: ## Run the engine's tests under valgrind's memcheck, in an hour or so
 SECONDS ?= 300
 SEED ?= 1
 PLANT ?=
+# Only these faults, such as `FullDisk LostDisk`.
+FAULT ?=
 # One part for each word: a number of partitions, or `none`.
 PARTITIONS ?= none 4
 FAULTS := $(CARGO) run --release --locked -p kvd-trials -- faults --seconds $(SECONDS) --seed $(SEED) --summary docs/bench/cluster-faults.json \
-	$(if $(PLANT),--bin-dir $(TARGET_DIR)/debug --plant $(PLANT),--bin-dir $(BIN))
+	$(addprefix --fault=,$(FAULT)) $(if $(PLANT),--bin-dir $(TARGET_DIR)/debug --plant $(PLANT),--bin-dir $(BIN))
 
-cluster-faults: has-ip has-nft has-wirefilter ## Have a cluster's members fail, and check what clients were told: SECONDS=300 for each of PARTITIONS="none 4"; PLANT=BUG has it find a mistake
+cluster-faults: has-ip has-nft has-wirefilter ## Have a cluster's members fail, and check what clients were told: SECONDS=300 for each of PARTITIONS="none 4"; FAULT=NAME draws only that one; PLANT=BUG has it find a mistake
 	$(CARGO) build --locked $(if $(PLANT),--workspace --bins,--release -p kvd -p kvcli)
 	$(foreach count,$(PARTITIONS),$(FAULTS) $(addprefix --partitions=,$(filter-out none,$(count))) &&) true
 

@@ -13,8 +13,10 @@ use crate::systems::{Setup, Which, path};
 use crate::time::pass;
 
 /// What can go wrong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+// As a run's line names them.
+#[value(rename_all = "verbatim")]
+pub(crate) enum Fault {
     Kill,
     KillLeader,
     KillAll,
@@ -66,6 +68,36 @@ const OWN: [Fault; 11] = [
 ];
 
 const OF_PARTITIONS: [Fault; 1] = [Fault::KillDuringMove];
+
+impl Fault {
+    /// Those that a run draws from: the `wanted` ones; or those that show the planted mistake; or all.
+    ///
+    /// # Errors
+    /// This system can't meet a wanted one.
+    pub(crate) fn choice(which: Which, setup: &Setup, wanted: &[Fault]) -> Result<Vec<Fault>, String> {
+        let all = match (which, setup.partitions) {
+            (Which::Kvd, Some(_)) => [&COMMON[..], &OWN, &OF_PARTITIONS].concat(),
+            (Which::Kvd, None) => [&COMMON[..], &OWN].concat(),
+            _ => COMMON.to_vec(),
+        };
+        if let Some(fault) = wanted.iter().find(|fault| !all.contains(fault)) {
+            return Err(format!("this cluster can't meet {fault:?}; --fault is one of {all:?}"));
+        }
+        Ok(match (wanted, setup.plant.as_deref()) {
+            // No other fault shows it.
+            ([], Some("own-clock")) => vec![Fault::ClockJump],
+            ([], _) if needs_old_leader(setup) => vec![Fault::CutOff, Fault::Pause],
+            ([], _) => all,
+            _ => wanted.to_vec(),
+        })
+    }
+}
+
+/// Whether the planted mistake shows only at a leader that does not know of its successor. With partitions the other nodes
+/// pass reads on to the leader.
+fn needs_old_leader(setup: &Setup) -> bool {
+    setup.partitions.is_some() && setup.plant.as_deref() == Some("read-unconfirmed")
+}
 
 /// A cluster whose members fail.
 pub(crate) struct Group {
@@ -151,6 +183,14 @@ impl Group {
         })
     }
 
+    /// The member that leads; with partitions the leader of one of them.
+    fn any_leader(&self, random: &mut SmallRng) -> Option<usize> {
+        match self.setup.partitions {
+            None => self.leader(),
+            Some(partitions) => self.leader_of(random.random_range(0..partitions.count())),
+        }
+    }
+
     pub(crate) fn at(&self, address: &str) -> Option<usize> {
         let host = address.split(':').next()?;
         self.lab.machines.iter().position(|machine| machine.address().to_string() == host)
@@ -170,23 +210,14 @@ impl Group {
         }
     }
 
-    /// Has one fault begin and end. Its name is added to `names`.
+    /// Has one of these faults begin and end. Its name is added to `names`.
     ///
     /// # Errors
     /// A node has not left.
-    pub(crate) fn fail(&self, random: &mut SmallRng, names: &mut Vec<String>) -> Result<(), String> {
-        let faults = match (self.which, self.setup.partitions) {
-            (Which::Kvd, Some(_)) => [&COMMON[..], &OWN, &OF_PARTITIONS].concat(),
-            (Which::Kvd, None) => [&COMMON[..], &OWN].concat(),
-            _ => COMMON.to_vec(),
-        };
-        let at = random.random_range(0..faults.len());
-        let fault = match self.setup.plant.as_deref() {
-            // No other fault shows it.
-            Some("own-clock") => Fault::ClockJump,
-            _ => faults[at],
-        };
+    pub(crate) fn fail(&self, faults: &[Fault], random: &mut SmallRng, names: &mut Vec<String>) -> Result<(), String> {
+        let fault = faults[random.random_range(0..faults.len())];
         let one = random.random_range(0..self.size());
+        let one = needs_old_leader(&self.setup).then(|| self.any_leader(random)).flatten().unwrap_or(one);
         names.push(format!("{fault:?}"));
         self.carry_out(fault, one, random)
     }
@@ -196,11 +227,7 @@ impl Group {
         let others = || all.iter().copied().filter(|other| *other != one);
         match fault {
             Fault::Kill | Fault::KillLeader => {
-                let leader = match (fault, self.setup.partitions) {
-                    (Fault::Kill, _) => None,
-                    (_, None) => self.leader(),
-                    (_, Some(partitions)) => self.leader_of(random.random_range(0..partitions.count())),
-                };
+                let leader = if fault == Fault::Kill { None } else { self.any_leader(random) };
                 let one = leader.unwrap_or(one);
                 self.signal(one, "9");
                 pass_some(random, 0, 2_500);

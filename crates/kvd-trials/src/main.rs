@@ -80,6 +80,9 @@ struct Faults {
     /// Only runs of this kind; otherwise the seed chooses
     #[arg(long, value_enum, requires = "partitions")]
     kind: Option<trial::Kind>,
+    /// Only these faults, as a run's line names them; then all runs are of the random kind, unless --kind names another
+    #[arg(long, value_enum, value_delimiter = ',', ignore_case = true, value_name = "NAME")]
+    fault: Vec<faults::Fault>,
     /// What is tried
     #[arg(long, value_enum, default_value_t = Which::Kvd)]
     system: Which,

@@ -16,7 +16,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::clients::watches::{self, Watcher};
 use crate::clients::{Ground, across, conditions, expiry, registers, scripts, transactions, writes};
-use crate::faults::Group;
+use crate::faults::{Fault, Group};
 use crate::lab::Lab;
 use crate::summary::{self, Part};
 use crate::systems::{Setup, Which};
@@ -92,6 +92,8 @@ pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
     let mut lab = Lab::new(network);
     (0..members).for_each(|_| lab.add());
     let setup = Setup { plant: options.plant.clone(), partitions, ..Setup::of(&options.bin_dir) };
+    let drawn = Fault::choice(options.system, &setup, &options.fault).map_err(anyhow::Error::msg)?;
+    let kind = options.kind.or((!options.fault.is_empty()).then_some(Kind::Random));
     options.system.begin(&lab, &setup);
     let group = Group { lab, which: options.system, setup };
     if partitions.is_some() {
@@ -109,7 +111,7 @@ pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
     let begun = Instant::now();
     while part.flaw.is_none() && begun.elapsed().as_secs() < options.seconds {
         let seed = options.seed + part.runs;
-        let (outcome, flaw) = one(&group, options.kind.unwrap_or_else(|| Kind::of(&group, seed)), seed);
+        let (outcome, flaw) = one(&group, kind.unwrap_or_else(|| Kind::of(&group, seed)), &drawn, seed);
         let (faults, pause) = (outcome.faults.join(", "), outcome.longest_pause.as_secs_f32());
         let (acknowledged, unknown, failed) = (outcome.acknowledged, outcome.unknown, outcome.failed);
         let (counts, locks) = outcome.scripted;
@@ -148,8 +150,8 @@ pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
     }
 }
 
-/// One run. Returns what was wrong, if anything.
-fn one(group: &Group, kind: Kind, seed: u64) -> (Outcome, Option<String>) {
+/// One run; the random kind draws from `faults`. Returns what was wrong, if anything.
+fn one(group: &Group, kind: Kind, faults: &[Fault], seed: u64) -> (Outcome, Option<String>) {
     let mut random = SmallRng::seed_from_u64(seed);
     let ground = |addresses| Arc::new(Ground::new(group.which, group.setup.partitions, addresses, seed));
     let besides = Besides { has_scripts: group.which == Which::Kvd, holds_all: kind != Kind::NoMajority };
@@ -175,7 +177,7 @@ fn one(group: &Group, kind: Kind, seed: u64) -> (Outcome, Option<String>) {
         }
         Kind::Random => during(group, &ground(group.addresses()), besides, |outcome| {
             for _ in 0..random.random_range(1..4) {
-                group.fail(&mut random, &mut outcome.faults)?;
+                group.fail(faults, &mut random, &mut outcome.faults)?;
                 pass(Duration::from_millis(random.random_range(0..800)));
             }
             Ok(())
