@@ -144,7 +144,7 @@ cluster-upgrade: has-ip has-nft has-wirefilter ## Upgrade a cluster while it ser
 bench-cluster: has-ip has-nft has-wirefilter has-etcd has-etcdctl build ## Compare a cluster with one of etcd; takes 15 minutes and a quiet machine
 	$(CARGO) run --release --locked -p kvd-trials -- figures --bin-dir $(BIN)
 
-bench-partitions: has-ip has-nft has-wirefilter build ## Measure a store with partitions on 1 to 12 nodes, or ONLY=throughput, capacity, move or empty; takes 8 minutes, 8 GiB and a quiet machine
+bench-partitions: has-ip has-nft has-wirefilter has-etcd build ## Measure a store with partitions on 1 to 12 nodes, or ONLY=throughput, capacity, move, empty or across; takes 11 minutes, 8 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-trials -- partitions --bin-dir $(BIN) --out docs/bench/partitions.json $(addprefix --only=,$(ONLY))
 
 tree: ## Put every header, library and program of this system in and get it back

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use kvd_client::{Client, Key, Set};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -25,13 +26,36 @@ pub(crate) enum Work {
     Read,
     /// What the member has that is asked.
     ReadLocally,
+    /// [`MANY`] keys in one commit.
+    WriteMany(Protocol),
+    /// [`MANY`] keys of one moment.
+    ReadMany(Protocol),
+}
+
+/// How kvd is asked. etcd has one protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Redis,
+    Rest,
+}
+
+/// Keys of a request that has several.
+pub(crate) const MANY: usize = 10;
+
+const MISSING: &str = "a key that was set is missing";
+
+impl Work {
+    /// Of one request.
+    fn keys(self) -> usize {
+        if matches!(self, Work::WriteMany(_) | Work::ReadMany(_)) { MANY } else { 1 }
+    }
 }
 
 fn is_over(ended: &AtomicBool) -> bool {
     ended.load(Ordering::Relaxed) // no partner: soon is enough
 }
 
-/// One client: whom it asks, and the numbers of its keys.
+/// One client: whom it asks, and the numbers of its keys. Where a request has several keys, their numbers stand together.
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
     pub(crate) member: Ipv4Addr,
@@ -85,6 +109,7 @@ impl Load {
 /// A connection to one member.
 enum Line {
     Kvd(TcpStream, Vec<u8>),
+    Rest(Client),
     Etcd(Connection),
 }
 
@@ -92,6 +117,9 @@ impl Line {
     async fn open(which: Which, member: Ipv4Addr, work: Work) -> io::Result<Line> {
         match which {
             Which::Etcd => Connection::open(SocketAddr::from((member, 2379))).await.map(Line::Etcd),
+            _ if matches!(work, Work::WriteMany(Protocol::Rest) | Work::ReadMany(Protocol::Rest)) => {
+                Client::new(&format!("http://{member}:7480")).map(Line::Rest).map_err(io::Error::other)
+            }
             _ => {
                 let stream = TcpStream::connect((member, 6679)).await?;
                 stream.set_nodelay(true)?;
@@ -106,7 +134,7 @@ impl Line {
 
     /// A command of the Redis protocol.
     async fn ask(&mut self, words: &[&str]) -> io::Result<()> {
-        let Line::Kvd(stream, buffer) = self else { unreachable!("etcd has another protocol") };
+        let Line::Kvd(stream, buffer) = self else { unreachable!("this line has another protocol") };
         buffer.clear();
         buffer.extend(format!("*{}\r\n", words.len()).as_bytes());
         for word in words {
@@ -118,31 +146,55 @@ impl Line {
             if stream.read_buf(buffer).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            if buffer[0] == b'-' {
-                return Err(io::Error::other(String::from_utf8_lossy(buffer).into_owned()));
-            }
-            if buffer.starts_with(b"$-1") {
-                return Err(io::Error::other("a key that was set is missing"));
-            }
-            // A value stands behind the line with its length.
-            let line = buffer.iter().position(|byte| *byte == b'\n');
-            let len = line.filter(|_| buffer[0] == b'$').map(|end| {
-                let len = std::str::from_utf8(&buffer[1..end - 1]).ok().and_then(|len| len.parse::<usize>().ok());
-                end + 1 + len.map_or(0, |len| len + 2)
-            });
-            if line.is_some_and(|end| buffer.len() >= len.unwrap_or(end + 1)) {
+            if behind_answer(buffer)?.is_some() {
                 return Ok(());
             }
         }
     }
 
-    async fn work(&mut self, work: Work, key: &str, value: &str) -> io::Result<()> {
+    /// There are as many keys as the work takes.
+    async fn work(&mut self, work: Work, keys: &[String], value: &str) -> io::Result<()> {
+        let (key, names) = (keys[0].as_str(), keys.iter().map(String::as_str));
         match (self, work) {
             (Line::Etcd(connection), Work::Write) => connection.put(key, value).await,
+            (Line::Etcd(connection), Work::WriteMany(_)) => connection.put_many(keys, value).await,
+            (Line::Etcd(_), Work::ReadMany(_)) => unreachable!("no figure reads several keys of etcd"),
             (Line::Etcd(connection), read) => connection.get(key, read == Work::ReadLocally).await.map(drop),
+            (Line::Rest(client), Work::WriteMany(_)) => {
+                let set = |key| Set::new(Key::new(str::as_bytes(key)).expect("it is short"), value.to_owned());
+                client.set_many(names.map(set).collect()).await.map(drop).map_err(io::Error::other)
+            }
+            (Line::Rest(client), _) => {
+                let items = client.get_many(keys).await.map_err(io::Error::other)?.items;
+                if items.iter().all(|item| item.found.is_some()) { Ok(()) } else { Err(io::Error::other(MISSING)) }
+            }
             (line, Work::Write) => line.ask(&["SET", key, value]).await,
-            (line, _) => line.ask(&["GET", key]).await,
+            (line, Work::Read | Work::ReadLocally) => line.ask(&["GET", key]).await,
+            (line, Work::WriteMany(_)) => {
+                line.ask(&Vec::from_iter(["MSET"].into_iter().chain(names.flat_map(|key| [key, value])))).await
+            }
+            (line, Work::ReadMany(_)) => line.ask(&Vec::from_iter(["MGET"].into_iter().chain(names))).await,
         }
+    }
+}
+
+/// What follows the first answer of the Redis protocol, once that answer is whole.
+fn behind_answer(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
+    let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
+    let (line, mut rest) = (String::from_utf8_lossy(&bytes[..end]), &bytes[end + 1..]);
+    let count = || line[1..].trim_end().parse::<usize>().map_err(|_| io::Error::other(MISSING));
+    match bytes[0] {
+        b'-' => Err(io::Error::other(line.into_owned())),
+        // A value stands behind the line with its length.
+        b'$' => Ok(rest.get(count()? + 2..)),
+        b'*' => {
+            for _ in 0..count()? {
+                let Some(behind) = behind_answer(rest)? else { return Ok(None) };
+                rest = behind;
+            }
+            Ok(Some(rest))
+        }
+        _ => Ok(Some(rest)),
     }
 }
 
@@ -157,7 +209,7 @@ pub(crate) fn fill(which: Which, members: &[Ipv4Addr], keys: u64, value_bytes: u
             clients.spawn(async move {
                 let mut line = Line::open(which, member, Work::Write).await.expect("the cluster is there");
                 for number in (client as u64..keys).step_by(64) {
-                    line.work(Work::Write, &key(number), &value).await.expect("the cluster is there");
+                    line.work(Work::Write, &[key(number)], &value).await.expect("the cluster is there");
                 }
             });
         }
@@ -185,14 +237,15 @@ pub(crate) fn run(
                 Some(rate) => at_its_time(begun + Duration::from_secs(1) * turn / rate).await,
                 None => Instant::now(),
             };
-            let key = key(keys[random.random_range(0..keys.len())]);
+            let first = random.random_range(0..keys.len() / work.keys()) * work.keys();
+            let keys: Vec<String> = keys[first..][..work.keys()].iter().copied().map(key).collect();
             while !is_over(ended) {
                 let trying = async {
                     let mut open = match line.take() {
                         Some(open) => open,
                         None => Line::open(which, *member, work).await?,
                     };
-                    open.work(work, &key, value).await.map(|()| open)
+                    open.work(work, &keys, value).await.map(|()| open)
                 };
                 match trying.await {
                     Ok(open) => {
@@ -237,7 +290,7 @@ pub(crate) fn answers(which: Which, members: &[Ipv4Addr], ended: &AtomicBool) ->
                         Some(open) => open,
                         None => Line::open(which, *member, Work::Write).await?,
                     };
-                    open.work(Work::Write, "answers", "1").await.map(|()| open)
+                    open.work(Work::Write, &["answers".to_owned()], "1").await.map(|()| open)
                 };
                 if let Ok(Ok(open)) = tokio::time::timeout(Duration::from_millis(250), trying).await {
                     answered.push(begun.elapsed());

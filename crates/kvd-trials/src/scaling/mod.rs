@@ -6,9 +6,11 @@
 //! | `capacity` | keys at each size, with the same memory for each node |
 //! | `moving` | a node joins, and gets its replicas while the others serve |
 //! | `empty` | what a node without keys takes |
+//! | `across` | requests with keys of several partitions, and what they cost the other requests |
 //! | `store` | a store that grows, and its keys |
 //! | `usage` | what its servers take of processors, memory and disk |
 
+mod across;
 mod capacity;
 mod empty;
 mod moving;
@@ -57,6 +59,7 @@ enum Part {
     Capacity,
     Move,
     Empty,
+    Across,
 }
 
 /// How much is measured.
@@ -77,10 +80,12 @@ struct Plan {
     memory_mib: u64,
     /// Of keys and values, to the node that joins.
     moved_bytes: u64,
-    /// During the move.
+    /// During the move, and beside writes across partitions.
     gets_a_second: u32,
     /// Of an empty node.
     empty_partitions: u16,
+    /// That requests across partitions draw from.
+    across_keys: u64,
 }
 
 impl Plan {
@@ -96,6 +101,7 @@ impl Plan {
             moved_bytes: 1_000_000_000,
             gets_a_second: 2_000,
             empty_partitions: 64,
+            across_keys: 120_000,
         };
         if options.smoke {
             plan = Plan {
@@ -109,6 +115,7 @@ impl Plan {
                 moved_bytes: 3_000_000,
                 gets_a_second: 200,
                 empty_partitions: 8,
+                across_keys: 12_000,
             };
         }
         if !options.sizes.is_empty() {
@@ -131,6 +138,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
             Part::Capacity => capacity::measure(&mut store, &plan),
             Part::Move => moving::measure(&mut store, &plan),
             Part::Empty => empty::measure(&mut store, &plan),
+            Part::Across => across::measure(&mut store, &plan),
         };
         let figures = figures.inspect_err(|_| store.group.tell_logs()).with_context(|| name.clone())?;
         let seconds = begun.elapsed().as_secs();

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::Plan;
 use super::store::Store;
-use super::usage::{Busy, ticks};
+use super::usage::{Busy, stolen_percent, ticks};
 use crate::load::{self, Load, Work};
 use crate::systems::Which;
 use crate::time::pass;
@@ -54,8 +54,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
         (gets.join().expect("it does not panic"), sets.join().expect("as above"), times)
     });
     let (times, ticks) = times?;
-    let stolen =
-        [0, 1].map(|at| 100.0 * (ticks[at + 1][1] - ticks[at][1]) as f64 / (ticks[at + 1][0] - ticks[at][0]) as f64);
+    let stolen = [0, 1].map(|at| stolen_percent(ticks[at], ticks[at + 1]));
     let bytes = store.group.client(0).partitions()?.nodes.last().context("there is no node")?.bytes;
     let seconds = (times[1].end - times[1].start).as_secs_f64();
     let failures = || gets.failures.iter().chain(&sets.failures);

@@ -82,6 +82,11 @@ pub(super) fn ticks() -> anyhow::Result<[u64; 2]> {
     Ok([ticks.iter().sum(), ticks[7]])
 }
 
+/// The host's share of the processors between two readings of [`ticks`].
+pub(super) fn stolen_percent(before: [u64; 2], after: [u64; 2]) -> f64 {
+    100.0 * (after[1] - before[1]) as f64 / (after[0] - before[0]) as f64
+}
+
 pub(super) fn resident_bytes(machine: &Machine) -> anyhow::Result<u64> {
     let status = fs::read_to_string(process(machine)?.join("status"))?;
     Ok(1_024 * first_number(status.split_once("VmRSS:").context("a server has no memory")?.1)?)

@@ -59,6 +59,13 @@ fn find(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
     None
 }
 
+fn put_request(key: &str, value: &str) -> Vec<u8> {
+    let mut message = Vec::new();
+    field(&mut message, 1, key.as_bytes());
+    field(&mut message, 2, value.as_bytes());
+    message
+}
+
 impl Connection {
     pub(crate) async fn open(address: SocketAddr) -> io::Result<Connection> {
         let stream = TcpStream::connect(address).await?;
@@ -94,10 +101,19 @@ impl Connection {
     }
 
     pub(crate) async fn put(&mut self, key: &str, value: &str) -> io::Result<()> {
+        self.call("Put", &put_request(key, value)).await.map(drop)
+    }
+
+    /// One transaction without conditions.
+    pub(crate) async fn put_many(&mut self, keys: &[String], value: &str) -> io::Result<()> {
         let mut message = Vec::new();
-        field(&mut message, 1, key.as_bytes());
-        field(&mut message, 2, value.as_bytes());
-        self.call("Put", &message).await.map(drop)
+        for key in keys {
+            let mut operation = Vec::new();
+            field(&mut operation, 2, &put_request(key, value));
+            field(&mut message, 2, &operation);
+        }
+        let answer = self.call("Txn", &message).await?;
+        find(&answer, 3).map(drop).ok_or_else(|| io::Error::other("etcd has carried out no operation"))
     }
 
     /// `is_local`: what this member has.
