@@ -38,6 +38,7 @@ pub(crate) enum Fault {
     LostDisk,
     Snapshot,
     KillDuringMove,
+    OldLeader,
 }
 
 /// What any system can meet.
@@ -67,7 +68,7 @@ const OWN: [Fault; 11] = [
     Fault::Snapshot,
 ];
 
-const OF_PARTITIONS: [Fault; 1] = [Fault::KillDuringMove];
+const OF_PARTITIONS: [Fault; 2] = [Fault::KillDuringMove, Fault::OldLeader];
 
 impl Fault {
     /// Those that a run draws from: the `wanted` ones; or those that show the planted mistake; or all.
@@ -86,17 +87,12 @@ impl Fault {
         Ok(match (wanted, setup.plant.as_deref()) {
             // No other fault shows it.
             ([], Some("own-clock")) => vec![Fault::ClockJump],
-            ([], _) if needs_old_leader(setup) => vec![Fault::CutOff, Fault::Pause],
+            // With partitions only leaders answer reads, and one that is only paused or cut off hardly outlives its lead.
+            ([], Some("read-unconfirmed")) if setup.partitions.is_some() => vec![Fault::OldLeader],
             ([], _) => all,
             _ => wanted.to_vec(),
         })
     }
-}
-
-/// Whether the planted mistake shows only at a leader that does not know of its successor. With partitions the other nodes
-/// pass reads on to the leader.
-fn needs_old_leader(setup: &Setup) -> bool {
-    setup.partitions.is_some() && setup.plant.as_deref() == Some("read-unconfirmed")
 }
 
 /// A cluster whose members fail.
@@ -217,7 +213,6 @@ impl Group {
     pub(crate) fn fail(&self, faults: &[Fault], random: &mut SmallRng, names: &mut Vec<String>) -> Result<(), String> {
         let fault = faults[random.random_range(0..faults.len())];
         let one = random.random_range(0..self.size());
-        let one = needs_old_leader(&self.setup).then(|| self.any_leader(random)).flatten().unwrap_or(one);
         names.push(format!("{fault:?}"));
         self.carry_out(fault, one, random)
     }
@@ -257,6 +252,16 @@ impl Group {
                     }
                 }
                 pass_some(random, 300, 4_000);
+                self.lab.heal();
+            }
+            Fault::OldLeader => {
+                // It wakes when another node has led for a while, and its clients reach it before the others can.
+                let one = self.any_leader(random).unwrap_or(one);
+                self.signal(one, "STOP");
+                all.iter().filter(|other| **other != one).for_each(|other| self.lab.cut(*other, one, 100));
+                pass_some(random, 3_000, 4_500);
+                self.signal(one, "CONT");
+                pass_some(random, 300, 1_000);
                 self.lab.heal();
             }
             Fault::Loss => {

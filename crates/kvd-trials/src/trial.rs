@@ -29,6 +29,12 @@ const CLIENTS: u32 = 3;
 /// The same in each partition, where there are several.
 const CLIENTS_OF_PARTITION: u32 = 2;
 
+/// Clients of a partition at each node that ask seldom.
+const SELDOM_OF_NODE: usize = 4;
+
+/// The id of the first of them: above those of all other clients.
+const FIRST_SELDOM: u32 = 1_000_000;
+
 /// What happens in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Kind {
@@ -271,8 +277,15 @@ impl<'scope> Asking<'scope> {
         };
         // Redis promises nothing of reads from its replicas.
         let (has_reads, is_kvd) = (ground.which != Which::Redis, ground.which == Which::Kvd);
+        let members = ground.addresses.repeat(if ground.partitions.is_some() { SELDOM_OF_NODE } else { 0 });
+        let seldom = (FIRST_SELDOM..)
+            .zip(members)
+            .map(|(id, member)| scope.spawn(move || registers::ask_seldom(ground, partition, id, member)));
         Asking {
-            registers: ids(2, has_reads).map(|id| scope.spawn(move || registers::ask(ground, partition, id))).collect(),
+            registers: ids(2, has_reads)
+                .map(|id| scope.spawn(move || registers::ask(ground, partition, id)))
+                .chain(seldom)
+                .collect(),
             conditions: ids(3, is_kvd).map(|id| scope.spawn(move || conditions::ask(ground, partition, id))).collect(),
             transactions: ids(4, is_kvd)
                 .map(|id| scope.spawn(move || transactions::ask(ground, partition, id)))

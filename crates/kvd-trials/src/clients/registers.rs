@@ -1,14 +1,21 @@
 //! A few keys that several clients set and get, in any system.
 
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
 use kvd_testkit::history::linearizable::{Answer, Condition, KeyOperation, Operation};
 use kvd_testkit::history::{Process, Record, Version};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{Ground, unique};
-use crate::systems::Failure;
+use crate::systems::{Client, Failure};
+use crate::time::pass;
 
 const KEYS: u64 = 4;
+
+/// Between two gets of a client that asks seldom, on average: longer than a failover.
+const SELDOM: Duration = Duration::from_secs(4);
 
 /// Asks until the run is over, and tells what was answered.
 pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyOperation>> {
@@ -20,7 +27,7 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
             break;
         }
         let (key, value) = (random.random_range(0..KEYS), unique(id, count));
-        let name = ground.key(partition, &format!("r/{key}"));
+        let name = name(ground, partition, key);
         let invocation = process.invoke();
         let failure = if random.random_range(0..3) == 0 {
             let set = |answer| Operation::Set { value, condition: Condition::Always, answer };
@@ -37,14 +44,7 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
             }
             outcome.err()
         } else {
-            let found = client.get(&name);
-            if let Ok(found) = &found {
-                let found = found
-                    .as_ref()
-                    .map(|value| Version { value: value.parse().expect("nobody else writes there"), revision: None });
-                process.respond(invocation, KeyOperation { key, operation: Operation::Get { found, at_least: None } });
-            }
-            found.err()
+            get(&mut *client, &name, key).map(|get| process.respond(invocation, get)).err()
         };
         if let Some(failure) = failure {
             ground.note_failure(&failure);
@@ -53,4 +53,33 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
         ground.pause();
     }
     process.into_records()
+}
+
+/// Gets a key now and then at one member, on a connection that stays open. A paused leader ends its lead a moment after it wakes,
+/// so only a request that waits there already can get an old value. Busy clients sent theirs before the successor took a write.
+pub(crate) fn ask_seldom(ground: &Ground, partition: usize, id: u32, member: Ipv4Addr) -> Vec<Record<KeyOperation>> {
+    let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | ground.clock.tick());
+    let mut process = Process::new(id, || ground.clock.tick());
+    let (mut client, mut due) = (ground.which.client(member), Instant::now());
+    while !ground.is_over() {
+        if Instant::now() >= due {
+            let (key, invocation) = (random.random_range(0..KEYS), process.invoke());
+            match get(&mut *client, &name(ground, partition, key), key) {
+                Ok(get) => process.respond(invocation, get),
+                Err(failure) => ground.note_failure(&failure),
+            }
+            due = Instant::now() + SELDOM.mul_f32(random.random_range(0.5..1.5));
+        }
+        pass(SELDOM / 16);
+    }
+    process.into_records()
+}
+
+fn name(ground: &Ground, partition: usize, key: u64) -> String {
+    ground.key(partition, &format!("r/{key}"))
+}
+
+fn get(client: &mut dyn Client, name: &str, key: u64) -> Result<KeyOperation, Failure> {
+    let version = |value: String| Version { value: value.parse().expect("nobody else writes there"), revision: None };
+    Ok(KeyOperation { key, operation: Operation::Get { found: client.get(name)?.map(version), at_least: None } })
 }
