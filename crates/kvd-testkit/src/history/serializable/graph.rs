@@ -44,6 +44,9 @@ impl Graph {
     pub(super) fn of(history: &[Record<Transaction>], versions: &Versions, seen: &[Vec<Seen>]) -> Graph {
         let mut graph = Graph { transactions: history.len(), edges: vec![Vec::new(); history.len()] };
         graph.draw_dependencies(versions, seen);
+        if versions.is_by_key {
+            graph.draw_whole_commits(history, seen);
+        }
         let parties: Vec<usize> = (0..history.len())
             .filter(|&transaction| takes_part(&history[transaction], versions.is_writer(transaction)))
             .collect();
@@ -77,6 +80,22 @@ impl Graph {
                 }
                 if let Some(writer) = overwritten_by {
                     self.draw(reader, writer, RW, key);
+                }
+            }
+        }
+    }
+
+    /// A reader that saw one write of a commit saw its other writes too, or later ones. This orders versions whose revisions
+    /// nobody told, such as the missing half of a commit of unknown outcome. Holds only where no transaction deletes.
+    fn draw_whole_commits(&mut self, history: &[Record<Transaction>], seen: &[Vec<Seen>]) {
+        for (reader, seen) in seen.iter().enumerate() {
+            for writer in seen.iter().filter_map(|read| read.written_by) {
+                let writes = &history[writer].operation.writes;
+                for read in seen.iter().filter(|read| writes.iter().any(|(key, _)| *key == read.key)) {
+                    match read.written_by {
+                        Some(later) => self.draw(writer, later, WW, read.key),
+                        None => self.draw(reader, writer, RW, read.key),
+                    }
                 }
             }
         }

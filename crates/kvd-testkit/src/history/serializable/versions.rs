@@ -19,7 +19,7 @@ pub(super) struct Versions {
     /// By transaction and key: the revision of this version alone. Where commits have revisions, that is an anomaly already.
     of_keys: HashMap<(usize, u64), u64>,
     /// Whether revisions order only the versions of one key. Then no commit has one.
-    is_by_key: bool,
+    pub(super) is_by_key: bool,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -188,6 +188,7 @@ mod tests {
             (unknown.clone(), [Some(1), Some(1)], true),
             (unknown.clone(), [Some(2), Some(2)], true),
             (unknown.clone(), [Some(2), Some(1)], false),
+            (unknown, [Some(2), None], false),
             (refused.clone(), [Some(1), Some(1)], true),
             (refused, [Some(2), Some(2)], false),
         ] {
