@@ -36,7 +36,7 @@ pub(super) fn a_write_is_whole_and_has_the_etag_of_each_partition(nodes: &Nodes)
     }
     let ops =
         json!([{"op": "delete", "key": "b"}, {"op": "set", "key": "c", "value": "x"}, {"op": "incr", "key": "c"}]);
-    refused(&post("txn", json!({"ops": ops})), 422, "not-an-integer");
+    refused(&post("txn", json!({"ops": ops})), 409, "not-an-integer");
     refused(&post("mdelete", json!({"keys": ["a", "c"], "require_all": true})), 404, "not-found");
     assert_eq!([etag("a"), etag("b")], [a.clone(), b.clone()], "nothing was changed");
 
