@@ -1,4 +1,4 @@
-//! The steps of a write and of a read over several partitions, on the client's node. Owns when they begin again, and for how long.
+//! The steps of a write and of a read over several partitions, on the client's node. Owns when they begin again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,6 +16,9 @@ const TIME_MAX: Duration = Duration::from_secs(10);
 
 /// How long the first attempt waits for its holds, and how long home waits for a word of the coordinator.
 const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Whole partitions stand still while they are held, so an attempt waits so many times less for a further one.
+const WHOLE_HASTE: u32 = 4;
 
 /// Tries of a read before it holds its keys.
 const READINGS: usize = 2;
@@ -125,6 +128,7 @@ async fn attempt<T>(
         let is_logged = plan.parts[&home].is_whole;
         let others = plan.parts.iter().filter(|(partition, _)| is_logged || **partition != home);
         let holds = others.map(|(partition, want)| (*partition, Message::Hold(name, age, want.clone())));
+        let patience = if is_logged { patience / WHOLE_HASTE } else { patience };
         let found = gather(network, plan, holds.collect(), Parts::from([(home, at_home)]), patience).await?;
         ages.saw(found.values().map(|found| found.count).max().unwrap_or(0));
         let rooms: Parts<u64> = found.iter().map(|(partition, found)| (*partition, found.room)).collect();

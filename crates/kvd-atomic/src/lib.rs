@@ -4,8 +4,8 @@
 //!
 //! ```text
 //!  coordinator   begin --> hold ------------> run the request --> decide ------------> answer
-//!  home          lock, name, read                                 log: own part + the others' changes --> release --> forget
-//!  others                  lock, log, read                                                                log: the change; unlock
+//!  home          lock, name, read                                 log: all changes --> release --> forget
+//!  others                  lock, log, read                                                  log: its change; unlock
 //! ```
 //!
 //! | what fails | then |

@@ -257,6 +257,8 @@ incr b 5
     /// committed. Nothing is locked: when another commit has changed what was read, `commit` fails with exit code 5, nothing has
     /// happened, and the transaction is to be begun again. When `begin` fails, KVD_TX is set and empty: until it is unset,
     /// commands are refused with exit code 2.
+    ///
+    /// With partitions, reads of several partitions are of one moment only if the commit succeeds.
     #[command(after_help = "\
 Examples:
   export KVD_TX=$(kvcli tx begin)

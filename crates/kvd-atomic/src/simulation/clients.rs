@@ -74,7 +74,7 @@ pub(super) async fn run(work: Work, seed: u64) -> Result<(), String> {
             return Err("a hold or a decision stays for ever".to_owned());
         }
         for (key, writes) in data.writes {
-            let numbers = writes.iter().map(|(_, value)| number(value.as_ref().unwrap()));
+            let numbers = writes.iter().map(|Version(value, _)| number(value));
             writers.insert(u64::from(key.0.as_bytes()[0]), numbers.collect());
         }
     }

@@ -22,8 +22,8 @@ pub(super) const PARTITIONS: u16 = 3;
 #[derive(Clone, Default)]
 pub(super) struct Data {
     revision: u64,
-    /// Every write of each key: its revision, and its value unless it deletes.
-    pub(super) writes: BTreeMap<SentKey, Rc<Vec<(u64, Option<Value>)>>>,
+    /// Every write of each key.
+    pub(super) writes: BTreeMap<SentKey, Rc<Vec<Version>>>,
     pub(super) records: BTreeMap<ByteVec, ByteVec>,
 }
 
@@ -59,8 +59,7 @@ pub(super) async fn pass(ms: u64) {
 
 impl Data {
     fn version(&self, key: &SentKey) -> Option<Version> {
-        let (revision, value) = self.writes.get(key)?.last()?;
-        Some(Version(value.clone()?, *revision))
+        self.writes.get(key)?.last().cloned()
     }
 }
 
@@ -194,7 +193,7 @@ impl Store for Replica {
     async fn unchanged_at(&self, seen: &Seen) -> Option<u64> {
         let data = self.1.shown.borrow();
         let mut writes = seen.keys.keys().filter_map(|key| data.writes.get(key)?.last());
-        (data.revision >= seen.revision && writes.all(|(revision, _)| *revision <= seen.revision))
+        (data.revision >= seen.revision && writes.all(|Version(_, revision)| *revision <= seen.revision))
             .then_some(data.revision)
     }
 
@@ -209,7 +208,8 @@ impl Store for Replica {
         data.revision += 1;
         if let Some(Change::Keys(keys)) = change {
             for (key, value) in keys {
-                Rc::make_mut(data.writes.entry(key.clone()).or_default()).push((data.revision, value.clone()));
+                Rc::make_mut(data.writes.entry(key.clone()).or_default())
+                    .push(Version(value.clone().unwrap(), data.revision));
             }
         }
         for (key, value) in marks {

@@ -83,6 +83,13 @@ impl Attempt {
     }
 }
 
+impl Worker {
+    /// Counts a command on given keys that was refused.
+    pub fn count_refused(&mut self, command: &Command<'_>) {
+        self.counters.rejected(command);
+    }
+}
+
 impl Draft {
     /// The other stores have committed it: its operations count in the store of this worker.
     pub fn count(&self, worker: &mut Worker) {

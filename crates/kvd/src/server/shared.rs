@@ -21,6 +21,7 @@ use super::failures::Failures;
 use super::gate::Gate;
 use super::inside::Inside;
 use super::member::Member;
+use super::pace::Turn;
 use super::partitions::{Node, Partition};
 use super::reloading::Asker;
 use super::resp::{Channels, Clients};
@@ -85,7 +86,7 @@ pub(super) struct Shared {
     /// Of a replica.
     pub(super) partition: Option<Partition>,
     /// Held while a snapshot is made: one at a time on a node.
-    pub(super) snapshot_turn: Arc<Mutex<()>>,
+    pub(super) snapshot_turn: Arc<Turn>,
 }
 
 /// One worker's open connections, on a cache line of its own.

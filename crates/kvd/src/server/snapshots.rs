@@ -98,12 +98,12 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
         if !is_last && asked.is_none() && !is_outgrown && !schedule.is_due(engine, clock.elapsed_ms()) {
             continue;
         }
-        let turn = shared.snapshot_turn.lock().unwrap_or_else(PoisonError::into_inner);
         // The replicas of a node are due at about one time.
         let is_paced =
             shared.partition.is_some() && asked.is_none_or(|ticket| shared.inside.snapshots.is_paced(ticket));
+        let turn = shared.snapshot_turn.take(!is_paced || is_last || !has_time(engine, journal_bytes));
         let pace = is_paced.then(Pace::begin);
-        let pace = || pace.as_ref().filter(|_| has_time(engine, journal_bytes));
+        let pace = || pace.as_ref().filter(|_| has_time(engine, journal_bytes) && !shared.snapshot_turn.is_urgent());
         let begun = Instant::now();
         let make = || schedule.make(engine, &mut worker, &|| is_last || goes_on(pace()), &|| clock.elapsed_ms());
         let made = shared.inside.snapshots.while_made(asked, make);

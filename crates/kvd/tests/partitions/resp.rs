@@ -193,7 +193,7 @@ fn scripts(client: &mut RespConnection) {
             eval "return 1" 0 => (integer) 1
             script load "return +" => (error) ERR Error compiling
             eval "redis.call('del', 'a') redis.pcall('del', 'b')" 1 a => (error) ERR the script uses the key 'b'
-            eval "redis.call('del', 'a') redis.pcall('keys', '*')" 1 a => (error) ERR in a store with partitions, a script has only
+            eval "redis.call('del', 'a') redis.pcall('keys', '*')" 1 a => (error) ERR in a store with partitions
             eval "redis.call('del', 'a')" 0 => (error) ERR the script uses the key 'a'
             eval "return redis.call('incr', '{{a}}1')" 1 a => (integer) 1
             mget a b => ["3", "2"]"#

@@ -194,6 +194,11 @@ impl Node {
         (0..self.partitions.count()).filter_map(|partition| self.replica(partition)).collect()
     }
 
+    /// Whether all nodes run a kvd that can hold keys for a request across partitions.
+    pub(in crate::server) fn has_holds(&self) -> bool {
+        self.cluster.takes_marks()
+    }
+
     /// The epoch in the ETags of a partition.
     pub(in crate::server) fn epoch_of(&self, partition: u16) -> Epoch {
         directory::epoch(self.epoch, partition)

@@ -101,6 +101,10 @@ impl Runnable {
         wanted: Wanted,
         access: Access,
     ) -> Result<Ran<Outcome>, Failure> {
-        Box::pin(router.across(who, wanted, access, async |given| self.run(given).await)).await
+        let ran = Box::pin(router.across(who, wanted, access, async |given| self.run(given).await)).await;
+        if let Some(own) = router.own().filter(|_| !matches!(ran, Ok(Ran { outcome: Ok(Ok(_)), .. }))) {
+            own.executor.with_worker(&self.engine, |worker| worker.count_refused(&self.command));
+        }
+        ran
     }
 }

@@ -21,6 +21,7 @@ use kvd_atomic::{Applied, Change, Failure, Found, Parts, Plan, Want};
 use kvd_engine::{Draft, Given};
 use kvd_types::{Now, Revision};
 use kvd_wire::rest::partitions::Revisions;
+use kvd_wire::rest::problem::Problem;
 
 pub(in crate::server) use self::command::{Runnable, each_need};
 pub(in crate::server) use self::ground::{Ground, Wanted, content_type, to_value, to_version};
@@ -63,6 +64,9 @@ impl Router {
         access: Access,
         mut run: impl AsyncFnMut(Arc<Given>) -> (T, Option<Draft>),
     ) -> Result<Ran<T>, Failure> {
+        if !self.node().has_holds() {
+            return Err(Failure::Refused(part::of_problem(&Problem::older_node())));
+        }
         let (is_local, waits) = (access == Access::LocalRead, access == Access::WriteWithRevisions);
         let (way, plan) =
             (Way::new(self, Some(who), is_local), Plan { is_local, waits, ..self.plan(wanted.parts.clone()) });

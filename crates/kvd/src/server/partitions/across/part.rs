@@ -45,7 +45,7 @@ fn of_error(error: Error) -> Refusal {
     refusal(&Answer::default().refuse_whole(error), text)
 }
 
-fn of_problem(problem: &Problem) -> Refusal {
+pub(super) fn of_problem(problem: &Problem) -> Refusal {
     refusal(problem, format!("ERR {}", problem.detail()))
 }
 

@@ -12,7 +12,9 @@ use kvd_wire::resp::lcs::Lcs;
 use kvd_wire::resp::parse::Request;
 use kvd_wire::rest::problem::Problem;
 
+use super::older;
 use super::unit::Message;
+use crate::server::door;
 use crate::server::partitions::{Access, Runnable, Wanted, Who, each_need};
 use crate::server::resp::attempt::Drafted;
 use crate::server::resp::connection::Connection;
@@ -27,6 +29,9 @@ impl Connection<'_> {
         request: Request<'_>,
         plan: Plan<'_>,
     ) -> Result<(), Refusal> {
+        if older::is_merged(record) && !self.router().node().has_holds() {
+            return self.merge(record, &request, &plan).await;
+        }
         // Before any key is held. The attempt asks the door.
         rights::check(record, &plan, self.database, |request| self.login.principal.may(request))?;
         if let Plan::Data(Commands::One(command), _) = &plan {
@@ -103,7 +108,7 @@ impl Connection<'_> {
 
     async fn compare_across(&mut self, keys: [Key<'_>; 2], asked: Lcs) -> Result<(), Refusal> {
         let command = Command::MultiGet { keys: keys.map(Key::into_owned).into(), require_all: false };
-        self.enter(&crate::server::door::Request::Run(slice::from_ref(&command)))?;
+        self.enter(&door::Request::Run(slice::from_ref(&command)))?;
         let (runnable, wanted) = Runnable::new(self.router().node(), command);
         let ran = runnable.across(self.router(), Who::of(&self.login.principal), wanted, Access::Read).await;
         match ran.map_err(|failure| self.failed(failure))?.outcome?.map_err(|error| refusal(&error))? {
@@ -114,9 +119,17 @@ impl Connection<'_> {
     }
 
     /// FLUSHDB or FLUSHALL.
-    pub(super) async fn flush(&mut self, record: &Record, plan: &Plan<'_>) -> Result<(), Refusal> {
+    pub(super) async fn flush(
+        &mut self,
+        record: &Record,
+        request: &Request<'_>,
+        plan: &Plan<'_>,
+    ) -> Result<(), Refusal> {
         let (shared, principal) = (&self.session.shared, &self.login.principal);
         rights::check(record, plan, self.database, |request| shared.enter(principal, request).map(drop))?;
+        if !self.router().node().has_holds() {
+            return self.flush_each(record, request).await;
+        }
         let Plan::Data(Commands::One(command), _) = plan else { unreachable!("a flush is one command") };
         let change = Change::clear(command).expect("no other command of the store names no key");
         let all = 0..self.router().node().partitions.count();

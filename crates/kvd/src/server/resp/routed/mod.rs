@@ -7,6 +7,7 @@
 //! | `parts` | the units of a pipeline, and the order of their answers |
 //! | `places` | the partition of a request, and what is refused for naming several |
 //! | `across` | requests whose keys are in several partitions |
+//! | `older` | the same while some node runs an older kvd |
 //! | `whole`, `cursors` | walks and counts of all keys; the cursors of SCAN |
 //! | `transaction` | WATCH and EXEC |
 //! | `scripts` | the scripts that nodes know |
@@ -18,6 +19,7 @@ mod cursors;
 mod events;
 mod layout;
 mod messages;
+mod older;
 mod parts;
 mod places;
 mod scripts;
@@ -105,7 +107,7 @@ impl<'s> Connection<'s> {
         }
         let partition = match Place::of(self.router().node().partitions, record, request) {
             Place::One { partition, slot } => self.check_led(partition, slot, record).map(|()| partition)?,
-            Place::Several if !self.redirects() || matches!(record.name, "mget" | "exists" | "touch") => {
+            Place::Several if !self.redirects() || older::is_merged(record) => {
                 return Ok(None);
             }
             // What is wrong with its arguments comes first.
@@ -148,7 +150,7 @@ impl<'s> Connection<'s> {
             }
             Ok(Plan::Action(action)) => action,
             Ok(plan) if record.keys.first != 0 => return Ok(self.answer_across(record, request, plan).await),
-            Ok(plan) => return Ok(self.flush(record, &plan).await),
+            Ok(plan) => return Ok(self.flush(record, &request, &plan).await),
         };
         Ok(match action {
             Action::Watch(_) if self.queue.is_none() => self.watch_routed(record, &request).await,

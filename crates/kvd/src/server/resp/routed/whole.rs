@@ -23,18 +23,23 @@ const FRAME_BYTES: usize = 16;
 const OTHER_SHAPE: &str = "ERR a partition has answered in a shape that this version of kvd does not know";
 
 /// The answer of each part, in their order.
-fn ask_all(session: &Session, parts: Vec<Part>) -> impl Stream<Item = Result<Bytes, Refusal>> + Unpin {
+pub(super) fn ask_all(session: &Session, parts: Vec<Part>) -> impl Stream<Item = Result<Bytes, Refusal>> + Unpin {
     stream::iter(parts).map(move |mut part| async move { part.answer(session).await }).buffered(AT_ONCE)
 }
 
 impl Connection<'_> {
     /// The same request for each of these partitions.
-    fn parts(&self, partitions: impl IntoIterator<Item = u16>, record: &Record, request: &Request<'_>) -> Vec<Part> {
+    pub(super) fn parts(
+        &self,
+        partitions: impl IntoIterator<Item = u16>,
+        record: &Record,
+        request: &Request<'_>,
+    ) -> Vec<Part> {
         partitions.into_iter().map(|partition| self.part(Group::Partition(partition), record, request)).collect()
     }
 
     /// Answers with the sum of numbers.
-    async fn add_up(&mut self, parts: Vec<Part>) -> Result<(), Refusal> {
+    pub(super) async fn add_up(&mut self, parts: Vec<Part>) -> Result<(), Refusal> {
         let (mut all, mut sum) = (ask_all(self.session, parts), 0);
         while let Some(answer) = all.next().await {
             sum += answers::integer(&answer?).ok_or(OTHER_SHAPE)?;
@@ -44,7 +49,7 @@ impl Connection<'_> {
     }
 
     /// The things of arrays, and how many they are together.
-    async fn gather(&self, parts: Vec<Part>) -> Result<(Vec<Bytes>, usize), Refusal> {
+    pub(super) async fn gather(&self, parts: Vec<Part>) -> Result<(Vec<Bytes>, usize), Refusal> {
         let (mut all, mut arrays, mut count, mut bytes) = (ask_all(self.session, parts), Vec::new(), 0, 0);
         while let Some(answer) = all.next().await {
             let mut array = answer?;

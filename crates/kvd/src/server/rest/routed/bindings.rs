@@ -1,4 +1,4 @@
-//! The transactions that were opened on this node: the partitions that each has a part in, and for a while what its commit came to.
+//! The transactions that were opened on this node: the parts of each, and for a while what its commit came to.
 //! What a transaction reads and writes is kept by their leaders.
 
 use std::collections::{HashMap, VecDeque};
@@ -48,6 +48,8 @@ pub(super) struct Binding {
     pub(super) parts: Parts<SentId>,
     /// Its parts are being taken for a commit.
     is_committing: bool,
+    /// The batch that is writing to its parts. A commit now would take only some of those writes.
+    batch: Option<u64>,
     /// When all its parts were last told that it is in use.
     touched: Instant,
     begun: Instant,
@@ -81,10 +83,11 @@ impl Bindings {
         if table.open.len() >= limits.transactions_max {
             return Err(Error::TooManyTransactions { max: limits.transactions_max });
         }
-        let (first, parts, is_committing) = Default::default();
-        table
-            .open
-            .insert(name, Binding { mode, database, first, parts, is_committing, touched: now, begun: now, used: now });
+        let (first, parts, is_committing, batch) = Default::default();
+        table.open.insert(
+            name,
+            Binding { mode, database, first, parts, is_committing, batch, touched: now, begun: now, used: now },
+        );
         Ok(())
     }
 
@@ -107,6 +110,25 @@ impl Bindings {
         Ok(binding.clone())
     }
 
+    /// The batch with this number begins to write, or has written to all parts.
+    ///
+    /// # Errors
+    /// It is not open, or another batch is writing.
+    pub(super) fn set_writing(
+        &self,
+        name: Name,
+        (batch, is_writing): (u64, bool),
+        limits: &Limits,
+    ) -> Result<(), Problem> {
+        let mut table = self.table();
+        let binding = table.used(name, limits)?;
+        if binding.batch.is_some_and(|other| other != batch) {
+            return Err(Problem::transaction_busy());
+        }
+        binding.batch = is_writing.then_some(batch);
+        Ok(())
+    }
+
     /// Whether its parts must be told now that it is in use. A request reaches only some of them.
     pub(super) fn is_to_touch(&self, name: Name, limits: &Limits) -> bool {
         let (mut table, now) = (self.table(), Instant::now());
@@ -125,6 +147,11 @@ impl Bindings {
             return Ok(Ending::Ended(outcome.clone()));
         }
         let binding = table.used(name, limits)?;
+        if commits && binding.batch.is_some() {
+            let detail = "a batch of this transaction is under way, or was broken off; wait for its answer, or give the \
+                          transaction up";
+            return Err(Problem::transaction_busy().with_detail(detail));
+        }
         if !binding.parts.is_empty() {
             binding.is_committing = commits && binding.parts.len() > 1;
             return Ok(Ending::At(binding.parts.clone()));
@@ -207,6 +234,17 @@ mod tests {
 
     use super::*;
     use crate::server::door::Owner;
+
+    #[test]
+    fn no_commit_comes_between_the_writes_of_a_batch() {
+        let (bindings, limits) = (Bindings::default(), Limits::DEFAULT);
+        let name = Name { id: TransactionId(1), owner: Owner::default() };
+        bindings.begin(name, Mode::ReadWrite, None, &limits).unwrap();
+        bindings.set_writing(name, (7, true), &limits).unwrap();
+        assert!(bindings.end(name, true, &limits).is_err() && bindings.set_writing(name, (8, false), &limits).is_err());
+        bindings.set_writing(name, (7, false), &limits).unwrap();
+        assert!(bindings.end(name, true, &limits).is_ok());
+    }
 
     #[test]
     fn open_transactions_and_outcomes_are_bounded_and_forgotten() {

@@ -60,7 +60,7 @@ impl Session {
             is_cbor: export.format == Format::Cbor,
             reads: self.reads_of(answer, partitions.len())?,
             who: Some(Who::of(&asker.principal)),
-            is_held: partitions.len() > 1 && !answer.reads(self.shared.reads).is_local(),
+            is_held: partitions.len() > 1 && router.node().has_holds() && !answer.reads(self.shared.reads).is_local(),
         };
         let parts = Parts { router: Rc::clone(router), open: RefCell::default() };
         let opened = match open.is_held {

@@ -90,7 +90,7 @@ impl Manner {
         }
     }
 
-    fn of_read(reads: Reads) -> Manner {
+    pub(super) fn of_read(reads: Reads) -> Manner {
         if reads.is_local() { Manner::LocalRead } else { Manner::Read }
     }
 }
@@ -117,11 +117,11 @@ impl Forwarded {
         }
     }
 
-    /// A request of this node that begins or ends a transaction. Its body is CBOR.
+    /// A request of this node. Its body is CBOR.
     pub(super) fn own(method: Method, url: String, body: Vec<u8>, manner: Manner) -> Forwarded {
         let uri = url.try_into().expect("this node has written the URL");
         let headers = Headers(HeaderMap::from_iter([(CONTENT_TYPE, CBOR)]));
-        // A begin pins all keys, and only the leader knows those of a commit.
+        // A begin pins all keys, and only the leader knows those of a commit. A rollback needs none.
         let footprint = Some(if method == Method::DELETE { Footprint::NONE } else { Footprint::Whole });
         Forwarded { who: None, method, uri, headers, body: body.into(), manner, footprint, sender: None }
     }

@@ -13,6 +13,7 @@ use kvd_wire::rest::partitions::{Across, Revisions};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::response::Answer;
 
+use super::Asker;
 use super::forwarded::read_as;
 use super::sent::unanswered;
 use crate::server::blocking;
@@ -70,12 +71,16 @@ impl Session {
     /// Has each of these partitions carry out a deletion whose rights were judged.
     pub(super) async fn delete_all(
         &self,
-        who: Who,
+        asker: &Asker<'_>,
         partitions: Range<u16>,
         change: Change,
         answer: &Answer,
     ) -> Result<Response<Bytes>, Problem> {
-        let deleting = self.router().with_all_held(who, partitions.clone(), Some(change), async || ());
+        if !self.router().node().has_holds() {
+            return self.delete_each(asker.head, partitions, answer).await;
+        }
+        let deleting =
+            self.router().with_all_held(Who::of(&asker.principal), partitions.clone(), Some(change), async || ());
         let ((), applied) = Box::pin(deleting).await.map_err(|failure| self.failed(failure))?;
         if let Some(late) = partitions.into_iter().find(|partition| !applied.contains_key(partition)) {
             return Err(Problem::outcome_unknown().with_detail(format!(

@@ -6,6 +6,7 @@
 //! | `forwarded` | a request that one partition answers |
 //! | `sent` | how refusals and other values go between nodes |
 //! | `many` | commands and deletions over several partitions |
+//! | `older` | the same while some node runs an older kvd |
 //! | `list`, `page` | a page of all partitions; one partition's part of it |
 //! | `transactions`, `bindings` | open transactions; the table that says which partitions each is in |
 //! | `opened` | an open transaction in several partitions |
@@ -22,6 +23,7 @@ mod import;
 mod list;
 mod many;
 mod merged;
+mod older;
 mod opened;
 mod page;
 mod records;
@@ -126,7 +128,7 @@ impl Session {
                         self.shared.enter(principal, &door::Request::DeletePrefix(&prefix))?;
                         let partitions = spanned(self.partitions(), &prefix);
                         let change = Change::DeletePrefix(SentKey(prefix.into_owned()));
-                        self.delete_all(Who::of(principal), partitions, change, &answer).await
+                        self.delete_all(&asker, partitions, change, &answer).await
                     }
                     Operation::Begin(begin) => self.begin(principal, begin, body, &answer).await,
                     Operation::Commit(id) => self.end(principal, id, true).await.map(|at| answer.committed(at)),
@@ -197,8 +199,11 @@ impl Session {
                 asker.socket.while_there(asker.head.version == Version::HTTP_11, list).await
             }
             (Plan::Several(command), transaction) => match (Change::clear(&command), transaction) {
-                (Some(change), _) => self.delete_all(who, 0..self.partitions().count(), change, &answer).await,
+                (Some(change), _) => self.delete_all(asker, 0..self.partitions().count(), change, &answer).await,
                 (None, Some(id)) => Box::pin(self.run_in_parts(principal, id, command, answer)).await,
+                (None, None) if matches!(command, Command::MultiGet { .. }) && !self.router().node().has_holds() => {
+                    self.get_each(command, answer).await
+                }
                 (None, None) => self.run_across(who, command, answer).await,
             },
         }

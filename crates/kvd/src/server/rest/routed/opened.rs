@@ -127,6 +127,9 @@ impl Session {
         command: Command<'static>,
         answer: Answer,
     ) -> Result<Response<Bytes>, Problem> {
+        if !self.router().node().has_holds() {
+            return Err(Problem::older_node());
+        }
         let (runnable, wanted) = Runnable::new(self.router().node(), command);
         let in_part = async |partition: u16, id, order| {
             ask(self.router(), partition, &InPart { id, who: Who::of(principal), order }).await
@@ -153,13 +156,21 @@ impl Session {
             ));
         }
         let has_written = !writes.is_empty();
-        let writing =
-            writes.into_iter().map(|(partition, writes)| in_part(partition, ids[&partition], Order::Write(writes)));
-        if let Some(problem) = join_all(writing).await.into_iter().find_map(Result::err) {
-            // Other parts may have their writes, and must never commit them.
-            self.end(principal, id, false).await?;
-            let detail = format!("the transaction has ended, and nothing of it has happened: {}", problem.detail());
-            return Err(Problem::transaction_ended().with_detail(detail));
+        if has_written {
+            let batch = getrandom::u64().expect("the system gave random numbers when the server started");
+            self.set_writing(principal, id, (batch, true)).await?;
+            let writing =
+                writes.into_iter().map(|(partition, writes)| in_part(partition, ids[&partition], Order::Write(writes)));
+            let written = match join_all(writing).await.into_iter().find_map(Result::err) {
+                None => self.set_writing(principal, id, (batch, false)).await,
+                Some(problem) => Err(problem),
+            };
+            if let Err(problem) = written {
+                // Some parts may have their writes. If this fails too, the transaction can't commit, and ends by itself.
+                let _ = self.end(principal, id, false).await;
+                let detail = format!("the transaction has ended, and nothing of it has happened: {}", problem.detail());
+                return Err(Problem::transaction_ended().with_detail(detail));
+            }
         }
         let mut ran = ground.ran(outcome);
         // As in one partition, a write has no revision before the commit.

@@ -81,7 +81,8 @@ impl Work for OpenExport {
     type Done = Done<Opened>;
 
     fn needs(&self) -> Needs {
-        Needs::LeaderForLong
+        // With all keys held it must not wait for a hand-over, which may wait for a commit of those keys.
+        if self.is_held { Needs::Leader } else { Needs::LeaderForLong }
     }
 
     fn footprint(&self) -> Footprint {

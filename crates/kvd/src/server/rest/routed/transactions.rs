@@ -42,6 +42,9 @@ pub(in crate::server) struct Bind {
     /// None for a request without a key, which binds nothing.
     #[n(2)]
     placed: Option<(SentKey, u16)>,
+    /// The number of a batch, and whether it is writing to the parts.
+    #[n(3)]
+    batch: Option<(u64, bool)>,
 }
 
 /// Has that node commit it, or give it up.
@@ -86,7 +89,18 @@ impl Session {
         placed: Option<Placed>,
     ) -> Result<Option<(u16, SentId)>, Problem> {
         let placed = placed.map(|(key, partition)| (SentKey(key), partition));
-        self.ask_keeper(id, &Bind { who: Who::of(principal), id: SentId(id), placed }).await
+        self.ask_keeper(id, &Bind { who: Who::of(principal), id: SentId(id), placed, batch: None }).await
+    }
+
+    /// Keeps a commit away while a batch writes to several parts, or lets it come again.
+    pub(super) async fn set_writing(
+        &self,
+        principal: &Principal,
+        id: TransactionId,
+        batch: (u64, bool),
+    ) -> Result<(), Problem> {
+        let bind = Bind { who: Who::of(principal), id: SentId(id), placed: None, batch: Some(batch) };
+        self.ask_keeper(id, &bind).await.map(drop)
     }
 
     /// Commits a transaction, or gives it up.
@@ -149,6 +163,7 @@ impl Bind {
         let (bindings, limits, router) =
             (&sessions.shared.bindings, &sessions.shared.limits, sessions.executor.router());
         let name = name_of(sessions, &self.who, self.id)?;
+        self.batch.into_iter().try_for_each(|batch| bindings.set_writing(name, batch, limits))?;
         let mut binding = bindings.used(name, None, limits)?;
         if bindings.is_to_touch(name, limits) {
             // A part that is not reached ends by itself, and the commit says so.
@@ -157,6 +172,9 @@ impl Bind {
         }
         let Some((SentKey(key), partition)) = self.placed.clone() else { return Ok(binding.parts.pop_first()) };
         if !binding.parts.contains_key(&partition) && binding.may_grow() {
+            if !binding.parts.is_empty() && !router.node().has_holds() {
+                return Err(Problem::older_node());
+            }
             let begun = begin_at(router, &binding, partition).await?;
             let now = bindings.used(name, Some(((key.clone(), partition), begun)), limits);
             // Another request may have bound or ended it meanwhile.

@@ -1,0 +1,70 @@
+//! Reads of many keys and flushes during an upgrade, while some node knows no holds. As in that node's version, each partition
+//! does its part at a moment of its own.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use kvd_types::Error;
+use kvd_wire::resp::answers;
+use kvd_wire::resp::commands::{Commands, Plan, Record};
+use kvd_wire::resp::error::{Refusal, refusal};
+use kvd_wire::resp::parse::{Request, Requests};
+
+use super::whole::ask_all;
+use crate::server::partitions::Group;
+use crate::server::resp::connection::Connection;
+
+/// Whether a command only reads its keys, each by itself.
+pub(super) fn is_merged(record: &Record) -> bool {
+    matches!(record.name, "mget" | "exists" | "touch")
+}
+
+impl Connection<'_> {
+    /// MGET, EXISTS or TOUCH of keys in several partitions.
+    pub(super) async fn merge(
+        &mut self,
+        record: &Record,
+        request: &Request<'_>,
+        plan: &Plan<'_>,
+    ) -> Result<(), Refusal> {
+        if let Plan::Data(Commands::One(command), _) = plan {
+            self.session.shared.limits.check(command).map_err(|over| refusal(&Error::LimitExceeded(over)))?;
+        }
+        let (partitions, mut asked) = (self.router().node().partitions, BTreeMap::new());
+        for key in request.from(1) {
+            asked.entry(partitions.of(key)).or_insert_with(|| vec![request.get(0)]).push(key);
+        }
+        let part = |(partition, arguments): (&u16, &Vec<&[u8]>)| {
+            self.part(Group::Partition(*partition), record, &Requests::default().only(arguments))
+        };
+        let parts = asked.iter().map(part).collect();
+        if record.name != "mget" {
+            return self.add_up(parts).await;
+        }
+        let (arrays, count) = self.gather(parts).await?;
+        let mut arrays: BTreeMap<u16, Bytes> = asked.into_keys().zip(arrays).collect();
+        self.output.array(count);
+        for key in request.from(1) {
+            self.pass(answers::take(arrays.get_mut(&partitions.of(key)).expect("its partition was asked")));
+        }
+        Ok(())
+    }
+
+    /// FLUSHDB or FLUSHALL.
+    pub(super) async fn flush_each(&mut self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
+        let count = self.router().node().partitions.count();
+        let all: Vec<_> = ask_all(self.session, self.parts(0..count, record, request)).collect().await;
+        let failed: Vec<_> =
+            all.iter().enumerate().filter_map(|(one, answer)| Some((one, answer.as_ref().err()?))).collect();
+        let Some((first, why)) = failed.first() else {
+            self.ok();
+            return Ok(());
+        };
+        let (name, flushed) = (record.name.to_ascii_uppercase(), all.len() - failed.len());
+        Err(format!(
+            "ERR {name} has emptied {flushed} of {count} partitions; send it again. Partition {first} says: {why}"
+        )
+        .into())
+    }
+}

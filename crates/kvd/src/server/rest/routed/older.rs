@@ -1,0 +1,103 @@
+//! A multi-get and a deletion during an upgrade, while some node knows no holds. As in that node's version, each partition does
+//! its part at a moment of its own.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
+use http::request::Parts;
+use http::{Method, Response};
+use kvd_atomic::Footprint;
+use kvd_types::{Command, Error};
+use kvd_wire::rest::body::{DeletePrefixAnswer, Format, GetItem, MultiGetAnswer, encode_request};
+use kvd_wire::rest::partitions::Revisions;
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::response::Answer;
+
+use super::forwarded::{Forwarded, Manner};
+use crate::server::blocking;
+use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::rest::Session;
+
+/// Partitions that one multi-get reads at once. Each may answer as much as the limit allows for all.
+const GETS_AT_ONCE: usize = 16;
+
+impl Session {
+    /// Answers a multi-get.
+    pub(super) async fn get_each(&self, command: Command<'static>, answer: Answer) -> Result<Response<Bytes>, Problem> {
+        let Command::MultiGet { keys, require_all } = &command else { unreachable!("it is a multi-get: {command:?}") };
+        let mut places: BTreeMap<u16, Vec<usize>> = BTreeMap::new();
+        for (index, key) in keys.iter().enumerate() {
+            places.entry(self.partitions().of(key.as_bytes())).or_default().push(index);
+        }
+        let reads = self.reads_of(&answer, places.len())?;
+        let get = async |(partition, indexes): (u16, Vec<usize>)| {
+            let part = indexes.iter().map(|index| keys[*index].borrow()).collect();
+            let part = encode_request(&Command::MultiGet { keys: part, require_all: false }, Format::Cbor);
+            let part = part.expect("a multi-get is a batch");
+            let url = format!("{}?db={}&read={reads}", part.path, keys[0].database());
+            let request = Forwarded::own(Method::POST, url, part.body, Manner::of_read(reads));
+            (partition, indexes, request.message::<MultiGetAnswer<'static>>(self.router(), partition).await)
+        };
+        let mut parts = stream::iter(places).map(get).buffer_unordered(GETS_AT_ONCE);
+        let (mut found, mut revisions) = (vec![None; keys.len()], Revisions::default());
+        let (mut values, mut bytes) = (0, 0);
+        while let Some((partition, indexes, part)) = parts.next().await {
+            let part = part?;
+            revisions.0.insert(partition, part.revision);
+            for (index, item) in indexes.into_iter().zip(part.items) {
+                values += usize::from(item.found.is_some());
+                bytes += item.found.as_ref().map_or(0, |found| found.value.len());
+                found[index] = item.found;
+            }
+            self.shared.limits.check_answer(values, bytes)?;
+        }
+        if *require_all && values < keys.len() {
+            let missing = (0..keys.len()).filter(|index| found[*index].is_none()).collect();
+            return Err(answer.refuse(&command, Error::Missing { missing, total: keys.len() }));
+        }
+        let items = keys.iter().cloned().zip(found).map(|(key, found)| GetItem { key, found }).collect();
+        let respond = move || answer.merged(&revisions, &MultiGetAnswer { revision: revisions.highest(), items });
+        Ok(if bytes < LONG_WORK_BYTES { respond() } else { blocking::run(move |_| respond()).await? })
+    }
+
+    /// Has each of these partitions carry out a deletion whose rights were judged.
+    pub(super) async fn delete_each(
+        &self,
+        head: &Parts,
+        partitions: Range<u16>,
+        answer: &Answer,
+    ) -> Result<Response<Bytes>, Problem> {
+        let delete = |partition| {
+            Forwarded::of(head, Bytes::new(), Manner::Write, Footprint::Whole)
+                .message::<DeletePrefixAnswer>(self.router(), partition)
+        };
+        let (mut deleted, mut revisions, mut failure) = (0, Revisions::default(), None);
+        for (partition, part) in partitions.clone().zip(join_all(partitions.clone().map(delete)).await) {
+            match part {
+                Ok(part) => {
+                    deleted += part.deleted;
+                    revisions.0.insert(partition, part.revision);
+                }
+                Err(problem) => drop(failure.get_or_insert((partition, problem))),
+            }
+        }
+        match failure {
+            None => Ok(answer.merged(&revisions, &DeletePrefixAnswer { deleted, revision: revisions.highest() })),
+            Some((_, problem)) if partitions.len() == 1 => Err(problem),
+            Some((partition, problem)) => {
+                let detail = format!(
+                    "the deletion is partial: {} of {} partitions have done it, and deleted {deleted} keys; send it again for \
+                     the others. Partition {partition} says: {}",
+                    revisions.0.len(),
+                    partitions.len(),
+                    problem.detail()
+                );
+                // `no-leader` would promise that nothing was done.
+                Err(if problem.is_no_leader() { Problem::outcome_unknown() } else { problem }.with_detail(detail))
+            }
+        }
+    }
+}
