@@ -101,7 +101,8 @@ impl Leader {
             } else if self.hears_others() && Arc::strong_count(&self.helm.unfinished) == 1 {
                 self.runtime.block_on(self.open());
             } else {
-                self.engine.sleep_until_commits(if self.is_elected() { LOOK } else { REST });
+                // Not until the next commit: that is the leader's, and this thread would spin until it is applied.
+                self.engine.sleep_until_many_commits(u32::MAX as usize, if self.is_elected() { LOOK } else { REST });
             }
         }
     }
