@@ -94,11 +94,13 @@ pub async fn write<T>(
     mut run: impl AsyncFnMut(Parts<Found>) -> (T, Parts<Change>),
 ) -> Result<(T, Parts<Applied>), Failure> {
     let (mut age, mut patience, until) = (ages.next(), PATIENCE, Instant::now() + TIME_MAX);
+    // Writes of the same keys from different nodes have different homes. After one refusal they all queue in one partition.
+    let mut meeting = plan.parts.keys().next().copied().filter(|first| *first != plan.home);
     while Instant::now() < until {
         match attempt(network, ages, &mut plan, (age, patience, until), &mut run).await {
             Ok(done) => return Ok(done),
             Err(Stop::Failed(failure)) => return Err(failure),
-            Err(Stop::Again(partition)) => plan.home = partition,
+            Err(Stop::Again(partition)) => plan.home = meeting.take().unwrap_or(partition),
             Err(Stop::Late(partition)) => (plan.home, patience) = (partition, TIME_MAX.min(2 * patience)),
         }
         if planted::is(Bug::NewAge) {

@@ -20,6 +20,9 @@ use crate::record::{Marks, Record};
 /// A hold that has stood for so long asks its home whether it is still needed.
 const ASK_AFTER: Duration = Duration::from_millis(100);
 
+/// Records that no commit has taken along for so long get a commit of their own.
+const ERASE_AFTER: Duration = Duration::from_millis(500);
+
 /// Shared by all threads of a node.
 pub struct Ledger {
     pub(crate) partition: u16,
@@ -38,6 +41,8 @@ struct State {
     decisions: BTreeMap<Name, Parts<Unreleased>>,
     /// Records that go with the next commit. It does no harm if a later leader still finds them.
     erased: Marks,
+    /// Since when a commit could have taken them along.
+    erased_since: Option<Instant>,
 }
 
 struct Logged {
@@ -241,7 +246,9 @@ impl Ledger {
 
     /// The records that are to go, for the next commit.
     pub(crate) fn take_erased(&self) -> Marks {
-        std::mem::take(&mut self.state().erased)
+        let mut state = self.state();
+        state.erased_since = None;
+        std::mem::take(&mut state.erased)
     }
 
     /// That commit was refused.
@@ -263,7 +270,8 @@ impl Ledger {
                 due.releases.push((*name, *partition, part.change.clone()));
             }
         }
-        Due { has_erased: !state.erased.is_empty(), ..due }
+        let has_erased = !state.erased.is_empty() && now - *state.erased_since.get_or_insert(now) >= ERASE_AFTER;
+        Due { has_erased, ..due }
     }
 }
 

@@ -65,7 +65,6 @@ impl Snapshots {
 
 fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyhow::Result<()> {
     let (engine, clock) = (&shared.inside.opened().engine, &shared.inside.opened().clock);
-    let mut worker = engine.worker();
     let mut schedule =
         Schedule::new(durability.snapshot_journal_bytes, durability.snapshot_interval, clock.elapsed_ms());
     let (mut seen_bytes, mut last_failure) = (0, None);
@@ -105,7 +104,8 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
         let pace = is_paced.then(Pace::begin);
         let pace = || pace.as_ref().filter(|_| has_time(engine, journal_bytes) && !shared.snapshot_turn.is_urgent());
         let begun = Instant::now();
-        let make = || schedule.make(engine, &mut worker, &|| is_last || goes_on(pace()), &|| clock.elapsed_ms());
+        let make =
+            || schedule.make(engine, &mut engine.worker(), &|| is_last || goes_on(pace()), &|| clock.elapsed_ms());
         let made = shared.inside.snapshots.while_made(asked, make);
         drop(turn);
         let failure = made.as_ref().err().map(Error::to_string);

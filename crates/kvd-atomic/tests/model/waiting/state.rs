@@ -32,6 +32,8 @@ pub(super) struct Attempt {
     pub(super) home: u8,
     /// Home has committed, so the other partitions may release.
     pub(super) is_decided: bool,
+    /// The write was refused before.
+    pub(super) is_retry: bool,
     /// By partition.
     pub(super) stages: [Stage; PARTITIONS],
 }

@@ -36,7 +36,9 @@ pub(super) fn step(case: &Case, mut state: State, one: usize, partition: usize) 
             parts().for_each(|partition| Locks { case, state: &mut state, partition }.set(one - 1, Stage::None));
             state[one - 1] = state[one];
             state[one - 1].stages[partition] = Stage::None;
-            state[one] = begin(if case.bug == Bug::NewAge { YOUNGEST } else { own.age }, partition);
+            let meeting = parts().next().filter(|first| !own.is_retry && *first != request.home);
+            let age = if case.bug == Bug::NewAge { YOUNGEST } else { own.age };
+            state[one] = Attempt { is_retry: true, ..begin(age, meeting.unwrap_or(partition)) };
         }
         // A release begins. As in locks.rs, no queued hold is looked at again for that.
         Stage::Held if own.is_decided => state[one].stages[partition] = Stage::Ending,

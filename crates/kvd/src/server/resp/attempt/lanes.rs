@@ -2,6 +2,7 @@
 //! way. Lanes only help a job to finish. No result depends on them, and plain commands never wait for one.
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -20,8 +21,10 @@ const LANES: usize = 1_024;
 const LEASE_SLACK: Duration = Duration::from_millis(10);
 
 /// The lanes of a server.
+#[derive(Default)]
 pub(in crate::server) struct Lanes {
-    lanes: Box<[Mutex<()>]>,
+    /// Made at the first use: a node has this for each replica.
+    lanes: OnceLock<Box<[Mutex<()>]>>,
     hasher: RandomState,
     /// Jobs that hold a lane or wait to take one. While it is 0, a job writes to nothing that workers share.
     takers: AtomicUsize,
@@ -35,16 +38,10 @@ pub(super) struct Lane<'s> {
     lease: Duration,
 }
 
-impl Default for Lanes {
-    fn default() -> Lanes {
-        let lanes = (0..LANES).map(|_| Mutex::new(())).collect();
-        Lanes { lanes, hasher: RandomState::new(), takers: AtomicUsize::new(0) }
-    }
-}
-
 impl Lanes {
     fn of(&self, database: Database, key: &[u8]) -> &Mutex<()> {
-        &self.lanes[self.hasher.hash_one((database, key)) as usize % LANES]
+        let lanes = self.lanes.get_or_init(|| (0..LANES).map(|_| Mutex::new(())).collect());
+        &lanes[self.hasher.hash_one((database, key)) as usize % LANES]
     }
 
     pub(super) fn any_taken(&self) -> bool {
