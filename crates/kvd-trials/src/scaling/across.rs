@@ -140,12 +140,15 @@ fn rows<'a>(plan: &Plan, spreads: &'a [(usize, Vec<u64>); 3], all: &'a [u64]) ->
         }
     }
     let writes_a_second = plan.gets_a_second / GETS_FOR_A_WRITE;
-    let across = Asking { rate: Some(writes_a_second), ..full(Which::Kvd, mset, &spreads[1].1) };
     for (name, work, rate) in [("GET", Work::Read, plan.gets_a_second), ("SET", Work::Write, writes_a_second)] {
         let asking = full(Which::Kvd, work, all);
         let cases = [Asking { rate: Some(rate), ..asking }, asking];
         rows.push(Row { name: format!("{name} alone"), cases, beside: None });
-        rows.push(Row { name: format!("{name} beside MSETs in 2 partitions"), cases, beside: Some(across) });
+        // Writes in one partition show how much of the cost any write has.
+        for (partitions, keys) in &spreads[..2] {
+            let beside = Some(Asking { rate: Some(writes_a_second), ..full(Which::Kvd, mset, keys) });
+            rows.push(Row { name: format!("{name} beside MSETs in {partitions} of the partitions"), cases, beside });
+        }
     }
     rows
 }
@@ -168,7 +171,7 @@ fn one(
         // The clients connect meanwhile.
         pass(plan.window / 10);
         let (begun, before) = (Instant::now(), ticks());
-        // There are many cases, and all rounds are to end within three minutes.
+        // There are many cases, and all rounds are to end within four minutes.
         pass(plan.window * 11 / 20);
         let (time, after) = (begun..Instant::now(), ticks());
         is_over.store(true, Ordering::Relaxed); // no partner: soon is enough
