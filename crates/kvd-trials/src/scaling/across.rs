@@ -171,7 +171,7 @@ fn one(
         // The clients connect meanwhile.
         pass(plan.window / 10);
         let (begun, before) = (Instant::now(), ticks());
-        // There are many cases, and all rounds are to end within four minutes.
+        // There are many cases, and all rounds are to end within three minutes.
         pass(plan.window * 11 / 20);
         let (time, after) = (begun..Instant::now(), ticks());
         is_over.store(true, Ordering::Relaxed); // no partner: soon is enough
