@@ -56,7 +56,9 @@ async fn a_connection_that_the_server_closed_between_requests_is_replaced() {
     let fake = Fake::start(vec![vec![value("v")], vec![created()]]);
     let client = client(&fake);
     client.get("k").await.unwrap();
-    fake.closed.recv().unwrap();
+    // The runtime must look at its sockets after the close, or the client can't know of it.
+    tokio::task::spawn_blocking(move || fake.closed.recv()).await.unwrap().unwrap();
+    tokio::task::yield_now().await;
     assert!(client.set("k", "v").await.unwrap().created);
     let connections: Vec<_> = fake.seen.try_iter().map(|seen| seen.connection).collect();
     assert_eq!(connections, [0, 1]);
