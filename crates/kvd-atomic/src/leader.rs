@@ -71,7 +71,7 @@ impl<S: Store, N: Network> Leader<S, N> {
     /// Answers a message. None if nothing was done, and another leader may do it.
     pub async fn answer(self, message: Message) -> Option<Answer> {
         let task = match message {
-            Message::Hold(name, age, want) => spawn_local(async move { self.hold(name, age, &want).await }),
+            Message::Hold(name, age, want) => spawn_local(self.hold(name, age, want)),
             Message::Decide(name, own, others, waits) => {
                 if !self.ledger.begin_deciding(name) {
                     return Some(Answer::NotNow);
@@ -147,14 +147,22 @@ impl<S: Store, N: Network> Leader<S, N> {
         Some(Answer::Begun(name, Found { count, ..found }))
     }
 
-    async fn hold(&self, name: Name, age: Age, want: &Want) -> Option<Answer> {
-        let (count, footprint) = (self.ledger.ages.saw(age.count), to_hold(want));
+    /// Asks for the keys at once. A `Drop` that came first would leave them held until the hold asks its home.
+    fn hold(self, name: Name, age: Age, want: Want) -> impl Future<Output = Option<Answer>> {
+        let (count, footprint) = (self.ledger.ages.saw(age.count), to_hold(&want));
         let marks = Record::Hold(name).put(&(age, &footprint));
-        if let Some(turn) = self.ledger.hold(name, age, footprint)
-            && turn.await.is_err()
-        {
-            return Some(Answer::NotNow);
+        let turn = self.ledger.hold(name, age, footprint);
+        async move {
+            if let Some(turn) = turn
+                && turn.await.is_err()
+            {
+                return Some(Answer::NotNow);
+            }
+            self.log_hold(name, marks, &want, count).await
         }
+    }
+
+    async fn log_hold(&self, name: Name, marks: Marks, want: &Want, count: u64) -> Option<Answer> {
         let answer = match self.commit(None, marks).await {
             Ok(_) if !self.ledger.logged(name) => Answer::NotNow,
             Ok(_) => match self.store.read(want, true).await {

@@ -10,15 +10,23 @@ mod clients;
 mod history;
 mod world;
 
+use futures_util::FutureExt as _;
 use tokio::runtime::{Builder, LocalOptions};
 
 use self::clients::Work;
+use self::world::World;
+use crate::footprint::Footprint;
+use crate::message::{Message, Name, Want};
 use crate::planted::{Bug, PLANTED};
+
+fn simulate<T>(future: impl Future<Output = T>) -> T {
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build_local(LocalOptions::default());
+    runtime.unwrap().block_on(future)
+}
 
 /// Returns what was wrong.
 fn run(work: Work, seed: u64) -> Result<(), String> {
-    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build_local(LocalOptions::default());
-    runtime.unwrap().block_on(clients::run(work, seed))
+    simulate(clients::run(work, seed))
 }
 
 /// `KVD_SEEDS` makes a run longer.
@@ -36,6 +44,16 @@ fn no_request_waits_long_among_a_stream_of_others() {
     for work in [Work::Crowded, Work::Spread, Work::Queues] {
         seeds(5).for_each(|seed| assert_eq!(run(work, seed), Ok(()), "seed {seed}"));
     }
+}
+
+#[test]
+fn a_drop_just_behind_its_hold_frees_the_keys_at_once() {
+    simulate(async {
+        let (world, name) = (World::start(0, false), Name { home: 0, reign: 0, number: 1 });
+        let hold = Message::Hold(name, world.0.ages[0].next(), Want { is_whole: true, ..Want::default() });
+        tokio::join!(biased; world.leader(1).answer(hold), world.leader(1).answer(Message::Drop(name)));
+        assert!(world.reign(1).ledger.pass(Footprint::Whole).now_or_never().is_some());
+    });
 }
 
 #[test]
