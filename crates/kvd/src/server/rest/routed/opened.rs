@@ -225,6 +225,11 @@ impl Work for InPart {
     const KIND: Kind = Kind::InPart;
     type Done = Done<Told>;
 
+    fn is_repeatable(&self) -> bool {
+        // The first copy of a write could arrive after a later write of its key.
+        !matches!(self.order, Order::Write(_))
+    }
+
     async fn run(&self, sessions: &Sessions) -> Option<Done<Told>> {
         unless_moved(sessions, self.carry_out(sessions).await)
     }
