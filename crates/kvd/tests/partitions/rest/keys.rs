@@ -59,7 +59,8 @@ pub(super) fn a_multi_get_is_merged(nodes: &Nodes) {
         Some("a"),
         Some("b")
     ]));
-    assert!(answer["revisions"][partition_of("a").to_string()].as_u64() >= answer["items"][2]["revision"].as_u64());
+    let of_key = answer["items"][2]["revision"].as_u64().unwrap();
+    assert!(answer["revisions"][partition_of("a").to_string()].as_u64().unwrap() >= of_key);
     let etag = format!("\"{}\"", answer["items"][2]["etag"].as_str().unwrap());
     assert_eq!(ask(&nodes[3], "GET /v1/keys/a", "").header("etag"), Some(&*etag));
 

@@ -9,10 +9,9 @@ use kvd_types::Error;
 use kvd_wire::resp::answers;
 use kvd_wire::resp::commands::{Commands, Plan, Record};
 use kvd_wire::resp::error::{Refusal, refusal};
-use kvd_wire::resp::parse::{Request, Requests};
+use kvd_wire::resp::parse::Request;
 
 use super::whole::ask_all;
-use crate::server::partitions::Group;
 use crate::server::resp::connection::Connection;
 
 /// Whether a command only reads its keys, each by itself.
@@ -31,19 +30,13 @@ impl Connection<'_> {
         if let Plan::Data(Commands::One(command), _) = plan {
             self.session.shared.limits.check(command).map_err(|over| refusal(&Error::LimitExceeded(over)))?;
         }
-        let (partitions, mut asked) = (self.router().node().partitions, BTreeMap::new());
-        for key in request.from(1) {
-            asked.entry(partitions.of(key)).or_insert_with(|| vec![request.get(0)]).push(key);
-        }
-        let part = |(partition, arguments): (&u16, &Vec<&[u8]>)| {
-            self.part(Group::Partition(*partition), record, &Requests::default().only(arguments))
-        };
-        let parts = asked.iter().map(part).collect();
+        let partitions = self.router().node().partitions;
+        let (asked, parts): (Vec<u16>, _) = self.split(record, request).into_iter().unzip();
         if record.name != "mget" {
             return self.add_up(parts).await;
         }
         let (arrays, count) = self.gather(parts).await?;
-        let mut arrays: BTreeMap<u16, Bytes> = asked.into_keys().zip(arrays).collect();
+        let mut arrays: BTreeMap<u16, Bytes> = asked.into_iter().zip(arrays).collect();
         self.output.array(count);
         for key in request.from(1) {
             self.pass(answers::take(arrays.get_mut(&partitions.of(key)).expect("its partition was asked")));

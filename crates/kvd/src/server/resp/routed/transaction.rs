@@ -1,14 +1,12 @@
 //! WATCH and EXEC on a node. The node keeps the queue and the versions, so a transaction outlasts a change of leader. At EXEC the
 //! partitions run what is about keys, and the node answers the rest in its place.
 
-use std::collections::BTreeMap;
-
 use futures_util::future::try_join_all;
 use kvd_types::Check;
 use kvd_wire::resp::answers;
 use kvd_wire::resp::commands::{Action, Flags, Plan, Record};
 use kvd_wire::resp::error::Refusal;
-use kvd_wire::resp::parse::{Request, Requests};
+use kvd_wire::resp::parse::Request;
 
 use super::parts::Part;
 use super::places::{self, Place};
@@ -37,16 +35,9 @@ impl Connection<'_> {
             _ if self.redirects() => return Err(places::crossing(record)),
             _ => {}
         }
-        let mut asked = BTreeMap::new();
-        for key in request.from(1) {
-            asked.entry(partitions.of(key)).or_insert_with(|| vec![request.get(0)]).push(key);
-        }
-        let part = |(partition, words): (u16, Vec<&[u8]>)| {
-            self.part(Group::Partition(partition), record, &Requests::default().only(&words))
-        };
-        let (mut parts, session): (Vec<Part>, _) = (asked.into_iter().map(part).collect(), self.session);
-        try_join_all(parts.iter_mut().map(|part| part.answer(session))).await?;
-        let mut versions = parts.iter().flat_map(|part| &part.done.watched);
+        let (mut parts, session) = (self.split(record, request), self.session);
+        try_join_all(parts.values_mut().map(|part| part.answer(session))).await?;
+        let mut versions = parts.values().flat_map(|part| &part.done.watched);
         versions.try_for_each(|one| self.watched.add(one.check(), &session.shared.limits))?;
         self.ok();
         Ok(())

@@ -1,5 +1,7 @@
 //! Walks and counts of all keys. Each partition answers at a moment of its own, and this file makes one answer of theirs.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use kvd_types::Error;
@@ -36,6 +38,18 @@ impl Connection<'_> {
         request: &Request<'_>,
     ) -> Vec<Part> {
         partitions.into_iter().map(|partition| self.part(Group::Partition(partition), record, request)).collect()
+    }
+
+    /// A request whose arguments are all keys, split by their partitions.
+    pub(super) fn split(&self, record: &Record, request: &Request<'_>) -> BTreeMap<u16, Part> {
+        let (partitions, mut asked) = (self.router().node().partitions, BTreeMap::new());
+        for key in request.from(1) {
+            asked.entry(partitions.of(key)).or_insert_with(|| vec![request.get(0)]).push(key);
+        }
+        let part = |(partition, words): (u16, Vec<&[u8]>)| {
+            (partition, self.part(Group::Partition(partition), record, &Requests::default().only(&words)))
+        };
+        asked.into_iter().map(part).collect()
     }
 
     /// Answers with the sum of numbers.
