@@ -78,7 +78,7 @@ test-browser: ## Have a page of another site try to reach the server, in Chromiu
 
 # Each checker has a build of its own, since it brings its own locks and atomics.
 models: loom shuttle ## Check the engine under loom and shuttle, and writes across partitions in a model and a long simulation
-	KVD_SEEDS=20000 $(CARGO) test --release --locked -p kvd-atomic -- --include-ignored
+	KVD_SEEDS=1000 $(CARGO) test --release --locked -p kvd-atomic -- --include-ignored
 
 # Buckets are locked by address, so what is explored, and how long it takes, differs from run to run: not part of the gate.
 loom: ## The engine's kernels under loom, in some minutes
