@@ -194,7 +194,11 @@ impl Writer {
                 Ok(())
             }
             Err(error) if error.is_passing() => Err(error),
-            Err(error) => Err(self.fail(error)),
+            Err(error) => {
+                // If the directory has gone with the segment in use, that is the cause to tell.
+                let removed = self.file.check_name().err();
+                Err(self.fail(removed.map_or(error, Error::io("find", &self.segment.name()))))
+            }
         }
     }
 
