@@ -158,10 +158,15 @@ impl Group {
 
     /// Waits until all members have what the leader has.
     pub(crate) async fn settle(&mut self) {
+        let mut has_written = false;
         let is_settled = async || {
             self.reopen().await;
-            let leader = self.leader().await;
-            write(&self.running[&leader].engine, "settled", "1").await.ok()?;
+            // Only once: followers learn of a commit after the leader, so each further write would leave them behind again.
+            if !has_written {
+                let leader = self.leader().await;
+                write(&self.running[&leader].engine, "settled", "1").await.ok()?;
+                has_written = true;
+            }
             let states = self.running.values().map(|member| (member.cluster.applied(), member.engine.revision()));
             let states: Vec<_> = states.collect();
             states.iter().all(|state| *state == states[0]).then_some(())
