@@ -17,11 +17,12 @@ use std::sync::Arc;
 
 use kvd_types::{Database, Error, Now, Revision};
 
+use self::sizes::Sizes;
 use crate::clocks::{Clocks, Guarded};
 use crate::index::{Depth, Horizon, ReadPoints};
 use crate::pinned::Pinned;
 use crate::queue::{Batch, Queue};
-use crate::stats::{Delta, Totals};
+use crate::stats::Delta;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering, Padded, lock};
 
 /// Room for pins from the start; more is made when it is needed, outside SEQ.
@@ -37,20 +38,22 @@ pub enum Visibility {
     WhenDurable,
 }
 
-/// The order of commits.
+/// The order of commits. Each cache line that a commit stores to moves between cores, so the order of the fields is fixed: the
+/// four behind SEQ share one line, and no commit stores to those behind `clocks`.
+#[repr(C)]
 pub(crate) struct CommitOrder {
     /// SEQ.
-    state: Mutex<State>,
-    visible: Padded<AtomicU64>,
-    last: Padded<AtomicU64>,
-    pub(crate) clocks: Clocks,
-    /// The oldest pin; all ones without any.
-    oldest_pin: AtomicU64,
-    /// Bytes of records, for callers outside SEQ.
+    state: Padded<Mutex<State>>,
+    visible: AtomicU64,
+    last: AtomicU64,
+    /// Bytes of records. Stored inside SEQ.
     used: AtomicU64,
     /// Bytes that were ever queued. Stored inside SEQ.
     queued: AtomicU64,
-    /// Of them, those that are in memory no more.
+    pub(crate) clocks: Clocks,
+    /// The oldest pin; all ones without any.
+    oldest_pin: AtomicU64,
+    /// Of the bytes that were queued, those that are in memory no more.
     unqueued: AtomicU64,
     /// Whether commits are queued: there is a journal, or someone watches. Stored inside SEQ, and never taken back.
     queues: AtomicBool,
@@ -67,15 +70,12 @@ pub(crate) struct CommitOrder {
     transactions_max: usize,
 }
 
+/// In this order, so that the mutex, LAST and database 0 share one cache line.
+#[repr(C)]
 struct State {
     last: u64,
+    databases: [Sizes; Database::COUNT],
     sealed: u64,
-    /// The sum of `databases`.
-    totals: Totals,
-    /// Boxed, so that the rest of what a commit touches lies together.
-    databases: Box<[Totals; Database::COUNT]>,
-    /// No later commit has changed the database.
-    changed_at: [Revision; Database::COUNT],
     /// By revision, which only grows: new ones come at the end.
     pins: Vec<Arc<Pinned>>,
     /// How many of them are transactions'.
@@ -106,18 +106,16 @@ impl CommitOrder {
         let state = State {
             last: 0,
             sealed: 0,
-            totals: Totals::default(),
             databases: Default::default(),
-            changed_at: Default::default(),
             pins,
             transactions: 0,
             queue,
             time: Guarded::default(),
         };
         CommitOrder {
-            state: Mutex::new(state),
-            visible: Padded(AtomicU64::new(0)),
-            last: Padded(AtomicU64::new(0)),
+            state: Padded(Mutex::new(state)),
+            visible: AtomicU64::new(0),
+            last: AtomicU64::new(0),
             clocks: Clocks::default(),
             oldest_pin: AtomicU64::new(u64::MAX),
             used: AtomicU64::new(0),
@@ -366,8 +364,7 @@ impl CommitOrder {
     pub(crate) fn resume(&self, last: Revision, now: Now) {
         let mut seq = self.enter();
         (seq.state.last, seq.state.sealed) = (last.0, last.0);
-        seq.state.changed_at.fill(last);
-        self.used.store(seq.state.totals.data_bytes(), Ordering::Relaxed); // a hint, see `used_bytes`
+        seq.state.databases.iter_mut().for_each(|sizes| sizes.changed_at = last);
         // Release, both: pair with the loads in `last` and `visible`.
         self.last.store(last.0, Ordering::Release);
         self.visible.store(last.0, Ordering::Release); // as above
@@ -418,7 +415,7 @@ impl Seq<'_> {
     pub(crate) fn commit(&mut self, delta: &Delta, batch: Option<Batch>, publish: impl FnOnce(Revision)) -> Revision {
         self.count(delta);
         let revision = self.commit_batch(batch, publish);
-        delta.parts().for_each(|part| self.state.changed_at[part.database.index()] = revision);
+        delta.parts().for_each(|part| self.state.databases[part.database.index()].changed_at = revision);
         revision
     }
 

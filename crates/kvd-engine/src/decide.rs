@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use kvd_types::{Delete, Epoch, Error, Key, Set};
+use rapidhash::v3::rapidhash_v3;
 
 use crate::condition::{self, Held};
 
@@ -105,6 +106,12 @@ impl<'c, 'k> Deletes<'c, 'k> {
 /// # Errors
 /// [`Error::DuplicateKey`] names the lowest pair of items that name one key.
 fn refuse_duplicates(keys: &[&Key<'_>]) -> Result<(), Error> {
+    // Numbers sort several times faster than keys. Hashes that collide only lead to the sort below.
+    let mut hashes: Vec<u64> = keys.iter().map(|key| rapidhash_v3(key.as_bytes())).collect();
+    hashes.sort_unstable();
+    if hashes.windows(2).all(|pair| pair[0] != pair[1]) {
+        return Ok(());
+    }
     let mut order: Vec<usize> = (0..keys.len()).collect();
     order.sort_unstable_by_key(|item| (keys[*item], *item));
     let twice = |pair: &&[usize]| keys[pair[0]] == keys[pair[1]];

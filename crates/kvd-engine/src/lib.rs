@@ -182,6 +182,7 @@ mod pause;
 mod pinned;
 mod planted;
 mod position;
+mod prefetch;
 mod queue;
 mod reached;
 mod read;

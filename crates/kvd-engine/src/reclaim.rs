@@ -27,6 +27,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::planted::{self, Bug};
+use crate::prefetch::prefetch;
 use crate::sync::{AtomicU64, Mutex, Ordering, Padded, fence, lock, yield_now};
 
 /// Things a worker retires before it hands them over.
@@ -167,11 +168,25 @@ impl Collector {
     /// Frees what no reader can hold any more, a slice of it that no serving thread minds. Big things are left for `free_heavy`.
     /// Returns whether more is ready.
     pub(crate) fn collect(&self) -> bool {
+        self.collect_after(|state, _| state.bags.is_empty())
+    }
+
+    /// The same for a writer. A move of the epoch interrupts every core, so it waits until that frees many bags.
+    #[inline(never)]
+    fn collect_in_passing(&self) {
+        if self.retired_bytes() >= BAG_BYTES {
+            self.collect_after(|state, epoch| state.bags.is_empty() || state.is_ready(epoch));
+        }
+    }
+
+    /// Moves the epoch until `is_enough` says so of it, and frees.
+    fn collect_after(&self, is_enough: impl Fn(&State, u64) -> bool) -> bool {
         let (ready, more) = {
             let mut state = lock(&self.state);
             // Twice, so that without readers everything goes at once.
             for _ in 0..2 {
-                if state.bags.is_empty() || !self.advance(&state) {
+                // Relaxed: only moved under the lock that is held.
+                if is_enough(&state, self.epoch.load(Ordering::Relaxed)) || !self.advance(&state) {
                     break;
                 }
             }
@@ -181,6 +196,8 @@ impl Collector {
             (ready, state.is_ready(epoch))
         };
         let (mut freed, mut heavy) = (0, Vec::new());
+        // To be freed, each is read or written, and it has left the cache by now.
+        ready.iter().flat_map(|bag| &bag.garbage).for_each(|garbage| prefetch(garbage.pointer.cast()));
         for garbage in ready.into_iter().flat_map(|bag| bag.garbage) {
             if garbage.bytes >= HEAVY_BYTES {
                 heavy.push(garbage);
@@ -301,7 +318,7 @@ impl Trash {
     pub(crate) fn tidy(&mut self) {
         if self.garbage.len() >= BAG_ITEMS || self.bytes >= BAG_BYTES {
             self.hand_over();
-            self.collector.collect();
+            self.collector.collect_in_passing();
         }
     }
 

@@ -108,17 +108,6 @@ impl Totals {
         self.record_bytes += other.record_bytes;
         self
     }
-
-    pub(crate) fn apply(&mut self, delta: &DatabaseDelta) {
-        let add = |total: &mut u64, change: i64| {
-            *total = total.checked_add_signed(change).expect("nothing goes that did not come");
-        };
-        add(&mut self.keys, delta.keys);
-        add(&mut self.expiring, delta.expiring);
-        add(&mut self.key_bytes, delta.key_bytes);
-        add(&mut self.value_bytes, delta.value_bytes);
-        add(&mut self.record_bytes, delta.record_bytes);
-    }
 }
 
 /// A change of the sizes, for each database that is changed.

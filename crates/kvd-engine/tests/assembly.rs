@@ -13,7 +13,7 @@ const NOT_FOLLOWED: &[(&str, &str)] = &[
     ("fence_without_membarrier", "runs only where the system has no membarrier"),
     ("run_other", "another command than a get"),
     ("5Trash9hand_over", "what this worker's own writes have retired, when it is enough"),
-    ("9Collector7collect", "as above"),
+    ("9Collector18collect_in_passing", "as above"),
     ("panic", "the end of the process"),
     ("expect_failed", "the end of the process"),
     ("unwrap_failed", "the end of the process"),

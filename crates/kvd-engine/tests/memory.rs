@@ -164,6 +164,19 @@ fn large_values_are_shared_and_freed() {
 }
 
 #[test]
+fn a_writer_frees_what_it_overwrites_without_any_other_thread() {
+    for (size, writes) in [(64, 30_000), (10_000, 1_000), (1 << 20, 20)] {
+        let engine = Engine::open(Config::default());
+        let mut worker = engine.worker();
+        for number in 0..writes {
+            engine.execute(&mut worker, &set(number % 3, size)).unwrap();
+            let retired = engine.stats().totals.retired_bytes;
+            assert!(retired < 256 << 10, "{retired} bytes after {number} values of {size}");
+        }
+    }
+}
+
+#[test]
 fn keys_and_values_of_every_length_class_come_back() {
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();

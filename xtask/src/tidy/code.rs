@@ -6,8 +6,9 @@ use super::{Tree, Violation};
 /// Files that may have `unsafe`, each with what it is needed for.
 const UNSAFE_FILES: &[(&str, &str)] = &[
     ("crates/kvd-alloc/src/lib.rs", "an allocator is nothing else"),
+    ("crates/kvd-alloc/src/recent.rs", "freed blocks are linked through their own memory"),
     ("crates/kvd-engine/src/index/bucket.rs", "threads that wait for a bucket's lock park on its address"),
-    ("crates/kvd-engine/src/index/mod.rs", "asking the processor to fetch a line"),
+    ("crates/kvd-engine/src/index/mod.rs", "the index frees its root when it is dropped"),
     ("crates/kvd-engine/src/index/record.rs", "a record is one allocation of parts of any size"),
     ("crates/kvd-engine/src/index/root.rs", "roots are found by their address, and freed by epochs"),
     ("crates/kvd-engine/src/index/search.rs", "the slots of a bucket are compared at once"),
@@ -15,6 +16,7 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
     ("crates/kvd-engine/src/index/table.rs", "the directory is found by one word"),
     ("crates/kvd-engine/src/index/version.rs", "nodes are reached through words, and freed by epochs"),
     ("crates/kvd-engine/src/index/word.rs", "a word holds an address beside other bits"),
+    ("crates/kvd-engine/src/prefetch.rs", "asking the processor to fetch a line"),
     ("crates/kvd-engine/src/reclaim.rs", "frees what readers can no longer reach"),
 ];
 

@@ -43,10 +43,13 @@ impl CommitOrder {
     /// Whether readers see what stands at `position`; none where they never will, since it was taken back.
     #[inline]
     pub(crate) fn shows(&self, position: Position) -> Option<bool> {
+        // A client that only reads asks this too: it must not load a line that each commit stores to.
+        if position.revision() == Revision(0) {
+            return Some(true);
+        }
         // In this order: a revision that was given again is seen after the new reign is.
         let is_seen = self.visible() >= position.revision();
-        let is_of_now =
-            position.revision() == Revision(0) || position.reign() == self.reign() || planted::is(Bug::ReignForgotten);
+        let is_of_now = position.reign() == self.reign() || planted::is(Bug::ReignForgotten);
         is_of_now.then_some(is_seen)
     }
 
@@ -57,7 +60,7 @@ impl CommitOrder {
         let visible = self.visible().0;
         (seq.state.last, seq.state.sealed) = (visible, visible);
         cleared.iter().for_each(|(database, sizes)| seq.set_sizes(*database, *sizes));
-        seq.state.changed_at = seq.state.changed_at.map(|revision| revision.min(Revision(visible)));
+        seq.state.databases.iter_mut().for_each(|sizes| sizes.changed_at = sizes.changed_at.min(Revision(visible)));
         seq.count(delta);
         self.last.store(visible, Ordering::Release); // pairs with the load in `last`
         // After all is as it was, and before any of these revisions is given again.

@@ -4,44 +4,76 @@ use kvd_types::{Database, Databases, Error, Revision};
 
 use super::Seq;
 use crate::queue::Batch;
-use crate::stats::{Delta, Totals};
+use crate::stats::{DatabaseDelta, Delta, Totals};
 use crate::sync::Ordering;
+
+/// What SEQ keeps for one database. The counts are those of [`Totals`].
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sizes {
+    keys: u64,
+    expiring: u64,
+    key_bytes: u64,
+    value_bytes: u64,
+    record_bytes: u64,
+    /// No later commit has changed the database.
+    pub(super) changed_at: Revision,
+}
+
+impl Sizes {
+    fn totals(self) -> Totals {
+        let Sizes { keys, expiring, key_bytes, value_bytes, record_bytes, .. } = self;
+        Totals { keys, expiring, key_bytes, value_bytes, record_bytes, ..Totals::default() }
+    }
+
+    fn apply(&mut self, delta: &DatabaseDelta) {
+        let add = |total: &mut u64, change: i64| {
+            *total = total.checked_add_signed(change).expect("nothing goes that did not come");
+        };
+        add(&mut self.keys, delta.keys);
+        add(&mut self.expiring, delta.expiring);
+        add(&mut self.key_bytes, delta.key_bytes);
+        add(&mut self.value_bytes, delta.value_bytes);
+        add(&mut self.record_bytes, delta.record_bytes);
+    }
+}
 
 impl Seq<'_> {
     /// Changes the sizes.
     pub(crate) fn count(&mut self, delta: &Delta) {
+        let mut used = self.sequence.used_bytes();
         for part in delta.parts() {
-            self.state.totals.apply(part);
             self.state.databases[part.database.index()].apply(part);
+            used = used.wrapping_add_signed(part.key_bytes + part.value_bytes + part.record_bytes);
         }
-        self.note_used();
+        self.note_used(used);
     }
 
     /// Replaces the sizes of a database.
     pub(super) fn set_sizes(&mut self, database: Database, sizes: Totals) {
-        self.state.databases[database.index()] = sizes;
-        self.state.totals = self.state.databases.iter().fold(Totals::default(), Totals::and);
-        self.note_used();
+        let Totals { keys, expiring, key_bytes, value_bytes, record_bytes, .. } = sizes;
+        let own = &mut self.state.databases[database.index()];
+        *own = Sizes { keys, expiring, key_bytes, value_bytes, record_bytes, ..*own };
+        self.note_used(self.totals().0.data_bytes());
     }
 
-    fn note_used(&self) {
-        self.sequence.used.store(self.state.totals.data_bytes(), Ordering::Relaxed); // a hint, see `used_bytes`
+    fn note_used(&self, bytes: u64) {
+        self.sequence.used.store(bytes, Ordering::Relaxed); // exact inside SEQ, a hint elsewhere
     }
 
     /// Sizes of what is stored, and the commit as of which.
     pub(crate) fn totals(&self) -> (Totals, Revision) {
-        (self.state.totals, Revision(self.state.last))
+        (self.databases().iter().fold(Totals::default(), Totals::and), Revision(self.state.last))
     }
 
     /// Sizes of each database.
     pub(crate) fn databases(&self) -> [Totals; Database::COUNT] {
-        *self.state.databases
+        self.state.databases.map(Sizes::totals)
     }
 
     /// # Errors
     /// [`Error::Conflict`] if one of the databases was changed after the revision.
     pub(crate) fn check_unchanged(&self, (databases, since): (Databases, Revision)) -> Result<(), Error> {
-        let is_changed = databases.iter().any(|database| self.state.changed_at[database.index()] > since);
+        let is_changed = databases.iter().any(|database| self.state.databases[database.index()].changed_at > since);
         if is_changed { Err(Error::Conflict { keys: Vec::new() }) } else { Ok(()) }
     }
 
@@ -52,11 +84,11 @@ impl Seq<'_> {
         batch: Option<Batch>,
         publish: impl FnOnce(Revision, &[Totals; Database::COUNT]),
     ) -> (Revision, u64) {
-        let (sizes, keys) = (self.databases(), self.state.totals.keys);
+        let sizes = self.databases();
         databases.iter().for_each(|database| self.set_sizes(database, Totals::default()));
         let revision = self.commit_batch(batch, |revision| publish(revision, &sizes));
-        databases.iter().for_each(|database| self.state.changed_at[database.index()] = revision);
-        (revision, keys - self.state.totals.keys)
+        databases.iter().for_each(|database| self.state.databases[database.index()].changed_at = revision);
+        (revision, databases.iter().map(|database| sizes[database.index()].keys).sum())
     }
 }
 

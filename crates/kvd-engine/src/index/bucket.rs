@@ -197,6 +197,9 @@ impl Bucket {
         let candidates = search::slots_with_tag(self, tag);
         if let Some(slot) = self.slots.get(candidates.trailing_zeros() as usize) {
             Word(slot.load(Ordering::Relaxed)).prefetch(); // only a hint: nothing is looked at
+        } else {
+            // The key is missing, or in the line that the last slot links to.
+            Word(self.slots[SLOTS - 1].load(Ordering::Relaxed)).prefetch(); // as above
         }
     }
 

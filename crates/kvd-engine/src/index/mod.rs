@@ -46,6 +46,7 @@ pub(crate) use table::Shape;
 pub(crate) use version::{At, Change, Commit, Horizon, Newest, ReadPoints, Version};
 pub(crate) use word::{Removal, Word};
 
+use crate::prefetch::prefetch;
 use crate::reclaim::{Guard, Trash};
 use crate::sync::{AtomicBool, AtomicPtr, AtomicU64, Mutex, Ordering, lock};
 use kvd_types::{Database, Expiry, Revision};
@@ -171,7 +172,10 @@ impl Index {
         let Place { bucket, hash, .. } = self.place(key, horizon, guard);
         // The count before the slots: a change that the slots show comes with a later count at the latest at its unlock.
         let changes = bucket.changes();
-        let version = version::resolve(bucket.find(Word::tag_of(hash), key.key(), guard), horizon, guard);
+        let version = match bucket.find_plain(Word::tag_of(hash), key.key(), guard) {
+            Some(record) => version::plain(record, horizon),
+            None => get_slowly(bucket, hash, key, horizon, guard),
+        };
         Seen { version, bucket, changes }
     }
 
@@ -347,8 +351,11 @@ impl<'g> Home<'g> {
 
     /// Makes sure of so many empty slots. Slots found before may hold other keys afterwards: look again.
     pub(crate) fn reserve(&self, slots: usize, guard: &Guard<'_>) {
-        let bytes = self.locked.reserve(slots, guard);
-        self.root.table.bytes.fetch_add(bytes, Ordering::Relaxed); // a count that stands for nothing but itself
+        let bytes = if slots == 0 { 0 } else { self.locked.reserve(slots, guard) };
+        // Every get loads the line of this count.
+        if bytes > 0 {
+            self.root.table.bytes.fetch_add(bytes, Ordering::Relaxed); // a count that stands for nothing but itself
+        }
     }
 
     /// An empty slot of those reserved, for a key that has none.
@@ -431,7 +438,10 @@ impl Target<'_> {
         header.keys.fetch_add(change, Ordering::Relaxed); // a count: a hint, but exact under all locks of the segment
         if let Some(expiry) = expiry {
             header.earliest.lower(expiry);
-            index.expires.store(true, Ordering::Relaxed); // stands for nothing but itself: the next sweep will do
+            // Every get loads the line of this flag.
+            if !index.has_expiries() {
+                index.expires.store(true, Ordering::Relaxed); // stands for nothing but itself: the next sweep will do
+            }
         }
         is_counted
     }
@@ -454,16 +464,4 @@ impl Seen<'_> {
         self.changes = self.bucket.changes();
         self
     }
-}
-
-/// Asks the processor to fetch a line. A hint: any address will do.
-#[inline]
-fn prefetch(address: *const u8) {
-    #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch never faults, whatever the address.
-    unsafe {
-        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address.cast());
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = address;
 }

@@ -165,7 +165,10 @@ impl Root {
 
     /// `kept` bytes of older versions came, `freed` went.
     pub(super) fn count_held(&self, kept: u64, freed: u64) {
-        self.held.fetch_add(kept.wrapping_sub(freed), Ordering::Relaxed); // a count that stands for nothing but itself
+        // Mostly the older version goes at once, and all writers share this line.
+        if kept != freed {
+            self.held.fetch_add(kept.wrapping_sub(freed), Ordering::Relaxed); // a count that stands for nothing but itself
+        }
     }
 
     /// Bytes of versions beside the newest of each key, and of all that was cleared and is still kept.
