@@ -5,11 +5,15 @@
 //! # Source
 //! mimalloc 3, `src/alloc-aligned.c`; measured: docs/bench/tables.md, allocators.
 
+mod recent;
+
 use std::alloc::{GlobalAlloc, Layout};
 
 use libmimalloc_sys::{
     mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
+
+pub use recent::Reuse;
 
 /// What every block of mimalloc is aligned to, whatever its size.
 const ALWAYS_ALIGNED: usize = 8;
@@ -22,6 +26,9 @@ pub struct Mimalloc;
 unsafe impl GlobalAlloc for Mimalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if let Some(block) = recent::take(layout) {
+            return block;
+        }
         // SAFETY: both take any size, and a power of 2.
         unsafe {
             if layout.align() <= ALWAYS_ALIGNED {
@@ -45,9 +52,13 @@ unsafe impl GlobalAlloc for Mimalloc {
     }
 
     #[inline]
-    unsafe fn dealloc(&self, pointer: *mut u8, _: Layout) {
-        // SAFETY: the caller's word: it came from here.
-        unsafe { mi_free(pointer.cast()) }
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        // SAFETY: the caller's word: it came from here, with this layout.
+        unsafe {
+            if !recent::keep(pointer, layout) {
+                mi_free(pointer.cast());
+            }
+        }
     }
 
     #[inline]

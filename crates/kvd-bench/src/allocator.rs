@@ -8,6 +8,18 @@ static GLOBAL: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static GLOBAL: kvd_alloc::Mimalloc = kvd_alloc::Mimalloc;
 
+/// Has the calling thread reuse what it frees for as long as the result lives, as a server's worker does. For every side alike.
+#[cfg(all(feature = "mimalloc", not(any(feature = "jemalloc", feature = "system"))))]
+pub(crate) fn reuse() -> Option<kvd_alloc::Reuse> {
+    Some(kvd_alloc::Reuse::begin())
+}
+
+/// Other allocators are measured as they are.
+#[cfg(not(all(feature = "mimalloc", not(any(feature = "jemalloc", feature = "system")))))]
+pub(crate) fn reuse() -> Option<()> {
+    None
+}
+
 /// As the features of this crate call it.
 pub(crate) const NAME: &str = if cfg!(feature = "system") {
     "system"

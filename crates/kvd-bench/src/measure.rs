@@ -71,6 +71,7 @@ pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow
                 let start = job.start + index * (job.sequence.len() / job.threads);
                 scope.spawn(move || {
                     pin(core)?;
+                    let _reuse = crate::allocator::reuse();
                     let mut walk = Walk::new(job.sequence, start);
                     let mut handle = side.handle();
                     let mut out = vec![0; value.len()];

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use kvd_alloc::Reuse;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
@@ -142,6 +143,7 @@ async fn serve(
     mut incoming: UnboundedReceiver<Incoming>,
     mut told_to_drain: oneshot::Receiver<Duration>,
 ) -> usize {
+    let reuse = Reuse::begin();
     let mut timeouts = Timeouts::new(&shared.limits, shared.connections.len());
     let services =
         Services { index, sessions: Sessions::of_worker(index, &shared), shared, stopping: watch::Sender::new(false) };
@@ -151,7 +153,10 @@ async fn serve(
     let timeout = loop {
         tokio::select! {
             Some(connection) = incoming.recv() => services.begin(connection, &mut timeouts),
-            now = timeouts.sweep() => services.sessions.rest.sweep(now),
+            now = timeouts.sweep() => {
+                services.sessions.rest.sweep(now);
+                reuse.release();
+            }
             timeout = &mut told_to_drain => break timeout,
         }
     };
