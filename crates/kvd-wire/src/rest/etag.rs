@@ -16,14 +16,19 @@ pub(super) fn quoted(etag: Etag) -> HeaderValue {
 }
 
 /// Every get writes one, so it is put together without the formatting machinery.
+#[inline]
 pub(super) fn write_etag(etag: Etag, to: &mut Vec<u8>) {
     write_epoch(etag.epoch, to);
     to.extend_from_slice(itoa::Buffer::new().format(etag.revision.0).as_bytes());
 }
 
 /// What all entity tags of a store begin with.
+#[inline]
 pub(super) fn write_epoch(epoch: Epoch, to: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    to.extend((0..8).rev().map(|digit| DIGITS[(epoch.0 >> (4 * digit)) as usize & 0xf]));
-    to.push(b'-');
+    let mut text = [b'-'; 9];
+    for (at, digit) in text[..8].iter_mut().enumerate() {
+        *digit = DIGITS[(epoch.0 >> (28 - 4 * at)) as usize & 0xf];
+    }
+    to.extend_from_slice(&text);
 }

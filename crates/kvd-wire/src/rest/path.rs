@@ -141,6 +141,9 @@ pub(crate) fn key_in_header(headers: &HeaderMap) -> Option<Result<Key<'static>, 
 
 /// Percent-decodes once and refuses what the library would leave as it stands.
 pub(crate) fn unescape(raw: &[u8]) -> Result<Cow<'_, [u8]>, BadKey> {
+    if memchr::memchr(b'%', raw).is_none() {
+        return Ok(Cow::Borrowed(raw));
+    }
     let begins_no_escape = |position: &usize| match raw.get(position + 1..position + 3) {
         Some(digits) => !digits.iter().all(u8::is_ascii_hexdigit),
         None => true,

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use http::Method;
 use kvd_types::{Command, Condition, ContentType, Delete, Key, Limits, Revision, Set, Ttl};
 use kvd_wire::rest::body::Format::{self, Cbor, Json};
+use kvd_wire::rest::body::encode_request;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::{Operation, parse};
 
@@ -383,4 +384,23 @@ fn an_empty_batch_is_for_the_store_to_judge() {
         command("POST /v1/mget", Json, br#"{"keys":[""]}"#),
         Command::MultiGet { keys: vec![Key::empty()], require_all: false }
     );
+}
+
+#[test]
+fn only_short_values_of_a_command_that_passes_lie_in_the_body() {
+    let sets = vec![set("short", "v".repeat((16 << 10) - 1)), set("large", "v".repeat(16 << 10))];
+    for format in [Json, Cbor] {
+        let body = Bytes::from(encode_request(&Command::MultiSet { sets: sets.clone() }, format).unwrap().body);
+        with_request("POST /v1/mset", &[("content-type", format.content_type())], |request| {
+            let mut request = request.unwrap();
+            let Operation::Batch(batch) = request.operation else { panic!("it is a batch") };
+            let lie_in_body = |command| {
+                let Ok(Command::MultiSet { sets: read }) = command else { panic!("it is a set") };
+                assert_eq!(read, sets);
+                read.iter().map(|set| body.as_ptr_range().contains(&set.value.as_ptr())).collect::<Vec<_>>()
+            };
+            assert_eq!(lie_in_body(batch.command_in(&body, &mut request.answer)), [true, false]);
+            assert_eq!(lie_in_body(batch.command(&body, &mut request.answer)), [false, false]);
+        });
+    }
 }

@@ -122,13 +122,13 @@ impl Executor {
         transaction: Option<TransactionId>,
     ) -> Result<Response<Bytes>, Problem> {
         if body.len() < LONG_WORK_BYTES {
-            let command = batch.command(&body, &mut answer)?;
+            let command = read_batch(&batch, &body, &mut answer, transaction)?;
             return self.run(principal, command, answer, transaction).await;
         }
         self.has_time().await;
         let (principal, reads) = (principal.clone(), answer.reads(self.shared.reads));
         self.run_elsewhere(reads, move |shared, awaited| {
-            let command = batch.command(&body, &mut answer)?;
+            let command = read_batch(&batch, &body, &mut answer, transaction)?;
             run_here(shared, &principal, awaited, transaction, &command, &answer, body.len())
         })
         .await
@@ -345,6 +345,16 @@ impl Executor {
     pub(super) fn is_visible(&self, position: Position) -> bool {
         self.shared.inside.loaded().is_some_and(|engine| engine.shows(position))
     }
+}
+
+/// An open transaction keeps the values of a batch, so there they must not keep the whole body in memory.
+fn read_batch<'b>(
+    batch: &Batch,
+    body: &'b Bytes,
+    answer: &mut Answer,
+    transaction: Option<TransactionId>,
+) -> Result<Command<'b>, Problem> {
+    if transaction.is_some() { batch.command(body, answer) } else { batch.command_in(body, answer) }
 }
 
 /// The store, for a client that asks for this command.

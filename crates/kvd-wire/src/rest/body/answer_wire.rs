@@ -1,6 +1,7 @@
 //! How answers are written: one wire type for every item and one for every answer that has items, of which each answer has
 //! some of the fields. What the fields mean is said in `answer`.
 
+mod binary;
 mod text;
 
 use std::borrow::Cow;
@@ -79,34 +80,51 @@ struct AnswerWire<'a> {
 }
 
 impl AnswerWire<'_> {
-    fn encode(self, format: Format) -> Vec<u8> {
+    /// Writes an answer that has no items yet with these. Each is written as it is made, so that none is moved about.
+    #[inline]
+    fn encode<'a, T>(
+        &self,
+        format: Format,
+        items: &'a [T],
+        bytes_of: impl Fn(&T) -> usize,
+        wire: impl Fn(&'a T, Format) -> ItemWire<'a>,
+    ) -> Vec<u8> {
+        /// Room for an item without its key and value, in bytes.
+        const ITEM_BYTES: usize = 160;
+        let mut to = Vec::with_capacity(items.iter().fold(ITEM_BYTES, |sum, item| sum + ITEM_BYTES + bytes_of(item)));
         match format {
-            Format::Json => text::encode(self),
-            Format::Cbor => encode(format, &self),
+            Format::Json => text::encode(self, items.iter().map(|item| wire(item, Format::Json)), &mut to),
+            Format::Cbor => binary::encode(self, items.iter().map(|item| wire(item, Format::Cbor)), &mut to),
         }
+        to
     }
 }
 
 impl<'a> ItemWire<'a> {
+    #[inline(always)]
     fn new(key: &'a Key<'_>, format: Format) -> ItemWire<'a> {
         let (key, key_b64) = pair(key.as_bytes(), format, false);
         ItemWire { key, key_b64, ..ItemWire::default() }
     }
 
+    #[inline(always)]
     fn with_version(self, etag: Option<Etag>) -> ItemWire<'a> {
         ItemWire { revision: etag.map(|etag| etag.revision.0), etag: etag.map(EtagText), ..self }
     }
 
+    #[inline(always)]
     fn with_meta(self, meta: &ItemMeta) -> ItemWire<'a> {
         let (size, content_type) = (Some(meta.size), Some(MediaType::new(&meta.content_type)));
         ItemWire { size, ttl_ms: meta.ttl_ms.map(Some), content_type, ..self.with_version(meta.etag) }
     }
 
+    #[inline(always)]
     fn with_value(self, bytes: &'a [u8], format: Format, base64: bool) -> ItemWire<'a> {
         let (value, value_b64) = pair(bytes, format, base64);
         ItemWire { value: value.map(PlainOrNumber::Plain), value_b64, ..self }
     }
 
+    #[inline(always)]
     fn of_get(item: &'a GetItem<'_>, format: Format, base64: bool) -> ItemWire<'a> {
         let wire = ItemWire { found: Some(item.found.is_some()), ..ItemWire::new(&item.key, format) };
         match &item.found {
@@ -115,6 +133,7 @@ impl<'a> ItemWire<'a> {
         }
     }
 
+    #[inline(always)]
     fn of_set(item: &'a SetItem<'_>, format: Format) -> ItemWire<'a> {
         ItemWire::new(&item.key, format).with_version(item.etag)
     }
@@ -253,8 +272,9 @@ impl Message for ListItem {
 
 impl Message for MultiGetAnswer<'_> {
     fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        let items = self.items.iter().map(|item| ItemWire::of_get(item, format, base64)).collect();
-        AnswerWire { revision: self.revision.0, items, ..AnswerWire::default() }.encode(format)
+        let bytes = |item: &GetItem<'_>| item.key.len() + item.found.as_ref().map_or(0, |found| found.value.len());
+        let frame = AnswerWire { revision: self.revision.0, ..AnswerWire::default() };
+        frame.encode(format, &self.items, bytes, |item, format| ItemWire::of_get(item, format, base64))
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
@@ -266,9 +286,9 @@ impl Message for MultiGetAnswer<'_> {
 
 impl Message for MultiSetAnswer<'_> {
     fn encode(&self, format: Format, _base64: bool) -> Vec<u8> {
-        let items = self.items.iter().map(|item| ItemWire::of_set(item, format)).collect();
         let (created, replaced) = (Some(self.created), Some(self.replaced));
-        AnswerWire { revision: self.revision.0, created, replaced, items, ..AnswerWire::default() }.encode(format)
+        let frame = AnswerWire { revision: self.revision.0, created, replaced, ..AnswerWire::default() };
+        frame.encode(format, &self.items, |item| item.key.len(), ItemWire::of_set)
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
@@ -285,12 +305,12 @@ impl Message for MultiSetAnswer<'_> {
 
 impl Message for ListAnswer {
     fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        let items = self.items.iter().map(|item| ItemWire::of_list(item, format, base64)).collect();
         let cursor = self.cursor.as_deref().map(Cow::Borrowed);
         let (prefixes, prefixes_b64) =
             self.prefixes.as_ref().map(|prefixes| pairs(prefixes, format)).unwrap_or_default();
-        let revision = self.revision.0;
-        AnswerWire { revision, items, prefixes, prefixes_b64, cursor, ..AnswerWire::default() }.encode(format)
+        let frame = AnswerWire { revision: self.revision.0, prefixes, prefixes_b64, cursor, ..AnswerWire::default() };
+        let bytes = |item: &ListItem| item.key.len() + item.value.as_ref().map_or(0, Bytes::len);
+        frame.encode(format, &self.items, bytes, |item, format| ItemWire::of_list(item, format, base64))
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {

@@ -32,6 +32,7 @@ pub(super) struct Base64<'a>(Cow<'a, [u8]>);
 pub(super) type Pair<'a> = (Option<Plain<'a>>, Option<Base64<'a>>);
 
 /// `bytes` in the field that `format` can write them in; always in base64 if so `forced`.
+#[inline]
 pub(super) fn pair(bytes: &[u8], format: Format, forced: bool) -> Pair<'_> {
     let plain = match format {
         _ if forced => None,
@@ -214,6 +215,10 @@ impl MediaType {
 
     pub(super) fn as_str(&self) -> &str {
         self.0.as_ref().map_or(ContentType::DEFAULT, ContentType::as_str)
+    }
+
+    pub(super) fn is_default(&self) -> bool {
+        self.0.is_none()
     }
 
     /// None for the default, which is not stored.

@@ -229,6 +229,6 @@ impl<'a> ConditionWire<'a> {
 }
 
 /// A value of its own: it outlives the body, and may not keep all of it in memory.
-fn owned(bytes: Cow<'_, [u8]>) -> Bytes {
+pub(super) fn owned(bytes: Cow<'_, [u8]>) -> Bytes {
     Bytes::from(bytes.into_owned().into_boxed_slice())
 }

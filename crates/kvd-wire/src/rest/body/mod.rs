@@ -4,6 +4,7 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `request` | the bodies that `/v1/mget`, `/v1/mset`, `/v1/mdelete` take |
+//! | `plain` | the same in one pass, where items have only keys and values |
 //! | `transaction` | those of `/v1/txn` and `/v1/tx` |
 //! | `answer`, `answer_wire` | what batches and lists answer |
 //! | `transaction_answer` | what transactions, and the single keys that have documents, answer |
@@ -26,6 +27,7 @@ mod field;
 mod history;
 mod item;
 mod partitions;
+mod plain;
 mod record;
 mod refusal;
 mod report;

@@ -5,6 +5,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 
+use bytes::Bytes;
 use kvd_types::{Command, Delete, Key, Limit, Limits, OnFailure, Set, Transaction};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,7 @@ use super::bounded::{Room, once};
 use super::codec::{decode_seed, encode};
 use super::field::{Object, Plain};
 use super::item::{KeyWire, Place, SetWire};
-use super::transaction;
+use super::{plain, transaction};
 use crate::rest::problem::Problem;
 use crate::rest::transaction::Mode;
 
@@ -102,7 +103,7 @@ struct BodyWire<T> {
 /// What bounds the reading of a body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    items_max: usize,
+    pub(super) items_max: usize,
     pub(super) ops_max: usize,
     /// For the error about a key that is longer than any configuration allows.
     pub(super) key_bytes_max: usize,
@@ -118,8 +119,20 @@ impl From<&Limits> for Bounds {
     }
 }
 
-/// The command in `body`, and the name of the array that its items came in.
-pub(crate) fn decode_request(
+/// The command in `body`, and the name of the array that its items came in. If the body is `shared`, short values may be parts
+/// of it.
+pub(crate) fn decode_request<'b>(
+    verb: Verb,
+    format: Format,
+    body: &'b [u8],
+    shared: Option<&Bytes>,
+    bounds: Bounds,
+) -> Result<(Command<'b>, &'static str), Problem> {
+    plain::decode(verb, format, body, shared, bounds).map_or_else(|| decode_any(verb, format, body, bounds), Ok)
+}
+
+/// The same for a body of any shape.
+pub(super) fn decode_any(
     verb: Verb,
     format: Format,
     body: &[u8],

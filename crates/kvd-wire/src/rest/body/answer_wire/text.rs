@@ -5,33 +5,23 @@ use super::{AnswerWire, ItemWire};
 use crate::rest::body::field::{EtagText, Plain, PlainOrNumber};
 use crate::rest::etag::write_etag;
 
-/// Room for an item without its key and value, in bytes.
-const ITEM_BYTES: usize = 192;
-
-/// Writes an answer that has items.
-pub(super) fn encode(mut answer: AnswerWire<'_>) -> Vec<u8> {
-    let items = std::mem::take(&mut answer.items);
-    let frame = serde_json::to_vec(&answer).expect("the schema has no maps but with text for keys");
+/// Writes an answer with these items behind `to`.
+#[inline]
+pub(super) fn encode<'a>(frame: &AnswerWire<'_>, items: impl Iterator<Item = ItemWire<'a>>, to: &mut Vec<u8>) {
+    let frame = serde_json::to_vec(frame).expect("the schema has no maps but with text for keys");
     // Before the items there are numbers alone.
     let place = frame.iter().position(|byte| *byte == b'[').expect("`items` is always there") + 1;
-    let mut to = Vec::with_capacity(frame.len() + items.iter().map(room).sum::<usize>());
     to.extend_from_slice(&frame[..place]);
-    for (index, item) in items.iter().enumerate() {
+    for (index, item) in items.enumerate() {
         if index > 0 {
             to.push(b',');
         }
-        write_item(item, &mut to);
+        write_item(&item, to);
     }
     to.extend_from_slice(&frame[place..]);
-    to
 }
 
-fn room(item: &ItemWire<'_>) -> usize {
-    let text = |plain: &Plain<'_>| if let Plain::Text(text) = plain { text.len() } else { 0 };
-    let value = if let Some(PlainOrNumber::Plain(value)) = &item.value { text(value) } else { 0 };
-    ITEM_BYTES + item.key.as_ref().map_or(0, text) + value
-}
-
+#[inline(always)]
 fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
     let ItemWire {
         key,
@@ -50,7 +40,7 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
     let begin = to.len();
     field(to, b",\"key\":", key, write_plain);
     field(to, b",\"key_b64\":", key_b64, write_other);
-    field(to, b",\"found\":", found, write_other);
+    field(to, b",\"found\":", found, |found, to| to.extend_from_slice(if *found { b"true" } else { b"false" }));
     field(to, b",\"deleted\":", deleted, write_other);
     field(to, b",\"value\":", value, |value, to| match value {
         PlainOrNumber::Plain(plain) => write_plain(plain, to),
@@ -66,13 +56,16 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
     });
     field(to, b",\"size\":", size, write_number);
     field(to, b",\"ttl_ms\":", ttl_ms, write_other);
-    field(to, b",\"content_type\":", content_type, |given, to| write_text(given.as_str(), to));
+    field(to, b",\"content_type\":", content_type, |given, to| match given.is_default() {
+        true => to.extend_from_slice(b"\"application/octet-stream\""),
+        false => write_text(given.as_str(), to),
+    });
     // Every item has a key, which began with a comma.
     to[begin] = b'{';
     to.push(b'}');
 }
 
-#[inline]
+#[inline(always)]
 fn field<T>(to: &mut Vec<u8>, name: &[u8], value: &Option<T>, write: impl FnOnce(&T, &mut Vec<u8>)) {
     if let Some(value) = value {
         to.extend_from_slice(name);

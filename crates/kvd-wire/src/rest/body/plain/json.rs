@@ -1,0 +1,109 @@
+//! The parts of a plain batch in JSON. A string with escapes is serde_json's to read. Knows no field.
+
+use std::borrow::Cow;
+
+use memchr::memchr2;
+
+use super::Syntax;
+
+/// What is left of a body that is UTF-8.
+pub(super) struct Json<'b>(&'b [u8]);
+
+impl<'b> Json<'b> {
+    pub(super) fn new(body: &'b [u8]) -> Option<Json<'b>> {
+        std::str::from_utf8(body).is_ok().then_some(Json(body))
+    }
+
+    #[inline(always)]
+    fn skip_space(&mut self) {
+        while let [b' ' | b'\n' | b'\r' | b'\t', rest @ ..] = self.0 {
+            self.0 = rest;
+        }
+    }
+
+    /// Goes past these bytes if they come next, spaces aside.
+    #[inline(always)]
+    fn take(&mut self, bytes: &[u8]) -> bool {
+        self.skip_space();
+        self.0.strip_prefix(bytes).map(|rest| self.0 = rest).is_some()
+    }
+
+    /// Parts with commas between them.
+    #[inline(always)]
+    fn list(&mut self, [open, close]: [u8; 2], mut part: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
+        self.take(&[open]).then_some(())?;
+        if self.take(&[close]) {
+            return Some(());
+        }
+        loop {
+            part(self)?;
+            if !self.take(b",") {
+                return self.take(&[close]).then_some(());
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn string(&mut self) -> Option<Cow<'b, [u8]>> {
+        self.skip_space();
+        let inside = self.0.strip_prefix(b"\"")?;
+        let (text, rest) = inside.split_at(memchr2(b'"', b'\\', inside)?);
+        // Without a way out in the middle, so that the compiler takes many bytes at once.
+        if rest[0] != b'"' || text.iter().fold(false, |has_control, byte| has_control | (*byte < b' ')) {
+            return self.escaped_string();
+        }
+        self.0 = &rest[1..];
+        Some(Cow::Borrowed(text))
+    }
+
+    #[inline(never)]
+    fn escaped_string(&mut self) -> Option<Cow<'b, [u8]>> {
+        let mut strings = serde_json::Deserializer::from_slice(self.0).into_iter::<String>();
+        let text = strings.next()?.ok()?;
+        self.0 = &self.0[strings.byte_offset()..];
+        Some(Cow::Owned(text.into_bytes()))
+    }
+}
+
+impl<'b> Syntax<'b> for Json<'b> {
+    #[inline(always)]
+    fn map(&mut self, field: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
+        self.list(*b"{}", field)
+    }
+
+    #[inline(always)]
+    fn array(&mut self, item: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
+        self.list(*b"[]", item)
+    }
+
+    #[inline(always)]
+    fn is_named(&mut self, name: &str) -> bool {
+        self.skip_space();
+        let behind = || self.0.strip_prefix(b"\"")?.strip_prefix(name.as_bytes())?.strip_prefix(b"\"");
+        let Some(mut behind) = behind().map(Json) else { return false };
+        let is_named = behind.take(b":");
+        if is_named {
+            *self = behind;
+        }
+        is_named
+    }
+
+    #[inline(always)]
+    fn key(&mut self) -> Option<Cow<'b, [u8]>> {
+        self.string()
+    }
+
+    #[inline(always)]
+    fn value(&mut self) -> Option<Cow<'b, [u8]>> {
+        self.string()
+    }
+
+    fn flag(&mut self) -> Option<bool> {
+        if self.take(b"true") { Some(true) } else { self.take(b"false").then_some(false) }
+    }
+
+    fn is_at_end(&mut self) -> bool {
+        self.skip_space();
+        self.0.is_empty()
+    }
+}

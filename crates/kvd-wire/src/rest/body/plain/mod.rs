@@ -1,0 +1,206 @@
+//! Batches whose items have a key, perhaps a value, and nothing else. Most batches are such, and here they are read in one pass,
+//! without the wire types that serde needs. Any other body, and any mistake, is left to `request`, which has the words
+//! for it.
+
+mod cbor;
+mod json;
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use kvd_types::{Command, Delete, Key, Set};
+
+use super::Format;
+use super::item::owned;
+use super::request::{Bounds, Verb};
+use crate::resp::parse::LARGE_BYTES;
+
+/// The parts of a document, one after the other. Each call goes past what it reads; none where something else comes.
+trait Syntax<'b> {
+    /// Calls `field` for each field of a map. That reads its name and its value.
+    fn map(&mut self, field: impl FnMut(&mut Self) -> Option<()>) -> Option<()>;
+
+    /// Calls `item` for each item of an array.
+    fn array(&mut self, item: impl FnMut(&mut Self) -> Option<()>) -> Option<()>;
+
+    /// Whether the field that comes next has this name, of at most 23 bytes. If not, nothing is read.
+    fn is_named(&mut self, name: &str) -> bool;
+
+    fn key(&mut self) -> Option<Cow<'b, [u8]>>;
+
+    fn value(&mut self) -> Option<Cow<'b, [u8]>>;
+
+    fn flag(&mut self) -> Option<bool>;
+
+    fn is_at_end(&mut self) -> bool;
+}
+
+/// Room for items from the start: a vector that grows is copied.
+const ITEMS_AT_FIRST: usize = 128;
+
+/// As `decode_request`; none for a body that is not plain.
+pub(super) fn decode<'b>(
+    verb: Verb,
+    format: Format,
+    body: &'b [u8],
+    shared: Option<&Bytes>,
+    bounds: Bounds,
+) -> Option<(Command<'b>, &'static str)> {
+    let value_of = |value| match (value, shared) {
+        // Never a large one: the store keeps that instead of a copy, and would keep the whole body.
+        (Cow::<[u8]>::Borrowed(value), Some(shared)) if value.len() < LARGE_BYTES => shared.slice_ref(value),
+        (value, _) => owned(value),
+    };
+    match format {
+        _ if verb == Verb::Transact => None,
+        Format::Json => read(json::Json::new(body)?, verb, bounds.items_max, value_of),
+        Format::Cbor => read(cbor::Cbor::new(body), verb, bounds.items_max, value_of),
+    }
+}
+
+fn read<'b, S: Syntax<'b>>(
+    mut body: S,
+    verb: Verb,
+    items_max: usize,
+    value_of: impl Fn(Cow<'b, [u8]>) -> Bytes,
+) -> Option<(Command<'b>, &'static str)> {
+    let decoded = if verb == Verb::Set {
+        let mut sets = None;
+        body.map(|body| {
+            (sets.is_none() && body.is_named("items")).then_some(())?;
+            sets = Some(items(body, items_max, |body| {
+                let (key, value) = item(body)?;
+                Some(Set::new(key, value_of(value?)))
+            })?);
+            Some(())
+        })?;
+        (Command::MultiSet { sets: sets? }, "items")
+    } else {
+        let (array, keys, require_all) = keys(&mut body, items_max)?;
+        match verb {
+            Verb::Get => (Command::MultiGet { keys, require_all }, array),
+            _ => (Command::MultiDelete { deletes: keys.into_iter().map(Delete::new).collect(), require_all }, array),
+        }
+    };
+    body.is_at_end().then_some(decoded)
+}
+
+/// The name of the array, its keys, and whether all must be there.
+fn keys<'b, S: Syntax<'b>>(body: &mut S, items_max: usize) -> Option<(&'static str, Vec<Key<'b>>, bool)> {
+    let (mut array, mut require_all) = (None, None);
+    body.map(|body| {
+        if array.is_none() && body.is_named("keys") {
+            array = Some(("keys", items(body, items_max, |body| Key::new(body.key()?).ok())?));
+        } else if array.is_none() && body.is_named("items") {
+            let key = |body: &mut S| item(body).and_then(|(key, value)| value.is_none().then_some(key));
+            array = Some(("items", items(body, items_max, key)?));
+        } else if require_all.is_none() && body.is_named("require_all") {
+            require_all = Some(body.flag()?);
+        } else {
+            return None;
+        }
+        Some(())
+    })?;
+    array.map(|(name, keys)| (name, keys, require_all.unwrap_or(false)))
+}
+
+#[inline(always)]
+fn items<'b, S: Syntax<'b>, T>(body: &mut S, items_max: usize, item: impl Fn(&mut S) -> Option<T>) -> Option<Vec<T>> {
+    let mut items = Vec::with_capacity(ITEMS_AT_FIRST);
+    body.array(|body| {
+        (items.len() < items_max).then_some(())?;
+        items.push(item(body)?);
+        Some(())
+    })?;
+    Some(items)
+}
+
+/// A key and its value, if it has one.
+type Item<'b> = (Key<'b>, Option<Cow<'b, [u8]>>);
+
+#[inline(always)]
+fn item<'b>(body: &mut impl Syntax<'b>) -> Option<Item<'b>> {
+    let (mut key, mut value) = (None, None);
+    body.map(|body| {
+        if key.is_none() && body.is_named("key") {
+            key = Some(body.key()?);
+        } else if value.is_none() && body.is_named("value") {
+            value = Some(body.value()?);
+        } else {
+            return None;
+        }
+        Some(())
+    })?;
+    Some((Key::new(key?).ok()?, value))
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_types::Limits;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::{Index, select};
+    use proptest::test_runner::RngSeed;
+    use serde_json::json;
+
+    use super::*;
+    use crate::rest::body::encode_request;
+    use crate::rest::body::request::decode_any;
+
+    const ITEMS_MAX: usize = 3;
+
+    /// The bodies that our client writes, and those of others: bare keys, spaces between the parts.
+    fn bodies(pairs: &[(String, String)], require_all: bool) -> Vec<(Verb, Format, Vec<u8>)> {
+        let keys: Vec<_> = pairs.iter().map(|(key, _)| Key::new(key.as_bytes()).unwrap()).collect();
+        let sets = keys.iter().zip(pairs).map(|(key, (_, value))| Set::new(key.clone(), value.clone())).collect();
+        let deletes = keys.iter().cloned().map(Delete::new).collect();
+        let bare = json!({ "require_all": require_all, "keys": pairs.iter().map(|(key, _)| key).collect::<Vec<_>>() });
+        let items: Vec<_> = pairs.iter().map(|(key, value)| json!({ "key": key, "value": value })).collect();
+        let mut bodies = vec![
+            (Verb::Get, Format::Cbor, minicbor_serde::to_vec(&bare).unwrap()),
+            (Verb::Delete, Format::Json, serde_json::to_vec_pretty(&bare).unwrap()),
+            (Verb::Set, Format::Json, serde_json::to_vec_pretty(&json!({ "items": items })).unwrap()),
+        ];
+        for (verb, command) in [
+            (Verb::Set, Command::MultiSet { sets }),
+            (Verb::Delete, Command::MultiDelete { deletes, require_all }),
+            (Verb::Get, Command::MultiGet { keys, require_all }),
+        ] {
+            let body = |format| (verb, format, encode_request(&command, format).unwrap().body);
+            bodies.extend([Format::Json, Format::Cbor].map(body));
+        }
+        bodies
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 3_000, rng_seed: RngSeed::Fixed(28), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_plain_body_means_what_it_means_to_the_general_reader(
+            pairs in vec(("[a-c\"\\\\\n\u{1}é𝄞]{0,6}", "[a\"\\\\]{0,3}|[a-z]{20,30}"), 0..ITEMS_MAX + 2),
+            require_all: bool,
+            damages in vec((any::<Index>(), 0..4, prop_oneof![any::<u8>(), select(&b"\"\\,:{}[] \n\x0c"[..])]), 1..4),
+        ) {
+            let bounds = Bounds::from(&Limits { batch_items_max: ITEMS_MAX, ..Limits::DEFAULT });
+            for (verb, format, mut body) in bodies(&pairs, require_all) {
+                prop_assert_eq!(decode(verb, format, &body, None, bounds).is_some(), pairs.len() <= ITEMS_MAX);
+                for damage in damages.iter().map(Some).chain([None]) {
+                    for verb in [Verb::Get, Verb::Set, Verb::Delete] {
+                        if let Some(plain) = decode(verb, format, &body, None, bounds) {
+                            prop_assert_eq!(Some(plain), decode_any(verb, format, &body, bounds).ok());
+                        }
+                    }
+                    let Some((at, kind, byte)) = damage else { break };
+                    let at = at.index(body.len());
+                    match kind {
+                        0 => body[at] = *byte,
+                        1 => body.insert(at + 1, *byte),
+                        2 => drop(body.remove(at)),
+                        // A part comes twice.
+                        _ => body = [&body[..body.len().min(at + usize::from(byte % 24))], &body[at..]].concat(),
+                    }
+                }
+            }
+        }
+    }
+}
