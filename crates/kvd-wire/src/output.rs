@@ -44,6 +44,12 @@ impl Output {
         self.len() - shared
     }
 
+    /// All that was not sent yet, if it is in one piece.
+    #[inline]
+    pub fn as_one(&self) -> Option<&[u8]> {
+        self.parts.is_empty().then(|| &self.tail[self.sent..])
+    }
+
     /// Whether all was sent.
     pub fn is_empty(&self) -> bool {
         self.len() == 0

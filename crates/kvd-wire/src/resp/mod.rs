@@ -3,6 +3,7 @@
 //! | file | what it owns |
 //! |---|---|
 //! | `parse`, `inline` | bytes to requests, however they arrive |
+//! | `plain_get` | the most frequent request, read without them |
 //! | `commands` | the one table of commands, and how the arguments of each become commands for the store |
 //! | `docs`, `syntax` | what COMMAND says of them |
 //! | `reply`, `error` | the store's replies and refusals, as Redis would give them |
@@ -26,6 +27,7 @@ mod inline;
 pub mod lcs;
 mod number;
 pub mod parse;
+pub mod plain_get;
 pub mod reply;
 mod requests;
 mod syntax;

@@ -27,8 +27,8 @@ pub const LARGE_BYTES: usize = 16 << 10;
 /// Memory for a large argument, in bytes, before anything of it has come.
 const FIRST_BYTES: usize = 64 << 10;
 
-/// The same before this much of it has come: the first byte in a large area may take [`PAGE_BYTES_MAX`].
-const SECOND_BYTES: usize = 512 << 10;
+/// After that it may take so many times what has come. Each step copies what has come, so there are at most two.
+const GROWTH_MAX: usize = 16;
 
 /// The system may back so many bytes of a large area at once.
 const PAGE_BYTES_MAX: usize = 2 << 20;
@@ -100,7 +100,9 @@ pub struct Parser {
 /// How many bytes a large argument of `len` bytes can take now. Only when much of it has come is there memory for all of it.
 fn room(large: &mut Vec<u8>, len: usize) -> usize {
     if large.len() == large.capacity() && large.len() < len {
-        let wanted = if large.len() < SECOND_BYTES { len.min(SECOND_BYTES) } else { len };
+        // Of a large area the system backs one page at a time.
+        let is_earned = large.len() * GROWTH_MAX >= len.min(PAGE_BYTES_MAX);
+        let wanted = if is_earned { len } else { PAGE_BYTES_MAX / GROWTH_MAX };
         large.reserve_exact(wanted - large.len());
     }
     large.capacity().min(len) - large.len()

@@ -4,9 +4,11 @@
 use bytes::{BufMut, BytesMut};
 use kvd_types::Limits;
 use kvd_wire::resp::parse::{Parser, ProtocolError, Requests};
+use kvd_wire::resp::plain_get;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
+use proptest::test_runner::RngSeed;
 
 use crate::support::{bytes, limits, read};
 
@@ -85,6 +87,18 @@ fn a_large_value_counts_with_the_memory_that_it_may_take_so_far() {
         }
         let counted = parser.kept_bytes();
         assert!((expected..expected + 1_000).contains(&counted), "{counted} for {until}");
+    }
+}
+
+#[test]
+fn a_large_value_takes_at_most_16_times_what_has_come_of_it() {
+    for len in [100_000, 1 << 20, (1 << 20) + 1, 2 << 20, 64 << 20] {
+        let mut parser = Parser::new(&Limits::DEFAULT);
+        assert_eq!(parser.parse(format!("*1\r\n${len}\r\n").as_bytes(), 1), Ok(true));
+        for come in (4 << 10..len.min(3 << 20)).step_by(4 << 10) {
+            parser.large().expect("it is not whole").put_bytes(b'x', 4 << 10);
+            assert!(parser.kept_bytes() <= 16 * come, "{} for {come} of {len}", parser.kept_bytes());
+        }
     }
 }
 
@@ -201,6 +215,29 @@ fn every_cut_of_a_short_stream_gives_the_same() {
     for first in 0..=stream.len() {
         for second in first..=stream.len() {
             assert_eq!(read(&[&stream[..first], &stream[first..second], &stream[second..]]), whole);
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 20_000, rng_seed: RngSeed::Fixed(28), ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_plain_get_is_what_the_parser_reads_in_the_same_bytes(
+        name in select(&["GET", "get"][..]),
+        key in prop_oneof![vec(select(&b"a\r\n$*0"[..]), 0..12), vec(any::<u8>(), 98..102), vec(Just(b'k'), 998..1002)],
+        (at, byte, is_cut) in (any::<Index>(), select(&b"\r\n$*-0129gG"[..]), any::<bool>()),
+    ) {
+        let mut input = [format!("*2\r\n$3\r\n{name}\r\n${}\r\n", key.len()).as_bytes(), &key, b"\r\n"].concat();
+        prop_assert_eq!(plain_get::read(&input), (key.len() < 1_000).then_some((&key[..], input.len())));
+        if is_cut {
+            prop_assert_eq!(plain_get::read(&input[..at.index(input.len())]), None);
+        }
+        let at = at.index(input.len().min(24));
+        input[at] = byte;
+        input.extend_from_slice(b"\r\n\r\n");
+        if let Some((key, len)) = plain_get::read(&input) {
+            prop_assert_eq!(read(&[&input[..len]]), (vec![vec![name.as_bytes().to_vec(), key.to_vec()]], None));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Bytes of bodies on their way in and out, in bounded amounts: what comes in is counted against a budget of the whole
 //! server while it is in memory; what goes out is handed to the socket piece by piece, without a copy.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,7 +23,20 @@ pub(super) struct Budget {
     used: AtomicUsize,
     /// Where it is counted once more, with what is on its way out.
     buffers: Buffers,
+    /// The allowances of all workers together, in bytes.
+    allowances: usize,
 }
+
+/// What a worker has in use of its own part of the budget, in bytes. Short bodies are counted here, so that they store to no
+/// cache line that workers share.
+#[derive(Default)]
+pub(super) struct Allowance(Cell<usize>);
+
+/// Of each worker, in bytes.
+const ALLOWANCE_BYTES: usize = 64 << 10;
+
+/// Workers have allowances where the budget is at least so many times all of them.
+const ALLOWANCES_SHARE: usize = 64;
 
 /// What an item of an import has beside its value, in bytes: above all a key, of which JSON may write each byte as six.
 const BESIDE_VALUE_BYTES_MAX: usize = 6 * KEY_BYTES_CEILING + 4096;
@@ -31,11 +45,28 @@ const BESIDE_VALUE_BYTES_MAX: usize = 6 * KEY_BYTES_CEILING + 4096;
 pub(super) struct Reserved<'a> {
     budget: &'a Budget,
     bytes: usize,
+    /// Bytes of a worker's allowance, in the place of the others.
+    allowed: Option<(&'a Allowance, usize)>,
 }
 
 impl Budget {
-    pub(super) fn new(bytes_max: usize, buffers: Buffers) -> Budget {
-        Budget { bytes_max: AtomicUsize::new(bytes_max), used: AtomicUsize::new(0), buffers }
+    pub(super) fn new(bytes_max: usize, workers: usize, buffers: Buffers) -> Budget {
+        let allowances = workers * ALLOWANCE_BYTES;
+        Budget { bytes_max: AtomicUsize::new(bytes_max), used: AtomicUsize::new(0), buffers, allowances }
+    }
+
+    /// What is set aside for workers, in bytes.
+    fn set_aside(&self) -> usize {
+        if self.bytes_max() / ALLOWANCES_SHARE >= self.allowances { self.allowances } else { 0 }
+    }
+
+    /// Room for a whole body in the allowance, if that has so much left.
+    fn allow<'a>(&'a self, allowance: &'a Allowance, bytes: u64) -> Option<Reserved<'a>> {
+        let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= ALLOWANCE_BYTES - allowance.0.get())?;
+        (self.set_aside() > 0).then(|| {
+            allowance.0.set(allowance.0.get() + bytes);
+            Reserved { budget: self, bytes: 0, allowed: Some((allowance, bytes)) }
+        })
     }
 
     /// All of it.
@@ -61,7 +92,7 @@ impl Budget {
 
     /// Nothing yet: it grows.
     pub(super) fn reserve(&self) -> Reserved<'_> {
-        Reserved { budget: self, bytes: 0 }
+        Reserved { budget: self, bytes: 0, allowed: None }
     }
 }
 
@@ -71,7 +102,7 @@ impl Reserved<'_> {
     /// # Errors
     /// 503 when the budget is spent; the client may try again.
     fn grow(&mut self, bytes: usize) -> Result<(), Problem> {
-        if self.hold(self.bytes + bytes) { Ok(()) } else { Err(Problem::busy()) }
+        if self.allowed.is_some() || self.hold(self.bytes + bytes) { Ok(()) } else { Err(Problem::busy()) }
     }
 
     /// Takes as much as makes it `bytes`, or gives back what is more. Returns whether the budget has that much.
@@ -93,7 +124,11 @@ impl Reserved<'_> {
         let used = &self.budget.used;
         if let Some(more) = bytes.checked_sub(self.bytes).filter(|more| *more > 0) {
             let before = used.fetch_add(more, Ordering::Relaxed); // no partner, see `used`
-            let max = if before == self.bytes { alone_max } else { self.budget.bytes_max() };
+            let max = if before == self.bytes {
+                alone_max
+            } else {
+                self.budget.bytes_max().saturating_sub(self.budget.set_aside())
+            };
             if before + more > max {
                 // What one can't have must not be missing to others.
                 used.fetch_sub(more, Ordering::Relaxed); // as above
@@ -111,8 +146,10 @@ impl Reserved<'_> {
 
 impl Drop for Reserved<'_> {
     fn drop(&mut self) {
-        self.budget.used.fetch_sub(self.bytes, Ordering::Relaxed); // no partner, as in `grow`
-        self.budget.buffers.remove(self.bytes as u64);
+        if let Some((allowance, bytes)) = self.allowed {
+            allowance.0.set(allowance.0.get() - bytes);
+        }
+        self.hold(0);
     }
 }
 
@@ -129,6 +166,7 @@ pub(super) async fn read<'a>(
     limit: Limit,
     limits: &Limits,
     budget: &'a Budget,
+    allowance: &'a Allowance,
 ) -> Result<(Bytes, Reserved<'a>), Problem> {
     let bytes_max = if limit == Limit::ValueBytes { limits.value_bytes_max } else { limits.batch_bytes_max };
     let too_large = |actual| Problem::from(LimitExceeded { limit, max: bytes_max as u64, actual, item: None });
@@ -140,7 +178,7 @@ pub(super) async fn read<'a>(
         return Err(Problem::body_without_room(announced, budget.bytes_max()));
     }
 
-    let mut reserved = budget.reserve();
+    let mut reserved = announced.and_then(|length| budget.allow(allowance, length)).unwrap_or_else(|| budget.reserve());
     let mut read = Vec::new();
     while let Some(frame) =
         timeout(limits.body_idle_timeout, body.frame()).await.map_err(|_| Problem::request_timeout())?
@@ -275,5 +313,28 @@ impl Body for Pieces {
 
     fn size_hint(&self) -> SizeHint {
         SizeHint::with_exact(self.rest.len() as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allowances_are_part_of_the_budget() {
+        let (bytes_max, buffers) = (ALLOWANCES_SHARE * 2 * ALLOWANCE_BYTES, Buffers::default());
+        let (budget, allowance) = (Budget::new(bytes_max, 2, buffers.clone()), Allowance::default());
+        let mut short = budget.allow(&allowance, ALLOWANCE_BYTES as u64 - 1).unwrap();
+        short.grow(1_000).unwrap();
+        assert_eq!(buffers.bytes(), 0, "nothing shared is stored to");
+        assert!(budget.allow(&allowance, 2).is_none());
+        drop(short);
+        assert!(budget.allow(&allowance, ALLOWANCE_BYTES as u64).is_some());
+
+        let (mut one, mut other) = (budget.reserve(), budget.reserve());
+        assert!(one.hold(bytes_max - 2 * ALLOWANCE_BYTES) && !other.hold(1));
+        assert!(one.hold(bytes_max), "a body that is alone may be as long as the limit says");
+        budget.set_bytes_max(bytes_max - 1);
+        assert!(budget.allow(&allowance, 1).is_none(), "a small budget sets nothing aside");
     }
 }

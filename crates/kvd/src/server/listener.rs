@@ -24,7 +24,7 @@ use crate::config::{Address, Config};
 use crate::socket_path::SocketPath;
 
 /// Connections the system holds for us while we are busy.
-const BACKLOG: u32 = 1024;
+pub(crate) const BACKLOG: u32 = 1024;
 
 /// What the system holds for a connection beyond what is on its way, in bytes. Without it that is up to 4 MiB for each client
 /// that does not read, which no limit of ours counts. What is on its way it holds as ever, so no transfer is slower.

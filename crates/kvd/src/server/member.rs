@@ -238,7 +238,8 @@ impl Member {
     ) -> Result<(), NoLeader> {
         let confirmed = match reads {
             Reads::Linearizable => own.confirm().await,
-            Reads::Lease => own.has_lease().await,
+            // Boxed: otherwise each connection of any server would keep 2 KB for it.
+            Reads::Lease => Box::pin(own.has_lease()).await,
             Reads::Local(_) => Ok(()),
         };
         // Between two reigns another member may have changed what was read.

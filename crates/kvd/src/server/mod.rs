@@ -31,6 +31,7 @@ mod shared;
 mod shutdown;
 mod snapshots;
 mod status;
+mod stopping;
 mod store;
 mod stream;
 mod threads;
@@ -58,6 +59,7 @@ use kvd_cluster::Tokens as Agreed;
 use tracing::{info, warn};
 
 pub(crate) use self::door::AUDIT;
+pub(crate) use self::listener::BACKLOG;
 pub(crate) use self::member::SECRET_FILE;
 pub(crate) use self::member_store::{found, recover};
 pub(crate) use self::partitions::{PARTITIONS_DIR, found as found_partitions};
@@ -73,6 +75,9 @@ use crate::config::{Address, Config};
 use crate::daemon::Home;
 use crate::notify;
 use crate::reload::Reload;
+
+/// Open files for everything that is not a connection: listeners, log, runtimes.
+pub(crate) const OTHER_FILES: u64 = 64;
 
 /// On the private socket.
 const PRIVATE_CONNECTIONS_MAX: usize = 16;
@@ -314,8 +319,6 @@ fn detached<T: Send + 'static>(
 
 /// As many connections as configured, if the system gives us as many file descriptors.
 fn connections_max(config: &Config) -> usize {
-    /// For everything that is not a connection: listeners, log, runtimes.
-    const OTHER_FILES: u64 = 64;
     let configured = config.limits.connections_max;
     let allowed = match shutdown::raise_open_files_limit() {
         Ok(limit) => usize::try_from(limit.saturating_sub(OTHER_FILES)).unwrap_or(usize::MAX).max(1),

@@ -138,7 +138,7 @@ impl Shared {
             tls: Current::new(tls),
             failures: Failures::default(),
             own_hosts,
-            inbound: Arc::new(Budget::new(config.limits.inbound_bytes_max, buffers.clone())),
+            inbound: Arc::new(Budget::new(config.limits.inbound_bytes_max, config.workers, buffers.clone())),
             comparisons: Arc::new(Semaphore::new(TABLE_BYTES_MAX)),
             buffers,
             default_ttl_ms: config.default_ttl_ms,

@@ -21,10 +21,13 @@ pub(super) fn is_left(stream: &Stream, output: &Output) -> bool {
 /// # Errors
 /// The system's.
 pub(super) fn write(stream: &mut Stream, output: &mut Output) -> io::Result<Option<usize>> {
-    let mut slices = [IoSlice::new(&[]); SLICES];
-    let written = match output.chunks_vectored(&mut slices) {
-        1 => stream.try_write(output.chunk()),
-        filled => stream.try_write_vectored(&slices[..filled]),
+    let written = match output.as_one() {
+        Some(bytes) => stream.try_write(bytes),
+        None => {
+            let mut slices = [IoSlice::new(&[]); SLICES];
+            let filled = output.chunks_vectored(&mut slices);
+            stream.try_write_vectored(&slices[..filled])
+        }
     };
     match written {
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),

@@ -51,6 +51,37 @@ fn requests_in_single_bytes_are_the_same_requests() {
 }
 
 #[test]
+fn a_get_means_the_same_wherever_a_read_begins() {
+    let server = Server::start();
+    let mut connection = RespConnection::open(server.resp_address());
+    // This value is a GET itself, which a read that begins amid the SET must not answer.
+    let value = String::from_utf8(resp_request(&["GET", "a"])).unwrap();
+    let requests: [&[&str]; 10] = [
+        &["SET", "a", &value],
+        &["GET", "a"],
+        &["SELECT", "1"],
+        &["GET", "a"],
+        &["SELECT", "0"],
+        &["MULTI"],
+        &["GET", "b"],
+        &["DISCARD"],
+        &["get", "b"],
+        &["GET", "a"],
+    ];
+    let (ok, found) = (|| Answer::Simple("OK".to_owned()), || Answer::Bulk(value.clone().into_bytes()));
+    let queued = Answer::Simple("QUEUED".to_owned());
+    let expected = [ok(), found(), ok(), Answer::Null, ok(), ok(), queued, ok(), Answer::Null, found()];
+    let bytes = requests.map(resp_request).concat();
+    for cut in 0..bytes.len() {
+        // The PONG tells that the server has read the first part.
+        connection.send(&[&resp_request(&["PING"]), &bytes[..cut]].concat());
+        assert_eq!(connection.read().to_string(), "PONG");
+        connection.send(&bytes[cut..]);
+        expected.iter().for_each(|answer| assert_eq!(connection.read(), *answer, "cut at {cut}"));
+    }
+}
+
+#[test]
 fn a_client_that_goes_in_the_middle_is_counted_up_to_its_last_whole_request() {
     let server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());

@@ -235,11 +235,14 @@ impl Record {
 pub fn find(request: &Request<'_>) -> Result<&'static Record, Refusal> {
     // Most requests are these, and are spared the index.
     match (request.get(0), request.len()) {
-        (b"GET" | b"get", 2) => Ok(const { named(b"get") }),
+        (b"GET" | b"get", 2) => Ok(GET),
         (b"SET" | b"set", 3..) => Ok(const { named(b"set") }),
         _ => find_other(request),
     }
 }
+
+/// The record of GET.
+pub const GET: &Record = named(b"get");
 
 /// The record with this name of three letters, for the compiler.
 const fn named(name: &[u8; 3]) -> &'static Record {

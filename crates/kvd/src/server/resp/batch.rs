@@ -7,7 +7,7 @@ use kvd_engine::Position;
 use kvd_types::{Command, Error, Key, Modify, Now, OnFailure, Reply, Rule, Transaction};
 use kvd_wire::resp::commands::{self, Action, Commands, Flags, Plan};
 use kvd_wire::resp::error::{LOADING, NO_AUTH, Refusal, refusal};
-use kvd_wire::resp::parse::{LARGE_BYTES, Request, Requests};
+use kvd_wire::resp::parse::{Request, Requests};
 use kvd_wire::resp::reply::{self, Shape};
 
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
@@ -16,13 +16,15 @@ use crate::server::door;
 use crate::server::execute::{LONG_WORK_BYTES, goes_by_time};
 
 /// Commands of a chunk.
-const CHUNK: usize = 16;
+pub(super) const CHUNK: usize = 16;
 
 /// Commands for the store that were not run yet: gets, or others.
 struct Chunk<'r> {
     gets: Vec<Key<'r>>,
     commands: Vec<Command<'r>>,
     told: Vec<Told>,
+    /// The most that it will have.
+    room: usize,
 }
 
 /// What is left to do for a request.
@@ -43,8 +45,8 @@ enum Told {
 }
 
 impl<'r> Chunk<'r> {
-    fn new() -> Chunk<'r> {
-        Chunk { gets: Vec::with_capacity(CHUNK), commands: Vec::new(), told: Vec::new() }
+    fn new(requests: usize) -> Chunk<'r> {
+        Chunk { gets: Vec::new(), commands: Vec::new(), told: Vec::new(), room: requests.min(CHUNK) }
     }
 
     fn len(&self) -> usize {
@@ -53,8 +55,8 @@ impl<'r> Chunk<'r> {
 
     fn push(&mut self, commands: Commands<'r>, shape: Shape) {
         // Once, not by and by.
-        self.commands.reserve(CHUNK - self.commands.len());
-        self.told.reserve(CHUNK - self.told.len());
+        self.commands.reserve_exact(self.room - self.commands.len());
+        self.told.reserve_exact(self.room - self.told.len());
         let (command, told) = match commands {
             Commands::One(command) => (command, Told::One(shape)),
             Commands::Several(commands) => (together(commands), Told::Several(shape)),
@@ -88,7 +90,7 @@ impl Connection<'_> {
     /// Runs requests in order. Their answers are in the output then, or sent.
     pub(super) async fn run(&mut self, requests: &Requests) -> io::Result<()> {
         self.session.traffic.requests.add(requests.len());
-        let mut chunk = Chunk::new();
+        let mut chunk = Chunk::new(requests.len());
         for request in requests.iter() {
             if self.is_unusual {
                 if (self.follows || self.is_relaxed) && !self.is_for_here(&request) {
@@ -113,9 +115,10 @@ impl Connection<'_> {
             }
             match self.step(&mut chunk, request) {
                 Rest::Nothing => {}
-                Rest::Long => self.run_long(&mut chunk).await,
+                // Boxed, both: otherwise each connection would keep room for them.
+                Rest::Long => Box::pin(self.run_long(&mut chunk)).await,
                 Rest::Action(action) => {
-                    self.act(action, request).await?;
+                    Box::pin(self.act(action, request)).await?;
                     self.look_again();
                 }
             }
@@ -151,7 +154,7 @@ impl Connection<'_> {
 
     /// As `run`, without a socket: it stops when the output is full, or where `may_run` says so. Returns how many have run.
     pub(super) async fn run_some(&mut self, requests: &Requests, may_run: impl Fn(Request<'_>) -> bool) -> usize {
-        let mut chunk = Chunk::new();
+        let mut chunk = Chunk::new(requests.len());
         for (count, request) in requests.iter().enumerate() {
             if self.output.len() >= OUTPUT_BYTES_MAX || !may_run(request) {
                 return count;
@@ -195,6 +198,7 @@ impl Connection<'_> {
                 if !chunk.commands.is_empty() {
                     self.run_chunk(chunk);
                 }
+                chunk.gets.reserve_exact(chunk.room - chunk.gets.len());
                 chunk.gets.push(key);
             }
             Ok(Plan::Data(commands, shape)) => {
@@ -257,7 +261,9 @@ impl Connection<'_> {
         let session = self.session;
         // What is read as readers see it must not be behind this client's own writes.
         if chunk.commands.is_empty() && session.executor.may_leave(self.unanswered) {
-            self.run_gets(&chunk.gets);
+            let mut keys: [&[u8]; CHUNK] = [&[]; CHUNK];
+            keys.iter_mut().zip(&chunk.gets).for_each(|(place, key)| *place = key.as_bytes());
+            self.run_gets(&keys[..chunk.gets.len()]);
             return chunk.gets.clear();
         }
         chunk.write_out_gets();
@@ -290,33 +296,7 @@ impl Connection<'_> {
         });
     }
 
-    /// Plain gets: small values are copied from the store to the output, and nowhere else.
-    fn run_gets(&mut self, gets: &[Key<'_>]) {
-        let mut keys: [&[u8]; CHUNK] = [&[]; CHUNK];
-        keys.iter_mut().zip(gets).for_each(|(place, key)| *place = key.as_bytes());
-        let keys = &keys[..gets.len()];
-        let session = self.session;
-        let engine = match self.enter(&door::Request::Get(self.database, keys)) {
-            Ok(inside) => &inside.opened().engine,
-            Err(_) if gets.len() > 1 => return gets.chunks(1).for_each(|get| self.run_gets(get)),
-            Err(refusal) => return self.refuse(&refusal),
-        };
-        session.executor.get_many(engine, self.database, keys, |found| {
-            self.begin_answer(Position::NONE);
-            match found {
-                Some(found) => match found.value() {
-                    short if short.len() < LARGE_BYTES => self.output.bulk(short),
-                    long => match found.shared_value() {
-                        Some(shared) => self.output.value(shared),
-                        None => self.output.bulk(long),
-                    },
-                },
-                None => self.output.null(),
-            }
-        });
-    }
-
-    /// The same for one that takes long.
+    /// Runs the one command in the chunk, which takes long.
     async fn run_long(&mut self, chunk: &mut Chunk<'_>) {
         let (Some(command), Some(told)) = (chunk.commands.pop(), chunk.told.pop()) else { return };
         let executor = &self.session.executor;

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
+use bytes::Buf as _;
 use kvd_engine::{Awaited, Position};
 use kvd_types::{Database, RECORD_OVERHEAD_BYTES};
 use kvd_wire::resp::commands::Record;
@@ -32,6 +33,7 @@ use crate::server::caller::Caller;
 use crate::server::door;
 use crate::server::inside::Inside;
 use crate::server::shared::State;
+use crate::server::stopping::told_to_stop;
 use crate::server::stream::Stream;
 use crate::server::timeouts::ConnectionTimer;
 
@@ -118,7 +120,7 @@ pub(super) async fn serve(
     socket: Stream,
     caller: Caller,
     timer: &Rc<ConnectionTimer>,
-    mut stopping: watch::Receiver<bool>,
+    stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let Caller { address, local, ref names, is_forwarded } = caller;
     let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
@@ -134,7 +136,7 @@ pub(super) async fn serve(
     (connection.socket, connection.names, connection.is_forwarded) = (Some(socket), names.clone(), is_forwarded);
     timer.request_begins();
     let mut parser = Parser::new(&session.shared.limits);
-    let mut told_to_stop = pin!(stopping.wait_for(|is_stopping| *is_stopping));
+    let mut told_to_stop = pin!(told_to_stop(&stopping));
     loop {
         // Who has sent something is served without a look at the other: that takes as long as a get.
         tokio::select! {
@@ -175,10 +177,22 @@ pub(super) async fn serve(
             }
             session.traffic.received_bytes.add(bytes);
             timer.request_begins();
-            connection.serve_input(&mut parser, &mut buffers).await?;
+            let answered = if is_amid_request { 0 } else { connection.answer_plain_gets(&buffers.input) };
+            if answered > 0 && answered == buffers.input.len() {
+                buffers.input.clear();
+                connection.send().await?;
+            } else {
+                buffers.input.advance(answered);
+                connection.serve_input(&mut parser, &mut buffers).await?;
+            }
             while !connection.left.is_empty() {
-                if let Some(leading) = connection.connect(&caller).await? {
-                    return connection.hand_on(leading, &buffers.input, told_to_stop).await;
+                // Boxed: otherwise each connection would keep room for it.
+                let is_handed_on = Box::pin(async {
+                    let Some(leading) = connection.connect(&caller).await? else { return Ok(false) };
+                    connection.hand_on(leading, &buffers.input, told_to_stop.as_mut()).await.map(|()| true)
+                });
+                if is_handed_on.await? {
+                    return Ok(());
                 }
                 // It is for this member by now.
                 let rest = std::mem::take(&mut buffers.input);

@@ -4,7 +4,7 @@
 //! | file | what it owns |
 //! |---|---|
 //! | `connection`, `sending` | one connection: its bytes in, and how long it waits for whom; when its answers leave |
-//! | `batch` | what has arrived together, run together |
+//! | `batch`, `gets` | what has arrived together, run together; GETs among it |
 //! | `transaction` | MULTI, EXEC, WATCH |
 //! | `attempt`, `scripts` | scripts, and other requests that may have to run again; the known scripts |
 //! | `walk`, `pages` | KEYS, SCAN, RANDOMKEY: where they run, and what they find |
@@ -29,6 +29,7 @@ mod channels;
 mod clients;
 mod connection;
 mod feed;
+mod gets;
 mod hand_on;
 mod info;
 mod login;

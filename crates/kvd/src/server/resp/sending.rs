@@ -39,7 +39,9 @@ impl Connection<'_> {
 
     /// Sends all answers, when they may leave.
     pub(super) async fn send(&mut self) -> io::Result<()> {
-        self.reach().await;
+        if self.waiting.is_some() || !self.outbox.is_empty() {
+            self.reach().await;
+        }
         // What a slow reader leaves with us is counted; what leaves at once is not worth a store that all workers share.
         let mut _counted = None;
         let socket = socket_of(&mut self.socket);

@@ -12,6 +12,7 @@ use super::gets::Left;
 use super::session::Session;
 use super::socket::Socket;
 use crate::server::caller::Caller;
+use crate::server::stopping::told_to_stop;
 use crate::server::stream::Stream;
 use crate::server::timeouts::ConnectionTimer;
 
@@ -26,11 +27,11 @@ pub(in crate::server) async fn serve(
     caller: Caller,
     is_private: bool,
     timer: Rc<ConnectionTimer>,
-    mut stopping: watch::Receiver<bool>,
+    stopping: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     let visitor = session.visitor(caller, is_private);
     let socket = Socket::new(stream, &timer, &session.spare, &session.shared.buffers);
-    let mut told_to_stop = pin!(stopping.wait_for(|is_stopping| *is_stopping).fuse());
+    let mut told_to_stop = pin!(told_to_stop(&stopping).fuse());
     // What was read of requests that are still to be answered.
     let mut read = Bytes::new();
     loop {

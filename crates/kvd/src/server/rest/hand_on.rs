@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::session::Session;
-use crate::server::member::{LEADER_TIMEOUT, NoLeader};
+use crate::server::member::{LEADER_TIMEOUT, Member, NoLeader};
 use crate::server::shared::Shared;
 use crate::server::timeouts::{ConnectionTimer, Streaming};
 use crate::server::visitor::Visitor;
@@ -88,6 +88,19 @@ impl Session {
         if self.is_routed(head) {
             return Ok(HERE);
         }
+        // Boxed: otherwise each request would make room for it.
+        Box::pin(self.way_of_follower(member, head, is_late, visitor, timer)).await
+    }
+
+    /// The same at a member that does not lead.
+    async fn way_of_follower(
+        &self,
+        member: &Member,
+        head: &Parts,
+        is_late: bool,
+        visitor: &Visitor,
+        timer: &ConnectionTimer,
+    ) -> Result<Way, Problem> {
         // A stranger costs no other member anything. But a token may be newer than what this one has heard of.
         let reads = reads::wanted(&head.method, &head.uri, &head.headers, self.shared.reads);
         match self.identify(head, visitor, timer) {

@@ -34,7 +34,7 @@ use super::gets::{Buffers, CurrentHeads};
 use super::hand_on::{NOBODY_LEADS, Relayed, Way};
 use super::routed::{Asker, Merged};
 use super::socket::{Socket, Spare, Turn};
-use crate::server::body::{self, Pieces, Reserved};
+use crate::server::body::{self, Allowance, Pieces, Reserved};
 use crate::server::caller::Caller;
 use crate::server::current::Held;
 use crate::server::door::{self, Principal};
@@ -79,6 +79,7 @@ pub(in crate::server) struct Session {
     pub(super) buffers: Cell<Buffers>,
     pub(super) heads: CurrentHeads,
     pub(super) spare: Spare,
+    allowance: Allowance,
 }
 
 impl Session {
@@ -97,6 +98,7 @@ impl Session {
             buffers: Cell::default(),
             heads: CurrentHeads::default(),
             spare: Spare::default(),
+            allowance: Allowance::default(),
         }
     }
 
@@ -217,7 +219,7 @@ impl Session {
                             && !self.is_routed(&head) =>
                     {
                         return (
-                            handed_on(self.hand_on(head, None, None, visitor, connection).await),
+                            handed_on(Box::pin(self.hand_on(head, None, None, visitor, connection)).await),
                             body.is_end_stream(),
                         );
                     }
@@ -226,7 +228,8 @@ impl Session {
             }
             Ok(Way::There(leading)) => {
                 let is_read = body.is_end_stream();
-                return (handed_on(self.hand_on(head, Some(body), Some(leading), visitor, connection).await), is_read);
+                let answer = Box::pin(self.hand_on(head, Some(body), Some(leading), visitor, connection)).await;
+                return (handed_on(answer), is_read);
             }
             Err(problem) => Err(problem),
         };
@@ -311,15 +314,16 @@ impl Session {
             answer.read_as_it_is();
         }
 
-        // What is reserved for a body is held until its command is carried out.
+        // What is reserved for a body is held until its command is carried out. Rare work is boxed: this future is copied for
+        // each request.
         let response: Result<Response<Bytes>, Problem> = match operation {
             Operation::Watch(watch) => return self.watch(&principal, watch, &answer, connection),
             Operation::Export(export) => {
-                let export = self.export(&principal, export, answer, connection);
+                let export = Box::pin(self.export(&principal, export, answer, connection));
                 return socket.while_there(head.version == Version::HTTP_11, export).await;
             }
             Operation::Import(file, db) => {
-                import(&self.shared, &self.executor, &principal, file, db, &answer, body).await
+                Box::pin(import(&self.shared, &self.executor, &principal, file, db, &answer, body)).await
             }
             Operation::Put(put) => {
                 let (value, reserved) = self.read_body(body, Limit::ValueBytes, &mut principal, changes).await?;
@@ -347,7 +351,7 @@ impl Session {
             Operation::DeletePrefix(prefix) => self.executor.delete_prefix(&principal, prefix, answer).await,
             Operation::Commit(id) => self.executor.commit(&principal, id, answer).await,
             Operation::RollBack(id) => self.executor.roll_back(&principal, id, &answer),
-            other => self.about(other, &answer, body, principal, changes).await,
+            other => Box::pin(self.about(other, &answer, body, principal, changes)).await,
         };
         response.map(|response| self.whole(response))
     }
@@ -361,7 +365,7 @@ impl Session {
         principal: &mut Rc<Principal>,
         changes: u64,
     ) -> Result<(Bytes, Reserved<'_>), Problem> {
-        let read = body::read(body, limit, &self.shared.limits, &self.shared.inbound).await?;
+        let read = body::read(body, limit, &self.shared.limits, &self.shared.inbound, &self.allowance).await?;
         if self.shared.gate.changes() != changes {
             *principal = Rc::new(self.shared.renewed(principal)?);
         }
