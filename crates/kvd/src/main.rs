@@ -21,6 +21,7 @@ mod server;
 mod service_group;
 mod socket_path;
 mod tokens;
+mod tuning;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -14,7 +14,7 @@ use crate::daemon::{ANOTHER_DIR, Home, Launch, PidFile, Ready, in_the_way};
 use crate::flags::ServeArgs;
 use crate::reload::Reload;
 use crate::server::End;
-use crate::{logging, notify, progress, say, server};
+use crate::{logging, notify, progress, say, server, tuning};
 
 /// How often a file is tried again that a full disk did not take.
 const WRITE_PERIOD: Duration = Duration::from_secs(1);
@@ -74,6 +74,9 @@ fn run(
     let pid_file = Arc::new(pid_file);
     for warning in config.data_dir_warning.iter().chain(&config.warnings) {
         warn!("{warning}");
+    }
+    for hint in tuning::hints(config) {
+        info!("{hint}");
     }
     let format = config.log.format;
     let mut is_first = true;

@@ -13,7 +13,7 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use super::stop::has_ended;
 use super::{ANOTHER_DIR, Home, Launch, open_log, pidfile, quoted};
 use crate::config::Loaded;
-use crate::{progress, say};
+use crate::{note, progress, say, tuning};
 
 /// Of a failed start, so much of the log is shown, in bytes.
 const TAIL_BYTES_MAX: u64 = 8 << 10;
@@ -42,7 +42,11 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     }
     let home = if loaded.config.durability.is_some() { home } else { home.beside_store() };
     // `start` is the first argument and has the flags of `serve`.
-    launch(home, &Launch::of_this_process(2)?)
+    let status = launch(home, &Launch::of_this_process(2)?)?;
+    for hint in tuning::hints(&loaded.config) {
+        note(&format!("hint: {hint}"));
+    }
+    Ok(status)
 }
 
 /// The server of this directory, if one runs. One that was killed is waited for: it may take a while to go.

@@ -2,11 +2,12 @@
 //! and starts again as it was.
 
 use std::fs;
-use std::net::TcpListener;
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use kvd_testkit::{RawConnection, Server, on_terminal};
+use kvd_testkit::{Launch, RawConnection, Server, on_terminal};
 use rustix::process::{Signal, getsid, kill_process};
 use serde_json::Value;
 
@@ -31,6 +32,52 @@ fn a_mistake_in_the_file_keeps_nobody_from_stopping_the_server() {
     for command in ["status", "stop"] {
         let found = Outcome::of(place.command(&[command]).env("KVD_CONFIG", &file).output().unwrap()).ends_with(0);
         assert!(found.stderr.contains("foo"), "{}", found.stderr);
+    }
+}
+
+#[test]
+fn start_says_how_many_workers_would_be_faster_and_the_advice_ends_the_hint() {
+    let place = Place::new();
+    let start = |workers: &str| {
+        let started = place.kvd(&["start", "--listen", "127.0.0.1:0", "--workers", workers]).ends_with(0);
+        assert_eq!(started.stdout.lines().count(), 1, "programs read one line");
+        place.kvd(&["stop"]).ends_with(0);
+        started.stderr
+    };
+    let cores = std::thread::available_parallelism().unwrap().get();
+    let told = start(&(cores + 1).to_string());
+    assert!(told.contains(&format!("start with `--workers {cores}`")), "{told}");
+    assert!(!start(&cores.to_string()).contains("workers"));
+}
+
+#[test]
+fn an_idle_connection_takes_few_kilobytes() {
+    const COUNT: usize = 400;
+    // With huge pages memory would come in steps of 2 MiB.
+    let mut launch = Launch::with(&["--workers", "1"]);
+    launch.env.push(("MIMALLOC_ALLOW_THP".into(), "0".into()));
+    let server = Server::launched(launch);
+    let resident_bytes = || {
+        let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+        let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next());
+        kib.unwrap().parse::<usize>().unwrap() << 10
+    };
+    let mut open = Vec::new();
+    let resp = (server.resp_address(), &b"PING\r\n"[..], 7_500);
+    for (address, request, most) in
+        [resp, (server.address(), b"GET /v1/keys/a HTTP/1.1\r\nHost: localhost\r\n\r\n", 4_500)]
+    {
+        let mut ask = || {
+            let mut connection = TcpStream::connect(address).unwrap();
+            connection.write_all(request).unwrap();
+            connection.read_exact(&mut [0]).unwrap();
+            open.push(connection);
+        };
+        ask();
+        let before = resident_bytes();
+        (0..COUNT).for_each(|_| ask());
+        let each = resident_bytes().saturating_sub(before) / COUNT;
+        assert!(each <= most, "{each} bytes for each that has asked {}", request.escape_ascii());
     }
 }
 

@@ -1,0 +1,86 @@
+//! What would make a server faster on this machine, for the person who starts it. The defaults need no flag, so each hint is about
+//! the system or about a setting that was changed.
+
+use std::fs;
+
+use rustix::process::{Resource, getrlimit};
+
+use crate::config::Config;
+use crate::server::{BACKLOG, OTHER_FILES};
+
+const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
+
+/// What the system gives this process. What it does not tell is none, and gets no hint.
+struct System {
+    cores: Option<usize>,
+    /// The kernel's choices, with the chosen one in brackets.
+    huge_pages: Option<String>,
+    /// The hard limit: the server raises the soft one itself.
+    open_files_max: Option<u64>,
+    /// Connections that may wait to be accepted.
+    backlog_max: Option<u32>,
+}
+
+/// One sentence for each thing to change; none on a machine that is set up well.
+pub(crate) fn hints(config: &Config) -> Vec<String> {
+    let system = System {
+        cores: std::thread::available_parallelism().ok().map(usize::from),
+        huge_pages: fs::read_to_string(HUGE_PAGES).ok(),
+        open_files_max: getrlimit(Resource::Nofile).maximum,
+        backlog_max: fs::read_to_string("/proc/sys/net/core/somaxconn").ok().and_then(|text| text.trim().parse().ok()),
+    };
+    hints_for(&system, config.workers, config.limits.connections_max)
+}
+
+fn hints_for(system: &System, workers: usize, connections_max: usize) -> Vec<String> {
+    let mut hints = Vec::new();
+    if system.huge_pages.as_ref().is_some_and(|choices| choices.contains("[never]")) {
+        hints.push(format!(
+            "huge pages are off, which slows a store with many keys: as root, `echo madvise > {HUGE_PAGES}`, and restart"
+        ));
+    }
+    if let Some(cores) = system.cores.filter(|cores| *cores != workers) {
+        let effect = if workers < cores { "leaves cores unused" } else { "makes workers take turns" };
+        hints.push(format!("server.workers = {workers} {effect}: start with `--workers {cores}`, one for each core"));
+    }
+    let wanted = (connections_max as u64).saturating_add(OTHER_FILES);
+    if let Some(files) = system.open_files_max.filter(|files| *files < wanted) {
+        hints.push(format!(
+            "{files} open files are too few for {connections_max} connections, so clients may wait: as root, \
+             `ulimit -n {wanted}` before the start, or LimitNOFILE={wanted} for a service"
+        ));
+    }
+    if let Some(backlog) = system.backlog_max.filter(|backlog| *backlog < BACKLOG) {
+        hints.push(format!(
+            "only {backlog} new connections can wait, so a burst of them stalls: as root, \
+             `sysctl net.core.somaxconn={BACKLOG}`, and restart"
+        ));
+    }
+    hints
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn good() -> System {
+        let huge_pages = Some("always [madvise] never\n".to_owned());
+        System { cores: Some(4), huge_pages, open_files_max: Some(1_064), backlog_max: Some(BACKLOG) }
+    }
+
+    #[test]
+    fn each_shortcoming_gets_one_hint_and_a_good_machine_none() {
+        let unknown = System { cores: None, huge_pages: None, open_files_max: None, backlog_max: None };
+        assert!(hints_for(&good(), 4, 1_000).is_empty() && hints_for(&unknown, 4, 1_000).is_empty());
+        for (system, advice) in [
+            (System { huge_pages: Some("always madvise [never]\n".to_owned()), ..good() }, "`echo madvise > /sys/"),
+            (System { cores: Some(8), ..good() }, "unused: start with `--workers 8`"),
+            (System { cores: Some(2), ..good() }, "turns: start with `--workers 2`"),
+            (System { open_files_max: Some(1_063), ..good() }, "`ulimit -n 1064`"),
+            (System { backlog_max: Some(128), ..good() }, "`sysctl net.core.somaxconn=1024`"),
+        ] {
+            let hints = hints_for(&system, 4, 1_000);
+            assert!(matches!(&hints[..], [hint] if hint.contains(advice)), "{advice}: {hints:?}");
+        }
+    }
+}
