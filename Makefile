@@ -18,7 +18,7 @@ FISH := share/fish/vendor_completions.d
 SHARED := bin lib/systemd/system lib/sysusers.d share/man/man1 $(BASH) $(ZSH) $(FISH)
 
 .DEFAULT_GOAL := build
-.PHONY: build run stop test test-clients test-libraries test-cluster-clients test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-compare bench-redis bench-cluster bench-partitions cluster-faults cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
+.PHONY: build run stop test test-clients test-libraries test-cluster-clients test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-quick bench-aims bench-compare bench-redis bench-cluster bench-partitions cluster-faults cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
 
 build: ## Build kvd and kvcli for use
 	$(CARGO) build --release --locked -p kvd -p kvcli
@@ -40,6 +40,7 @@ run: ## Build quickly, and start the server in the background, its data under ./
 	@echo '  ./kvcli get key1,key2,key3'
 	@echo '  ./kvcli stats'
 	@echo '  make stop'
+	@[ $(PROFILE) != quick ] || printf '\n%s\n' 'This build is for a first try. For full speed: make stop run PROFILE=release'
 
 stop: ## Stop the server that `make run` started
 	@for kvd in ./kvd $(TRIED)/kvd $(BIN)/kvd; do \
@@ -179,6 +180,12 @@ bench-alloc: ## Compare allocators, in memory and speed; takes 15 minutes and a 
 
 bench-compare: build ## Compare the server with redis-server, memcached and fasthttp; installs them and wrk from Debian's packages; takes some 20 minutes, 4 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- compare --bin-dir $(BIN)
+
+bench-quick: has-python3 has-redis-server $(if $(BIN_DIR),,build) ## The three figures of the README, beside redis-server; takes a minute and a quiet machine
+	python3 -B bench/quick.py --bin-dir $(or $(BIN_DIR),$(BIN))
+
+bench-aims: build ## Measure single requests, writes and batches against their aims, as this processor's column; installs the peers; takes 15 minutes and a quiet machine
+	$(CARGO) run --release --locked -p kvd-bench -- aims --bin-dir $(BIN)
 
 # BIN_DIR names binaries that are built already. OLDER names an older kvd, which takes part in GET.
 bench-redis: has-python3 has-redis-server $(if $(BIN_DIR),,build) ## Compare scripts, bits, messages and GET with redis-server; takes 3 minutes and a quiet machine

@@ -42,18 +42,19 @@ def output(*command):
 class Server:
     """A server with a new data directory. Both are gone when `stack` ends."""
 
-    def __init__(self, stack, program):
+    def __init__(self, stack, program, has_journal=True):
         directory = stack.enter_context(tempfile.TemporaryDirectory())
         with socket.create_server(("127.0.0.1", 0)) as free:
             self.port = free.getsockname()[1]
         if program == "redis-server":
             # A rewrite would run in another process, whose CPU time is not counted. kvd makes no snapshot either.
             arguments = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", directory, "--save", ""]
-            arguments += ["--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"]
+            arguments += ["--appendonly", "yes" if has_journal else "no", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"]
             ready = "Ready to accept"
         else:
             arguments = ["serve", "--listen", "127.0.0.1:0", "--resp", f"127.0.0.1:{self.port}", "--data-dir", directory]
-            arguments += ["--workers", "1", "--fsync", "interval", "--set", "storage.snapshot_journal_bytes=64GiB"]
+            arguments += ["--workers", "1", "--set", "storage.snapshot_journal_bytes=64GiB"]
+            arguments += ["--fsync", "interval"] if has_journal else ["--in-memory"]
             arguments += ["--log-level", "warn", "--log-format", "json"]
             ready = '"resp"'
         command = ["taskset", "--cpu-list", str(CORES[0]), program, *arguments]

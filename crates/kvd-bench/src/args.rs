@@ -34,6 +34,8 @@ pub(crate) enum Command {
     Eviction(EvictionOptions),
     /// Measure the server beside redis-server, memcached and fasthttp, in turns; writes raw data and the report
     Compare(CompareOptions),
+    /// Measure single requests, writes and batches against their aims; writes this processor's column of the report
+    Aims(CompareOptions),
     /// Put a load on a server that runs, and print what came of it as JSON
     Load(LoadOptions),
     /// Serve GETs over HTTP and RESP by a bare epoll loop, for comparison; keeps the keys that `load` asks for

@@ -28,6 +28,7 @@ fn main() -> ExitCode {
         Command::Durable(options) => scenarios::durable(&options),
         Command::Eviction(options) => scenarios::eviction(&options),
         Command::Compare(options) => scenarios::compare(&options.settled()),
+        Command::Aims(options) => scenarios::aims(&options.settled()),
         Command::Load(options) => scenarios::load(&options),
         Command::Floor(options) => scenarios::floor(&options),
         Command::Report(paths) => report::write(&paths),

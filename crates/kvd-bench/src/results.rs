@@ -251,6 +251,9 @@ pub(crate) const KEYS: [u32; 4] = [1_000, 100_000, 1_000_000, 10_000_000];
 /// Numbers of keys between which a store grows.
 pub(crate) const GROWTH: [u32; 7] = [1_000, 4_000, 16_000, 64_000, 250_000, 1_000_000, 4_000_000];
 
+/// How the memory of keys that were set in batches is called.
+pub(crate) const BATCHED_KEYS: &str = "above key and value, set in batches";
+
 /// How a load is called in [`Figure::what`].
 pub(crate) fn load_name(request: &str, value_bytes: usize, connections: usize, depth: usize) -> String {
     let value = match value_bytes {
@@ -308,7 +311,32 @@ pub(crate) struct HitRatio {
     pub(crate) hit_ratio: f64,
 }
 
+/// What `kvd-bench aims` writes: by the name of the processor.
+pub(crate) type AimResults = BTreeMap<String, Column>;
+
+/// What one processor has measured last.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Column {
+    pub(crate) commit: String,
+    pub(crate) ratios: Vec<Ratio>,
+}
+
+/// One row of it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Ratio {
+    pub(crate) row: String,
+    /// The median of the rounds' own ratios; of `ours` alone where there is no other side.
+    pub(crate) ratio: f64,
+    /// In the order of the rounds.
+    pub(crate) ours: Vec<f64>,
+    pub(crate) theirs: Vec<f64>,
+}
+
 impl Paths {
+    pub(crate) fn aims(&self) -> PathBuf {
+        self.raw("aims.json")
+    }
+
     pub(crate) fn eviction(&self) -> PathBuf {
         self.raw("eviction.json")
     }

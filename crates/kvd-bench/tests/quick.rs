@@ -176,6 +176,23 @@ fn the_server_is_compared_in_every_part() {
 }
 
 #[test]
+fn the_aims_add_a_column_and_keep_those_of_other_processors() {
+    let directory = tempfile::tempdir().unwrap();
+    let (raw, report) = (directory.path().join("aims.json"), directory.path().join("tables.md"));
+    fs::write(&raw, r#"{"Other": {"commit": "abc", "ratios": []}}"#).unwrap();
+    let mut command = bench();
+    command.args(["aims", "--quick", "--without-peers", "--only", "rest,memory", "--bin-dir"]);
+    command.arg(Path::new(env!("CARGO_BIN_EXE_kvd-bench")).parent().unwrap()).arg("--dir").arg(directory.path());
+    command.arg("--raw-dir").arg(directory.path()).arg("--report").arg(&report).assert().success();
+    let mut columns: serde_json::Map<String, Value> = serde_json::from_slice(&fs::read(raw).unwrap()).unwrap();
+    assert!(columns.remove("Other").is_some() && columns.len() == 1, "{columns:?}");
+    let ratios = columns.values().flat_map(|column| column["ratios"].as_array().unwrap());
+    let rows: Vec<&str> = ratios.filter_map(|ratio| ratio["row"].as_str()?.split([',', ':']).next()).collect();
+    assert_eq!(rows, ["GET", "engine", "memory above key and value"], "the others need a peer");
+    assert!(fs::read_to_string(report).unwrap().contains("| Other, at abc |"));
+}
+
+#[test]
 fn a_load_is_told_in_json_and_a_missing_key_is_an_error() {
     let mut floor = std::process::Command::new(env!("CARGO_BIN_EXE_kvd-bench"))
         .args(["floor", "--keys", "100", "--value-bytes", "100000"])

@@ -1,6 +1,7 @@
 //! docs/bench/tables.md: each section between markers is written from the raw data, and what people wrote around it stays.
 //! Knows nothing of how figures were taken.
 
+pub(crate) mod aims;
 mod compare;
 mod durable;
 mod eviction;
@@ -15,7 +16,9 @@ use std::io::ErrorKind;
 use anyhow::{Context, ensure};
 
 use crate::args::Paths;
-use crate::results::{self, AllocatorResults, Cell, CompareResults, DurableResults, EngineResults, EvictionResults};
+use crate::results::{
+    self, AimResults, AllocatorResults, Cell, CompareResults, DurableResults, EngineResults, EvictionResults,
+};
 
 const HEAD: &str = "\
 # Tables of all benchmarks
@@ -33,7 +36,11 @@ pub(crate) fn write(paths: &Paths) -> anyhow::Result<()> {
     let durable: Option<DurableResults> = results::read(&paths.durable())?;
     let eviction: Option<EvictionResults> = results::read(&paths.eviction())?;
     let compared: Option<CompareResults> = results::read(&paths.compare())?;
+    let aims: Option<AimResults> = results::read(&paths.aims())?;
     let mut sections = Vec::new();
+    if let Some(results) = &aims {
+        sections.push(("aims", format!("\n## Aims, by processor\n\n{}", aims::section(results))));
+    }
     if engine.is_some() || allocators.is_some() {
         let mut section = String::from("\n## Engine\n\n");
         if let Some(results) = &engine {

@@ -1,6 +1,7 @@
 //! What is measured, and in which order, so that a comparison is fair: all sides in one process, in turns, in every round.
 //! Knows nothing of how a side works, nor what is expected of the figures.
 
+mod aims;
 mod compare;
 mod durable;
 mod during;
@@ -11,6 +12,7 @@ mod growth;
 mod load;
 mod memory;
 
+pub(crate) use aims::aims;
 pub(crate) use compare::compare;
 pub(crate) use durable::durable;
 pub(crate) use engine::engine;

@@ -10,7 +10,7 @@ use super::tables::{self, table};
 use crate::results::{CompareResults, Compared, Figure};
 pub(super) use plots::plots;
 
-const CPU: &str = "server CPU per key, us";
+pub(super) const CPU: &str = "server CPU per key, us";
 const CLIENT_CPU: &str = "client CPU per key, us";
 
 /// `link` gives a file of [`plots()`] its place beside the report.
@@ -68,7 +68,7 @@ fn figure_table(compared: &Compared, figure: &str) -> String {
 }
 
 /// In the order of the rounds; nothing for a side that took no part.
-fn values<'r>(compared: &'r Compared, what: &str, figure: &str, side: &str) -> &'r [f64] {
+pub(super) fn values<'r>(compared: &'r Compared, what: &str, figure: &str, side: &str) -> &'r [f64] {
     let is_it = |each: &&Figure| each.what == what && each.figure == figure && each.side == side;
     compared.figures.iter().find(is_it).map_or(&[], |figure| &figure.values)
 }

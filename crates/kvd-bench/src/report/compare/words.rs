@@ -64,7 +64,8 @@ pub(super) fn words(part: Part) -> (&'static str, &'static str) {
         Part::Memory => (
             "Memory",
             "What the process has more than before, for each of a million keys and of 10,000 connections, if the command says \
-             nothing else. An idle connection has asked once and been answered.",
+             nothing else. In batches 3 million keys are set, 100 at a time, for kvd by REST. An \
+             idle connection has asked once and been answered.",
         ),
         Part::Expiry => (
             "Gets while many keys expire",

@@ -16,7 +16,7 @@ use crate::servers::{Fsync, Side};
 /// What either side can do beside the gets on one core.
 const SETS_PER_SECOND: f64 = 250_000.0;
 /// A round takes long.
-const ROUNDS_MAX: u32 = 2;
+const ROUNDS_MAX: u32 = 3;
 /// Enough sets to see what they do to gets.
 const OVERWRITTEN_MAX: u32 = 1_000_000;
 

@@ -3,9 +3,10 @@
 use anyhow::Context;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::{KVD, KVD_HTTP, MEMCACHED, REDIS, Run, VALUE_BYTES, single};
+use super::{KEY_BYTES, KVD, KVD_HTTP, MEMCACHED, REDIS, Run, VALUE_BYTES, single};
 use crate::keys::{self, Dist};
-use crate::load::{Clients, Traffic};
+use crate::load::{Clients, Shape, Traffic};
+use crate::results::BATCHED_KEYS;
 use crate::servers::{Fsync, Server, Side, resident_bytes};
 
 /// Files that a process has open beside its connections.
@@ -23,10 +24,29 @@ pub(super) fn memory(run: &Run<'_>) -> anyhow::Result<()> {
         tell(run, &format!("a key of 16 B with its value of {VALUE_BYTES} B"), side, each);
         connections(run, side, &server)?;
     }
+    for side in run.sides(&[KVD_HTTP, REDIS, MEMCACHED]) {
+        in_batches(run, side)?;
+    }
     // By the side of it: the same server, whose connections speak another protocol.
     let side = Side { name: "kvd, HTTP", ..KVD_HTTP };
     let server = run.start_filled(side, Fsync::Never, VALUE_BYTES)?;
     connections(run, side, &server)
+}
+
+/// Several connections set keys at once, so what a request needs for a moment lies among the records.
+fn in_batches(run: &Run<'_>, side: Side) -> anyhow::Result<()> {
+    const BATCH: usize = 100;
+    let server = run.start(side, Fsync::Never, VALUE_BYTES, true)?;
+    let before = resident_bytes(server.pid())?;
+    let keys = run.options.keys_max.clamp(BATCH, 3_000_000) as u32;
+    let firsts: Vec<u32> = (0..keys).step_by(BATCH).collect();
+    let shape = Shape { batch: Some(BATCH), ..single(side.protocol, 100, 1, VALUE_BYTES) };
+    let mut traffic = Traffic::new(&shape, keys, &firsts)?;
+    let mut clients = Clients::connect(server.address(side.protocol)?, 4)?;
+    clients.run(&mut traffic, None, |_, sent| sent >= firsts.len() as u64)?;
+    let each = resident_bytes(server.pid())?.saturating_sub(before) as f64 / f64::from(keys);
+    tell(run, BATCHED_KEYS, side, each - (KEY_BYTES + VALUE_BYTES) as f64);
+    Ok(())
 }
 
 fn connections(run: &Run<'_>, side: Side, server: &Server) -> anyhow::Result<()> {
