@@ -34,10 +34,14 @@ def memory(program, sets, keys):
         return (resident_bytes(server) - before) / keys
 
 
+def row(name, *cells):
+    print(f"{name:58}" + "".join(f"{cell:>14}" for cell in cells), flush=True)
+
+
 def show(name, unit, figures):
     ours, theirs = figures
     ratio = statistics.median(our / their for our, their in zip(ours, theirs))
-    print(f"| {name} | {statistics.median(ours):.3g} {unit} | {statistics.median(theirs):.3g} {unit} | {ratio:.2f}x |", flush=True)
+    row(name, f"{statistics.median(ours):.3g} {unit}", f"{statistics.median(theirs):.3g} {unit}", f"{ratio:.2f}x")
 
 
 def main():
@@ -50,7 +54,8 @@ def main():
     os.sched_setaffinity(0, CORES[1:] or CORES)
     sets = b"".join(encode("SET", f"key:{n:012}", VALUE) for n in range(keys))
 
-    print(f"| | kvd | Redis {output('redis-server', '--version').split('v=')[1].split()[0]} | ratio |\n|---|--:|--:|--:|", flush=True)
+    print("Less is better. A row takes up to half a minute on a quiet machine.")
+    row("", "kvd", "Redis " + output("redis-server", "--version").split("v=")[1].split()[0], "kvd / Redis")
     with contextlib.ExitStack() as stack:
         servers = [Server(stack, program) for program in programs]
         for server in servers:

@@ -14,7 +14,7 @@ use crate::ALWAYS_ALIGNED;
 /// Longest block that is kept, in bytes.
 const BLOCK_BYTES_MAX: usize = 1 << 10;
 
-/// Most that a thread keeps, in bytes: more than the store frees at once.
+/// Most that a thread keeps, in bytes: twice what a writer of single keys frees at once.
 const KEPT_BYTES_MAX: usize = 512 << 10;
 
 /// mimalloc rounds every size up to whole words, so blocks of as many words can stand in for each other.

@@ -181,14 +181,14 @@ fn the_aims_add_a_column_and_keep_those_of_other_processors() {
     let (raw, report) = (directory.path().join("aims.json"), directory.path().join("tables.md"));
     fs::write(&raw, r#"{"Other": {"commit": "abc", "ratios": []}}"#).unwrap();
     let mut command = bench();
-    command.args(["aims", "--quick", "--without-peers", "--only", "rest,memory", "--bin-dir"]);
+    command.args(["aims", "--quick", "--without-peers", "--only", "rest,overload,memory", "--bin-dir"]);
     command.arg(Path::new(env!("CARGO_BIN_EXE_kvd-bench")).parent().unwrap()).arg("--dir").arg(directory.path());
     command.arg("--raw-dir").arg(directory.path()).arg("--report").arg(&report).assert().success();
     let mut columns: serde_json::Map<String, Value> = serde_json::from_slice(&fs::read(raw).unwrap()).unwrap();
     assert!(columns.remove("Other").is_some() && columns.len() == 1, "{columns:?}");
     let ratios = columns.values().flat_map(|column| column["ratios"].as_array().unwrap());
     let rows: Vec<&str> = ratios.filter_map(|ratio| ratio["row"].as_str()?.split([',', ':']).next()).collect();
-    assert_eq!(rows, ["GET", "engine", "memory above key and value"], "the others need a peer");
+    assert_eq!(rows, ["GET", "overload", "overload", "engine", "memory above key and value"], "the others need a peer");
     assert!(fs::read_to_string(report).unwrap().contains("| Other, at abc |"));
 }
 

@@ -39,7 +39,7 @@ pub enum Visibility {
 }
 
 /// The order of commits. Each cache line that a commit stores to moves between cores, so the order of the fields is fixed: the
-/// four behind SEQ share one line, and no commit stores to those behind `clocks`.
+/// four behind SEQ share one line, and commits seldom store to those behind `clocks`.
 #[repr(C)]
 pub(crate) struct CommitOrder {
     /// SEQ.

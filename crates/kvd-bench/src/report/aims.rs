@@ -16,8 +16,8 @@ use crate::sides::SideName;
 enum Source {
     /// The server's CPU for a key: a part, a load, our side, and the peer.
     Cpu(Part, &'static str, &'static str, &'static str),
-    /// A figure of the overload, and another to divide it by.
-    Overload(&'static str, Option<&'static str>),
+    /// What was seen of the overload.
+    Overload(&'static str),
     Engine,
     Memory,
     /// Writes a second with `fsync always`, by our side and with this policy, beside Redis with `always`.
@@ -44,8 +44,6 @@ const MSET: &str = "set of 100 keys, 64 B, 50 connections, 1 deep";
 const MGET: &str = "get of 100 keys, 64 B, 50 connections, 1 deep";
 const JSON: &str = "kvd, REST with JSON";
 const CBOR: &str = "kvd, REST with CBOR";
-const AFTER: &str = "p99 at half the peak after, us";
-const BEFORE: &str = "p99 at half the peak before, us";
 
 const ROWS: [(&str, Source, Aim); 21] = [
     ("GET, RESP: CPU / epoll loop", Cpu(Part::Resp, GET, "kvd", "epoll loop"), AtMost(1.10)),
@@ -60,8 +58,8 @@ const ROWS: [(&str, Source, Aim); 21] = [
     ("set of 100 keys, CBOR: CPU / Redis MSET", Cpu(Part::Batches, MSET, CBOR, "redis"), AtMost(0.8)),
     ("get of 100 keys, JSON: CPU / Redis MGET", Cpu(Part::Batches, MGET, JSON, "redis"), AtMost(0.5)),
     ("get of 100 keys, CBOR: CPU / Redis MGET", Cpu(Part::Batches, MGET, CBOR, "redis"), AtMost(0.4)),
-    ("overload: requests/s / the peak", Overload("requests/s of the peak before and after", None), AtLeast(0.95)),
-    ("overload: p99 after / before", Overload(AFTER, Some(BEFORE)), AtMost(1.0)),
+    ("overload: requests/s / the peak", Overload("requests/s of the peak before and after"), AtLeast(0.95)),
+    ("overload: ms until p99 is as before", Overload("until p99 is that of before, ms"), AtMost(100.0)),
     ("engine, half sets, 2 threads: speed / best map", Source::Engine, AtLeast(1.0)),
     ("memory above key and value, set by REST, bytes", Source::Memory, AtMost(32.0)),
     ("fsync always, RESP: writes/s / Redis", Durable("kvd, RESP", "always"), AtLeast(1.5)),
@@ -71,15 +69,11 @@ const ROWS: [(&str, Source, Aim); 21] = [
     ("gets while a store grows: p99.9 / Redis", Source::Growth, AtMost(1.0)),
 ];
 
-/// The processor's name and its column. A row whose sides took no part is left out.
+/// The processor's name and its column, from the parts of one run. A row whose sides took no part is left out.
 pub(crate) fn column(compared: &CompareResults, durable: &DurableResults, engine: &EngineResults) -> (String, Column) {
-    let processor = &durable.machine.cpu;
-    // A part that this run has left out may be of another machine.
     let of = |part, what: &str, figure, side| {
-        let compared = compared.get(&part).filter(|compared| compared.machine.cpu == *processor);
-        compared.map_or(Vec::new(), |compared| values(compared, what, figure, side).to_vec())
+        compared.get(&part).map_or(Vec::new(), |compared| values(compared, what, figure, side).to_vec())
     };
-    let overload = |figure| of(Part::Overload, "three times as many", figure, "kvd");
     let writes = |side: &str, fsync: &str| {
         let turns = durable.writes.iter().filter(|turn| turn.side == side && turn.fsync == fsync && turn.clients > 1);
         turns.map(|turn| turn.writes_per_second).collect()
@@ -87,7 +81,7 @@ pub(crate) fn column(compared: &CompareResults, durable: &DurableResults, engine
     let ratio = |(row, source, _): &(&str, Source, Aim)| {
         let (ours, theirs): (Vec<f64>, Option<Vec<f64>>) = match *source {
             Cpu(part, what, ours, theirs) => (of(part, what, CPU, ours), Some(of(part, what, CPU, theirs))),
-            Overload(figure, beside) => (overload(figure), beside.map(overload)),
+            Overload(what) => (of(Part::Overload, what, "three times as many", "kvd"), None),
             Source::Engine => engine_speeds(engine)?,
             Source::Memory => (of(Part::Memory, BATCHED_KEYS, "resident bytes", "kvd"), None),
             Durable(side, fsync) => (writes(side, fsync), Some(writes("redis", "always"))),
@@ -104,8 +98,9 @@ pub(crate) fn column(compared: &CompareResults, durable: &DurableResults, engine
         let ratio = theirs.as_ref().map_or_else(|| median(&ours), |theirs| median(&ratios(&ours, theirs)));
         (!ratio.is_nan()).then(|| Ratio { row: (*row).to_owned(), ratio, ours, theirs: theirs.unwrap_or_default() })
     };
-    let column = Column { commit: durable.machine.commit.clone(), ratios: ROWS.iter().filter_map(ratio).collect() };
-    (processor.clone(), column)
+    // The first part ran before any raw data was written, which makes the repository count as changed.
+    let machine = compared.values().next().map_or(&durable.machine, |first| &first.machine);
+    (machine.cpu.clone(), Column { commit: machine.commit.clone(), ratios: ROWS.iter().filter_map(ratio).collect() })
 }
 
 /// Operations in a microsecond by kvd and by the best map, where kvd is furthest behind.

@@ -5,7 +5,7 @@ use anyhow::Context;
 
 use crate::args::{CompareOptions, DurableOptions, EngineOptions, Part, Paths, Scenario};
 use crate::keys::Dist;
-use crate::results::{self, AimResults};
+use crate::results::{self, AimResults, CompareResults};
 use crate::sides::SideName;
 use crate::{report, scenarios};
 
@@ -15,8 +15,10 @@ const PARTS: [Part; 7] =
 /// # Errors
 /// Those of the other commands.
 pub(crate) fn aims(options: &CompareOptions) -> anyhow::Result<()> {
-    let only = options.only.iter().copied().filter(|part| PARTS.contains(part)).collect();
-    scenarios::compare(&CompareOptions { only, ..options.clone() })?;
+    let only: Vec<Part> = PARTS.into_iter().filter(|part| options.only.contains(part)).collect();
+    scenarios::compare(&CompareOptions { only: only.clone(), ..options.clone() })?;
+    let mut compared: CompareResults = results::read(&options.paths.compare())?.unwrap_or_default();
+    compared.retain(|part, _| only.contains(part));
     // These two write their whole file, and only a part of each is measured here.
     let aside = tempfile::tempdir().context("cannot make a temporary directory")?;
     let paths = Paths { raw_dir: Some(aside.path().to_owned()), report: Some(aside.path().join("tables.md")) };
@@ -47,7 +49,7 @@ pub(crate) fn aims(options: &CompareOptions) -> anyhow::Result<()> {
         paths: paths.clone(),
     })?;
     let (processor, column) = report::aims::column(
-        &results::read(&options.paths.compare())?.unwrap_or_default(),
+        &compared,
         &results::read(&paths.durable())?.context("durability was not measured")?,
         &results::read(&paths.engine())?.context("the engine was not measured")?,
     );

@@ -27,8 +27,8 @@ pub(super) struct Budget {
     allowances: usize,
 }
 
-/// What a worker has in use of its own part of the budget, in bytes. Short bodies are counted here, so that they store to no
-/// cache line that workers share.
+/// What a worker has in use of its own part of the budget, in bytes. Short bodies that announce their length are counted
+/// here, so that they store to no cache line that workers share.
 #[derive(Default)]
 pub(super) struct Allowance(Cell<usize>);
 

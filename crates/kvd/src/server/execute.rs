@@ -11,8 +11,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::Response;
-use kvd_engine::{Awaited, Engine, Found, Position, Worker};
+use kvd_engine::{Awaited, Engine, Found, Position, SHARED_BYTES, Worker};
+use kvd_journal::COPIED_BYTES_MIN;
 use kvd_types::{Command, Database, Error, Key, Modify, Now, Reply, Rule, Ttl};
+use kvd_wire::resp::parse::LARGE_BYTES;
 use kvd_wire::rest::body::BeginAnswer;
 use kvd_wire::rest::database::check_within;
 use kvd_wire::rest::problem::Problem;
@@ -32,6 +34,9 @@ use super::visibility_wait::Answers;
 /// From this size on, in bytes, reading a batch or writing its answer would hold up the worker's other connections: a
 /// millisecond or so of parsing.
 pub(super) const LONG_WORK_BYTES: usize = 256 << 10;
+
+// A value below this length may be a part of its request. Store and journal must copy it, or they would keep the whole request.
+const _: () = assert!(LARGE_BYTES <= SHARED_BYTES && LARGE_BYTES <= COPIED_BYTES_MIN);
 
 /// Runs commands for one worker.
 pub(super) struct Executor {
