@@ -40,14 +40,17 @@ fn hints_for(system: &System, workers: usize, connections_max: usize) -> Vec<Str
         ));
     }
     if let Some(cores) = system.cores.filter(|cores| *cores != workers) {
-        let effect = if workers < cores { "leaves cores unused" } else { "makes workers take turns" };
-        hints.push(format!("server.workers = {workers} {effect}: start with `--workers {cores}`, one for each core"));
+        let effect = if workers < cores { "leaves cores unused" } else { "is slower, as workers take turns on a core" };
+        hints.push(format!(
+            "server.workers = {workers} {effect}: stop kvd, and start it without that setting or with `--workers {cores}`"
+        ));
     }
     let wanted = (connections_max as u64).saturating_add(OTHER_FILES);
     if let Some(files) = system.open_files_max.filter(|files| *files < wanted) {
+        let allowed = files.saturating_sub(OTHER_FILES).max(1);
         hints.push(format!(
-            "{files} open files are too few for {connections_max} connections, so clients may wait: as root, \
-             `ulimit -n {wanted}` before the start, or LimitNOFILE={wanted} for a service"
+            "the hard limit of {files} open files allows {allowed} connections, and further clients wait: raise it to {wanted} \
+             (LimitNOFILE of a service, or nofile in /etc/security/limits.conf), or set limits.connections_max = {allowed}"
         ));
     }
     if let Some(backlog) = system.backlog_max.filter(|backlog| *backlog < BACKLOG) {
@@ -74,9 +77,15 @@ mod tests {
         assert!(hints_for(&good(), 4, 1_000).is_empty() && hints_for(&unknown, 4, 1_000).is_empty());
         for (system, advice) in [
             (System { huge_pages: Some("always madvise [never]\n".to_owned()), ..good() }, "`echo madvise > /sys/"),
-            (System { cores: Some(8), ..good() }, "unused: start with `--workers 8`"),
-            (System { cores: Some(2), ..good() }, "turns: start with `--workers 2`"),
-            (System { open_files_max: Some(1_063), ..good() }, "`ulimit -n 1064`"),
+            (
+                System { cores: Some(8), ..good() },
+                "unused: stop kvd, and start it without that setting or with `--workers 8`",
+            ),
+            (System { cores: Some(2), ..good() }, "is slower"),
+            (
+                System { open_files_max: Some(1_063), ..good() },
+                "allows 999 connections, and further clients wait: raise it to 1064",
+            ),
             (System { backlog_max: Some(128), ..good() }, "`sysctl net.core.somaxconn=1024`"),
         ] {
             let hints = hints_for(&system, 4, 1_000);

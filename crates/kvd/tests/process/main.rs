@@ -46,7 +46,7 @@ fn start_says_how_many_workers_would_be_faster_and_the_advice_ends_the_hint() {
     };
     let cores = std::thread::available_parallelism().unwrap().get();
     let told = start(&(cores + 1).to_string());
-    assert!(told.contains(&format!("start with `--workers {cores}`")), "{told}");
+    assert!(told.contains(&format!("with `--workers {cores}`")), "{told}");
     assert!(!start(&cores.to_string()).contains("workers"));
 }
 
