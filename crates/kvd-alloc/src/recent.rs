@@ -1,6 +1,6 @@
-//! Small blocks that a thread has just freed, kept for its next allocations. Overwritten records lie all over the heap, so mimalloc
-//! finds one free block in each of many cold pages. Here the block freed last is used first, while the processor still has it.
-//! Knows nothing of what blocks hold.
+//! Small blocks that a thread has just freed, kept for its next allocations. Overwritten records lie all over the heap, so
+//! mimalloc finds one free block in each of many cold pages. Here the block freed last is used first, while the processor still
+//! has it. Knows nothing of what blocks hold.
 
 use std::alloc::Layout;
 use std::cell::Cell;
@@ -30,7 +30,9 @@ struct Lists {
 
 thread_local! {
     // Without a destructor: to register one would allocate.
-    static LISTS: Lists = const { Lists { newest: [const { Cell::new(ptr::null_mut()) }; _], room: Cell::new(0), is_on: Cell::new(false) } };
+    static LISTS: Lists = const {
+        Lists { newest: [const { Cell::new(ptr::null_mut()) }; _], room: Cell::new(0), is_on: Cell::new(false) }
+    };
 }
 
 /// While this lives, its thread keeps up to 512 KiB of small freed blocks for its own next allocations. One for each thread.

@@ -1,5 +1,5 @@
-//! What would make a server faster on this machine, for the person who starts it. The defaults need no flag, so each hint is about
-//! the system or about a setting that was changed.
+//! What would make a server faster on this machine, for the person who starts it. The defaults need no flag, so each hint is
+//! about the system or about a setting that was changed.
 
 use std::fs;
 

@@ -139,7 +139,8 @@ pub(super) fn section(results: &AimResults) -> String {
     };
     let table = table(&head, ROWS.iter().map(row).collect()).unwrap_or_default();
     format!(
-        "`make bench-aims` writes the column of the processor that it runs on. One request at a time, unless a row says more.\n\n{table}"
+        "`make bench-aims` writes the column of the processor that it runs on. \
+         One request at a time, unless a row says more.\n\n{table}"
     )
 }
 

@@ -72,7 +72,7 @@ impl Clock {
     /// The same before a command that goes by the time, and from now on often.
     pub(super) fn tick_for(&self, engine: &Engine) {
         self.tick(engine);
-        // AcqRel: pairs with the load in `is_needed`. The thread sees it when it is woken. The load spares workers a shared store.
+        // AcqRel: pairs with the load in `is_needed`. The thread sees it when it is woken. The load spares a shared store.
         if !self.is_needed()
             && !self.is_needed.swap(true, Ordering::AcqRel)
             && let Some(ticker) = self.ticker.get()
