@@ -24,7 +24,7 @@ pub struct Mimalloc;
 // SAFETY: mimalloc's functions do what `GlobalAlloc` asks: blocks of at least the size, aligned, disjoint; null when there is no
 // memory; freed and resized by the address alone. Blocks are aligned to a word without being asked.
 unsafe impl GlobalAlloc for Mimalloc {
-    // Not inlined, nor is `dealloc`: a copy at each allocation adds 1.3 MB to the server.
+    // Not inlined, nor is `dealloc`: a copy at each allocation adds 1.2 MB to the server.
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if let Some(block) = recent::take(layout) {

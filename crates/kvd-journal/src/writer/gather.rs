@@ -6,7 +6,7 @@ use crate::batch::COPIED_BYTES_MIN;
 pub(super) fn gather<'a>(parts: impl Iterator<Item = &'a [u8]>, gathered: &'a mut Vec<u8>) -> Vec<&'a [u8]> {
     // Each long part, and where in `gathered` it comes.
     let mut long = Vec::new();
-    // Nested iterators cost a third this way of what they cost in a `for` loop.
+    // A `for` loop would step through the nested iterators for each part.
     parts.for_each(|part| {
         if part.len() < COPIED_BYTES_MIN {
             gathered.extend_from_slice(part);
