@@ -133,11 +133,18 @@ FAULT ?=
 # One part for each word: a number of partitions, or `none`.
 PARTITIONS ?= none 4
 FAULTS := $(CARGO) run --release --locked -p kvd-trials -- faults --seconds $(SECONDS) --seed $(SEED) --summary docs/bench/cluster-faults.json \
-	$(addprefix --fault=,$(FAULT)) $(if $(PLANT),--bin-dir $(TARGET_DIR)/debug --plant $(PLANT),--bin-dir $(BIN))
+	$(addprefix --fault=,$(FAULT)) $(if $(PLANT),--bin-dir $(TARGET_DIR)/planted --plant $(PLANT),--bin-dir $(BIN))
 
 cluster-faults: has-ip has-nft has-wirefilter ## Have a cluster's members fail, and check what clients were told: SECONDS=300 for each of PARTITIONS="none 4"; FAULT=NAME draws only that one; PLANT=BUG has it find a mistake
-	$(CARGO) build --locked $(if $(PLANT),--workspace --bins,--release -p kvd -p kvcli)
+	$(if $(PLANT),$(MAKE) planted-build,$(CARGO) build --locked --release -p kvd -p kvcli)
 	$(foreach count,$(PARTITIONS),$(FAULTS) $(addprefix --partitions=,$(filter-out none,$(count))) &&) true
+
+# The second build replaces the kvd with injected bugs, which must not stay in the debug directory.
+.PHONY: planted-build
+planted-build:
+	$(CARGO) build --locked --workspace --bins --features kvd/planted
+	install -D -t $(TARGET_DIR)/planted $(TARGET_DIR)/debug/kvd $(TARGET_DIR)/debug/kvcli
+	$(CARGO) build --locked --workspace --bins
 
 cluster-upgrade: has-ip has-nft has-wirefilter ## Upgrade a cluster while it serves: from the first release that had one to this one, and to one that is made up
 	bash dist/try-upgrade.sh $(TARGET_DIR)

@@ -1,4 +1,6 @@
-//! Mistakes that the tests must find: each is planted by name, with the feature `planted`. In every other build there are none.
+//! Injected bugs that the tests must find. With the feature `planted`, a test injects a bug by calling `plant`. Cargo unifies
+//! features, so a workspace build can enable that feature for `kvd`, which never calls `plant`. Only the feature
+//! `planted-from-env` reads the environment, and only a command line enables it.
 
 /// A mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,23 +18,25 @@ pub enum Bug {
     OwnClock,
 }
 
-impl Bug {
-    /// Those that a process can have planted from its start on, by the variable `KVD_PLANTED`.
-    #[cfg(feature = "planted")]
-    pub const BY_NAME: [(&'static str, Bug); 4] = [
-        ("shown-before-majority", Bug::ShownBeforeMajority),
-        ("nothing-taken-back", Bug::NothingTakenBack),
-        ("read-unconfirmed", Bug::ReadUnconfirmed),
-        ("own-clock", Bug::OwnClock),
-    ];
+#[cfg(feature = "planted")]
+static PLANTED: std::sync::LazyLock<std::sync::Mutex<Option<Bug>>> =
+    std::sync::LazyLock::new(|| std::sync::Mutex::new(from_env()));
+
+#[cfg(feature = "planted-from-env")]
+fn from_env() -> Option<Bug> {
+    Some(match std::env::var("KVD_PLANTED").ok()?.as_str() {
+        "shown-before-majority" => Bug::ShownBeforeMajority,
+        "nothing-taken-back" => Bug::NothingTakenBack,
+        "read-unconfirmed" => Bug::ReadUnconfirmed,
+        "own-clock" => Bug::OwnClock,
+        other => panic!("expected the name of an injected bug in KVD_PLANTED, found `{other}`"),
+    })
 }
 
-#[cfg(feature = "planted")]
-static PLANTED: std::sync::LazyLock<std::sync::Mutex<Option<Bug>>> = std::sync::LazyLock::new(|| {
-    let named = std::env::var("KVD_PLANTED").ok();
-    let named = named.and_then(|name| Bug::BY_NAME.iter().find(|(known, _)| *known == name));
-    std::sync::Mutex::new(named.map(|(_, bug)| *bug))
-});
+#[cfg(all(feature = "planted", not(feature = "planted-from-env")))]
+fn from_env() -> Option<Bug> {
+    None
+}
 
 /// Plants a mistake in this process, or none.
 #[cfg(feature = "planted")]

@@ -86,8 +86,8 @@ struct Faults {
     /// What is tried
     #[arg(long, value_enum, default_value_t = Which::Kvd)]
     system: Which,
-    /// A mistake in kvd that is to be found: needs binaries of a build with all of the workspace
-    #[arg(long)]
+    /// Inject a bug that the run must find; needs a kvd that was built with the feature `planted`
+    #[arg(long, value_parser = ["shown-before-majority", "nothing-taken-back", "read-unconfirmed", "own-clock"])]
     plant: Option<String>,
     /// A file to which the runs are added
     #[arg(long)]

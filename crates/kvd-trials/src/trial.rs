@@ -6,7 +6,6 @@ use std::thread::{self, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use kvd_cluster::Bug;
 use kvd_testkit::Network;
 use kvd_testkit::history::linearizable::{Answer, KeyOperation, Operation};
 use kvd_testkit::history::serializable::Transaction;
@@ -86,12 +85,6 @@ pub(crate) struct Outcome {
 /// # Errors
 /// Something was wrong; or nothing, where a mistake was planted.
 pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
-    if let Some(plant) = &options.plant
-        && !Bug::BY_NAME.iter().any(|(name, _)| name == plant)
-    {
-        let names: Vec<_> = Bug::BY_NAME.iter().map(|(name, _)| *name).collect();
-        bail!("--plant is one of: {}", names.join(", "));
-    }
     let partitions = options.partitions;
     ensure!(partitions.is_none() || options.system == Which::Kvd, "only kvd has partitions");
     let members = options.members.unwrap_or(if partitions.is_some() { majority::NODES_MIN as u8 } else { 3 });

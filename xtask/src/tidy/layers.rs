@@ -36,7 +36,7 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvcli", &["kvd-client", "kvd-files", "kvd-wire", "kvd-types"]),
     ("kvd-bench", &["kvd-alloc", "kvd-engine", "kvd-types"]),
     ("kvd-testkit", &["kvd-journal", "kvd-types"]),
-    ("kvd-trials", &["kvd-client", "kvd-cluster", "kvd-testkit", "kvd-types"]),
+    ("kvd-trials", &["kvd-client", "kvd-testkit", "kvd-types"]),
     ("xtask", &[]),
 ];
 
