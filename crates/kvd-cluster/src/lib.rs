@@ -14,6 +14,7 @@ mod clock;
 mod cluster;
 mod entry;
 mod found;
+mod health;
 mod helm;
 mod joining;
 mod layout;
@@ -40,6 +41,7 @@ mod wire;
 
 pub use cluster::{About, Cluster, Refused, Settings};
 pub use found::{Recovered, found, found_nodes, recover};
+pub use health::{Alarm, Health};
 pub use helm::OnTokens;
 pub use joining::join;
 pub use layout::Layout;
