@@ -13,9 +13,9 @@ use bytes::Bytes;
 use futures_util::future::{Either, select};
 use kvd_types::{Delete, Revision, Set, UnknownDatabase};
 use kvd_wire::rest::body::{
-    BeginAnswer, ClusterAnswer, DeletePrefixAnswer, HistoryAnswer, IncrementAnswer, InfoAnswer, ItemMeta, ListAnswer,
-    MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, SetItem, StatsAnswer, TransactionAnswer,
-    TtlAnswer, WhoamiAnswer,
+    BeginAnswer, ClusterAnswer, DeletePrefixAnswer, HealthAnswer, HistoryAnswer, IncrementAnswer, InfoAnswer, ItemMeta,
+    ListAnswer, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, SetItem, StatsAnswer,
+    TransactionAnswer, TtlAnswer, WhoamiAnswer,
 };
 use kvd_wire::rest::transaction::Mode;
 use tokio::runtime::Runtime;
@@ -368,6 +368,11 @@ impl Client {
     /// See [`crate::Client::cluster`].
     pub fn cluster(&self) -> Result<ClusterAnswer, Error> {
         self.read(self.client.cluster())
+    }
+
+    /// See [`crate::Client::health`].
+    pub fn health(&self) -> Result<HealthAnswer, Error> {
+        self.read(self.client.health())
     }
 
     /// See [`crate::Client::partitions`].

@@ -10,8 +10,8 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::body;
 use kvd_types::{Command, Delete, Etag, Key, KeyTooLong, ListValues, Revision, Set};
 use kvd_wire::rest::body::{
-    ClusterAnswer, DeletePrefixAnswer, InfoAnswer, ItemMeta, ListAnswer, MultiDeleteAnswer, MultiGetAnswer,
-    MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer,
+    ClusterAnswer, DeletePrefixAnswer, HealthAnswer, InfoAnswer, ItemMeta, ListAnswer, MultiDeleteAnswer,
+    MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer,
 };
 use kvd_wire::rest::database::Selection;
 use kvd_wire::rest::reads::Reads;
@@ -235,6 +235,14 @@ impl Client {
     /// The members of the server's cluster; none of a server by itself.
     pub async fn cluster(&self) -> Result<ClusterAnswer, Error> {
         self.unscoped(request::report(Uri::from_static("/v1/cluster")), answer::document).await
+    }
+
+    /// Returns the redundancy of the store and its alarms.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with the code `no-such-route` if the server is too old to report its health.
+    pub async fn health(&self) -> Result<HealthAnswer, Error> {
+        self.unscoped(request::report(Uri::from_static("/v1/health")), answer::document).await
     }
 
     /// The nodes of a store with partitions, and where each partition is; none of any other store.

@@ -11,7 +11,7 @@ use kvd_wire::rest::body::NoBatchForm;
 use kvd_wire::rest::problem::Problem;
 
 /// The codes by which a server says that it has done nothing and that this passes: another server may do it now.
-pub(crate) const PASSING: [&str; 4] = ["loading", "closed", "no-leader", "behind"];
+pub(crate) const PASSING: [&str; 5] = ["loading", "closed", "no-leader", "behind", "unhealthy"];
 
 /// A call that brought no answer.
 #[derive(Debug, thiserror::Error)]

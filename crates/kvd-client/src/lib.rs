@@ -125,10 +125,10 @@ pub use kvd_types::{
 };
 pub use kvd_wire::rest::body::{
     BeginAnswer, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DeletePrefixAnswer, DurabilityStats, Format,
-    Found, GetItem, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits, ItemMeta, ListAnswer,
-    ListItem, MemoryStats, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, OperationStats, PartitionNode,
-    PartitionPlace, PartitionsAnswer, SetItem, StatsAnswer, TransactionAnswer, TtlAnswer, WatchCommit, WatchEvent,
-    WatchLagged, WhoamiAnswer,
+    Found, GetItem, HealthAlarm, HealthAnswer, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits,
+    ItemMeta, ListAnswer, ListItem, MemoryStats, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult,
+    OperationStats, PartitionNode, PartitionPlace, PartitionsAnswer, SetItem, StatsAnswer, TransactionAnswer,
+    TtlAnswer, WatchCommit, WatchEvent, WatchLagged, WhoamiAnswer,
 };
 pub use kvd_wire::rest::import::{Import, ImportMode};
 pub use kvd_wire::rest::problem::{ItemProblem, LimitHit, Problem};

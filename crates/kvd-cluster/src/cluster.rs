@@ -379,6 +379,7 @@ impl Cluster {
                 led.map_err(io::Error::other)?;
                 Answered::Done
             }
+            Question::Health => Answered::Health(self.health()),
             Question::Fetch(vote) => self.fetch(vote).await?,
             Question::Part(asked) => Answered::Part(part(self.log.snapshots(), asked)?),
             Question::Name => match self.name().await {

@@ -40,6 +40,8 @@ pub enum Kind {
     Talk,
     /// A snapshot, which takes long.
     Snapshot,
+    /// The health of the group, for monitoring.
+    Health,
     /// What the reads of one thread wait for.
     Reads(usize),
 }

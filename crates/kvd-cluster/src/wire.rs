@@ -8,6 +8,7 @@ use minicbor::{Decode, Encode};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
 
 use crate::entry::{from_encoded, to_log};
+use crate::health::Health;
 use crate::note::{At, Ballot, Peer, Tokens};
 use crate::types::{Entry, LogId, Types};
 
@@ -44,6 +45,9 @@ pub(crate) enum Question {
     /// What a read has to find that begins now.
     #[n(10)]
     Newest(#[n(0)] Word),
+    /// The health of the group, as its leader sees it.
+    #[n(20)]
+    Health,
 }
 
 /// A member's word: the newest term in which it has voted.
@@ -185,6 +189,9 @@ pub(crate) enum Answered {
     /// It does not lead, or not yet.
     #[n(12)]
     NotLeading,
+    /// `None` if the member is not the leader.
+    #[n(20)]
+    Health(#[n(0)] Option<Health>),
 }
 
 #[derive(Encode, Decode)]

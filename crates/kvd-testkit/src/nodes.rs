@@ -1,4 +1,5 @@
-//! A store with partitions, of real servers on this machine. Each node has a loopback address of its own for the others.
+//! A cluster of real servers on this machine, usually with partitions.
+//! Each node has a loopback address of its own for the others.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -42,17 +43,30 @@ impl Nodes {
     /// # Panics
     /// As above.
     pub fn start_with(partitions: u16, nodes: usize, args: &[&str]) -> Nodes {
+        let started = Nodes::init(&[&format!("--partitions={partitions}")], nodes, args);
+        started.settle();
+        started
+    }
+
+    /// Starts a cluster without partitions.
+    ///
+    /// # Panics
+    /// When a member does not become ready.
+    pub fn unpartitioned(members: usize) -> Nodes {
+        Nodes::init(&[], members, &[])
+    }
+
+    fn init(init_args: &[&str], nodes: usize, args: &[&str]) -> Nodes {
         let (launch, address) = (Launch::with(args), address());
         let init = |dir: &Path| {
             let mut init = launch.command("kvd");
-            init.args(["cluster", "init", &address, &format!("--partitions={partitions}"), "--data-dir"]).arg(dir);
+            init.args(["cluster", "init", &address]).args(init_args).arg("--data-dir").arg(dir);
             let output = init.output().expect("kvd can be run");
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         };
         let servers = vec![Server::prepared(launch.clone(), init)];
         let mut started = Nodes { launch, servers, addresses: vec![address] };
         (1..nodes).for_each(|_| started.add());
-        started.settle();
         started
     }
 
@@ -82,9 +96,13 @@ impl Nodes {
     /// # Panics
     /// When it does not answer that.
     pub fn places(&self, node: usize) -> Value {
+        self.get(node, "/v1/partitions")
+    }
+
+    fn get(&self, node: usize, path: &str) -> Value {
         let mut socket =
             UnixStream::connect(self.servers[node].data_dir().join("kvd.admin.sock")).expect("the node runs");
-        let asked = socket.write_all(b"GET /v1/partitions HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+        let asked = write!(socket, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         let answer = asked.and_then(|()| io::read_to_string(socket)).expect("the node answers");
         let body = answer.split_once("\r\n\r\n").filter(|(head, _)| head.starts_with("HTTP/1.1 200"));
         body.and_then(|(_, body)| serde_json::from_str(body).ok()).unwrap_or_else(|| panic!("{answer}"))
@@ -95,13 +113,25 @@ impl Nodes {
     /// # Panics
     /// When it never does.
     pub fn until(&self, node: usize, is_so: impl Fn(&Value) -> bool) -> Value {
+        self.poll(node, "/v1/partitions", is_so)
+    }
+
+    /// Waits until a node's response to `GET /v1/health` meets a condition, and returns that response.
+    ///
+    /// # Panics
+    /// When it never does.
+    pub fn until_health(&self, node: usize, is_so: impl Fn(&Value) -> bool) -> Value {
+        self.poll(node, "/v1/health", is_so)
+    }
+
+    fn poll(&self, node: usize, path: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         let begun = Instant::now();
         loop {
-            let places = self.places(node);
-            if is_so(&places) {
-                return places;
+            let response = self.get(node, path);
+            if is_so(&response) {
+                return response;
             }
-            assert!(begun.elapsed() < TIMEOUT, "{places}\n{}", self.servers[node].log());
+            assert!(begun.elapsed() < TIMEOUT, "{response}\n{}", self.servers[node].log());
             std::thread::sleep(PAUSE);
         }
     }

@@ -83,6 +83,7 @@ codes! {
     LOADING = "loading" SERVICE_UNAVAILABLE "Loading" retryable;
     NO_LEADER = "no-leader" SERVICE_UNAVAILABLE "No leader" retryable;
     BEHIND = "behind" SERVICE_UNAVAILABLE "Behind" retryable;
+    UNHEALTHY = "unhealthy" SERVICE_UNAVAILABLE "Unhealthy" retryable;
     CLOSED = "closed" SERVICE_UNAVAILABLE "Closed" retryable;
     JOURNAL_FAILED = "journal-failed" SERVICE_UNAVAILABLE "Journal failed" retryable;
     NO_SNAPSHOT = "no-snapshot" SERVICE_UNAVAILABLE "No snapshot" retryable;

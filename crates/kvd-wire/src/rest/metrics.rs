@@ -1,10 +1,11 @@
 //! The figures of `/v1/stats` as Prometheus reads them: one table of names, kinds and what they mean. Knows nothing of where the
 //! figures come from.
 
+use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::time::Duration;
 
-use super::body::{ClusterAnswer, DatabaseStats, PartitionsAnswer, StatsAnswer};
+use super::body::{ClusterAnswer, DatabaseStats, HealthAnswer, PartitionsAnswer, StatsAnswer};
 
 /// The media type of the text.
 ///
@@ -12,8 +13,8 @@ use super::body::{ClusterAnswer, DatabaseStats, PartitionsAnswer, StatsAnswer};
 /// Prometheus, "Exposition formats", text format 0.0.4.
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The members of a cluster, and its partitions if it has some; none of a server by itself.
-pub(super) type OfCluster<'a> = Option<(&'a ClusterAnswer, Option<&'a PartitionsAnswer>)>;
+/// The members and the health of a cluster, and its partitions if it has any. `None` on a standalone server.
+pub(super) type OfCluster<'a> = Option<(&'a ClusterAnswer, &'a HealthAnswer, Option<&'a PartitionsAnswer>)>;
 
 /// The whole text. A figure that the server does not have is left out, never 0.
 pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: OfCluster<'_>) -> String {
@@ -73,8 +74,9 @@ pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: OfCluster<'_>) -
     text.one("kvd_loaded_bytes", GAUGE, "Bytes of those keys and their values.", durability.loaded_bytes);
     let is_failed = u8::from(durability.error.is_some());
     text.one("kvd_disk_failed", GAUGE, "1 when the disk has failed or is full, else 0.", is_failed);
-    if let Some((cluster, partitions)) = cluster {
+    if let Some((cluster, health, partitions)) = cluster {
         text.cluster(cluster);
+        text.health(health);
         partitions.into_iter().for_each(|partitions| text.partitions(partitions));
     }
     text.0
@@ -121,6 +123,23 @@ impl Text {
         self.each("kvd_cluster_clock_ahead_seconds", "How far a member's clock is ahead of this one's.", {
             others().filter_map(|other| Some((other.id, other.clock_ahead_ms? as f64 / 1_000.0)))
         });
+    }
+
+    /// Alarms are counted per code and member, so the number of series does not grow with the number of partitions.
+    fn health(&mut self, HealthAnswer { healthy, copies, tolerated_failures, alarms }: &HealthAnswer) {
+        self.one("kvd_cluster_healthy", GAUGE, "1 when the cluster has no alarm, else 0.", u8::from(*healthy));
+        self.one("kvd_cluster_copies", GAUGE, "Up-to-date, reachable voters in the weakest Raft group.", copies);
+        let help = "Members that can still fail before a Raft group loses its quorum.";
+        self.one("kvd_cluster_tolerated_failures", GAUGE, help, tolerated_failures);
+        let mut counts = BTreeMap::<_, u64>::new();
+        alarms.iter().for_each(|alarm| *counts.entry((&alarm.code, alarm.member)).or_default() += 1);
+        if !counts.is_empty() {
+            self.family("kvd_cluster_alarms", GAUGE, "Raft groups with this alarm about this member.");
+        }
+        for ((code, member), count) in counts {
+            let member = member.map(|member| member.to_string()).unwrap_or_default();
+            self.sample("kvd_cluster_alarms", &[("code", code), ("member", &member)], count);
+        }
     }
 
     /// What one node knows of all partitions.

@@ -16,8 +16,8 @@ use super::code::{
     BAD_CONFIGURATION, BEHIND, BUSY, CLOSED, Code, FORBIDDEN, INTERNAL, INVALID_ITEM, JOURNAL_FAILED, LIMIT_EXCEEDED,
     LOADING, MALFORMED_BODY, MEMBERS_UNCHANGED, MEMORY_FULL, METHOD_NOT_ALLOWED, NO_LEADER, NO_ROOM, NO_SNAPSHOT,
     NOT_FOUND, OUTCOME_UNKNOWN, PAGE_LIMIT_EXCEEDED, RANGE_NOT_SATISFIABLE, REQUEST_TIMEOUT, SNAPSHOT_TOO_OLD,
-    TLS_REQUIRED, TOO_MANY_TRANSACTIONS, TRANSACTION_ENDED, TX_BUSY, UNAUTHENTICATED, UNEXPECTED_BODY, UNSUPPORTED,
-    UNSUPPORTED_MEDIA_TYPE,
+    TLS_REQUIRED, TOO_MANY_TRANSACTIONS, TRANSACTION_ENDED, TX_BUSY, UNAUTHENTICATED, UNEXPECTED_BODY, UNHEALTHY,
+    UNSUPPORTED, UNSUPPORTED_MEDIA_TYPE,
 };
 use super::response::KVD_REVISION;
 
@@ -254,7 +254,12 @@ impl Problem {
         Problem::new(BEHIND, detail)
     }
 
-    /// Whether this is that: then nothing was done.
+    /// 503, of a readiness probe: this member of the cluster cannot serve or is stuck.
+    pub fn unhealthy(reason: String) -> Problem {
+        Problem::new(UNHEALTHY, reason)
+    }
+
+    /// Whether this is `no-leader`, which means that nothing was done.
     pub fn is_no_leader(&self) -> bool {
         self.code() == NO_LEADER.name
     }

@@ -9,8 +9,8 @@ use http::{HeaderMap, Method, Uri};
 use kvd_types::{Command, Condition, ContentType, Database, Delete, Key, Limit, Limits, Ttl};
 
 pub(super) use about::{
-    cluster, create_tokens, healthz, info, lead, metrics, openapi, partitions, readyz, reload, remove, revoke_token,
-    snapshot, stats, tokens, whoami,
+    cluster, create_tokens, health, healthz, info, lead, metrics, openapi, partitions, readyz, reload, remove,
+    revoke_token, snapshot, stats, tokens, whoami,
 };
 pub use scope::{is_about_keys, is_local, is_open};
 pub use waiting::{Batch, Begin, Put};
@@ -94,6 +94,8 @@ pub enum Operation<'a> {
     Info,
     /// `GET /v1/cluster`
     Cluster,
+    /// `GET /v1/health`
+    Health,
     /// `GET /v1/partitions`
     Partitions,
     /// `POST /v1/admin/lead`, with the member's number

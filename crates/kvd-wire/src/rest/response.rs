@@ -254,7 +254,7 @@ impl Answer {
         self.message(Revision(info.revision), info)
     }
 
-    /// The answer to `GET /v1/cluster` or `GET /v1/partitions`.
+    /// The answer to `GET /v1/cluster`, `GET /v1/health` or `GET /v1/partitions`.
     pub fn cluster(&self, revision: Revision, cluster: &impl Message) -> Response<Bytes> {
         self.message(revision, cluster)
     }

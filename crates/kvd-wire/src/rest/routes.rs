@@ -386,6 +386,12 @@ pub(super) static ROUTES: &[Route] = &[
             .answers(&[done("Cluster")], &[])],
     },
     Route {
+        path: Path::Exact("/v1/health"),
+        records: &[record(Method::GET, "health", "the redundancy of the store, and its alarms", request::health)
+            .local()
+            .answers(&[done("Health")], &[])],
+    },
+    Route {
         path: Path::Exact("/v1/partitions"),
         records: &[record(Method::GET, "partitions", "the nodes, and where each partition is", request::partitions)
             .local()

@@ -40,7 +40,7 @@ fn target(method: &Method, path: &str) -> String {
 }
 
 /// Everything that a request can ask for; of lists, gets and deletions the plain kind.
-const OPERATIONS: [&str; 32] = [
+const OPERATIONS: [&str; 33] = [
     "get",
     "delete",
     "peek",
@@ -67,6 +67,7 @@ const OPERATIONS: [&str; 32] = [
     "openapi",
     "whoami",
     "cluster",
+    "health",
     "partitions",
     "lead",
     "remove",

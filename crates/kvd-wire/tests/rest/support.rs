@@ -78,6 +78,7 @@ pub(crate) fn operation_name(operation: &Operation<'_>) -> &'static str {
         Operation::Reload => "reload",
         Operation::Info => "info",
         Operation::Cluster => "cluster",
+        Operation::Health => "health",
         Operation::Partitions => "partitions",
         Operation::Lead(_) => "lead",
         Operation::Tokens => "tokens",

@@ -15,6 +15,7 @@ mod failures;
 mod flusher;
 mod gate;
 mod group_commit;
+mod health;
 mod import;
 mod inside;
 mod listener;

@@ -12,6 +12,7 @@ use kvd_wire::rest::body::{
 };
 use kvd_wire::rest::problem::Problem;
 
+use super::member::Member;
 use super::shared::{Shared, State};
 use super::store::Opened;
 
@@ -27,21 +28,32 @@ fn complaint(engine: &Engine) -> Option<Problem> {
     }
 }
 
+/// Returns why a store cannot serve or is stuck. Faults of other members do not count, or one failure would make a load balancer
+/// drop the whole cluster.
+fn own_problem(engine: &Engine, member: Option<&Member>) -> Option<Problem> {
+    complaint(engine).or_else(|| Some(Problem::unhealthy(member?.cluster().own_alarm()?.detail)))
+}
+
 /// Whether the server serves what it is for, which any client may ask. Returns what people should know all the same.
 ///
 /// # Errors
 /// It does not, or not yet.
 pub(super) fn readiness(shared: &Shared) -> Result<Option<String>, Problem> {
     match shared.state() {
-        State::Ready if shared.member().is_some_and(|member| member.leader() == Leader::Unknown) => {
-            Err(Problem::no_leader())
-        }
         State::Ready => {
-            let replicas = shared.node().map(|node| node.replicas()).unwrap_or_default();
-            if let Some(problem) = replicas.iter().find_map(|replica| complaint(replica.engine())) {
+            if let Some(problem) = own_problem(shared.inside.engine()?, shared.member()) {
                 return Err(problem);
             }
-            complaint(shared.inside.engine()?).map_or_else(|| Ok(shared.inside.opened().clock_behind()), Err)
+            for replica in shared.node().map(|node| node.replicas()).unwrap_or_default() {
+                if let Some(problem) = own_problem(replica.engine(), Some(replica.member())) {
+                    let detail = format!("partition {}: {}", replica.number, problem.detail());
+                    return Err(problem.with_detail(detail));
+                }
+            }
+            if shared.member().is_some_and(|member| member.leader() == Leader::Unknown) {
+                return Err(Problem::no_leader());
+            }
+            Ok(shared.inside.opened().clock_behind())
         }
         State::Loading => Err(Problem::loading(shared.inside.progress())),
         State::Stopping => Err(Problem::stopping()),

@@ -1,5 +1,6 @@
 //! A store with partitions, on the real binaries: any node serves any key, and no request fails while replicas move.
 
+mod health;
 mod nodes;
 mod resp;
 mod rest;

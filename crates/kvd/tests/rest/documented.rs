@@ -85,6 +85,7 @@ fn answers_have_the_headers_that_the_document_says() {
         ("/v1/keys", "DELETE /v1/keys?all=true", b"", 200),
         ("/v1/stats", "GET /v1/stats", b"", 200),
         ("/v1/info", "GET /v1/info", b"", 200),
+        ("/v1/health", "GET /v1/health", b"", 200),
         ("/metrics", "GET /metrics", b"", 200),
         ("/healthz", "GET /healthz", b"", 200),
         ("/readyz", "OPTIONS /readyz", b"", 200),

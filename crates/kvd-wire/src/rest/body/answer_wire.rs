@@ -16,6 +16,7 @@ use super::answer::{
 use super::codec::{InvalidMessage, decode_answer, encode};
 use super::commit::WatchLagged;
 use super::field::{Base64, EtagText, MediaType, Plain, PlainOrNumber, pair, present, unpair};
+use super::health::HealthAnswer;
 use super::partitions::PartitionsAnswer;
 use super::record::ImportAnswer;
 use super::report::{ClusterAnswer, InfoAnswer, ReloadAnswer, StatsAnswer, WhoamiAnswer};
@@ -442,6 +443,7 @@ plain_messages!(
     StatsAnswer,
     InfoAnswer,
     ClusterAnswer,
+    HealthAnswer,
     PartitionsAnswer,
     ReloadAnswer,
     BeginAnswer,

@@ -12,6 +12,7 @@
 //! | `record` | what `/v1/export` answers and `/v1/import` takes, record by record |
 //! | `commit` | what one event of `/v1/watch` holds |
 //! | `report` | `/v1/stats`, `/v1/info` and `/v1/whoami` |
+//! | `health` | `/v1/health` |
 //! | `refusal` | problems |
 //! | `item`, `field` | their items, and what single fields hold: bytes as they are or in base64, entity tags ... |
 //! | `bounded` | arrays of at most so many items |
@@ -24,6 +25,7 @@ mod cbor;
 mod codec;
 mod commit;
 mod field;
+mod health;
 mod history;
 mod item;
 mod partitions;
@@ -40,6 +42,7 @@ pub use answer::{
 };
 pub use codec::InvalidMessage;
 pub use commit::{WatchCommit, WatchEvent, WatchLagged};
+pub use health::{HealthAlarm, HealthAnswer};
 pub use history::{HistoryAnswer, encode_rollback};
 pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer};
 pub use record::ImportAnswer;

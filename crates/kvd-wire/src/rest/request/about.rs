@@ -18,6 +18,11 @@ pub(in crate::rest) fn cluster<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     Ok(Operation::Cluster)
 }
 
+pub(in crate::rest) fn health<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+    asked.answers_message(Format::Json)?;
+    Ok(Operation::Health)
+}
+
 pub(in crate::rest) fn partitions<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     asked.answers_message(Format::Json)?;
     Ok(Operation::Partitions)

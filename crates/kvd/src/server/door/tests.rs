@@ -102,6 +102,7 @@ const ROUTES: &[(&str, &str, &str, &str, &str)] = &[
     ("figures", "nrpw", "GET /metrics", "", "/metrics"),
     ("figures", "nrpw", "GET /v1/info", "", "/v1/info"),
     ("figures", "nrpw", "GET /v1/cluster", "", "/v1/cluster"),
+    ("figures", "nrpw", "GET /v1/health", "", "/v1/health"),
     ("figures", "nrpw", "GET /v1/partitions", "", "/v1/partitions"),
     ("figures", "nrpw", "GET /v1/whoami", "", "/v1/whoami"),
     ("control", "", "POST /v1/admin/snapshot", "", "/v1/admin/snapshot"),

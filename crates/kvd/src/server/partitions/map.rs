@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_cluster::Health;
 use minicbor::{Decode, Encode};
 use tokio::time::{Instant, interval, timeout_at};
 
@@ -62,6 +63,9 @@ pub(in crate::server) struct Lead {
     pub(super) term: u64,
     #[n(1)]
     pub(in crate::server) members: Vec<Listed>,
+    /// `None` if the leader runs a version that does not report it.
+    #[n(2)]
+    pub(super) health: Option<Health>,
 }
 
 /// A member of a partition's group.

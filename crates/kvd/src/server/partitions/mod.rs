@@ -12,11 +12,13 @@
 //! | `across` | requests whose keys are in several partitions |
 //! | `calls` | questions to other nodes, many on one connection |
 //! | `questions`, `figures` | work that is about nodes; what the nodes tell of the whole store |
+//! | `health` | the redundancy and the alarms of each partition |
 
 mod across;
 mod calls;
 mod directory;
 mod figures;
+mod health;
 mod keeper;
 mod map;
 mod node;

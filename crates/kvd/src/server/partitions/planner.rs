@@ -75,7 +75,7 @@ fn share_memory(node: &Node) {
 }
 
 /// The nodes that are to hold replicas.
-fn staying(node: &Node) -> BTreeSet<u64> {
+pub(super) fn staying(node: &Node) -> BTreeSet<u64> {
     let (layout, addresses) = (node.layout(), node.addresses());
     let voters = node.cluster.members().into_iter().filter(|member| member.votes).map(|member| member.id);
     voters.filter(|id| addresses.contains_key(id) && !layout.leaving.contains(id)).collect()

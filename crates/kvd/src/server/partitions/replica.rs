@@ -121,10 +121,10 @@ impl Replica {
     /// What the node reports of it.
     pub(super) fn holding(&self) -> Holding {
         let (stats, cluster) = (self.engine().stats(), self.member().cluster());
-        let lead = (self.member().leader() == Leader::Here).then(|| {
+        let lead = cluster.health().filter(|_| self.member().leader() == Leader::Here).map(|health| {
             let members = cluster.members().into_iter();
             let members = members.map(|about| Listed { id: about.id, address: about.address, votes: about.votes });
-            Lead { term: cluster.term(), members: members.collect() }
+            Lead { term: cluster.term(), members: members.collect(), health: Some(health) }
         });
         let bytes = stats.totals.key_bytes + stats.totals.value_bytes;
         Holding { lead, revision: stats.revision.0, keys: stats.totals.keys, bytes }

@@ -18,7 +18,7 @@ use crate::server::door::{self, Known, Principal};
 use crate::server::inside::Inside;
 use crate::server::member::{self, Member};
 use crate::server::shared::{Shared, State};
-use crate::server::{reloading, status, tokens};
+use crate::server::{health, reloading, status, tokens};
 
 impl Session {
     /// Answers such a request. The gate had seen so many `changes` when the client was identified.
@@ -46,16 +46,21 @@ impl Session {
             Operation::Metrics => {
                 let engine = figures(shared, &principal)?;
                 let stats = shared.node().map_or_else(|| status::stats(shared, engine), |node| node.stats(shared));
+                let health = health::of_store(shared).await;
                 let (cluster, places) = (shared.member().map(Member::members), shared.node().map(|node| node.places()));
                 Ok(answer.metrics(
                     env!("CARGO_PKG_VERSION"),
                     &stats,
-                    cluster.as_ref().map(|cluster| (cluster, places.as_ref())),
+                    cluster.as_ref().map(|cluster| (cluster, &health, places.as_ref())),
                 ))
             }
             Operation::Cluster => {
                 let revision = figures(shared, &principal)?.revision();
                 Ok(answer.cluster(revision, &shared.member().map(Member::members).unwrap_or_default()))
+            }
+            Operation::Health => {
+                let revision = figures(shared, &principal)?.revision();
+                Ok(answer.cluster(revision, &health::of_store(shared).await))
             }
             Operation::Lead(member) => {
                 shared.enter(&principal, &door::Request::Control("lead"))?;

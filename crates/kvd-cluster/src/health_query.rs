@@ -1,0 +1,44 @@
+//! Gets the health of a Raft group at any of its members, by asking the leader.
+
+use std::time::Duration;
+
+use tracing::debug;
+
+use crate::cluster::Cluster;
+use crate::health::Health;
+use crate::leader::Leader;
+use crate::peers::Kind;
+use crate::wire::{Answered, Question};
+
+/// How long a follower waits for the leader's response. Monitoring needs a prompt result during an outage too.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why the health of a group is not known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HealthUnknown {
+    /// This member knows no leader, or the leader did not respond.
+    NoLeader,
+    /// The leader runs a version that does not report its health.
+    OldLeader,
+}
+
+impl Cluster {
+    /// Returns the health of the group as its leader sees it.
+    ///
+    /// # Errors
+    /// No leader responded, or the leader does not understand the request.
+    pub async fn health_from_leader(&self) -> Result<Health, HealthUnknown> {
+        let is_follower = matches!(*self.leaders().borrow(), Leader::There(_));
+        let Some((id, leader)) = self.leader().filter(|_| is_follower) else {
+            return self.health().ok_or(HealthUnknown::NoLeader);
+        };
+        match self.peers.ask((id, &leader), Kind::Health, &Question::Health, TIMEOUT).await {
+            Ok(Answered::Health(health)) => health.ok_or(HealthUnknown::NoLeader),
+            Ok(_) => Err(HealthUnknown::OldLeader),
+            Err(error) => {
+                debug!(%error, "the leader did not report the cluster's health");
+                Err(HealthUnknown::NoLeader)
+            }
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Builds the response to `GET /v1/health` from the health that the leader of each Raft group reports.
+
+use std::sync::Arc;
+
+use kvd_cluster::{Alarm, Health, HealthUnknown};
+use kvd_wire::rest::body::{HealthAlarm, HealthAnswer};
+
+use super::shared::Shared;
+
+const NO_LEADER: &str = "No leader is reachable from the member that responded. Either that member is cut off, or no quorum is \
+                         running. Start the stopped members, and check the network between the members.";
+
+const OLD_VERSION: &str =
+    "The leader runs an older version of kvd, which does not report its health. Finish upgrading the members.";
+
+const DEGRADED: &str = "Not every voter is up to date. If this lasts, check the logs of the members.";
+
+/// Returns the health of the whole store. On a follower this costs one request to the leader.
+pub(super) async fn of_store(shared: &Shared) -> HealthAnswer {
+    let Some(member) = shared.member() else { return HealthAnswer::new(1, 0, Vec::new()) };
+    let cluster = Arc::clone(member.cluster());
+    // Connections between members belong to the cluster's runtime. The task is only cancelled when that runtime shuts down.
+    let reported = member.runtime().spawn(async move { cluster.health_from_leader().await }).await;
+    let reported = reported.unwrap_or(Err(HealthUnknown::NoLeader));
+    let own = member.cluster().own_alarm();
+    let mut groups = vec![GroupHealth::new(reported.as_ref().map_err(|unknown| *unknown), own.as_ref())];
+    groups.extend(shared.node().map(|node| node.partition_health()).unwrap_or_default());
+    combine(groups)
+}
+
+/// The redundancy of one Raft group.
+pub(super) struct GroupHealth {
+    copies: u32,
+    tolerated_failures: u32,
+    /// Empty only if the group is healthy.
+    pub(super) alarms: Vec<HealthAlarm>,
+}
+
+impl GroupHealth {
+    /// Combines the leader's report with this server's `own` alarm in the group, which the leader may not have received.
+    pub(super) fn new(reported: Result<&Health, HealthUnknown>, own: Option<&Alarm>) -> GroupHealth {
+        let unknown = |copies, code, detail| GroupHealth {
+            copies,
+            tolerated_failures: 0,
+            alarms: vec![HealthAlarm::new(code, detail)],
+        };
+        let mut group = match reported {
+            Ok(Health { voters, current, alarms }) => {
+                let mut alarms: Vec<_> = alarms.iter().map(to_wire).collect();
+                if current < voters && alarms.is_empty() {
+                    alarms.push(HealthAlarm::new("degraded", DEGRADED));
+                }
+                GroupHealth { copies: *current, tolerated_failures: current.saturating_sub(voters / 2 + 1), alarms }
+            }
+            Err(HealthUnknown::NoLeader) => unknown(0, HealthAlarm::NO_LEADER, NO_LEADER),
+            Err(HealthUnknown::OldLeader) => unknown(1, HealthAlarm::OLD_VERSION, OLD_VERSION),
+        };
+        if let Some(own) = own.map(to_wire)
+            && !group.alarms.iter().any(|alarm| (&alarm.code, alarm.member) == (&own.code, own.member))
+        {
+            group.alarms.push(own);
+        }
+        group
+    }
+}
+
+fn to_wire(Alarm { member, address, code, detail }: &Alarm) -> HealthAlarm {
+    let mut alarm = HealthAlarm::new(code, detail);
+    (alarm.member, alarm.address) = (Some(*member), Some(address.clone()));
+    alarm
+}
+
+/// A store is only as redundant as its weakest group.
+fn combine(groups: Vec<GroupHealth>) -> HealthAnswer {
+    let copies = groups.iter().map(|group| group.copies).min().unwrap_or(0);
+    let tolerated_failures = groups.iter().map(|group| group.tolerated_failures).min().unwrap_or(0);
+    HealthAnswer::new(copies, tolerated_failures, groups.into_iter().flat_map(|group| group.alarms).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn group(voters: u32, current: u32) -> GroupHealth {
+        GroupHealth::new(Ok(&Health { voters, current, alarms: Vec::new() }), None)
+    }
+
+    #[test]
+    fn the_weakest_group_determines_the_redundancy() {
+        let unknown = |why| GroupHealth::new(Err(why), None);
+        for (groups, expected) in [
+            (vec![group(1, 1)], (true, 1, 0)),
+            (vec![group(2, 2)], (true, 2, 0)),
+            (vec![group(4, 4)], (true, 4, 1)),
+            (vec![group(5, 4)], (false, 4, 1)),
+            (vec![group(3, 1)], (false, 1, 0)),
+            (vec![group(5, 5), group(3, 3)], (true, 3, 1)),
+            (vec![group(5, 3), group(3, 3)], (false, 3, 0)),
+            (vec![group(3, 3), unknown(HealthUnknown::NoLeader)], (false, 0, 0)),
+            (vec![group(3, 3), unknown(HealthUnknown::OldLeader)], (false, 1, 0)),
+        ] {
+            let health = combine(groups);
+            assert_eq!((health.healthy, health.copies, health.tolerated_failures), expected);
+        }
+    }
+
+    #[test]
+    fn the_own_alarm_appears_once_whether_or_not_the_leader_knows_it() {
+        let own = Alarm { member: 2, address: "b:7490".into(), code: "disk-full".into(), detail: "Free space.".into() };
+        for alarms in [Vec::new(), vec![own.clone()]] {
+            let group = GroupHealth::new(Ok(&Health { voters: 3, current: 3, alarms }), Some(&own));
+            assert_eq!(group.alarms, [to_wire(&own)]);
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The health of each partition, from the reports of the partition leaders and the layout.
+
+use kvd_cluster::HealthUnknown;
+use kvd_wire::rest::body::HealthAlarm;
+
+use super::node::Node;
+use super::planner;
+use crate::server::health::GroupHealth;
+
+const REPLICA_MISSING: &str = "The node does not have a voting replica yet. Nodes copy their replicas one at a time. If this \
+                               does not progress, check that the node is running, and read its log.";
+
+impl Node {
+    /// Returns the health of every partition. Alarms name nodes, because the IDs inside a partition's group mean nothing to
+    /// operators.
+    pub(in crate::server) fn partition_health(&self) -> Vec<GroupHealth> {
+        let (map, addresses) = (self.map.newest(), self.addresses());
+        let node_at = |address: &str| addresses.iter().find(|(_, other)| *other == address).map(|(id, _)| *id);
+        // The stored layout follows a new node only after a moment, and the store must not look complete until then.
+        let places = self.layout().balanced(&planner::staying(self));
+        let of_partition = |(partition, wanted): (u16, Vec<u64>)| {
+            let lead = map.led(partition).map(|(_, lead)| lead);
+            let reported = lead
+                .ok_or(HealthUnknown::NoLeader)
+                .and_then(|lead| lead.health.as_ref().ok_or(HealthUnknown::OldLeader));
+            let own = self.replica(partition).and_then(|replica| replica.member().cluster().own_alarm());
+            let mut group = GroupHealth::new(reported, own.as_ref());
+            for address in wanted.iter().filter_map(|id| addresses.get(id)) {
+                let is_missing =
+                    lead.is_some_and(|lead| !lead.members.iter().any(|one| one.votes && one.address == *address));
+                if is_missing && group.alarms.iter().all(|alarm| alarm.address.as_ref() != Some(address)) {
+                    let mut alarm = HealthAlarm::new("replica-missing", REPLICA_MISSING);
+                    alarm.address = Some(address.clone());
+                    group.alarms.push(alarm);
+                }
+            }
+            for alarm in &mut group.alarms {
+                (alarm.partition, alarm.member) = (Some(partition), alarm.address.as_deref().and_then(node_at));
+            }
+            group
+        };
+        (0..self.partitions.count()).zip(places).map(of_partition).collect()
+    }
+}
