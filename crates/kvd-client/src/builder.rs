@@ -51,6 +51,9 @@ impl Builder {
     /// A further address, of another member of the same cluster; any number of them. Where a server can't be reached, is loading
     /// or stopping, or knows no leader, the next one is asked. The last one that answered is asked first from then on.
     ///
+    /// Before its first request, after a failure, and after 5 s without a response, the client sends `GET /readyz` to that
+    /// server. If it is not ready, or has not responded within 0.5 s, the client probes the others and uses one that is ready.
+    ///
     /// ```
     /// # fn main() -> Result<(), kvd_client::Error> {
     /// let client = kvd_client::Client::builder("http://10.0.0.1:7480").or("http://10.0.0.2:7480").build()?;

@@ -237,11 +237,13 @@ impl Client {
         self.unscoped(request::report(Uri::from_static("/v1/cluster")), answer::document).await
     }
 
-    /// Returns the redundancy of the store and its alarms.
+    /// Returns the redundancy of the store and its alarms. A client with several addresses asks a member that is ready, so one
+    /// member that is cut off does not look like an outage.
     ///
     /// # Errors
     /// [`Error::Refused`] with the code `no-such-route` if the server is too old to report its health.
     pub async fn health(&self) -> Result<HealthAnswer, Error> {
+        self.members.probe_again();
         self.unscoped(request::report(Uri::from_static("/v1/health")), answer::document).await
     }
 
@@ -337,12 +339,9 @@ impl Client {
     ) -> Result<T, Error> {
         let is_write = outgoing.is_write;
         self.complete_query(&mut outgoing);
-        let at = if self.members.are_several() {
-            // The body can be sent once: it goes to a server that is there.
-            self.members.send(request::report(Uri::from_static("/readyz"))).await?.0
-        } else {
-            0
-        };
+        // The body can be sent only once, so it has to go to a server that is ready now.
+        self.members.probe_again();
+        let at = self.members.choose().await;
         let answer = self.members.upload(at, outgoing, body).await?;
         read(answer).map_err(|misread| self.error(at, is_write, misread))
     }

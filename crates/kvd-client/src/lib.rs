@@ -103,6 +103,7 @@ mod error;
 mod files;
 mod members;
 mod modify;
+mod probe;
 mod request;
 mod retry;
 mod tls;

@@ -1,8 +1,8 @@
 //! Servers that each serve any request: which one is asked first, and when the next one is. Knows of an answer only whether
 //! another server may have a better one.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use http::{Method, Response, StatusCode};
 use hyper::body;
@@ -12,14 +12,24 @@ use tokio::time::Instant;
 use crate::address::Address;
 use crate::error::PASSING;
 use crate::transport::{Incoming, Outgoing, Transport, Upload};
-use crate::{Error, answer};
+use crate::{Error, answer, probe};
+
+/// A server that has not responded for this long is probed before it gets a request.
+const TRUSTED_FOR: Duration = Duration::from_secs(5);
 
 /// All servers of a client, by their index. Clones share what is known of them.
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
     servers: Arc<[Transport]>,
-    /// The server that is asked first: the last one that answered.
-    first: Arc<AtomicUsize>,
+    first: Arc<Mutex<First>>,
+}
+
+/// The server that is asked first.
+#[derive(Clone, Copy, Debug, Default)]
+struct First {
+    at: usize,
+    /// When it last responded. `None` if it has not been used yet, or is in doubt.
+    responded: Option<Instant>,
 }
 
 impl Members {
@@ -37,7 +47,7 @@ impl Members {
 
     /// The whole answer, and whose it is.
     pub(crate) async fn send(&self, outgoing: Outgoing) -> Result<(usize, Incoming), Error> {
-        let mut round = Round::new(self, &outgoing);
+        let mut round = Round::new(self, &outgoing).await;
         loop {
             let outcome = self.servers[round.at].send(outgoing.clone(), round.began).await;
             if let Some(end) = round.end_with(outcome, |answer| Some(answer)) {
@@ -51,7 +61,7 @@ impl Members {
         &self,
         outgoing: Outgoing,
     ) -> Result<(usize, Result<Response<body::Incoming>, Incoming>), Error> {
-        let mut round = Round::new(self, &outgoing);
+        let mut round = Round::new(self, &outgoing).await;
         loop {
             let outcome = self.servers[round.at].open(outgoing.clone(), round.began).await;
             if let Some(end) = round.end_with(outcome, |answer| answer.as_ref().err()) {
@@ -67,9 +77,33 @@ impl Members {
 
     /// Has the next request begin at another server than this one, whose answer did not come.
     pub(crate) fn leave(&self, at: usize) {
-        let next = (at + 1) % self.servers.len();
-        // Relaxed: a hint. Where another request has moved on already, this one must not skip a server.
-        let _ = self.first.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
+        let mut first = self.first();
+        // If another request has moved on already, this one must not skip a server.
+        if first.at == at {
+            *first = First { at: (at + 1) % self.servers.len(), responded: None };
+        }
+    }
+
+    /// Makes the next request probe the servers. Needed before a request that a server answers even when it is cut off.
+    pub(crate) fn probe_again(&self) {
+        self.first().responded = None;
+    }
+
+    /// Returns the server that a request should go to first.
+    pub(crate) async fn choose(&self) -> usize {
+        if !self.are_several() {
+            return 0;
+        }
+        let First { at, responded } = *self.first();
+        if responded.is_some_and(|responded| responded.elapsed() < TRUSTED_FOR) {
+            return at;
+        }
+        // Boxed, so that the future of every request does not grow by its size.
+        Box::pin(probe::find_ready(&self.servers, at)).await
+    }
+
+    fn first(&self) -> MutexGuard<'_, First> {
+        self.first.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -88,14 +122,13 @@ struct Round<'m> {
 }
 
 impl<'m> Round<'m> {
-    fn new(members: &'m Members, outgoing: &Outgoing) -> Self {
+    async fn new(members: &'m Members, outgoing: &Outgoing) -> Self {
         Round {
             members,
             is_write: outgoing.is_write,
             is_head: outgoing.request.method() == Method::HEAD,
             began: Instant::now(),
-            // Relaxed: a hint, which guards nothing.
-            at: members.first.load(Ordering::Relaxed),
+            at: members.choose().await,
             tried: Vec::new(),
             refusal: None,
         }
@@ -118,8 +151,7 @@ impl<'m> Round<'m> {
         };
         let Some(why) = why else {
             match &outcome {
-                // Relaxed: a hint, which guards nothing.
-                Ok(_) => members.first.store(at, Ordering::Relaxed),
+                Ok(_) => *members.first() = First { at, responded: Some(Instant::now()) },
                 Err(_) => members.leave(at),
             }
             return Some(outcome.map(|answer| (at, answer)));

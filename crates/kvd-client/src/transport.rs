@@ -71,6 +71,10 @@ impl Transport {
         &self.address
     }
 
+    pub(crate) fn request_timeout(&self) -> Duration {
+        self.request_timeout
+    }
+
     /// The whole answer to a call that began then.
     pub(crate) async fn send(&self, outgoing: Outgoing, began: Instant) -> Result<Incoming, Error> {
         let is_write = outgoing.is_write;

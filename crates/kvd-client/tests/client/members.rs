@@ -30,8 +30,8 @@ fn lines(fake: &Fake) -> Vec<String> {
 #[tokio::test]
 async fn the_next_server_is_asked_where_one_is_gone_or_did_nothing() {
     for code in ["loading", "closed", "no-leader"] {
-        let (first, second) = (Fake::start(vec![vec![refusal(code)]]), Fake::start(vec![vec![created(), value("v")]]));
-        let client = client(&[&gone(), &first.url, &second.url]);
+        let (first, second) = (Fake::ready(vec![vec![refusal(code)]]), Fake::ready(vec![vec![created(), value("v")]]));
+        let client = client(&[&first.url, &gone(), &second.url]);
         client.set("k", "v").await.unwrap();
         // A clone knows which one has answered.
         assert_eq!(client.clone().get("k").await.unwrap().unwrap().bytes, "v");
@@ -42,14 +42,14 @@ async fn the_next_server_is_asked_where_one_is_gone_or_did_nothing() {
 
 #[tokio::test]
 async fn an_answer_to_head_needs_no_reason() {
-    let first = Fake::start(vec![vec![Then::Answer(b"HTTP/1.1 503 Service Unavailable\r\n\r\n".to_vec())]]);
-    let second = Fake::start(vec![vec![value("")]]);
+    let first = Fake::ready(vec![vec![Then::Answer(b"HTTP/1.1 503 Service Unavailable\r\n\r\n".to_vec())]]);
+    let second = Fake::ready(vec![vec![value("")]]);
     assert!(client(&[&first.url, &second.url]).head("k").await.unwrap().is_some());
 }
 
 #[tokio::test]
 async fn a_refusal_that_another_server_would_repeat_is_the_answer() {
-    let (first, second) = (Fake::start(vec![vec![refusal("memory-full")]]), Fake::start(vec![vec![created()]]));
+    let (first, second) = (Fake::ready(vec![vec![refusal("memory-full")]]), Fake::ready(vec![vec![created()]]));
     let error = client(&[&first.url, &second.url]).set("k", "v").await.unwrap_err();
     assert_eq!((error.code(), error.to_string().as_str()), (Some("memory-full"), "it is memory-full"));
     assert!(lines(&second).is_empty());
@@ -57,7 +57,7 @@ async fn a_refusal_that_another_server_would_repeat_is_the_answer() {
 
 #[tokio::test]
 async fn a_write_that_may_have_happened_is_not_sent_elsewhere_but_the_next_request_is() {
-    let (first, second) = (Fake::start(vec![vec![Then::Close]]), Fake::start(vec![vec![value("v")]]));
+    let (first, second) = (Fake::ready(vec![vec![Then::Close]]), Fake::ready(vec![vec![value("v")]]));
     let client = client(&[&first.url, &second.url]);
     let error = client.set("k", "v").await.unwrap_err();
     assert!(error.outcome_is_unknown(), "{error:?}");
@@ -68,10 +68,10 @@ async fn a_write_that_may_have_happened_is_not_sent_elsewhere_but_the_next_reque
 #[tokio::test]
 async fn a_commit_whose_answer_got_lost_is_asked_for_elsewhere() {
     let commit = r#"{"revision":43}"#;
-    let first = Fake::start(vec![vec![Then::Close]]);
+    let first = Fake::ready(vec![vec![Then::Close]]);
     // The first one was the leader. That the second one did nothing says nothing of what the first one did.
     let committed = answer("200 OK", "content-type: application/json\r\n", commit);
-    let second = Fake::start(vec![vec![refusal("no-leader"), committed]]);
+    let second = Fake::ready(vec![vec![refusal("no-leader"), committed]]);
     let tx = client(&[&first.url, &second.url]).within(&"0".repeat(32)).unwrap();
     assert_eq!(tx.commit().await.unwrap().0, 43);
     assert_eq!((lines(&first).len(), lines(&second).len()), (1, 2));
@@ -88,7 +88,7 @@ async fn where_none_is_left_the_error_names_all_with_their_reasons() {
         format!("no kvd server can be reached at {one}: {refused}; {other}: {refused}")
     );
 
-    let there = Fake::start(vec![vec![refusal("no-leader")]]);
+    let there = Fake::ready(vec![vec![refusal("no-leader")]]);
     let error = client(&[&there.url, &one]).set("k", "v").await.unwrap_err();
     assert!(error.is_retryable() && !error.outcome_is_unknown() && error.code() == Some("no-leader"), "{error:?}");
     assert_eq!(
@@ -103,7 +103,7 @@ async fn a_watch_goes_on_at_the_next_server() {
         let head = "HTTP/1.1 200 OK\r\nkvd-store: e1b2c3d4\r\nkvd-revision: 40\r\nconnection: close\r\n\r\n";
         let data = format!(r#"{{"revision":{revision},"events":[{{"op":"delete","key":"k"}}]}}"#);
         let event = format!("id: {revision}\nevent: commit\ndata: {data}\n\n");
-        Fake::start(vec![vec![Then::Answer([head, &event].concat().into_bytes())]])
+        Fake::ready(vec![vec![Then::Answer([head, &event].concat().into_bytes())]])
     };
     let (first, second) = (stream(41), stream(42));
     let mut watch = client(&[&first.url, &second.url]).watch(WatchOptions::default());
@@ -122,4 +122,36 @@ async fn a_file_that_can_be_sent_once_goes_to_a_server_that_is_there() {
     let error = client(&[&gone(), &there.url]).import(Import::default(), file).await.unwrap_err();
     assert_eq!(error.code(), Some("memory-full"));
     assert_eq!(there.seen.recv().unwrap().line, "GET /readyz HTTP/1.1");
+}
+
+#[tokio::test]
+async fn a_write_avoids_a_first_server_that_is_silent_or_has_no_leader() {
+    for cut_off in [Then::Hang, refusal("no-leader")] {
+        let (first, second) =
+            (Fake::start(vec![vec![cut_off, Then::Hang]]), Fake::ready(vec![vec![created(), value("v")]]));
+        let client = client(&[&first.url, &second.url]);
+        client.set("k", "v").await.unwrap();
+        assert!(client.get("k").await.unwrap().is_some());
+        assert_eq!(first.seen.recv().unwrap().line, "GET /readyz HTTP/1.1");
+        assert!(lines(&first).is_empty());
+        assert_eq!(lines(&second), ["PUT /v1/keys/k", "GET /v1/keys/k"]);
+    }
+}
+
+#[tokio::test]
+async fn a_server_that_has_just_responded_is_probed_again_only_for_health() {
+    let body = r#"{"healthy":true,"copies":3,"tolerated_failures":1,"alarms":[]}"#;
+    let first = Fake::start(vec![vec![answer("200 OK", "", ""), created(), created(), refusal("no-leader")]]);
+    let second = Fake::ready(vec![vec![answer("200 OK", "content-type: application/json\r\n", body)]]);
+    let client = client(&[&first.url, &second.url]);
+    client.set("a", "v").await.unwrap();
+    client.set("b", "v").await.unwrap();
+    assert!(client.health().await.unwrap().healthy);
+    assert_eq!(lines(&first), ["GET /readyz", "PUT /v1/keys/a", "PUT /v1/keys/b", "GET /readyz"]);
+}
+
+#[tokio::test]
+async fn a_request_is_still_sent_when_no_server_is_ready() {
+    let there = Fake::start(vec![vec![refusal("no-leader"), value("v")]]);
+    assert!(client(&[&gone(), &there.url]).get("k").await.unwrap().is_some());
 }

@@ -43,13 +43,22 @@ pub(crate) struct Fake {
 impl Fake {
     /// Serves one connection after the other, each along its script, then closes it and in the end the listener.
     pub(crate) fn start(connections: Vec<Vec<Then>>) -> Fake {
+        Fake::launch(connections, None)
+    }
+
+    /// Like `start`, but responds to `GET /readyz` with 200, outside of the script and without recording it.
+    pub(crate) fn ready(connections: Vec<Vec<Then>>) -> Fake {
+        Fake::launch(connections, Some(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"))
+    }
+
+    fn launch(connections: Vec<Vec<Then>>, readyz: Option<&'static [u8]>) -> Fake {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (sender, seen) = channel();
         let (closes, closed) = channel();
         thread::spawn(move || {
             for (connection, script) in connections.into_iter().enumerate() {
-                serve(&listener.accept().unwrap().0, connection, script, &sender);
+                serve(&listener.accept().unwrap().0, connection, script, readyz, &sender);
                 let _ = closes.send(());
             }
         });
@@ -57,10 +66,16 @@ impl Fake {
     }
 }
 
-fn serve(stream: &TcpStream, connection: usize, script: Vec<Then>, sender: &Sender<Seen>) {
+fn serve(stream: &TcpStream, connection: usize, script: Vec<Then>, readyz: Option<&[u8]>, sender: &Sender<Seen>) {
     let (mut reader, mut writer) = (BufReader::new(stream), stream);
     for then in script {
-        let Some(seen) = read(&mut reader, connection) else { return };
+        let seen = loop {
+            let Some(seen) = read(&mut reader, connection) else { return };
+            match readyz.filter(|_| seen.line.starts_with("GET /readyz ")) {
+                Some(response) => writer.write_all(response).unwrap(),
+                None => break seen,
+            }
+        };
         // The test may have seen enough.
         let _ = sender.send(seen);
         match then {

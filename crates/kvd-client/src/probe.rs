@@ -1,0 +1,43 @@
+//! Finds a server that is ready, before a request is sent that could not be withdrawn.
+//!
+//! A server that is cut off makes a request wait for the connect timeout, or for a leader. A write cannot be moved to another
+//! server meanwhile, because it might then be executed twice. `GET /readyz` is safe to send to several servers and to abandon.
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use http::Uri;
+use tokio::time::{Instant, timeout_at};
+
+use crate::request;
+use crate::transport::Transport;
+
+/// How long the search may take, unless the request timeout is short.
+const SEARCH: Duration = Duration::from_secs(2);
+
+/// The preferred server is probed alone for this fraction of the search.
+const HEAD_START_DIVISOR: u32 = 4;
+
+/// Returns the index of a server that is ready. If there is none, returns a server that responded, or else `preferred`.
+pub(crate) async fn find_ready(servers: &[Transport], preferred: usize) -> usize {
+    let (began, limit) = (Instant::now(), SEARCH.min(servers[preferred].request_timeout() / 2));
+    let probe = |at: usize| async move {
+        let response = servers[at].send(request::report(Uri::from_static("/readyz")), began).await;
+        // The request itself reports the errors if no server is usable.
+        (at, response.ok().map(|response| response.status.is_success()))
+    };
+    let (mut probes, mut responded) = (FuturesUnordered::new(), None);
+    let others = (1..servers.len()).map(|offset| (preferred + offset) % servers.len()).collect();
+    for (group, until) in [(vec![preferred], began + limit / HEAD_START_DIVISOR), (others, began + limit)] {
+        probes.extend(group.into_iter().map(probe));
+        while let Ok(Some((at, is_ready))) = timeout_at(until, probes.next()).await {
+            match is_ready {
+                Some(true) => return at,
+                Some(false) => responded = responded.or(Some(at)),
+                None => {}
+            }
+        }
+    }
+    responded.unwrap_or(preferred)
+}
