@@ -342,6 +342,11 @@ impl Client {
         self.every(period, crate::Client::partitions)
     }
 
+    /// Calls [`health`](Client::health) at once, and again after each `period`, which must not be 0.
+    pub fn health_every(&self, period: Duration) -> impl Iterator<Item = Result<HealthAnswer, Error>> {
+        self.every(period, crate::Client::health)
+    }
+
     fn every<T>(
         &self,
         period: Duration,

@@ -365,16 +365,16 @@ Examples:
   ssh db1 kvd token create me --admin | kvcli login https://db1.example:7480 --cacert ca.pem")]
     Login(Login),
 
-    /// Tell the members of the server's cluster: which one leads, and how far behind the others are
+    /// Show the cluster's members, how many of them can fail, and any alarms
     ///
-    /// With partitions: how much each node holds, and how far the moves of replicas are.
+    /// With partitions, also shows how much each node holds, and the progress of replica moves.
     #[command(after_help = "\
 Examples:
   kvcli status
   kvcli status --wait
-  kvcli status --json | jq '.members[].role'")]
+  kvcli status --json | jq -e .healthy")]
     Status {
-        /// With partitions, show the progress until all replicas are in their places
+        /// Wait until the cluster is healthy and no replica is moving, and show the progress
         #[arg(long)]
         wait: bool,
     },

@@ -10,15 +10,18 @@
 //! | `transact` | txn, tx |
 //! | `watch` | watch |
 //! | `files` | export, import |
-//! | `server` | stats, info, status, whoami, ping, snapshot |
+//! | `server` | stats, info, whoami, ping, snapshot |
+//! | `status` | status, with its text from `nodes` and `health` |
 //! | `login` | login |
 
 mod files;
+mod health;
 mod login;
 mod modify;
 mod nodes;
 mod read;
 mod server;
+mod status;
 mod transact;
 mod versions;
 mod watch;
@@ -147,7 +150,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             None => server::stats(&connect()?, output)?,
         },
         Command::Login(arguments) => login::login(output, arguments, &cli.global)?,
-        Command::Status { wait } => server::status(&connect()?, output, *wait)?,
+        Command::Status { wait } => status::status(&connect()?, output, *wait)?,
         Command::Member { change, member } => server::change_member(&connect()?, output, *change, member)?,
         Command::Whoami => server::whoami(&connect()?, output)?,
         Command::Info => server::info(&connect()?, output)?,

@@ -1,18 +1,9 @@
 //! `kvcli status` of a store with partitions: how much each node holds, and how far the moves are.
 
-use std::time::Duration;
-
 use bytesize::ByteSize;
 use kvd_client::{PartitionNode, PartitionsAnswer};
 
-use super::Connection;
-use crate::exit::Failure;
-use crate::render::Output;
-
-/// Between two looks of `--wait`.
-const PERIOD: Duration = Duration::from_millis(500);
-
-/// One line for each node, and one for the whole.
+/// Returns one line for each node, and one for the whole store.
 pub(super) fn lines(store: &PartitionsAnswer) -> Vec<String> {
     let node_line = |node: &PartitionNode| {
         let leads = store.partitions.iter().filter(|one| one.leader == Some(node.id)).count();
@@ -33,12 +24,12 @@ pub(super) fn lines(store: &PartitionsAnswer) -> Vec<String> {
         )
     };
     let (keys, bytes) = store.partitions.iter().fold((0, 0), |(keys, bytes), one| (keys + one.keys, bytes + one.bytes));
-    let state = progress(store).unwrap_or_else(|| "all replicas are in their places".to_owned());
-    let whole = format!("{} partitions, {}, {}; {state}", store.partitions.len(), counted(keys, "key"), size(bytes));
+    let state = progress(store).map(|progress| format!("; {progress}")).unwrap_or_default();
+    let whole = format!("{} partitions, {}, {}{state}", store.partitions.len(), counted(keys, "key"), size(bytes));
     store.nodes.iter().map(node_line).chain([whole]).collect()
 }
 
-fn counted(count: u64, noun: &str) -> String {
+pub(super) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -47,7 +38,7 @@ fn size(bytes: u64) -> String {
 }
 
 /// What is yet to happen; none when all is at rest.
-fn progress(store: &PartitionsAnswer) -> Option<String> {
+pub(super) fn progress(store: &PartitionsAnswer) -> Option<String> {
     let (nodes, partitions) = (&store.nodes, &store.partitions);
     let unled: Vec<String> =
         partitions.iter().filter(|one| one.leader.is_none()).map(|one| one.number.to_string()).collect();
@@ -69,19 +60,6 @@ fn progress(store: &PartitionsAnswer) -> Option<String> {
         |node: &PartitionNode| !node.is_leaving && wanted(node) >= least && node.replicas == wanted(node) as u64;
     let is_settled = partitions.iter().all(|one| one.is_settled()) && nodes.iter().all(is_at_rest);
     (!is_settled).then(|| "moving: leads are handed over, and old replicas deleted".to_owned())
-}
-
-/// Shows the progress until all replicas are in their places.
-pub(super) fn wait(client: &Connection, output: &mut Output) -> Result<(), Failure> {
-    let mut shown = None;
-    for store in client.partitions_every(PERIOD) {
-        let Some(progress) = progress(&store?) else { break };
-        if shown.as_ref() != Some(&progress) {
-            output.note(&progress)?;
-        }
-        shown = Some(progress);
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -3,20 +3,13 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use kvd_client::{ClusterAnswer, ClusterMember, PartitionsAnswer, StatsAnswer, WhoamiAnswer};
+use kvd_client::{StatsAnswer, WhoamiAnswer};
 use kvd_wire::rest::body::{Format, Message};
-use serde::Serialize;
 
-use super::{Connection, nodes, print_document};
+use super::{Connection, print_document};
 use crate::exit::{Exit, Failure};
 use crate::flags::MemberChange;
 use crate::render::{self, Look, Output, View};
-
-/// A member that the leader has not heard of for so long is missed, in ms.
-const SILENCE_MS: u64 = 2_000;
-
-/// A clock that is further off than this is to be seen to.
-const CLOCK_MS: i64 = 1_000;
 
 pub(super) fn stats(client: &Connection, output: &mut Output) -> Result<Exit, Failure> {
     let stats = client.stats()?;
@@ -64,50 +57,9 @@ pub(super) fn info(client: &Connection, output: &mut Output) -> Result<Exit, Fai
     report(output, &info, render::info)
 }
 
-/// What programs are told of a store with partitions.
-#[derive(Serialize)]
-struct Both {
-    #[serde(flatten)]
-    cluster: ClusterAnswer,
-    #[serde(flatten)]
-    partitions: PartitionsAnswer,
-}
-
 /// An older server has no route for them.
-fn has_partitions(client: &Connection) -> Result<bool, Failure> {
+pub(super) fn has_partitions(client: &Connection) -> Result<bool, Failure> {
     Ok(client.info()?.features.iter().any(|feature| feature == "partitions"))
-}
-
-pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Result<Exit, Failure> {
-    let has_partitions = has_partitions(client)?;
-    if has_partitions && wait {
-        nodes::wait(client, output)?;
-    }
-    if has_partitions && (output.view.is_for_people() || matches!(output.view, View::Piped)) {
-        nodes::lines(&client.partitions()?).iter().try_for_each(|line| writeln!(output.out, "{line}"))?;
-        return Ok(Exit::Ok);
-    }
-    let cluster = client.cluster()?;
-    if has_partitions {
-        let both = Both { cluster, partitions: client.partitions()? };
-        return print_document(output, &serde_json::to_vec(&both).expect("memory takes it"));
-    }
-    if !output.view.is_for_people() {
-        return print_document(output, &cluster.encode(Format::Json, false));
-    }
-    if cluster.members.is_empty() {
-        writeln!(output.out, "the server is ready, and in no cluster")?;
-    }
-    if !cluster.members.is_empty() && cluster.members.iter().all(|member| member.role != "leader") {
-        writeln!(
-            output.out,
-            "no member leads: nothing is written until most of them are there, and only `local` reads are answered"
-        )?;
-    }
-    for member in &cluster.members {
-        writeln!(output.out, "{}", member_line(member, cluster.member))?;
-    }
-    Ok(Exit::Ok)
 }
 
 pub(super) fn change_member(
@@ -136,27 +88,6 @@ pub(super) fn change_member(
     };
     output.note(format!("member {member} {}", done?))?;
     Ok(Exit::Ok)
-}
-
-/// For people: what a member does, and whether it keeps up.
-fn member_line(member: &ClusterMember, asked: Option<u64>) -> String {
-    let ClusterMember { id, address, role, behind, heard_ms, clock_ahead_ms } = member;
-    let state = match (&**role, behind, heard_ms) {
-        ("leader", ..) => "decides".to_owned(),
-        _ if Some(*id) == asked && heard_ms.is_none_or(|heard_ms| heard_ms >= SILENCE_MS) => "is here".to_owned(),
-        (_, None, _) => "not heard of yet".to_owned(),
-        (_, _, Some(heard_ms)) if *heard_ms < SILENCE_MS => match behind {
-            Some(0) | None => "has everything".to_owned(),
-            Some(entries) => format!("{entries} entries behind"),
-        },
-        (_, Some(entries), _) => format!("does not answer; was {entries} entries behind"),
-    };
-    let clock = match clock_ahead_ms.unwrap_or_default() {
-        off if off.abs() <= CLOCK_MS => String::new(),
-        ahead @ 0.. => format!("; its clock is {} s ahead", ahead / 1_000),
-        behind => format!("; its clock is {} s behind", -behind / 1_000),
-    };
-    format!("{role:<8}  {address:<21}  member {id:<4}  {state}{clock}")
 }
 
 pub(super) fn whoami(client: &Connection, output: &mut Output) -> Result<Exit, Failure> {

@@ -1,13 +1,30 @@
-//! `/v1/health`, the metrics, `/readyz` and `kvcli status` report the real redundancy at every member, with and without partitions.
+//! `/v1/health`, the metrics, `/readyz` and `kvcli status` report the real redundancy, with and without partitions.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 
 use kvd_client::blocking::Client;
 use kvd_testkit::{Nodes, RawConnection, RawResponse, Server};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 fn get(server: &Server, path: &str) -> RawResponse {
     let mut connection = RawConnection::open(server.address());
     connection.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
     connection.read_response()
+}
+
+fn kvcli(server: &Server, urls: &str, words: &[&str]) -> Command {
+    let mut command = server.launch().command("kvcli");
+    command.args(["--url", urls]).args(words);
+    command
+}
+
+fn status(server: &Server, words: &[&str]) -> String {
+    let output = kvcli(server, &server.url(), &["status"]).args(words).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
 }
 
 fn healthy(copies: u32, tolerated_failures: u32) -> Value {
@@ -58,6 +75,11 @@ fn follows_failures_and_recovery(mut nodes: Nodes, groups: usize) {
         // The failure of another member does not take this one out of a load balancer.
         eventually(&nodes, node, || get(&nodes[node], "/readyz").status == 200);
     }
+    eventually(&nodes, 0, || {
+        let text = status(&nodes[0], &["-o", "table"]);
+        text.contains("NOT HEALTHY: 2 up-to-date copies; one more failure can stop writes")
+            && text.matches(&format!("alarm unreachable, member {id} at {address}")).count() == 1
+    });
 
     nodes[1].kill();
     let health = nodes.until_health(0, |health| alarms(health, "no-leader").len() == groups);
@@ -77,4 +99,47 @@ fn the_health_of_a_cluster_follows_failures_and_recovery() {
 #[test]
 fn the_health_of_a_store_with_partitions_follows_failures_and_recovery() {
     follows_failures_and_recovery(Nodes::start(2, 3), 3);
+}
+
+#[test]
+fn waiting_ends_with_two_nodes_but_not_while_a_replica_is_stuck() {
+    let mut nodes = Nodes::start(2, 2);
+    let text = status(&nodes[1], &["--wait"]);
+    assert!(text.contains("healthy, but NO FAILURE IS TOLERATED: 2 up-to-date copies"), "{text}");
+
+    nodes.add();
+    nodes.settle();
+    assert!(nodes[2].stop().success());
+    // The node runs, but cannot create its replicas again, and the leaders still list the old ones as voters.
+    let replicas = nodes[2].data_dir().join("partitions");
+    fs::remove_dir_all(&replicas).unwrap();
+    std::os::unix::fs::symlink("missing", &replicas).unwrap();
+    nodes[2].restart();
+    nodes.until_health(0, |health| {
+        let alarms = health["alarms"].as_array().unwrap();
+        health["copies"] == 2 && !alarms.is_empty() && alarms.iter().all(|alarm| alarm["partition"].is_number())
+    });
+    let mut waiting = kvcli(&nodes[0], &nodes[0].url(), &["status", "--wait", "--json"]);
+    let mut waiting = waiting.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut progress = BufReader::new(waiting.stderr.take().unwrap()).lines();
+    assert!(progress.by_ref().any(|line| line.unwrap().contains("partitions 0 1")), "the wait ended without an alarm");
+
+    fs::create_dir(nodes[2].data_dir().join("missing")).unwrap();
+    progress.for_each(drop);
+    let document: Value = serde_json::from_slice(&waiting.wait_with_output().unwrap().stdout).unwrap();
+    assert_eq!((&document["healthy"], &document["tolerated_failures"]), (&json!(true), &json!(1)), "{document}");
+    assert!(["members", "nodes", "partitions"].iter().all(|field| document[field].is_array()), "{document}");
+}
+
+#[test]
+fn commands_use_the_other_members_when_the_first_address_is_silent() {
+    let nodes = Nodes::unpartitioned(3);
+    nodes[2].signal(Signal::STOP);
+    nodes.until_health(0, |health| health["copies"] == 2);
+    let urls = [2, 0, 1].map(|node| nodes[node].url()).join(",");
+    let run = |words: &[&str]| kvcli(&nodes[0], &urls, words).output().unwrap();
+    let written = run(&["set", "a=1"]);
+    assert!(written.status.success(), "{}", String::from_utf8_lossy(&written.stderr));
+    let document: Value = serde_json::from_slice(&run(&["status", "--json"]).stdout).unwrap();
+    assert_eq!((&document["copies"], alarms(&document, "no-leader").len()), (&json!(2), 0), "{document}");
 }

@@ -1,0 +1,89 @@
+//! The text of `kvcli status` about redundancy and alarms.
+
+use kvd_client::{HealthAlarm, HealthAnswer};
+
+use super::nodes::counted;
+
+/// Up to this many partitions of an alarm are listed by number.
+const LISTED_MAX: usize = 8;
+
+/// Returns one line that says how many failures the store can survive. `health` is `None` for an old server.
+pub(super) fn summary(health: Option<&HealthAnswer>) -> String {
+    let Some(health) = health else {
+        return "redundancy unknown: this version of the server does not report it".to_owned();
+    };
+    let has = |code| health.alarms.iter().any(|alarm| alarm.code == code);
+    if has(HealthAlarm::NO_LEADER) {
+        return "NOT HEALTHY: writes fail where there is no leader".to_owned();
+    }
+    if has(HealthAlarm::OLD_VERSION) {
+        return "redundancy unknown until all members are upgraded".to_owned();
+    }
+    let copies = format!("{} up-to-date {}", health.copies, if health.copies == 1 { "copy" } else { "copies" });
+    match (health.healthy, health.tolerated_failures) {
+        (true, 0) => {
+            format!("healthy, but NO FAILURE IS TOLERATED: {copies}; it takes three members to survive the loss of one")
+        }
+        (false, 0) => format!("NOT HEALTHY: {copies}; one more failure can stop writes"),
+        (is_healthy, failures) => {
+            let state = if is_healthy { "healthy" } else { "NOT HEALTHY" };
+            format!("{state}: {copies}; {} can fail", counted(failures.into(), "member"))
+        }
+    }
+}
+
+/// Returns one line for each code and member, however many partitions have that alarm.
+pub(super) fn alarm_lines(alarms: &[HealthAlarm]) -> Vec<String> {
+    let mut groups: Vec<Vec<&HealthAlarm>> = Vec::new();
+    for alarm in alarms {
+        let is_alike = |other: &HealthAlarm| {
+            (&other.code, other.member, &other.address) == (&alarm.code, alarm.member, &alarm.address)
+        };
+        match groups.iter_mut().find(|group| is_alike(group[0])) {
+            Some(group) => group.push(alarm),
+            None => groups.push(vec![alarm]),
+        }
+    }
+    groups.iter().map(|group| alarm_line(group)).collect()
+}
+
+fn alarm_line(group: &[&HealthAlarm]) -> String {
+    let HealthAlarm { code, member, address, detail, .. } = group[0];
+    let member = match (member, address) {
+        (Some(member), Some(address)) => format!(", member {member} at {address}"),
+        (Some(member), None) => format!(", member {member}"),
+        (None, Some(address)) => format!(", {address}"),
+        (None, None) => String::new(),
+    };
+    let partitions: Vec<String> = group.iter().filter_map(|alarm| Some(alarm.partition?.to_string())).collect();
+    let partitions = match partitions.len() {
+        0 => String::new(),
+        1 => format!(", partition {}", partitions[0]),
+        2..=LISTED_MAX => format!(", partitions {}", partitions.join(" ")),
+        count => format!(", {count} partitions"),
+    };
+    format!("alarm {code}{member}{partitions}: {detail}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_alarms_of_many_partitions_share_a_line() {
+        let alarm = |code, member, partition| {
+            let mut alarm = HealthAlarm::new(code, "Fix it.");
+            (alarm.member, alarm.address, alarm.partition) = (Some(member), Some(format!("n{member}:7490")), partition);
+            alarm
+        };
+        let mut alarms = vec![alarm("unreachable", 3, None), alarm("behind", 2, Some(1)), alarm("behind", 4, Some(7))];
+        alarms.extend((0..64).map(|partition| alarm("unreachable", 3, Some(partition))));
+        alarms.push(alarm("behind", 2, Some(5)));
+        let expected = [
+            "alarm unreachable, member 3 at n3:7490, 64 partitions: Fix it.",
+            "alarm behind, member 2 at n2:7490, partitions 1 5: Fix it.",
+            "alarm behind, member 4 at n4:7490, partition 7: Fix it.",
+        ];
+        assert_eq!(alarm_lines(&alarms), expected);
+    }
+}

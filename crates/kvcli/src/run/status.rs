@@ -1,0 +1,184 @@
+//! `kvcli status`: the members of a cluster and its redundancy, as text or as a document, at once or when the cluster is healthy.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use kvd_client::{ClusterAnswer, ClusterMember, HealthAlarm, HealthAnswer, PartitionsAnswer};
+use serde::Serialize;
+
+use super::server::has_partitions;
+use super::{Connection, health, nodes, print_document};
+use crate::exit::{Exit, Failure};
+use crate::render::{Output, View};
+
+/// A member that the leader has not heard from for this long counts as silent.
+const SILENCE_MS: u64 = 2_000;
+
+/// A clock that differs by more than this is reported.
+const CLOCK_MS: i64 = 1_000;
+
+/// The time between two polls of `--wait`.
+const PERIOD: Duration = Duration::from_millis(500);
+
+/// Everything that the command shows. Serialized, it is the command's document.
+#[derive(Serialize)]
+struct Status {
+    #[serde(flatten)]
+    cluster: ClusterAnswer,
+    #[serde(flatten)]
+    partitions: Option<PartitionsAnswer>,
+    /// `None` if the server is too old to report it.
+    #[serde(flatten)]
+    health: Option<HealthAnswer>,
+}
+
+pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Result<Exit, Failure> {
+    let has_partitions = has_partitions(client)?;
+    let mut shown = None;
+    let mut polls = client.health_every(PERIOD);
+    let status = loop {
+        // Health comes first, because it moves a client with several addresses to a member that is not cut off.
+        let health = match polls.next().transpose() {
+            Err(error) if error.code() == Some("no-such-route") => None,
+            health => health?,
+        };
+        let (cluster, partitions) = (client.cluster()?, has_partitions.then(|| client.partitions()).transpose()?);
+        let status = Status { cluster, partitions, health };
+        let Some(pending) = status.pending().filter(|_| wait) else { break status };
+        if shown.as_ref() != Some(&pending) {
+            output.note(&pending)?;
+        }
+        shown = Some(pending);
+    };
+    if !(output.view.is_for_people() || has_partitions && matches!(output.view, View::Piped)) {
+        return print_document(output, &serde_json::to_vec(&status).expect("a status has only string keys"));
+    }
+    status.lines().iter().try_for_each(|line| writeln!(output.out, "{line}"))?;
+    Ok(Exit::Ok)
+}
+
+impl Status {
+    fn alarms(&self) -> &[HealthAlarm] {
+        self.health.as_ref().map_or(&[], |health| &health.alarms)
+    }
+
+    fn has_leader(&self) -> bool {
+        self.cluster.members.iter().any(|member| member.role == "leader")
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let ClusterAnswer { member: asked, members, .. } = &self.cluster;
+        if members.is_empty() {
+            return vec!["the server is ready, and in no cluster".to_owned()];
+        }
+        let mut lines = Vec::new();
+        if let Some(partitions) = &self.partitions {
+            lines = nodes::lines(partitions);
+        } else {
+            if !self.has_leader() {
+                let outage = "no member leads: nothing is written until most of them are there, and only `local` reads are \
+                              answered";
+                lines.push(outage.to_owned());
+            }
+            lines.extend(members.iter().map(|member| member_line(member, *asked, self.alarms())));
+        }
+        lines.push(health::summary(self.health.as_ref()));
+        lines.extend(health::alarm_lines(self.alarms()));
+        lines
+    }
+
+    /// Describes what `--wait` is still waiting for. Returns `None` when it is done.
+    fn pending(&self) -> Option<String> {
+        let mut reasons: Vec<String> = self.partitions.as_ref().and_then(nodes::progress).into_iter().collect();
+        // The progress covers missing replicas. An old leader is no reason to wait, or a rolling upgrade could not use `--wait`.
+        let is_covered =
+            |code: &str| code == HealthAlarm::OLD_VERSION || code == "replica-missing" && !reasons.is_empty();
+        let alarms: Vec<_> = self.alarms().iter().filter(|alarm| !is_covered(&alarm.code)).cloned().collect();
+        reasons.extend(health::alarm_lines(&alarms));
+        if reasons.is_empty() && self.health.as_ref().is_none_or(|health| !health.healthy) {
+            reasons.extend(self.pending_members());
+        }
+        (!reasons.is_empty()).then(|| reasons.join("\n"))
+    }
+
+    /// Like `pending`, from the member list alone, for a leader that does not report its health.
+    fn pending_members(&self) -> Option<String> {
+        /// A follower is always a few entries behind while clients write.
+        const BEHIND_MAX: u64 = 100;
+        let members = &self.cluster.members;
+        if !members.is_empty() && !self.has_leader() {
+            return Some("waiting for a leader".to_owned());
+        }
+        let is_current = |member: &ClusterMember| {
+            let is_heard = member.heard_ms.is_some_and(|heard_ms| heard_ms < SILENCE_MS);
+            member.role == "follower" && is_heard && member.behind.is_some_and(|behind| behind <= BEHIND_MAX)
+        };
+        let late = members.iter().find(|member| member.role != "leader" && !is_current(member))?;
+        Some(format!("waiting for member {} at {} to catch up", late.id, late.address))
+    }
+}
+
+/// Describes a member's role and whether it keeps up.
+fn member_line(member: &ClusterMember, asked: Option<u64>, alarms: &[HealthAlarm]) -> String {
+    let ClusterMember { id, address, role, behind, heard_ms, clock_ahead_ms } = member;
+    let alarm = alarms.iter().find(|alarm| alarm.member == Some(*id));
+    let state = match (&**role, behind, heard_ms) {
+        ("leader", ..) => "decides".to_owned(),
+        _ if Some(*id) == asked && heard_ms.is_none_or(|heard_ms| heard_ms >= SILENCE_MS) => "is here".to_owned(),
+        (_, None, _) => "not heard of yet".to_owned(),
+        (_, Some(entries), Some(heard_ms)) if *heard_ms < SILENCE_MS => match (entries, alarm) {
+            // The leader's count is wrong for a member that has lost its log or has diverged.
+            (0, Some(alarm)) => format!("has the alarm {}", alarm.code),
+            (0, None) => "has everything".to_owned(),
+            _ => format!("{entries} entries behind"),
+        },
+        (_, Some(entries), _) => format!("does not answer; was {entries} entries behind"),
+    };
+    let clock = match clock_ahead_ms.unwrap_or_default() {
+        off if off.abs() <= CLOCK_MS => String::new(),
+        ahead @ 0.. => format!("; its clock is {} s ahead", ahead / 1_000),
+        behind => format!("; its clock is {} s behind", -behind / 1_000),
+    };
+    format!("{role:<8}  {address:<21}  member {id:<4}  {state}{clock}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A leader and one follower that is `behind` by so many entries.
+    fn two_members(behind: u64, alarms: Option<Vec<HealthAlarm>>) -> Status {
+        let member = |id, role: &'static str, behind| ClusterMember {
+            id,
+            address: format!("10.0.0.{id}:7490"),
+            role: role.into(),
+            behind: Some(behind),
+            heard_ms: Some(10),
+            clock_ahead_ms: None,
+        };
+        let members = vec![member(1, "leader", 0), member(2, "follower", behind)];
+        let cluster = ClusterAnswer { member: Some(1), members, term: 1 };
+        Status { cluster, partitions: None, health: alarms.map(|alarms| HealthAnswer::new(2, 0, alarms)) }
+    }
+
+    #[test]
+    fn a_member_with_an_alarm_is_not_shown_as_complete() {
+        let mut alarm = HealthAlarm::new("lost-log", "Replace it.");
+        alarm.member = Some(2);
+        let status = two_members(0, Some(vec![alarm]));
+        assert!(status.lines()[1].ends_with("has the alarm lost-log"), "{:?}", status.lines());
+        assert_eq!(status.pending().unwrap(), "alarm lost-log, member 2: Replace it.");
+        assert_eq!(two_members(0, Some(Vec::new())).pending(), None);
+    }
+
+    #[test]
+    fn waiting_uses_the_member_list_when_the_server_or_its_leader_is_old() {
+        for alarms in [None, Some(vec![HealthAlarm::new(HealthAlarm::OLD_VERSION, "Upgrade.")])] {
+            assert_eq!(two_members(3, alarms.clone()).pending(), None);
+            assert_eq!(
+                two_members(5_000, alarms).pending().unwrap(),
+                "waiting for member 2 at 10.0.0.2:7490 to catch up"
+            );
+        }
+    }
+}
