@@ -6,19 +6,27 @@ use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use futures_util::future::join_all;
+use kvd_cluster::{Links, Purpose};
 use kvd_files::Draft;
 use kvd_types::Partitions;
 use rustix::fs::{Gid, Uid, chown};
 use rustix::process::geteuid;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use crate::config::{Config, ConfigError, no_member};
 use crate::daemon::{Home, PidFile};
-use crate::server::{SECRET_FILE, found, found_partitions};
+use crate::server::{found, found_partitions, secret_file};
 use crate::service_group::{let_read, service_group};
 use crate::tokens::new_secret;
 use crate::{note, say};
+
+/// How long an address in `cluster.join` may take to accept a connection, and again to complete the handshake.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Makes it, with a secret for all members unless there is one. `address` is where the others will reach it.
 pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
@@ -33,8 +41,7 @@ pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions
     }
     let home = Home::create(&config.data_dir, "name another one with --data-dir")?;
     let owner = fs::metadata(&config.data_dir).context("can't read the data directory")?;
-    let default = config.data_dir.join(SECRET_FILE);
-    let secret = config.cluster.secret_file.as_deref().unwrap_or(&default);
+    let secret = &secret_file(config);
     let (is_own, is_root) = (owner.uid() == geteuid().as_raw(), geteuid().is_root());
     ensure!(
         is_own || is_root,
@@ -44,6 +51,7 @@ pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions
     TcpListener::bind(address).with_context(|| format!("this machine can't listen on {address}"))?;
     // Nobody starts a server there meanwhile.
     let _lock = PidFile::acquire(&home)?;
+    refuse_second_cluster(&config.cluster.join, secret)?;
     if make_secret(secret)? && is_root {
         // What root makes is for the server, whose user may be another.
         match service_group().filter(|_| !secret.starts_with(&config.data_dir)) {
@@ -64,6 +72,47 @@ pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions
         secret.display()
     ));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if anything listens at one of the `members`. A listener that fails the handshake counts too, because it may be a member
+/// that is paused, or this machine may have lost the secret together with its data.
+fn refuse_second_cluster(members: &[String], secret: &Path) -> anyhow::Result<()> {
+    if members.is_empty() {
+        return Ok(());
+    }
+    let links = match fs::read(secret) {
+        Ok(secret) => Some(Links::new(secret.trim_ascii())?),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => {
+            return Err(error).with_context(|| format!("can't read the cluster's secret, {}", secret.display()));
+        }
+    };
+    let probe = async |address: &String| {
+        timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
+        let accepts_secret = match &links {
+            Some(links) => matches!(timeout(PROBE_TIMEOUT, links.connect(address, &Purpose::Members)).await, Ok(Ok(_))),
+            None => false,
+        };
+        Some((address.clone(), accepts_secret))
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
+    let live: Vec<_> = runtime.block_on(join_all(members.iter().map(probe))).into_iter().flatten().collect();
+    // A name lookup that has timed out may still be running.
+    runtime.shutdown_background();
+    if live.is_empty() {
+        return Ok(());
+    }
+    let addresses: Vec<&str> = live.iter().map(|(address, _)| &**address).collect();
+    let remedy = match live.iter().any(|(_, accepts_secret)| *accepts_secret) {
+        true => "run `kvd start`".to_owned(),
+        false => format!("copy its secret from a running member to {}, and run `kvd start`", secret.display()),
+    };
+    bail!(
+        "cluster.join names a cluster that is already running at {}, and `kvd cluster init` would create a second one. \
+         Nothing was changed. To join the running cluster, {remedy}. To create a separate cluster, remove cluster.join from the \
+         settings",
+        addresses.join(", ")
+    )
 }
 
 /// Returns whether there was none.

@@ -1,9 +1,9 @@
 //! The store of a cluster's member: opened from its data directory, or from another member when it joins.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use kvd_cluster::{Lines, OnTokens, Peer, Recovered};
 use kvd_engine::{Buffers, Engine, Loading};
 use kvd_journal::{Disk, Error, Options, RealDisk};
@@ -14,6 +14,31 @@ use super::member::{self, Member};
 use super::partitions::Node;
 use super::store::{Loaded, Opened, engine_config, options};
 use crate::config::{Config, Fsync};
+
+/// Returns where the cluster's secret is kept. The file need not exist.
+pub(crate) fn secret_file(config: &Config) -> PathBuf {
+    config.cluster.secret_file.clone().unwrap_or_else(|| config.data_dir.join(member::SECRET_FILE))
+}
+
+/// Fails if the server has a cluster's secret and nothing to join. Called for a data directory that is empty: a wiped member would
+/// otherwise become a standalone server, and accept writes that its cluster never sees.
+pub(super) fn refuse_wiped_member(config: &Config) -> anyhow::Result<()> {
+    let secret = secret_file(config);
+    ensure!(
+        !config.cluster.join.is_empty() || !secret.exists(),
+        "expected the data of a cluster member in {}, because the cluster secret {} exists, but found no data. To join or rejoin \
+         the cluster, start with --join HOST:PORT of a running member (or set cluster.join). To create a new cluster, run `kvd \
+         cluster init` first. To run a standalone server, {}",
+        config.data_dir.display(),
+        secret.display(),
+        if config.cluster.secret_file.is_some() {
+            "remove the setting cluster.secret_file"
+        } else {
+            "remove that file"
+        }
+    );
+    Ok(())
+}
 
 /// Makes the store of a stopped server the first member of a cluster, which others reach at `address`.
 ///

@@ -62,7 +62,7 @@ use tracing::{info, warn};
 pub(crate) use self::door::AUDIT;
 pub(crate) use self::listener::BACKLOG;
 pub(crate) use self::member::SECRET_FILE;
-pub(crate) use self::member_store::{found, recover};
+pub(crate) use self::member_store::{found, recover, secret_file};
 pub(crate) use self::partitions::{PARTITIONS_DIR, found as found_partitions};
 
 use self::gate::Gate;

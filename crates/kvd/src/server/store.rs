@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::clock::{APART_MS, Clock, STEP_MS, roughly};
 use super::member::Member;
-use super::member_store::Beginning;
+use super::member_store::{Beginning, refuse_wiped_member};
 use super::partitions::{Node, PARTITIONS_DIR};
 use super::shared::Shared;
 use crate::config::{Config, Durability, Fsync, MemoryPolicy};
@@ -91,8 +91,11 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
         let begun = Beginning { config, engine: engine_config.clone(), disk: Arc::clone(&disk), options, on_tokens };
         begun.member(clock.begin_ms(), joins, &|loading| progress.tell(loading))
     };
-    if joins && !has_journal(&*disk)? {
-        return Ok(member(true)?.opened(clock, config));
+    if !has_journal(&*disk)? {
+        if joins {
+            return Ok(member(true)?.opened(clock, config));
+        }
+        refuse_wiped_member(config)?;
     }
     let recover = |history_loaded| {
         let engine_config = kvd_engine::Config { history_loaded, ..engine_config.clone() };
@@ -112,8 +115,12 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
     if let Err(Error::Replicated { .. }) = recovered {
         return Ok(member(false)?.opened(clock, config));
     }
+    // A service creates an unused store as soon as it is installed, which counts as an empty directory.
+    let is_unused = recovered.as_ref().is_ok_and(|(engine, _)| engine.revision() == Revision(0));
+    if is_unused {
+        refuse_wiped_member(config)?;
+    }
     if joins {
-        let is_unused = recovered.as_ref().is_ok_and(|(engine, _)| engine.revision() == Revision(0));
         let dir = config.data_dir.display();
         ensure!(is_unused, "{dir} has data of its own, which joining would replace: name an empty --data-dir");
         drop(recovered);

@@ -4,3 +4,4 @@ mod health;
 mod nodes;
 mod resp;
 mod rest;
+mod starting;
