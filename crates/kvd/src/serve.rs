@@ -13,7 +13,7 @@ use crate::config::{self, Config, LogFormat};
 use crate::daemon::{ANOTHER_DIR, Home, Launch, PidFile, Ready, in_the_way};
 use crate::flags::ServeArgs;
 use crate::reload::Reload;
-use crate::server::End;
+use crate::server::{CannotListen, End};
 use crate::{logging, notify, progress, say, server, tuning};
 
 /// How often a file is tried again that a full disk did not take.
@@ -101,13 +101,19 @@ fn run(
             ended => break ended.map(drop),
         }
     };
-    ended.map_err(|error| match in_the_way(config) {
+    ended.map_err(|error| match address_in_use(&error).and_then(in_the_way) {
         Some(other) => anyhow!("{error:#}. {other}"),
         None if is_port_of_root(config, &error) => anyhow!(
             "{error:#}. Ports below 1024 are for root: choose a higher one, or give kvd the capability CAP_NET_BIND_SERVICE"
         ),
         None => error,
     })
+}
+
+/// Returns the address if the start failed because it is in use. No other error is the fault of another server.
+fn address_in_use(error: &anyhow::Error) -> Option<&config::Address> {
+    let CannotListen(address) = error.downcast_ref()?;
+    (error.downcast_ref::<std::io::Error>()?.kind() == std::io::ErrorKind::AddrInUse).then_some(address)
 }
 
 fn is_port_of_root(config: &Config, error: &anyhow::Error) -> bool {

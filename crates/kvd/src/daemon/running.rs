@@ -9,7 +9,7 @@ use rustix::process::Pid;
 
 use super::home::DELETED;
 use super::{Home, Ready, pidfile};
-use crate::config::Config;
+use crate::config::Address;
 
 /// The server of a data directory whose pid file was removed, maybe with the whole directory.
 pub(super) fn without_name(home: &Home) -> Option<Pid> {
@@ -29,15 +29,18 @@ pub(super) fn without_name(home: &Home) -> Option<Pid> {
         .find_map(|open| pidfile::owner(&File::open(open.link).ok()?).ok()?)
 }
 
-/// Which other kvd has an address of this configuration, and what ends it.
-pub(crate) fn in_the_way(config: &Config) -> Option<String> {
-    everywhere().find_map(|(home, Ready { pid, listen, resp, .. })| {
-        let mut wanted = config.listen.iter().chain(&config.resp);
-        let address = wanted.find(|address| listen.contains(address) || resp.contains(address))?;
-        let (shown, flags) = (home.dir().display(), home.flags());
-        (pid != std::process::id())
-            .then(|| format!("The kvd of {shown} has {address} (pid {pid}): `kvd stop {flags}` ends it"))
-    })
+/// Names the kvd that listens on an address which this process found in use, and the command that stops it.
+pub(crate) fn in_the_way(address: &Address) -> Option<String> {
+    // In another container the same address is another socket.
+    let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
+    let is_same = |other: &Address| other == address || other.tcp().is_some_and(|other| Some(other) == address.tcp());
+    let (home, Ready { pid, .. }) = everywhere().find(|(_, Ready { pid, listen, resp, .. })| {
+        listen.iter().chain(resp).any(is_same)
+            && *pid != std::process::id()
+            && network(&pid.to_string()) == network("self")
+    })?;
+    let (shown, flags) = (home.dir().display(), home.flags());
+    Some(format!("The kvd of {shown} has {address} (pid {pid}): `kvd stop {flags}` ends it"))
 }
 
 /// The servers that are ready, whatever their directories are.

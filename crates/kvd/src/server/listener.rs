@@ -39,6 +39,16 @@ const PRIVATE_MODE: u32 = 0o600;
 /// How often it is told that connections can't be accepted.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
+/// Names the address in the error of a failed bind.
+#[derive(Debug, thiserror::Error)]
+#[error("can't listen on {0}")]
+pub(crate) struct CannotListen(pub(crate) Address);
+
+/// Names the address in the error of a failed name lookup.
+#[derive(Debug, thiserror::Error)]
+#[error("can't resolve {0}")]
+pub(super) struct Unresolved(String);
+
 /// The sockets that are listened on, and what is spoken there.
 pub(super) struct Listeners(Vec<(Listener, Protocol)>);
 
@@ -71,7 +81,7 @@ impl Listeners {
     /// # Errors
     /// The name is unknown, or the address can't be listened on.
     pub(super) async fn bind_peers(address: &str) -> anyhow::Result<Listeners> {
-        let found = tokio::net::lookup_host(address).await.with_context(|| format!("can't find {address}"))?;
+        let found = tokio::net::lookup_host(address).await.with_context(|| Unresolved(address.to_owned()))?;
         let bind = |address| Ok((Listener::Tcp(bind_tcp(address, Protocol::Peer)?), Protocol::Peer));
         found.map(bind).collect::<anyhow::Result<_>>().map(Listeners)
     }
@@ -96,7 +106,7 @@ impl Listeners {
                 Address::Unix(path) => {
                     let bound = unix_socket::Listener::bind(SocketPath::as_written(path), config.socket_mode, BACKLOG);
                     let bound = bound.await;
-                    Listener::Unix(bound.with_context(|| format!("can't listen on {address}"))?)
+                    Listener::Unix(bound.with_context(|| CannotListen(address.clone()))?)
                 }
             };
             listeners.push((listener, protocol));
@@ -204,17 +214,20 @@ fn bind_tcp(address: SocketAddr, protocol: Protocol) -> anyhow::Result<TcpListen
         socket.bind(address)?;
         socket.listen(BACKLOG)
     };
-    let flag = match protocol {
-        Protocol::Resp => "--resp (`--resp off` for none)",
-        Protocol::Peer => "--cluster",
-        Protocol::Rest | Protocol::Private => "--listen",
+    let remedy = match protocol {
+        Protocol::Resp => "choose another --resp (`--resp off` for none)",
+        Protocol::Peer => {
+            "a new member can choose another --cluster, but an existing member needs the address that it joined with"
+        }
+        Protocol::Rest | Protocol::Private => "choose another --listen",
     };
-    listen().map_err(|error| match error.kind() {
-        ErrorKind::AddrInUse => anyhow::anyhow!(
-            "{address} is in use: another kvd or another program listens there; stop it or choose another {flag}"
-        ),
-        _ => anyhow::Error::new(error).context(format!("can't listen on {address}")),
-    })
+    let explained = |error: io::Error| match error.kind() {
+        ErrorKind::AddrInUse => {
+            io::Error::new(error.kind(), format!("it is in use by another kvd or another program; {remedy}"))
+        }
+        _ => error,
+    };
+    listen().map_err(explained).context(CannotListen(Address::Tcp(address)))
 }
 
 /// Whether only the one connection failed, before we saw it.

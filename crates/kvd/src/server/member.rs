@@ -425,7 +425,7 @@ impl Member {
 }
 
 /// The address by which this machine reaches one of these members, with the same port.
-fn own_address(members: &[String]) -> io::Result<String> {
+pub(super) fn own_address(members: &[String]) -> io::Result<String> {
     let mut failure = io::Error::other("no member is named");
     for member in members {
         match member.to_socket_addrs().and_then(|mut found| found.next().map(address_towards).transpose()) {

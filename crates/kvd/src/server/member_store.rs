@@ -11,6 +11,7 @@ use tracing::info;
 
 use super::clock::Clock;
 use super::member::{self, Member};
+use super::network_wait;
 use super::partitions::Node;
 use super::store::{Loaded, Opened, engine_config, options};
 use crate::config::{Config, Fsync};
@@ -20,7 +21,7 @@ pub(crate) fn secret_file(config: &Config) -> PathBuf {
     config.cluster.secret_file.clone().unwrap_or_else(|| config.data_dir.join(member::SECRET_FILE))
 }
 
-/// Fails if the server has a cluster's secret and nothing to join. Called for a data directory that is empty: a wiped member would
+/// Fails if the server has a cluster's secret and nothing to join. Called for an empty data directory: a wiped member would
 /// otherwise become a standalone server, and accept writes that its cluster never sees.
 pub(super) fn refuse_wiped_member(config: &Config) -> anyhow::Result<()> {
     let secret = secret_file(config);
@@ -79,6 +80,8 @@ pub(super) struct Beginning<'c> {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) options: Options,
     pub(super) on_tokens: OnTokens,
+    /// Shows what the start is waiting for.
+    pub(super) show: &'c dyn Fn(&str),
 }
 
 /// A store that is open, and its part in the cluster.
@@ -94,9 +97,10 @@ impl Beginning<'_> {
     /// # Errors
     /// The data can't be used; no other member was reached, or none leads.
     pub(super) fn member(self, now_ms: u64, joins: bool, tell: &(dyn Fn(Loading) + Sync)) -> anyhow::Result<Begun> {
-        let Beginning { config, engine, disk, options, on_tokens } = self;
+        let Beginning { config, engine, disk, options, on_tokens, show } = self;
         let (links, runtime) = (member::links(config)?, member::runtime()?);
         let join = || {
+            runtime.block_on(network_wait::before_joining(config, show))?;
             let (carrier, members) = (Arc::new(Lines::new(links.clone(), None)), &config.cluster.join);
             info!(?members, "joining the cluster");
             let joined =

@@ -21,6 +21,7 @@ mod inside;
 mod listener;
 mod member;
 mod member_store;
+mod network_wait;
 mod pace;
 mod partitions;
 mod peers;
@@ -60,7 +61,7 @@ use kvd_cluster::Tokens as Agreed;
 use tracing::{info, warn};
 
 pub(crate) use self::door::AUDIT;
-pub(crate) use self::listener::BACKLOG;
+pub(crate) use self::listener::{BACKLOG, CannotListen};
 pub(crate) use self::member::SECRET_FILE;
 pub(crate) use self::member_store::{found, recover, secret_file};
 pub(crate) use self::partitions::{PARTITIONS_DIR, found as found_partitions};
@@ -134,7 +135,13 @@ pub(crate) fn run(
         let mut signals = Signals::new()?;
         // Listened for from the start: else it would end a server that is still loading.
         let hangup = shutdown::hangup()?;
-        let listeners = Listeners::bind(config).await?;
+        let listeners = tokio::select! {
+            listeners = network_wait::bind_clients(config, &*show) => listeners?,
+            reason = signals.stop() => {
+                info!(reason, "stopped before listening: nothing was changed");
+                return Ok(End::Stopped);
+            }
+        };
         let private = Listeners::bind_private(private).await;
         let (listen, resp) = (listeners.addresses(Protocol::Rest)?, listeners.addresses(Protocol::Resp)?);
         let (askers, asking) = tokio::sync::mpsc::unbounded_channel();
@@ -166,9 +173,17 @@ pub(crate) fn run(
         }
         shared.inside.set_opened(opened);
         let threads = Threads::start(&shared, config.durability)?;
-        let peers = match shared.member() {
-            Some(member) => Listeners::bind_peers(&member.address(config)?).await?,
-            None => Listeners::nowhere(),
+        let peers = tokio::select! {
+            peers = network_wait::bind_peers(config, &shared, &*show) => peers,
+            reason = told_to_stop(&mut signals, &shared) => {
+                info!(reason, "stopped before listening for other members");
+                return threads.end(&shared, Ok(())).map(|()| End::Stopped);
+            }
+            (error, ..) = &mut accepting => Err(error),
+        };
+        let peers = match peers {
+            Ok(peers) => peers,
+            Err(error) => return threads.end(&shared, Err(error)).map(|()| End::Stopped),
         };
         let mut meeting = peers.accept(&workers, connections_max(config)).boxed_local();
         let entered = tokio::select! {

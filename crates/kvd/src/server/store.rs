@@ -88,7 +88,9 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
                 shared.agree(tokens);
             }
         });
-        let begun = Beginning { config, engine: engine_config.clone(), disk: Arc::clone(&disk), options, on_tokens };
+        let show = &|text: &str| progress.show(text.to_owned());
+        let begun =
+            Beginning { config, engine: engine_config.clone(), disk: Arc::clone(&disk), options, on_tokens, show };
         begun.member(clock.begin_ms(), joins, &|loading| progress.tell(loading))
     };
     if !has_journal(&*disk)? {
@@ -290,7 +292,10 @@ impl<'s> Progress<'s> {
             return;
         }
         *told = Some(Instant::now());
-        let text = text(&loading);
+        self.show(text(&loading));
+    }
+
+    fn show(&self, text: String) {
         (self.show)(&text);
         self.shared.inside.set_progress(text);
     }

@@ -96,6 +96,8 @@ async fn remove_dead(path: &Path) -> anyhow::Result<()> {
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error).context("can't tell whether a server listens there"),
-        Ok(_) => bail!("it is in use: another server listens there; stop it or choose another path"),
+        Ok(_) => {
+            Err(io::Error::new(ErrorKind::AddrInUse, "it is in use by another server; choose another path").into())
+        }
     }
 }

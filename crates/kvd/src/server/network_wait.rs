@@ -1,0 +1,102 @@
+//! Lets a starting member wait for its own name and address, which often appear a little later than the process after a boot.
+
+use std::io::{self, ErrorKind};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use tokio::time::{MissedTickBehavior, interval};
+use tracing::{info, warn};
+
+use super::listener::{Listeners, Unresolved};
+use super::member::own_address;
+use super::member_store::secret_file;
+use super::shared::Shared;
+use crate::config::Config;
+
+/// The time between two attempts.
+const RETRY_PERIOD: Duration = Duration::from_millis(500);
+
+/// The time between two warnings in the log.
+const WARNING_PERIOD: Duration = Duration::from_secs(30);
+
+/// Listens for clients. Only a member waits for its addresses; a standalone server fails at once.
+///
+/// # Errors
+/// An address cannot be used, and waiting would not help.
+pub(super) async fn bind_clients(config: &Config, show: &dyn Fn(&str)) -> anyhow::Result<Listeners> {
+    let is_member = config.durability.is_some() && secret_file(config).exists();
+    if is_member { retry(show, async || Listeners::bind(config).await).await } else { Listeners::bind(config).await }
+}
+
+/// Listens for other members, if the server is a member.
+///
+/// # Errors
+/// As for `bind_clients`.
+pub(super) async fn bind_peers(config: &Config, shared: &Shared, show: &dyn Fn(&str)) -> anyhow::Result<Listeners> {
+    let Some(member) = shared.member() else { return Ok(Listeners::nowhere()) };
+    let show = |waiting: &str| {
+        show(waiting);
+        shared.inside.set_progress(waiting.to_owned());
+    };
+    let attempt = async || {
+        let bound = Listeners::bind_peers(&member.address(config)?).await;
+        if bound.is_err() {
+            // Outgoing connections are enough to win an election, but followers could not forward requests to this member.
+            member.hand_over().await;
+        }
+        bound
+    };
+    retry(&show, attempt).await
+}
+
+/// Waits until a server that is about to join has its address.
+///
+/// # Errors
+/// As for `bind_clients`.
+pub(super) async fn before_joining(config: &Config, show: &dyn Fn(&str)) -> anyhow::Result<()> {
+    let attempt = async || match &config.cluster.address {
+        Some(address) => Listeners::bind_peers(address).await.map(drop),
+        None => match own_address(&config.cluster.join) {
+            Err(error) if is_network_missing(&error) => Err(error).context("no route to a member in cluster.join"),
+            // The join itself retries names that do not resolve, and reports the error of each.
+            _ => Ok(()),
+        },
+    };
+    retry(show, attempt).await
+}
+
+/// Repeats `attempt` for as long as it fails because a name, an address or a route is missing. `show` gets each such error.
+///
+/// # Errors
+/// Any other error of `attempt`.
+async fn retry<T>(show: &dyn Fn(&str), attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let (mut attempts, mut warned) = (interval(RETRY_PERIOD), None::<Instant>);
+    attempts.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        attempts.tick().await;
+        match attempt().await {
+            Err(error) if error.is::<Unresolved>() || error.downcast_ref().is_some_and(is_network_missing) => {
+                let waiting = format!("waiting for the network: {error:#}");
+                if warned.is_none_or(|warned| warned.elapsed() >= WARNING_PERIOD) {
+                    warn!(
+                        "{waiting}. Retrying until it is available; if the address is wrong, stop this server and correct it"
+                    );
+                    warned = Some(Instant::now());
+                }
+                show(&waiting);
+            }
+            outcome => {
+                if warned.is_some() && outcome.is_ok() {
+                    info!("the network is available now");
+                }
+                return outcome;
+            }
+        }
+    }
+}
+
+/// Whether the machine lacks an address or a route.
+fn is_network_missing(error: &io::Error) -> bool {
+    use ErrorKind::{AddrNotAvailable, HostUnreachable, NetworkDown, NetworkUnreachable};
+    matches!(error.kind(), AddrNotAvailable | HostUnreachable | NetworkDown | NetworkUnreachable)
+}
