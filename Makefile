@@ -18,7 +18,7 @@ FISH := share/fish/vendor_completions.d
 SHARED := bin lib/systemd/system lib/sysusers.d share/man/man1 $(BASH) $(ZSH) $(FISH)
 
 .DEFAULT_GOAL := build
-.PHONY: build run stop test test-clients test-libraries test-cluster-clients test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-quick bench-aims bench-compare bench-redis bench-cluster bench-partitions cluster-faults cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
+.PHONY: build run stop test test-clients test-libraries test-cluster-clients test-browser models loom shuttle crash asan valgrind tree check fix bench bench-alloc budgets bench-quick bench-aims bench-compare bench-redis bench-cluster bench-partitions cluster-faults cluster-faults-all trial-builds cluster-upgrade bench-durable bench-eviction install dist deb image release test-release test-reproducible test-sources uninstall clean help
 
 build: ## Build kvd and kvcli for use
 	$(CARGO) build --release --locked -p kvd -p kvcli
@@ -124,30 +124,60 @@ valgrind: ## Run the engine's tests under valgrind's memcheck, in an hour or so
 		--test clear --test concurrency --test eviction --test history --test memory --test model --test pins --test refusal \
 		--test rekeying --test sorted --test time_and_views --test transactions --test updates --test watch
 
-# In parts, as long as is wanted: each has its line in the summary, with its seeds and its commit.
-SECONDS ?= 300
+# The variables of the fault tests. docs/reliability.md describes them.
+SECONDS ?= 60
+RUNS ?= 1
+JOBS ?= 1
 SEED ?= 1
-PLANT ?=
-# Only these faults, such as `FullDisk LostDisk`.
-FAULT ?=
-# One part for each word: a number of partitions, or `none`.
 PARTITIONS ?= none 4
-FAULTS := $(CARGO) run --release --locked -p kvd-trials -- faults --seconds $(SECONDS) --seed $(SEED) --summary docs/bench/cluster-faults.json \
-	$(addprefix --fault=,$(FAULT)) $(if $(PLANT),--bin-dir $(TARGET_DIR)/planted --plant $(PLANT),--bin-dir $(BIN))
+SUMMARY ?= docs/bench/cluster-faults.json
+TRIALS ?= $(if $(PLANT),$(TARGET_DIR)/debug,$(BIN))/kvd-trials
+TESTED := $(if $(PLANT),$(TARGET_DIR)/planted,$(or $(BIN_DIR),$(BIN)))
 
-cluster-faults: has-ip has-nft has-wirefilter ## Have a cluster's members fail, and check what clients were told: SECONDS=300 for each of PARTITIONS="none 4"; FAULT=NAME draws only that one; PLANT=BUG has it find a mistake
-	$(if $(PLANT),$(MAKE) planted-build,$(CARGO) build --locked --release -p kvd -p kvcli)
-	$(foreach count,$(PARTITIONS),$(FAULTS) $(addprefix --partitions=,$(filter-out none,$(count))) &&) true
-
-# The second build replaces the kvd with injected bugs, which must not stay in the debug directory.
-.PHONY: planted-build
-planted-build:
+# Builds whatever BIN_DIR and TRIALS do not name. kvd and kvd-trials are built separately, because cargo would unify their
+# features. With PLANT, the last build replaces the kvd with injected bugs, which must not stay in the debug directory.
+trial-builds: has-ip has-tc has-nft has-wirefilter
+ifdef PLANT
 	$(CARGO) build --locked --workspace --bins --features kvd/planted
-	install -D -t $(TARGET_DIR)/planted $(TARGET_DIR)/debug/kvd $(TARGET_DIR)/debug/kvcli
+	install -D -t $(TESTED) $(TARGET_DIR)/debug/kvd $(TARGET_DIR)/debug/kvcli
 	$(CARGO) build --locked --workspace --bins
+else
+	$(if $(BIN_DIR),,$(CARGO) build --locked --release -p kvd -p kvcli)
+	$(if $(filter file,$(origin TRIALS)),$(CARGO) build --locked --release -p kvd-trials)
+endif
 
-cluster-upgrade: has-ip has-nft has-wirefilter ## Upgrade a cluster while it serves: from the first release that had one to this one, and to one that is made up
-	bash dist/try-upgrade.sh $(TARGET_DIR)
+# $(call fault-runs,COUNT,OFFSET,FLAGS) prints one line of arguments for each run, with seeds from SEED + OFFSET.
+fault-runs = seq -f '$(strip $3 --seed) %.0f' $$(($(SEED) + $2)) $$(($(SEED) + $2 + $1 - 1));
+# $(call run-faults,JOBS) performs the runs on its standard input. It continues after a failed run, and fails at the end.
+run-faults = xargs -r -L 1 -P $1 $(TRIALS) faults --bin-dir $(TESTED) --seconds $(SECONDS) --summary $(SUMMARY) \
+	--log-dir $(TARGET_DIR)/cluster-logs $(addprefix --fault=,$(FAULT)) $(addprefix --plant=,$(PLANT))
+CLUSTER := $(addprefix --members=,$(MEMBERS)) $(addprefix --store-mb=,$(STORE_MB)) $(addprefix --link-mbit=,$(LINK_MBIT)) \
+	$(addprefix --rtt-ms=,$(RTT_MS))
+
+cluster-faults: trial-builds ## Inject faults into a cluster under load: RUNS=1 of SECONDS=60 for each of PARTITIONS="none 4"; see docs/reliability.md
+	@{ $(foreach count,$(PARTITIONS),$(call fault-runs,$(RUNS),0,$(CLUSTER) $(addprefix --partitions=,$(filter-out none,$(count))))) } \
+		| $(call run-faults,$(JOBS))
+
+# The groups of runs in cluster-faults-all. Those of HEAVY_RUNS need the whole machine, so they ignore JOBS.
+RUNS_plain = $(call fault-runs,16,0,) $(call fault-runs,4,16,--members=5)
+RUNS_partitions = $(call fault-runs,20,20,--partitions=4)
+RUNS_rtt40 = $(call fault-runs,2,40,--rtt-ms=40) $(call fault-runs,1,42,--rtt-ms=40 --partitions=4)
+RUNS_rtt150 = $(call fault-runs,2,43,--rtt-ms=150) $(call fault-runs,1,45,--rtt-ms=150 --partitions=4)
+RUNS_partitions64 = $(call fault-runs,3,46,--partitions=64)
+RUNS_large = $(call fault-runs,2,49,--store-mb=1000 --link-mbit=1000) \
+	$(call fault-runs,1,51,--store-mb=1000 --link-mbit=1000 --partitions=4 --members=3)
+LIGHT_RUNS := plain partitions rtt40 rtt150
+HEAVY_RUNS := partitions64 large
+chosen-runs = { $(foreach group,$(filter $(or $(ONLY),%),$1),$(RUNS_$(group))) true; }
+
+cluster-faults-all: trial-builds ## Run all 52 fault runs, JOBS=1 at a time, or ONLY=plain, partitions, rtt40, rtt150, partitions64 or large; takes an hour and 16 GiB
+	$(if $(filter-out $(LIGHT_RUNS) $(HEAVY_RUNS),$(ONLY)),$(error expected ONLY to name some of "$(LIGHT_RUNS) $(HEAVY_RUNS)", found "$(ONLY)"))
+	@$(call chosen-runs,$(LIGHT_RUNS)) | $(call run-faults,$(JOBS)); light=$$?; \
+		$(call chosen-runs,$(HEAVY_RUNS)) | $(call run-faults,1) && exit $$light
+
+cluster-upgrade: has-ip has-nft has-wirefilter ## Upgrade clusters under load: from the last release with and without partitions, from the first release, and to a simulated next one
+	OLDER='$(OLDER)' BIN_DIR='$(BIN_DIR)' TRIALS='$(if $(filter-out file,$(origin TRIALS)),$(TRIALS))' ONLY='$(ONLY)' \
+		bash dist/try-upgrade.sh $(TARGET_DIR)
 
 bench-cluster: has-ip has-nft has-wirefilter has-etcd has-etcdctl build ## Compare a cluster with one of etcd; takes 15 minutes and a quiet machine
 	$(CARGO) run --release --locked -p kvd-trials -- figures --bin-dir $(BIN)
@@ -259,6 +289,7 @@ release: has-dh has-podman deb image ## Make all of these, with checksums and a 
 # Told before the build, which takes minutes.
 PACKAGE_OF_dh := debhelper
 PACKAGE_OF_ip := iproute2
+PACKAGE_OF_tc := iproute2
 PACKAGE_OF_nft := nftables
 PACKAGE_OF_wirefilter := vde-switch vde-wirefilter
 PACKAGE_OF_etcd := etcd-server
@@ -289,4 +320,4 @@ clean: ## Remove what was built; ./data stays
 	rm -f kvcli kvd
 
 help: ## List these commands
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)

@@ -1,14 +1,43 @@
 #!/usr/bin/env bash
-# Upgrades a cluster while clients write and read: from the first released version that had clusters to this one, and to a version that
-# is made up, whose members write an entry of a new kind once all can read it. $1 is the directory for builds.
+# Performs rolling upgrades under load. $1 is cargo's target directory.
+#
+#   release: from the last release to this version, without and with partitions.
+#   chain:   from the first release with clusters to this version, and then to a simulated next version, whose members write a
+#            new kind of log entry once all of them can read it.
+#
+# ONLY selects one of the two. These variables name existing builds, which are then not built again: OLDER is the directory of the
+# last release's binaries, BIN_DIR is the directory of this version's binaries, and TRIALS is the kvd-trials program.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-target=$(realpath "$1") first=48aec85 old=$(mktemp -d)
-trap 'git worktree remove --force "$old/source" && rm -r "$old"' EXIT
+target=$(realpath -m "$1") first=48aec85 last=b019f46 only=${ONLY:-} sources=$(mktemp -d)
+trap 'rm -r "$sources"' EXIT
+[[ $only =~ ^(release|chain|)$ ]] || { echo "error: expected ONLY=release or ONLY=chain, found ONLY=$only" >&2; exit 2; }
 
-git worktree add --quiet --detach "$old/source" "$first"
-(cd "$old/source" && cargo build --profile quick --locked -p kvd -p kvcli --target-dir "$target/first-cluster")
-cargo build --profile quick --locked -p kvd -p kvcli
-cargo build --profile quick --locked -p kvd -p kvcli --features kvd/next --target-dir "$target/next"
-cargo run --profile quick --locked -p kvd-trials -- upgrade --logs 'an entry of the next version' \
-    --versions "$target/first-cluster/quick,$target/quick,$target/next/quick"
+# Builds the commit $1 into $target/release-$1/quick.
+build_commit() {
+    mkdir "$sources/$1"
+    git archive "$1" | tar -x -C "$sources/$1"
+    (cd "$sources/$1" && cargo build --profile quick --locked -p kvd -p kvcli --target-dir "$target/release-$1")
+}
+
+upgrade() {
+    "${TRIALS:-$target/quick/kvd-trials}" upgrade --log-dir "$target/cluster-logs" "$@"
+}
+
+current=${BIN_DIR:-$target/quick}
+# kvd-trials needs a kvd in its own directory.
+[[ -n ${BIN_DIR:-} && -n ${TRIALS:-} ]] || cargo build --profile quick --locked -p kvd -p kvcli
+[[ -n ${TRIALS:-} ]] || cargo build --profile quick --locked -p kvd-trials
+
+if [[ $only != chain ]]; then
+    [[ -n ${OLDER:-} ]] || build_commit "$last"
+    versions=${OLDER:-$target/release-$last/quick},$current
+    upgrade --versions "$versions"
+    upgrade --versions "$versions" --partitions 4
+fi
+
+if [[ $only != release ]]; then
+    build_commit "$first"
+    cargo build --profile quick --locked -p kvd -p kvcli --features kvd/next --target-dir "$target/next"
+    upgrade --logs 'an entry of the next version' --versions "$target/release-$first/quick,$current,$target/next/quick"
+fi

@@ -6,7 +6,7 @@ use kvd_client::{Etag, ListOptions, ListValues, Reads, Revision};
 
 use crate::clients::Ground;
 use crate::clients::writes::Written;
-use crate::faults::Group;
+use crate::group::Group;
 use crate::settle::SETTLE;
 use crate::systems::Client;
 use crate::time::until;
@@ -20,19 +20,24 @@ pub(crate) fn check_members(
     group: &Group,
     ground: &Ground,
     written: &[Written],
-    revisions: Vec<Vec<u64>>,
+    revisions: Vec<(usize, u64)>,
 ) -> Result<(), String> {
-    // A write of unknown outcome may arrive between two lists, and a key may expire there. Nothing else is tried again.
+    // A write of unknown outcome may arrive between two lists, and a key may expire there. A lost write is never retried.
     let contents = until(SETTLE, || {
-        let all = match list_all(group, ground, written) {
-            Ok(all) => all,
-            Err(flaw) => return Ok(Err(flaw)),
-        };
+        let all = list_all(group, ground)?;
+        for (at, found) in all.iter().enumerate() {
+            let get = |key: &str| Ok(found.get(key).map(|(value, _)| value.clone()));
+            if let Err(flaw) = compare(&group.name(at).to_string(), written, get) {
+                return Ok(Err(flaw));
+            }
+        }
         for (at, other) in all.iter().enumerate() {
             if let Some(key) = all[0].keys().chain(other.keys()).find(|key| all[0].get(*key) != other.get(*key)) {
                 return Err(format!(
-                    "member 0 has {:?} for {key}, and member {at} has {:?}",
+                    "{} has {:?} for {key}, but {} has {:?}",
+                    group.name(0),
                     all[0].get(key),
+                    group.name(at),
                     other.get(key)
                 ));
             }
@@ -46,13 +51,11 @@ pub(crate) fn check_members(
             return Err(format!("the ETag {tag} of {key} does not name the key's partition"));
         }
     }
-    let told = revisions.into_iter().enumerate();
-    let told = told.flat_map(|(partition, revisions)| revisions.into_iter().map(move |revision| (partition, revision)));
     let keys = written.iter().flat_map(|client| client.acknowledged.keys());
     let mut seen = BTreeSet::new();
     match keys
         .map(|key| (ground.partition_of(key), contents[key].1.revision.0))
-        .chain(told)
+        .chain(revisions)
         .find(|one| !seen.insert(*one))
     {
         Some((partition, revision)) => {
@@ -62,19 +65,19 @@ pub(crate) fn check_members(
     }
 }
 
-/// Lists every member once it has the newest commit of each partition, and compares each list with what was written.
-fn list_all(group: &Group, ground: &Ground, written: &[Written]) -> Result<Vec<Contents>, String> {
-    let mut newest = Vec::new();
+/// Lists every member once it has applied the newest commit of each partition.
+fn list_all(group: &Group, ground: &Ground) -> Result<Vec<Contents>, String> {
+    let (client, mut newest) = (ground.rest(&ground.addresses), Vec::new());
     for key in ground.all().map(|partition| ground.key(partition, "newest")) {
-        let set = ground.rest(&ground.addresses).set(&key, "1").map_err(|error| error.to_string())?;
+        let set = client.set(&key, "1").map_err(|error| error.to_string())?;
         newest.push((key, set.etag.ok_or("a write has no revision")?.revision));
     }
-    let lists = (0..group.size()).map(|at| {
-        let found = list(group, ground, at, &newest).map_err(|error| format!("member {at}: {error}"))?;
-        compare(&format!("member {at}"), written, |key| Ok(found.get(key).map(|(value, _)| value.clone())))?;
-        Ok(found)
-    });
-    lists.collect()
+    let list = |at| {
+        list(group, ground, at, &newest).map_err(|error| {
+            format!("the cluster reported full redundancy, but {} cannot be read: {error}", group.name(at))
+        })
+    };
+    (0..group.size()).map(list).collect()
 }
 
 /// A local read comes from the member's own replica, where it has one.

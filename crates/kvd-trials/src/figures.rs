@@ -3,13 +3,13 @@
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use hdrhistogram::Histogram;
 use kvd_testkit::Network;
 
-use crate::faults::Group;
+use crate::group::Group;
 use crate::lab::Lab;
 use crate::load::{self, Load, Work};
 use crate::systems::{Setup, Which};
@@ -60,7 +60,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     for which in [Which::Etcd, Which::Kvd] {
         let machines = lab.machines.drain(..usize::from(MEMBERS)).collect();
         let group = Group { lab: lab.with(machines), which, setup: Setup::of(&options.bin_dir) };
-        which.begin(&group.lab, &group.setup);
+        which.begin(&group.lab, &group.setup).map_err(anyhow::Error::msg)?;
         group.settle().map_err(anyhow::Error::msg)?;
         load::fill(which, &group.addresses(), KEYS, VALUE_BYTES);
         groups.push(group);
@@ -169,7 +169,7 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
             answered.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(Duration::MAX)
         });
         gaps.record(gap.as_millis() as u64).expect("it fits");
-        group.start(&[leader]);
+        group.start(&[leader]).expect("the member starts");
         group.settle().expect("the members come back");
     }
     let name = match (group.which, is_planned) {
@@ -203,17 +203,7 @@ fn one_is_gone(group: &Group) -> Vec<(&'static str, Load)> {
     vec![
         ("all are there", phase(&|| {})),
         ("one is killed", phase(&|| group.kill(gone))),
-        ("it comes back", phase(&|| group.start(&[gone]))),
-        ("it joins anew, with a snapshot", phase(&|| group.replace(gone))),
+        ("it comes back", phase(&|| group.start(&[gone]).expect("the member starts"))),
+        ("it joins anew, with a snapshot", phase(&|| group.leave_and_join(gone, || Ok(())).expect("the member joins"))),
     ]
-}
-
-/// Groups that an earlier run has left.
-pub(crate) fn remove_caps() {
-    for dir in ["/sys/fs/cgroup/cpu", "/sys/fs/cgroup"] {
-        let groups = fs::read_dir(dir).into_iter().flatten().flatten();
-        let own = groups.filter(|group| group.file_name().to_string_lossy().starts_with("kvd-trials"));
-        // One that is in use stays.
-        own.for_each(|group| drop(fs::remove_dir(group.path())));
-    }
 }

@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use kvd_testkit::{Faults, Machine, Network};
 
-/// Room for a member's data.
-const DISK: &str = "600m";
+use crate::logs::Logs;
+
+/// The size of a machine's disk, which is in memory and takes only as much as is used.
+const DISK: &str = "10g";
 
 /// Processors are shared out anew after so long: a member that has had its share waits no longer.
 const PERIOD_US: u32 = 5_000;
@@ -17,13 +19,17 @@ const QUOTA_MIN_US: u32 = 1_000;
 
 /// Machines that come and go, by their numbers.
 pub(crate) struct Lab {
-    network: Arc<Network>,
+    pub(crate) network: Arc<Network>,
     library: Arc<Faults>,
     pub(crate) machines: Vec<Machine>,
     /// Figures want a real disk.
     is_on_disk: bool,
     /// The share of a core that each machine may take, in percent.
     percent: Option<u32>,
+    /// Distinguishes this lab's cgroups from those of concurrent processes. Process IDs cannot, because each has a namespace.
+    id: u32,
+    /// Receives the logs of machines that are added after it is set.
+    pub(crate) logs: Option<Logs>,
 }
 
 /// What can be switched on a machine, as files that the library of faults looks at.
@@ -60,6 +66,8 @@ impl Lab {
             machines: Vec::new(),
             is_on_disk: false,
             percent: None,
+            id: rand::random(),
+            logs: None,
         }
     }
 
@@ -70,7 +78,7 @@ impl Lab {
 
     /// The same network with these machines.
     pub(crate) fn with(&self, machines: Vec<Machine>) -> Lab {
-        Lab { network: Arc::clone(&self.network), library: Arc::clone(&self.library), machines, ..*self }
+        Lab { network: Arc::clone(&self.network), library: Arc::clone(&self.library), machines, logs: None, ..*self }
     }
 
     /// What a script begins with whose programs get no more of the processors than they may.
@@ -80,11 +88,13 @@ impl Lab {
 
     /// Gives a running process a share of a core, or lifts its cap. `process` are a script's words for its number.
     pub(crate) fn cap(&self, at: usize, process: &str, percent: Option<u32>) {
+        self.note(at, &format!("CPU limit in percent: {percent:?}"));
         self.machines[at].run(&self.cap_script(at, process, percent));
     }
 
-    fn cap_script(&self, at: usize, process: &str, percent: Option<u32>) -> String {
-        let name = self.machines[at].address();
+    /// Returns a script that moves a process into the machine's cgroup and sets the cgroup's CPU limit.
+    pub(crate) fn cap_script(&self, at: usize, process: &str, percent: Option<u32>) -> String {
+        let name = format!("{:08x}-{}", self.id, self.machines[at].address());
         let period_us = percent.map_or(PERIOD_US, |percent| PERIOD_US.max((100 * QUOTA_MIN_US).div_ceil(percent)));
         let quota = |none: &str| percent.map_or(none.to_owned(), |percent| (percent * period_us / 100).to_string());
         format!(
@@ -115,7 +125,22 @@ impl Lab {
             nft 'add table inet faults; add chain inet faults in {{ type filter hook input priority 0; }}'
             head -c 8 /dev/zero > /run/faults/clock"
         ));
+        if let Some(logs) = &self.logs {
+            logs.follow(&machine);
+        }
         self.machines.push(machine);
+    }
+
+    /// Records an action on a machine in the run's timeline.
+    pub(crate) fn note(&self, at: usize, action: &str) {
+        if let Some(logs) = &self.logs {
+            logs.note(&format!("{}: {action}", self.machines[at].address()));
+        }
+    }
+
+    /// Returns the name of the switch's end of a machine's link.
+    pub(crate) fn cable(&self, at: usize) -> String {
+        format!("cable{}", self.machines[at].address().octets()[3])
     }
 
     /// What a script begins with whose programs are to meet faults.
@@ -132,6 +157,7 @@ impl Lab {
     }
 
     pub(crate) fn switch(&self, at: usize, switch: Switch, is_on: bool) {
+        self.note(at, &format!("{switch:?}: {is_on}"));
         let file = self.switch_file(at, switch.name());
         if is_on {
             fs::write(file, "").expect("a file can be written");
@@ -143,6 +169,7 @@ impl Lab {
 
     /// Sets a machine's clock, so many seconds ahead.
     pub(crate) fn set_clock(&self, at: usize, ahead_s: i64) {
+        self.note(at, &format!("clock offset: {ahead_s} s"));
         kvd_testkit::set_clock_in(&self.switch_file(at, "clock"), ahead_s);
     }
 
@@ -151,30 +178,51 @@ impl Lab {
         let chance =
             if lost_of_100 < 100 { format!("numgen random mod 100 '<' {lost_of_100} ") } else { String::new() };
         let from = self.machines[from].address();
+        self.note(to, &format!("drops {lost_of_100}% of the packets from {from}"));
         self.machines[to].run(&format!("nft add rule inet faults in ip saddr {from} {chance}drop"));
     }
 
-    /// All links are as they should be.
+    /// Removes all cuts and packet loss.
     pub(crate) fn heal(&self) {
         for (at, machine) in self.machines.iter().enumerate() {
+            self.note(at, "links repaired");
             machine.run("nft flush chain inet faults in");
-            self.set_slow(at, false);
         }
     }
 
-    /// What comes to a machine and from it takes long.
+    /// Adds about 30 ms to all traffic to and from a machine, or removes that delay.
     pub(crate) fn set_slow(&self, at: usize, is_slow: bool) {
+        self.note(at, &format!("slow link: {is_slow}"));
         let bridge = if is_slow { "slow" } else { "switch" };
-        let number = self.machines[at].address().octets()[3];
-        self.network.run(&format!("ip link set dev cable{number} master {bridge}"));
+        self.network.run(&format!("ip link set dev {} master {bridge}", self.cable(at)));
     }
 
-    /// A machine's disk has no room, or has it again.
+    /// Fills a machine's disk, or frees it again. The disk shrinks first, so that filling it takes little time and memory.
     pub(crate) fn set_full(&self, at: usize, is_full: bool) {
-        let script = match is_full {
-            true => "head -c 2g /dev/zero > /var/lib/filler 2>/dev/null || true",
-            false => "rm -f /var/lib/filler",
-        };
-        self.machines[at].run(script);
+        self.note(at, &format!("disk full: {is_full}"));
+        self.machines[at].run(&match is_full {
+            // Shrinking fails if the member has written more than the margin in the meantime.
+            true => {
+                "shrink() { mount -o remount,size=$(($(df -k --output=used /var/lib | tail -1) + 4096))k /var/lib; }
+                shrink || shrink || shrink
+                cat /dev/zero > /var/lib/filler 2>/dev/null || true"
+                    .to_owned()
+            }
+            false => format!("rm /var/lib/filler && mount -o remount,size={DISK} /var/lib"),
+        });
+    }
+}
+
+/// Removes the cgroups of earlier processes. The kernel refuses to remove a cgroup that is in use.
+pub(crate) fn remove_old_cgroups() {
+    let is_old = |group: &fs::DirEntry| {
+        // A concurrent process may be about to move a member into a cgroup that it has just created.
+        let age = group.metadata().and_then(|metadata| metadata.modified()).map(|created| created.elapsed());
+        matches!(age, Ok(Ok(age)) if age.as_secs() > 600)
+    };
+    for dir in ["/sys/fs/cgroup/cpu", "/sys/fs/cgroup"] {
+        let groups = fs::read_dir(dir).into_iter().flatten().flatten();
+        let own = groups.filter(|group| group.file_name().to_string_lossy().starts_with("kvd-trials"));
+        own.filter(is_old).for_each(|group| drop(fs::remove_dir(group.path())));
     }
 }

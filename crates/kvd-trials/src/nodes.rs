@@ -1,29 +1,21 @@
-//! The nodes of a store with partitions: which of them hold a partition, and how one leaves and joins again.
-
-use std::time::Duration;
+//! Membership operations: finding a partition's replicas, transferring leadership, and removing and rejoining a member.
 
 use kvd_client::PartitionsAnswer;
 
-use crate::faults::Group;
+use crate::group::Group;
 use crate::settle::SETTLE;
 use crate::time::until;
 
-/// How long a node may take to give its replicas away and to end.
-const LEAVE: Duration = Duration::from_secs(90);
-
-/// The machines of a partition.
+/// The machines that hold a partition.
 pub(crate) struct Place {
     pub(crate) leader: Option<usize>,
     pub(crate) replicas: Vec<usize>,
-    /// As it stands in ETags.
+    /// The partition's epoch, as it appears in ETags.
     pub(crate) epoch: String,
 }
 
 impl Group {
-    /// The places of all partitions, as the first node knows them.
-    ///
-    /// # Errors
-    /// That node does not answer.
+    /// Returns the placement of every partition according to the first node.
     pub(crate) fn places(&self) -> Result<Vec<Place>, String> {
         let PartitionsAnswer { nodes, partitions } = self.client(0).partitions().map_err(|error| error.to_string())?;
         let at = |id: u64| self.at(&nodes.iter().find(|node| node.id == id)?.address);
@@ -35,35 +27,57 @@ impl Group {
         Ok(places.collect())
     }
 
-    /// The machine that leads a partition, if that is known.
-    pub(crate) fn leader_of(&self, partition: u16) -> Option<usize> {
-        self.places().ok()?.get(usize::from(partition))?.leader
+    /// Waits until a partition has a leader, and returns the leader and the followers.
+    pub(crate) fn roles(&self, partition: usize) -> Result<(usize, Vec<usize>), String> {
+        until(SETTLE, || {
+            let (leader, mut replicas) = match self.setup.partitions {
+                Some(_) => {
+                    self.places().map(|mut places| places.swap_remove(partition)).map(|at| (at.leader, at.replicas))?
+                }
+                None => (self.leader(), self.except(&[])),
+            };
+            let leader = leader.ok_or_else(|| format!("partition {partition} has no leader"))?;
+            replicas.retain(|at| *at != leader);
+            Ok((leader, replicas))
+        })
     }
 
-    /// Removes a node, which may be dead, and has its machine join again. `meanwhile` runs while the replicas move away. The
-    /// replicas move back after this has returned.
-    ///
-    /// # Errors
-    /// The node has not left, or its server has not ended by itself.
-    pub(crate) fn leave_and_join(&self, one: usize, meanwhile: impl FnOnce()) -> Result<(), String> {
-        let other = (one + 1) % self.size();
-        let number = until(SETTLE, || self.number(one).ok_or_else(|| format!("node {one} is not listed")))?;
+    /// Waits until a machine is listed, and returns its member ID.
+    pub(crate) fn listed_id(&self, at: usize) -> Result<u64, String> {
+        until(SETTLE, || self.member_id(at)?.ok_or_else(|| format!("{} is not listed as a member", self.name(at))))
+    }
+
+    /// Transfers leadership to a member.
+    pub(crate) fn lead(&self, at: usize) -> Result<(), String> {
+        let id = self.listed_id(at)?;
+        self.lab.note(at, "member lead");
+        until(SETTLE, || self.client((at + 1) % self.size()).lead(id).map_err(|error| error.to_string()))
+            .map_err(|why| format!("cannot transfer leadership to {}: {why}", self.name(at)))
+    }
+
+    /// Removes a member, which may be dead, and joins its machine again with an empty directory. With partitions, `meanwhile`
+    /// runs while the replicas move away, and the replicas move back after this function returns.
+    pub(crate) fn leave_and_join(
+        &self,
+        one: usize,
+        meanwhile: impl FnOnce() -> Result<(), String>,
+    ) -> Result<(), String> {
+        let (other, id, name) = ((one + 1) % self.size(), self.listed_id(one)?, self.name(one));
+        if self.setup.partitions.is_none() && self.leader() == Some(one) {
+            self.lead(other)?;
+        }
         let client = self.client(other);
-        let is_out = || {
-            let nodes = client.partitions().map_err(|error| error.to_string())?.nodes;
-            nodes.iter().find(|node| node.id == number).map_or(Ok(()), |node| Err(format!("{node:?}")))
-        };
-        // An attempt without an answer may have removed it.
-        until(SETTLE, || client.remove_member(number).or_else(|error| is_out().map_err(|_| error.to_string())))
-            .map_err(|why| format!("node {one} can't be removed: {why}"))?;
-        meanwhile();
-        until(LEAVE, is_out).map_err(|why| format!("node {one} has not left: {why}, {:?}", client.partitions()))?;
-        let has_ended = || match self.runs(one) {
-            true => Err(format!("node {one} was removed, and its server goes on")),
-            false => Ok(()),
-        };
-        until(SETTLE, has_ended)?;
-        self.join(one, other);
-        Ok(())
+        let is_removed = || self.member_id(one)?.map_or(Ok(()), |id| Err(format!("member {id} is still listed")));
+        self.lab.note(one, "member remove");
+        // An attempt that timed out may have succeeded.
+        until(SETTLE, || client.remove_member(id).or_else(|error| is_removed().map_err(|_| error.to_string())))
+            .map_err(|why| format!("cannot remove {name}: {why}"))?;
+        meanwhile()?;
+        until(2 * self.recovery_limit(), is_removed).map_err(|why| format!("{name} has not left: {why}"))?;
+        if self.setup.partitions.is_none() {
+            self.kill(one);
+        }
+        self.wait_for_exit(one)?;
+        self.join(one, other)
     }
 }

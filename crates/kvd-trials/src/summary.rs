@@ -1,7 +1,8 @@
-//! The file that adds up all runs: each part of a long trial has its line, with the commit and the seeds.
+//! The summary file, which has a record of each run and the totals. Concurrent processes can append to it.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::File;
+use std::io::{Read as _, Seek as _, Write as _};
 use std::path::Path;
 use std::process::Command;
 
@@ -11,47 +12,54 @@ use serde::{Deserialize, Serialize};
 /// All that was tried.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Summary {
-    /// Of runs without partitions.
+    /// The totals of the runs without partitions.
     #[serde(flatten)]
     sums: Sums,
     #[serde(default)]
     with_partitions: Sums,
-    parts: Vec<Part>,
+    runs: Vec<Run>,
 }
 
 /// Of kvd without a planted mistake.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Sums {
-    runs: u64,
+    rounds: u64,
     acknowledged: u64,
-    lost: u64,
+    failed_runs: u64,
 }
 
 impl Sums {
-    fn of(parts: &[Part], has_partitions: bool) -> Sums {
-        let own = parts.iter().filter(|part| part.system == "kvd" && part.planted.is_none());
-        let own = own.filter(|part| part.partitions.is_some() == has_partitions);
+    fn of(runs: &[Run], has_partitions: bool) -> Sums {
+        let own = runs.iter().filter(|run| run.system == "kvd" && run.planted.is_none());
+        let own = own.filter(|run| run.partitions.is_some() == has_partitions);
         Sums {
-            runs: own.clone().map(|part| part.runs).sum(),
-            acknowledged: own.clone().map(|part| part.acknowledged).sum(),
-            lost: own.filter(|part| part.flaw.is_some()).count() as u64,
+            rounds: own.clone().map(|run| run.rounds).sum(),
+            acknowledged: own.clone().map(|run| run.acknowledged).sum(),
+            failed_runs: own.filter(|run| run.flaw.is_some()).count() as u64,
         }
     }
 }
 
-/// Runs one after the other.
+/// One cluster, and the rounds of faults that it met.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Part {
+pub(crate) struct Run {
     pub(crate) system: String,
     /// The mistake in it.
     pub(crate) planted: Option<String>,
     pub(crate) members: u8,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) partitions: Option<u16>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) store_mb: u64,
+    /// The measured round trip and rate between members, if the run set them.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) rtt_ms: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) link_mbit: u64,
     pub(crate) commit: String,
-    /// The first one; each run has the next.
+    /// Determines the order of the faults.
     pub(crate) seed: u64,
-    pub(crate) runs: u64,
+    pub(crate) rounds: u64,
     pub(crate) seconds: u64,
     /// Writes that were answered with success, and those of which nobody knows.
     pub(crate) acknowledged: u64,
@@ -81,17 +89,20 @@ pub(crate) fn commit() -> String {
     git(&["rev-parse", "--short", "HEAD"]).unwrap_or_default() + if is_changed { " and changes" } else { "" }
 }
 
-/// Adds a part, and the sums.
-///
-/// # Errors
-/// The file can't be read or written.
-pub(crate) fn add(file: &Path, part: Part) -> anyhow::Result<()> {
-    let mut summary: Summary = match fs::read(file) {
-        Ok(text) => serde_json::from_slice(&text).with_context(|| format!("{} is no summary", file.display()))?,
-        Err(_) => Summary::default(),
+/// Appends a run and updates the totals.
+pub(crate) fn add(path: &Path, run: Run) -> anyhow::Result<()> {
+    let append = || -> anyhow::Result<()> {
+        let mut file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+        file.lock()?;
+        let mut text = String::new();
+        file.read_to_string(&mut text)?;
+        let mut summary: Summary = if text.is_empty() { Summary::default() } else { serde_json::from_str(&text)? };
+        summary.runs.push(run);
+        (summary.sums, summary.with_partitions) = (Sums::of(&summary.runs, false), Sums::of(&summary.runs, true));
+        let text = serde_json::to_string_pretty(&summary)? + "\n";
+        file.rewind()?;
+        file.write_all(text.as_bytes())?;
+        Ok(file.set_len(text.len() as u64)?)
     };
-    summary.parts.push(part);
-    (summary.sums, summary.with_partitions) = (Sums::of(&summary.parts, false), Sums::of(&summary.parts, true));
-    let text = serde_json::to_string_pretty(&summary).context("numbers and texts")? + "\n";
-    fs::write(file, text).with_context(|| format!("can't write {}", file.display()))
+    append().with_context(|| format!("cannot append to the summary {}", path.display()))
 }

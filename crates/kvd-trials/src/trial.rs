@@ -1,331 +1,229 @@
-//! Runs: clients ask while members fail, then all is mended, and what was answered is compared with what is there.
+//! A run: one new cluster, and rounds of one fault each until the time is up or a check fails.
 
-use std::sync::atomic::Ordering;
+use std::fs;
+use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
-use std::thread::{self, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use kvd_testkit::Network;
-use kvd_testkit::history::linearizable::{Answer, KeyOperation, Operation};
-use kvd_testkit::history::serializable::Transaction;
-use kvd_testkit::history::{Record, linearizable, merge, serializable};
+use kvd_types::Partitions;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::clients::watches::{self, Watcher};
-use crate::clients::{Ground, across, conditions, expiry, registers, scripts, transactions, writes};
-use crate::faults::{Fault, Group};
+use crate::clients::Ground;
+use crate::faults::{Fault, Injection, LARGE_STORE_MB};
+use crate::group::Group;
 use crate::lab::Lab;
-use crate::summary::{self, Part};
+use crate::logs::Logs;
+use crate::preload;
+use crate::round::{Besides, Outcome, during};
+use crate::summary::{self, Run};
 use crate::systems::{Setup, Which};
 use crate::time::pass;
-use crate::{Faults, contents, majority};
 
-/// Clients of each kind.
-const CLIENTS: u32 = 3;
+/// Up to this many partitions, a store gets five nodes and requests that lock all partitions.
+const FEW_PARTITIONS: u16 = 8;
 
-/// The same in each partition, where there are several.
-const CLIENTS_OF_PARTITION: u32 = 2;
+/// How early a key may expire while the clocks of a majority are being changed. The cluster's time follows that majority.
+const DRIFT_TOLERANCE: Duration = Duration::from_millis(1_500);
 
-/// Clients of a partition at each node that ask seldom.
-const SELDOM_OF_NODE: usize = 4;
-
-/// The id of the first of them: above those of all other clients.
-const FIRST_SELDOM: u32 = 1_000_000;
-
-/// What happens in a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Kind {
-    /// A node leaves and joins again, and no request may fail
-    Moves,
-    /// Some partitions lose their majority, and the others must serve
-    NoMajority,
-    /// Faults at random
-    Random,
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// The directory of the binaries under test
+    #[arg(long, default_value = "target/release")]
+    bin_dir: PathBuf,
+    /// Start no further round after this many seconds
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// Determines the order of the faults and their targets
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The number of members [default: 5 with up to 8 partitions, otherwise 3]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(3..100))]
+    members: Option<u8>,
+    /// Split the store into this many partitions
+    #[arg(long, value_parser = crate::partitions)]
+    partitions: Option<Partitions>,
+    /// Preload this many MB. From 256 on, the first two faults are FarBehind and Wipe, however long they take
+    #[arg(long, default_value_t = 32)]
+    store_mb: u32,
+    /// Limit each machine's link to this many Mbit/s once the store is loaded
+    #[arg(long)]
+    link_mbit: Option<u32>,
+    /// The round-trip time between members, from the start
+    #[arg(long)]
+    rtt_ms: Option<u32>,
+    /// Inject only these faults, in this order
+    #[arg(long, value_enum, value_delimiter = ',', ignore_case = true, value_name = "NAME")]
+    fault: Vec<Fault>,
+    /// The system under test
+    #[arg(long, value_enum, default_value_t = Which::Kvd)]
+    system: Which,
+    /// Inject a bug that the run must find; needs a kvd that was built with the feature `planted`
+    #[arg(long, value_parser = ["shown-before-majority", "nothing-taken-back", "read-unconfirmed", "own-clock"])]
+    plant: Option<String>,
+    /// Append the run to this JSON file
+    #[arg(long)]
+    summary: Option<PathBuf>,
+    /// Keep the logs of a failed run under this directory
+    #[arg(long, default_value = "target/cluster-logs")]
+    log_dir: PathBuf,
 }
 
-impl Kind {
-    fn of(group: &Group, seed: u64) -> Kind {
-        // It takes faults to show a planted mistake.
-        match (group.setup.partitions.is_some() && group.setup.plant.is_none()).then_some(seed % 5) {
-            Some(1) => Kind::Moves,
-            Some(2) if group.size() >= majority::NODES_MIN => Kind::NoMajority,
-            _ => Kind::Random,
-        }
+impl Options {
+    fn has_few_partitions(&self) -> bool {
+        self.partitions.is_some_and(|partitions| partitions.count() <= FEW_PARTITIONS)
+    }
+
+    /// Names the run in the output, where the lines of concurrent runs are interleaved.
+    fn name(&self, members: u8) -> String {
+        let optional = [
+            self.partitions.map(|partitions| format!("-{}partitions", partitions.count())),
+            (self.store_mb >= LARGE_STORE_MB).then(|| format!("-{}MB", self.store_mb)),
+            self.rtt_ms.map(|ms| format!("-{ms}ms")),
+        ];
+        format!("seed{}-{members}members{}", self.seed, String::from_iter(optional.into_iter().flatten()))
     }
 }
 
-/// What clients do that not every run can bear.
-#[derive(Clone, Copy)]
-pub(crate) struct Besides {
-    pub(crate) has_scripts: bool,
-    /// With partitions: exports and deletes by prefix. They hold the keys of healthy partitions while they wait for the others.
-    pub(crate) holds_all: bool,
-}
-
-/// What a run has come to.
-#[derive(Default)]
-pub(crate) struct Outcome {
-    pub(crate) faults: Vec<String>,
-    pub(crate) acknowledged: u64,
-    pub(crate) unknown: u64,
-    /// Requests of any kind that have failed.
-    pub(crate) failed: u64,
-    /// Acknowledged by scripts: counts, and writes under the lock.
-    pub(crate) scripted: (usize, usize),
-    /// Acknowledged across partitions.
-    pub(crate) across: across::Tally,
-    /// In which no write was answered.
-    pub(crate) longest_pause: Duration,
-}
-
-/// Has members fail for as long as that is wanted.
+/// Performs one run.
 ///
 /// # Errors
-/// Something was wrong; or nothing, where a mistake was planted.
-pub(crate) fn run(network: Network, options: &Faults) -> anyhow::Result<()> {
-    let partitions = options.partitions;
-    ensure!(partitions.is_none() || options.system == Which::Kvd, "only kvd has partitions");
-    let members = options.members.unwrap_or(if partitions.is_some() { majority::NODES_MIN as u8 } else { 3 });
-    let mut lab = Lab::new(network);
-    (0..members).for_each(|_| lab.add());
-    let setup = Setup { plant: options.plant.clone(), partitions, ..Setup::of(&options.bin_dir) };
-    let drawn = Fault::choice(options.system, &setup, &options.fault).map_err(anyhow::Error::msg)?;
-    let kind = options.kind.or((!options.fault.is_empty()).then_some(Kind::Random));
-    options.system.begin(&lab, &setup);
-    let group = Group { lab, which: options.system, setup };
-    if partitions.is_some() {
-        group.settle().inspect_err(|_| group.tell_logs()).map_err(anyhow::Error::msg)?;
+/// A check failed, or no check failed although a bug was injected.
+pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
+    let is_kvd = options.system == Which::Kvd;
+    ensure!(options.partitions.is_none() || is_kvd, "only kvd has partitions");
+    if options.plant.is_some() {
+        let kvd = options.bin_dir.join("kvd");
+        let binary = fs::read(&kvd).with_context(|| format!("cannot read {}", kvd.display()))?;
+        let can_inject = String::from_utf8_lossy(&binary).contains("KVD_PLANTED");
+        ensure!(can_inject, "{} cannot inject bugs; use `make cluster-faults PLANT=NAME`", kvd.display());
     }
-    let mut part = Part {
+    let members = options.members.unwrap_or(if options.has_few_partitions() { 5 } else { 3 });
+    let (name, mut lab) = (options.name(members), Lab::new(network));
+    lab.logs = Some(Logs::create(&options.log_dir, &name).context("cannot create the log directory")?);
+    (0..members).for_each(|_| lab.add());
+    let setup = Setup {
+        plant: options.plant.clone(),
+        partitions: options.partitions,
+        store_mb: if is_kvd { options.store_mb } else { 0 },
+        ..Setup::of(&options.bin_dir)
+    };
+    let (group, mut random) = (Group { lab, which: options.system, setup }, SmallRng::seed_from_u64(options.seed));
+    let schedule = Fault::schedule(&group, &options.fault, &mut random).map_err(anyhow::Error::msg)?;
+    let mut run = Run {
         system: format!("{:?}", options.system).to_lowercase(),
         planted: options.plant.clone(),
         members,
-        partitions: partitions.map(|partitions| partitions.count()),
+        partitions: options.partitions.map(|partitions| partitions.count()),
+        store_mb: group.setup.store_mb.into(),
         commit: summary::commit(),
         seed: options.seed,
-        ..Part::default()
+        ..Run::default()
     };
-    let begun = Instant::now();
-    while part.flaw.is_none() && begun.elapsed().as_secs() < options.seconds {
-        let seed = options.seed + part.runs;
-        let (outcome, flaw) = one(&group, kind.unwrap_or_else(|| Kind::of(&group, seed)), &drawn, seed);
-        let (faults, pause) = (outcome.faults.join(", "), outcome.longest_pause.as_secs_f32());
-        let (acknowledged, unknown, failed) = (outcome.acknowledged, outcome.unknown, outcome.failed);
-        let (counts, locks) = outcome.scripted;
-        let across::Tally { transfers, sums } = outcome.across;
-        let across = partitions.map_or(String::new(), |_| format!("{transfers} transfers, {sums} sums, "));
-        let end = flaw.as_deref().unwrap_or("all is right");
-        anstream::println!(
-            "seed {seed}: {faults}; {acknowledged} writes, {unknown} unknown, {counts} counts, {locks} locks, \
-             {across}{failed} failed requests, no answer for {pause:.1} s: {end}"
-        );
-        part.runs += 1;
-        part.acknowledged += acknowledged;
-        part.unknown += unknown;
-        part.transfers += transfers;
-        part.checked_sums += sums;
-        outcome.faults.into_iter().for_each(|fault| *part.faults.entry(fault).or_default() += 1);
-        part.flaw = flaw;
+
+    let created = Instant::now();
+    run.flaw = prepare(&group, options, &mut run).err().map(|why| format!("before the first fault: {why}"));
+    let rtt = options.rtt_ms.map_or(String::new(), |_| format!(", measured round trip {} ms", run.rtt_ms));
+    let rate = options.link_mbit.map_or(String::new(), |_| format!(", measured rate {} Mbit/s", run.link_mbit));
+    anstream::println!("{name}: setup took {:.1?}{rtt}{rate}", created.elapsed());
+    let (begun, rounds_min) = (Instant::now(), if group.setup.store_mb >= LARGE_STORE_MB { 2 } else { 1 });
+    for fault in schedule.into_iter().cycle() {
+        if run.flaw.is_some() || run.rounds >= rounds_min && begun.elapsed().as_secs() >= options.seconds {
+            break;
+        }
+        let started = Instant::now();
+        let (outcome, checked) = round(&group, options, fault, &mut random);
+        let verdict = if checked.is_ok() { "ok" } else { "FAILED" };
+        anstream::println!("{name}: {fault:?} {verdict} in {:.0?}: {outcome}", started.elapsed());
+        run.rounds += 1;
+        run.acknowledged += outcome.acknowledged;
+        run.unknown += outcome.unknown;
+        run.transfers += outcome.across.transfers;
+        run.checked_sums += outcome.across.sums;
+        *run.faults.entry(format!("{fault:?}")).or_default() += 1;
+        run.flaw = checked.err().map(|why| format!("{fault:?}: {why}"));
     }
-    part.seconds = begun.elapsed().as_secs();
-    let (runs, acknowledged, flaw) = (part.runs, part.acknowledged, part.flaw.clone());
+    run.seconds = begun.elapsed().as_secs();
+
+    let Run { rounds, acknowledged, flaw, .. } = run.clone();
     if let Some(file) = &options.summary {
-        summary::add(file, part)?;
+        summary::add(file, run)?;
     }
     match (flaw, &options.plant) {
-        (Some(flaw), None) => {
-            if options.system == Which::Kvd {
-                group.tell_logs();
-            }
-            bail!("{flaw}")
-        }
-        (None, Some(bug)) => bail!("{bug} was not found in {runs} runs"),
-        _ => {
-            anstream::println!("{runs} runs, {acknowledged} acknowledged writes");
-            Ok(())
-        }
+        (Some(flaw), None) => return Err(failure(&group, &format!("{name}: {flaw}"))),
+        (Some(flaw), Some(bug)) if rounds == 0 => bail!("{name}: {bug} was not tested: {flaw}"),
+        (Some(flaw), Some(bug)) => anstream::println!("{name}: found {bug}: {flaw}"),
+        (None, Some(bug)) => bail!("{name}: {bug} was not found in {rounds} rounds"),
+        (None, None) => anstream::println!("{name}: passed {rounds} rounds with {acknowledged} acknowledged writes"),
     }
+    group.lab.logs.iter().try_for_each(Logs::remove).context("cannot remove the log directory")
 }
 
-/// One run; the random kind draws from `faults`. Returns what was wrong, if anything.
-fn one(group: &Group, kind: Kind, faults: &[Fault], seed: u64) -> (Outcome, Option<String>) {
-    let mut random = SmallRng::seed_from_u64(seed);
-    let ground = |addresses| Arc::new(Ground::new(group.which, group.setup.partitions, addresses, seed));
-    let besides = Besides { has_scripts: group.which == Which::Kvd, holds_all: kind != Kind::NoMajority };
-    match kind {
-        Kind::Moves => {
-            // The server of a node that leaves ends, so its operator sends the clients to the others.
-            let (one, mut others) = (random.random_range(0..group.size()), group.addresses());
-            others.remove(one);
-            let ground = ground(others);
-            let (outcome, flaw) = during(group, &ground, besides, |outcome| {
-                outcome.faults.push("OnlyLeaveAndJoin".to_owned());
-                group.leave_and_join(one, || {})
-            });
-            let first = ground.failures.lock().unwrap_or_else(PoisonError::into_inner).1.take();
-            (outcome, flaw.or(first.map(|why| format!("a request failed while node {one} left and joined: {why}"))))
+/// Prints each member's status and the end of the logs, and returns the error for a failed check.
+pub(crate) fn failure(group: &Group, flaw: &str) -> anyhow::Error {
+    if let Some(logs) = &group.lab.logs {
+        logs.note(flaw);
+        for at in (0..group.size()).filter(|_| group.which == Which::Kvd) {
+            group.lab.note(at, &format!("{:?}", group.health(at)));
+            group.lab.note(at, &format!("{:?}", group.client_with_timeout(at, Duration::from_secs(2)).cluster()));
         }
-        Kind::NoMajority => {
-            let ground = ground(group.addresses());
-            during(group, &ground, besides, |outcome| {
-                outcome.faults.push("NoMajority".to_owned());
-                majority::lose(group, &ground, &mut random)
-            })
-        }
-        Kind::Random => during(group, &ground(group.addresses()), besides, |outcome| {
-            for _ in 0..random.random_range(1..4) {
-                group.fail(faults, &mut random, &mut outcome.faults)?;
-                pass(Duration::from_millis(random.random_range(0..800)));
-            }
-            Ok(())
-        }),
-    }
-}
-
-/// Has clients ask while something happens to the members. Returns what was wrong, if anything.
-pub(crate) fn during(
-    group: &Group,
-    ground: &Arc<Ground>,
-    Besides { has_scripts, holds_all }: Besides,
-    happen: impl FnOnce(&mut Outcome) -> Result<(), String>,
-) -> (Outcome, Option<String>) {
-    let (is_kvd, mut outcome) = (group.which == Which::Kvd, Outcome::default());
-    let checked = thread::scope(|scope| {
-        ground.partitions.map_or(Ok(()), |_| across::open(ground))?;
-        let watcher = is_kvd.then(|| Watcher::begin(ground)).transpose()?;
-        let writing: Vec<_> = (1..=CLIENTS).map(|id| scope.spawn(move || writes::write(ground, 10 + id))).collect();
-        let asking: Vec<_> =
-            ground.all().map(|partition| Asking::begin(scope, ground, partition, has_scripts)).collect();
-        let across = ground.partitions.map(|_| scope.spawn(move || across::ask(ground, holds_all)));
-
+        // The copies lag behind the members' logs.
         pass(Duration::from_millis(500));
-        let happened = happen(&mut outcome);
-        group.lab.heal();
-        let settled = happened.and_then(|()| group.settle());
-        ground.is_over.store(true, Ordering::Relaxed); // see `Ground::is_over`
+        anstream::eprintln!("{}", logs.excerpt().unwrap_or_else(|error| format!("cannot read the logs: {error}")));
+    }
+    anyhow!("{flaw}")
+}
 
-        let written = join(writing);
-        for client in &written {
-            outcome.acknowledged += client.acknowledged.len() as u64;
-            outcome.unknown += client.unknown;
-        }
-        outcome.longest_pause = ground.newest.lock().unwrap_or_else(PoisonError::into_inner).1;
-        let answers: Vec<Answers> = asking.into_iter().map(Asking::end).collect();
-        let across = join(Vec::from_iter(across)).pop().transpose();
-        settled?;
-        outcome.across = across.map_err(|flaw| format!("across partitions: {flaw}"))?.unwrap_or_default();
-        let watched = watcher.map(Watcher::end).transpose()?;
-        let revisions = answers.iter().map(Answers::revisions).collect();
-        for (partition, answers) in answers.into_iter().enumerate() {
-            let watched = watched.as_ref().map(|watched| &watched[partition]);
-            let (counts, locks) =
-                answers.check(ground, partition, watched).map_err(|flaw| match ground.partitions {
-                    Some(_) => format!("partition {partition}: {flaw}"),
-                    None => flaw,
-                })?;
-            outcome.scripted = (outcome.scripted.0 + counts, outcome.scripted.1 + locks);
-        }
-        if !is_kvd {
-            return contents::check_keys(ground, &written);
-        }
-        contents::check_members(group, ground, &written, revisions)?;
-        // The next run needs the room.
-        group.client(0).delete_all().map(drop).map_err(|error| format!("the keys can't be removed: {error}"))
+/// Shapes the links, creates the cluster and loads the store.
+fn prepare(group: &Group, options: &Options, run: &mut Run) -> Result<(), String> {
+    let unmeasured = |error| format!("cannot measure the link: {error}");
+    if let Some(rtt_ms) = options.rtt_ms {
+        group.lab.delay_links(rtt_ms);
+        run.rtt_ms = group.lab.measure_rtt().map_err(unmeasured)?.as_millis() as u64;
+    }
+    group.which.begin(&group.lab, &group.setup)?;
+    if group.which == Which::Kvd {
+        group.settle()?;
+        preload::write(group)?;
+        group.settle()?;
+    }
+    if let Some(mbit) = options.link_mbit {
+        group.lab.limit_links(mbit);
+        run.link_mbit = group.lab.measure_rate().map_err(unmeasured)?.into();
+    }
+    Ok(())
+}
+
+/// Injects one fault under load, checks the results, and tests the redundancy that the cluster then reports.
+fn round(group: &Group, options: &Options, fault: Fault, random: &mut SmallRng) -> (Outcome, Result<(), String>) {
+    group.lab.logs.iter().for_each(|logs| logs.note(&format!("round of {fault:?}")));
+    let (is_kvd, mut target) = (group.which == Which::Kvd, random.random_range(0..group.size()));
+    let mut addresses = group.addresses();
+    if fault == Fault::Moves {
+        // A removed node exits, so its operator first sends the clients to the other nodes.
+        addresses.remove(target);
+    }
+    let mut ground = Ground::new(group.which, group.setup.partitions, addresses, random.random::<u32>().into());
+    if fault == Fault::ClockDrift {
+        ground.expiry_tolerance = DRIFT_TOLERANCE;
+    }
+    // Where locking every partition takes long, those requests would block all other clients for most of the round.
+    let is_quick = options.has_few_partitions() && options.rtt_ms.is_none() && options.store_mb < LARGE_STORE_MB;
+    let (ground, besides) =
+        (Arc::new(ground), Besides { has_scripts: is_kvd, holds_all: is_quick && fault != Fault::NoQuorum });
+    let (outcome, checked) = during(group, &ground, besides, || {
+        let mut injection = Injection { group, ground: &ground, random, target };
+        let injected = injection.run(fault);
+        target = injection.target;
+        injected
     });
-    outcome.failed = ground.failures.lock().unwrap_or_else(PoisonError::into_inner).0;
-    (outcome, checked.err())
-}
-
-type Threads<'scope, T> = Vec<ScopedJoinHandle<'scope, T>>;
-
-fn join<T>(clients: Threads<'_, T>) -> Vec<T> {
-    clients.into_iter().map(|client| client.join().expect("it does not panic")).collect()
-}
-
-/// The clients of one partition.
-struct Asking<'scope> {
-    registers: Threads<'scope, Vec<Record<KeyOperation>>>,
-    conditions: Threads<'scope, Vec<Record<KeyOperation>>>,
-    transactions: Threads<'scope, Vec<Record<Transaction>>>,
-    expiry: Threads<'scope, Result<u64, String>>,
-    scripts: Threads<'scope, scripts::Told>,
-}
-
-/// What they were told.
-struct Answers {
-    registers: Vec<Record<KeyOperation>>,
-    conditions: Vec<Record<KeyOperation>>,
-    transactions: Vec<Record<Transaction>>,
-    expiry: Vec<Result<u64, String>>,
-    scripts: Vec<scripts::Told>,
-}
-
-impl<'scope> Asking<'scope> {
-    fn begin(scope: &'scope Scope<'scope, '_>, ground: &'scope Ground, partition: usize, has_scripts: bool) -> Self {
-        let count = if ground.partitions.is_some() { CLIENTS_OF_PARTITION } else { CLIENTS };
-        let ids = |kind: u32, asks: bool| {
-            (1..=count).filter(move |_| asks).map(move |id| partition as u32 * 100 + kind * 10 + id)
-        };
-        // Redis promises nothing of reads from its replicas.
-        let (has_reads, is_kvd) = (ground.which != Which::Redis, ground.which == Which::Kvd);
-        let members = ground.addresses.repeat(if ground.partitions.is_some() { SELDOM_OF_NODE } else { 0 });
-        let seldom = (FIRST_SELDOM..)
-            .zip(members)
-            .map(|(id, member)| scope.spawn(move || registers::ask_seldom(ground, partition, id, member)));
-        Asking {
-            registers: ids(2, has_reads)
-                .map(|id| scope.spawn(move || registers::ask(ground, partition, id)))
-                .chain(seldom)
-                .collect(),
-            conditions: ids(3, is_kvd).map(|id| scope.spawn(move || conditions::ask(ground, partition, id))).collect(),
-            transactions: ids(4, is_kvd)
-                .map(|id| scope.spawn(move || transactions::ask(ground, partition, id)))
-                .collect(),
-            expiry: ids(5, is_kvd).map(|id| scope.spawn(move || expiry::ask(ground, partition, id))).collect(),
-            scripts: ids(6, has_scripts).map(|id| scope.spawn(move || scripts::ask(ground, partition, id))).collect(),
-        }
-    }
-
-    fn end(self) -> Answers {
-        Answers {
-            registers: merge(join(self.registers)),
-            conditions: merge(join(self.conditions)),
-            transactions: merge(join(self.transactions)),
-            expiry: join(self.expiry),
-            scripts: join(self.scripts),
-        }
-    }
-}
-
-impl Answers {
-    /// The revisions that acknowledged writes were told.
-    fn revisions(&self) -> Vec<u64> {
-        let of_keys = self.conditions.iter().filter_map(|record| match record.operation.operation {
-            Operation::Set { answer: Answer::Done { revision }, .. }
-            | Operation::Delete { answer: Answer::Done { revision }, .. } => revision,
-            _ => None,
-        });
-        let of_transactions = self.transactions.iter().filter_map(|record| match record.operation.outcome {
-            serializable::Outcome::Committed { revision } => revision,
-            _ => None,
-        });
-        of_keys.chain(of_transactions).collect()
-    }
-
-    /// Returns how many counts and how many writes under the lock were acknowledged.
-    fn check(
-        self,
-        ground: &Ground,
-        partition: usize,
-        watched: Option<&watches::Told>,
-    ) -> Result<(usize, usize), String> {
-        self.expiry.into_iter().try_for_each(|keys| keys.map(drop))?;
-        watched.map_or(Ok(()), |told| watches::check(ground, partition, told, &self.conditions))?;
-        linearizable::check(&self.registers).map_err(|violation| violation.to_string())?;
-        linearizable::check(&self.conditions).map_err(|violation| violation.to_string())?;
-        serializable::check(&self.transactions).map_err(|anomalies| anomalies.to_string())?;
-        if self.scripts.is_empty() { Ok((0, 0)) } else { scripts::check(ground, partition, self.scripts) }
-    }
+    let first_failure = ground.failures.lock().unwrap_or_else(PoisonError::into_inner).1.take();
+    let checked = checked.and_then(|()| match first_failure {
+        Some(why) if fault == Fault::Moves => Err(format!("a request failed while replicas moved: {why}")),
+        _ if is_kvd => group.prove_redundancy(target, random),
+        _ => Ok(()),
+    });
+    (outcome, checked)
 }

@@ -1,80 +1,105 @@
-//! Another version for one member after the other, while clients write and read: from an older one to this, and to one that is
-//! made up, whose members write something new once all of them can read it.
+//! A rolling upgrade under load, through two or more versions. After each version the cluster must have full redundancy.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, ensure};
 use kvd_testkit::Network;
+use kvd_types::Partitions;
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
 
 use crate::clients::{Ground, scripts};
-use crate::faults::Group;
+use crate::group::Group;
 use crate::lab::Lab;
-use crate::summary;
+use crate::logs::Logs;
+use crate::round::{Besides, during};
 use crate::systems::{Setup, Which};
-use crate::trial::{Besides, during};
+use crate::time::{pass, until};
+use crate::{preload, summary, trial};
+
+const MEMBERS: usize = 3;
+
+const STORE_MB: u32 = 4;
+
+/// Older versions expire keys up to a second early when leadership moves.
+const OLD_EXPIRY_TOLERANCE: Duration = Duration::from_millis(1_500);
+
+/// How long each mix of versions serves the clients.
+const MIXED: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Where the binaries are of each version, the oldest first
+    /// The directories of each version's binaries, oldest first
     #[arg(long, value_delimiter = ',', required = true)]
     versions: Vec<PathBuf>,
-    /// What the members log once all of the last version are there
+    /// Split the store into this many partitions
+    #[arg(long, value_parser = crate::partitions)]
+    partitions: Option<Partitions>,
+    /// A text that must be logged once all members run the last version, and not before
     #[arg(long)]
     logs: Option<String>,
+    /// Keep the logs of a failed upgrade under this directory
+    #[arg(long, default_value = "target/cluster-logs")]
+    log_dir: PathBuf,
 }
 
-/// Changes them, and checks what clients were told.
+/// Upgrades a new cluster from the first version to the last.
 pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
-    let [first, later @ ..] = &options.versions[..] else { bail!("name a version to begin with") };
+    ensure!(options.versions.len() > 1, "expected at least two directories in --versions, found one");
     let mut lab = Lab::new(network);
-    (0..3).for_each(|_| lab.add());
-    let setup = Setup::of(first);
-    Which::Kvd.begin(&lab, &setup);
+    lab.logs = Some(Logs::create(&options.log_dir, "upgrade").context("cannot create the log directory")?);
+    (0..MEMBERS).for_each(|_| lab.add());
+    let setup = Setup { partitions: options.partitions, store_mb: STORE_MB, ..Setup::of(&options.versions[0]) };
     let mut group = Group { lab, which: Which::Kvd, setup };
-    let mut acknowledged = 0;
-    for (seed, version) in later.iter().enumerate() {
-        let is_last = seed + 1 == later.len();
-        let has_scripts = scripts::are_known(group.lab.machines[0].address()).map_err(anyhow::Error::msg)?;
-        group.setup.bin_dir.clone_from(version);
-        let ground = Arc::new(Ground::new(Which::Kvd, None, group.addresses(), seed as u64));
-        let (outcome, flaw) = during(&group, &ground, Besides { has_scripts, holds_all: false }, |outcome| {
-            // Those that follow first: the one that leads hands over before it stops.
-            let leader = group.leader();
-            let order = (0..3).filter(|at| Some(*at) != leader).chain(leader);
-            for at in order {
-                if is_last
-                    && let Some(text) = &options.logs
-                    && group.logs(text)
-                {
-                    outcome.faults.push(format!("{text:?} is there before member {at} can read it"));
-                }
-                group.stop(at);
-                group.start(&[at]);
-            }
-            Ok(())
-        });
-        ensure!(outcome.faults.is_empty(), "{}", outcome.faults.join(", "));
-        if let Some(flaw) = flaw {
-            group.tell_logs();
-            bail!("{}: {flaw}", version.display());
-        }
-        acknowledged += outcome.acknowledged;
-        let pause = outcome.longest_pause.as_secs_f32();
-        let (counts, locks) = outcome.scripted;
-        anstream::println!(
-            "{}: {} writes, {counts} counts, {locks} locks, no answer for {pause:.1} s",
-            version.display(),
-            outcome.acknowledged
-        );
-    }
-    if let Some(text) = &options.logs {
-        ensure!(group.logs(text), "no member has logged {text:?}");
-    }
+    upgrade_all(&mut group, options).map_err(|flaw| trial::failure(&group, &flaw))?;
+    let partitions = options.partitions.map_or("no".to_owned(), |partitions| partitions.count().to_string());
     anstream::println!(
-        "{} versions, {acknowledged} acknowledged writes, on {}",
+        "passed: {} versions, {partitions} partitions, at {}",
         options.versions.len(),
         summary::commit()
     );
+    group.lab.logs.iter().try_for_each(Logs::remove).context("cannot remove the log directory")
+}
+
+fn upgrade_all(group: &mut Group, options: &Options) -> Result<(), String> {
+    Which::Kvd.begin(&group.lab, &group.setup)?;
+    group.settle()?;
+    preload::write(group)?;
+    for (step, version) in options.versions.iter().enumerate().skip(1) {
+        let last_logs = options.logs.as_deref().filter(|_| step + 1 == options.versions.len());
+        upgrade(group, version, step as u64, last_logs).map_err(|flaw| format!("{}: {flaw}", version.display()))?;
+    }
     Ok(())
+}
+
+/// Restarts one member at a time with `version`, the leader last.
+fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>) -> Result<(), String> {
+    let has_scripts = scripts::are_known(group.name(0))?;
+    version.clone_into(&mut group.setup.bin_dir);
+    let (group, leader) = (&*group, group.leader().ok_or("the cluster has no leader")?);
+    let mut ground = Ground::new(Which::Kvd, group.setup.partitions, group.addresses(), step);
+    ground.expiry_tolerance = OLD_EXPIRY_TOLERANCE;
+    let (outcome, checked) = during(group, &Arc::new(ground), Besides { has_scripts, holds_all: true }, || {
+        for at in group.except(&[leader]).into_iter().chain([leader]) {
+            if let Some(text) = logs.filter(|text| group.logs(text)) {
+                return Err(format!("{text:?} was logged before {} was upgraded", group.name(at)));
+            }
+            group.stop(at);
+            group.start(&[at])?;
+            // The health report may have alarms about the members of the old version, so it counts only at the end.
+            until(group.recovery_limit(), || (0..MEMBERS).try_for_each(|at| group.is_whole(at))).map_err(|why| {
+                format!("the cluster has not recovered from the upgrade of {}: {why}", group.name(at))
+            })?;
+            pass(MIXED);
+        }
+        Ok(())
+    });
+    anstream::println!("{}: {outcome}", version.display());
+    checked?;
+    if let Some(text) = logs.filter(|text| !group.logs(text)) {
+        return Err(format!("no member has logged {text:?}"));
+    }
+    group.prove_redundancy(leader, &mut SmallRng::seed_from_u64(step))
 }

@@ -38,12 +38,12 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
         let (operation, error) = match random.random_range(0..6) {
             0 | 1 => {
                 let set = Set { condition: asked, ..Set::new(named, value.to_string()) };
-                let set = client.set_with(set).map(|written| written.etag.map(|tag| tag.revision.0));
+                let set = ground.timed(|| client.set_with(set)).map(|written| written.etag.map(|tag| tag.revision.0));
                 let (answer, error) = answered(set);
                 (answer.map(|answer| Operation::Set { value, condition, answer }), error)
             }
             2 => {
-                let deleted = client.delete_with(Delete { condition: asked, ..Delete::new(named) });
+                let deleted = ground.timed(|| client.delete_with(Delete { condition: asked, ..Delete::new(named) }));
                 let (answer, error) = match deleted {
                     Ok(deleted) if !deleted.found => (Some(Answer::Refused), None),
                     deleted => answered(deleted.map(|deleted| Some(deleted.revision.0))),

@@ -1,5 +1,4 @@
-//! Keys that are set for some seconds. They may go up to a second early, since another member's time may be ahead by that; and
-//! they may stay longer where nobody led meanwhile.
+//! Keys with a TTL. They must not expire early, and they may expire late only while there is no leader.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +9,7 @@ use rand::{RngExt, SeedableRng};
 use super::Ground;
 use crate::time::pass;
 
-/// How much earlier a key may go.
-const EARLY: Duration = Duration::from_millis(1_200);
-
-/// How much later, once the cluster has answered for so long without a pause.
+/// How late a key may expire, once the cluster has responded for that long without a pause.
 const LATE: Duration = Duration::from_millis(2_500);
 
 /// Between two looks at a key.
@@ -27,7 +23,7 @@ const PROMPT: Duration = Duration::from_millis(400);
 /// # Errors
 /// What was wrong with one.
 pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Result<u64, String> {
-    let mut random = SmallRng::seed_from_u64(id.into());
+    let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | ground.clock.tick());
     let mut client = ground.rest(&[ground.any(&mut random)]);
     let (mut keys, mut steady_since) = (0, Instant::now());
     while !ground.is_over() {
@@ -35,7 +31,7 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Result<u64, Str
         let ttl = Duration::from_millis(random.random_range(500..3_000));
         let key = Key::new(name.as_bytes()).expect("it is short");
         let asked = Instant::now();
-        let set = client.set_with(Set { ttl: Ttl::Ms(ttl.as_millis() as u64), ..Set::new(key, "1") });
+        let set = ground.timed(|| client.set_with(Set { ttl: Ttl::Ms(ttl.as_millis() as u64), ..Set::new(key, "1") }));
         if let Err(error) = set {
             ground.note_failure(&error);
             client = ground.rest(&[ground.any(&mut random)]);
@@ -45,8 +41,8 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Result<u64, Str
         }
         keys += 1;
         let set = Instant::now();
-        // A tenth faster or slower, until the clocks say the same.
-        let (first, last) = (asked + ttl.mul_f32(0.9), set + ttl.mul_f32(1.1));
+        // The cluster's clock runs a tenth slower while it is ahead of the members' clocks.
+        let (first, last) = (asked + ttl, set + ttl.mul_f32(1.1));
         let mut gone: Option<Instant> = None;
         while !ground.is_over() && gone.is_none_or(|gone| gone.elapsed() < Duration::from_millis(500)) {
             let begun = Instant::now();
@@ -59,8 +55,11 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Result<u64, Str
                     ground.note_failure(&error);
                     client = ground.rest(&[ground.any(&mut random)]);
                 }
-                Ok(None) if Instant::now() + EARLY < first => {
-                    return Err(format!("a key that was set for {ttl:?} was gone after {:?}", asked.elapsed()));
+                Ok(None) if Instant::now() + ground.expiry_tolerance < first => {
+                    return Err(format!(
+                        "a key expired early: its TTL is {ttl:?}, but it was gone after {:?}",
+                        asked.elapsed()
+                    ));
                 }
                 Ok(None) => _ = gone.get_or_insert_with(Instant::now),
                 Ok(Some(_)) if gone.is_some() => {

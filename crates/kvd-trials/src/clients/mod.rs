@@ -7,17 +7,19 @@
 //! | `conditions` | the same by REST, with conditions and deletes | linearizable |
 //! | `watches` | watch those keys, in all partitions at once | each commit comes once, in the order of its partition |
 //! | `transactions` | read and write several keys at once | strictly serializable |
-//! | `expiry` | set keys for some seconds | they go in time, and don't come back |
+//! | `expiry` | set keys with a TTL | they expire neither early nor much too late, and do not come back |
+//! | `locks` | compete for `SET NX PX` locks | none is granted twice within its TTL |
 //! | `scripts` | count, and take a lock, by scripts | one holder at a time; no number is lost or given twice (`counts`) |
 //! | `across` | read and write keys of several partitions at once | all or nothing, and strictly serializable |
 //!
-//! `writes` and `across` spread their keys over all partitions. A client of the other kinds stays in one, and each partition
-//! has its own history. A store without partitions counts as partition 0.
+//! `writes` spreads its keys over all partitions, and `across` over the active ones. Every other client stays in one active
+//! partition, which has its own history. A store without partitions counts as partition 0.
 
 pub(crate) mod across;
 pub(crate) mod conditions;
 mod counts;
 pub(crate) mod expiry;
+pub(crate) mod locks;
 pub(crate) mod registers;
 pub(crate) mod scripts;
 pub(crate) mod transactions;
@@ -35,8 +37,9 @@ use kvd_client::Client;
 use kvd_client::blocking;
 use kvd_testkit::history::LogicalClock;
 use kvd_types::Partitions;
-use rand::RngExt;
 use rand::rngs::SmallRng;
+use rand::seq::SliceRandom as _;
+use rand::{RngExt, SeedableRng as _};
 
 use crate::systems::Which;
 use crate::time::pass;
@@ -50,6 +53,12 @@ pub(crate) struct Ground {
     pub(crate) partitions: Option<Partitions>,
     /// What a key ends with that is to be in a partition, by its number.
     tags: Vec<String>,
+    /// The partitions in which every kind of client runs, in random order.
+    pub(crate) active: Vec<usize>,
+    /// How much earlier than its TTL a key may expire, measured from before the request was sent.
+    pub(crate) expiry_tolerance: Duration,
+    /// The longest time that a write has waited for its response.
+    pub(crate) slowest: Mutex<Duration>,
     pub(crate) clock: LogicalClock,
     pub(crate) is_over: AtomicBool,
     /// When a write was answered last, and the longest time without an answer.
@@ -61,22 +70,42 @@ pub(crate) struct Ground {
 /// Between two questions of a client that need not be fast.
 const PAUSE: Duration = Duration::from_millis(3);
 
-/// Longer than a member waits for a leader.
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// Every write must end in a response within this time.
+pub(crate) const RESPONSE_MAX: Duration = Duration::from_secs(30);
+
+/// The clients' timeout. It exceeds [`RESPONSE_MAX`], so a write that times out fails the round.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(35);
+
+/// The resolution of the cluster's clock.
+const CLOCK_TICK: Duration = Duration::from_millis(10);
+
+/// Limits the number of client threads, of which each active partition has about 30.
+const ACTIVE_MAX: usize = 4;
+
+/// Returns, for each partition, a suffix that puts a key into that partition.
+pub(crate) fn tags(partitions: Option<Partitions>) -> Vec<String> {
+    partitions.map_or(vec![String::new()], |partitions| {
+        let tags = || (0..u32::MAX).map(|number| format!("{{{number}}}"));
+        let tag = |partition| tags().find(|tag| partitions.of(tag.as_bytes()) == partition);
+        (0..partitions.count()).map(|partition| tag(partition).expect("numbers reach every slot")).collect()
+    })
+}
 
 impl Ground {
     pub(crate) fn new(which: Which, partitions: Option<Partitions>, addresses: Vec<Ipv4Addr>, seed: u64) -> Ground {
-        let tags = partitions.map_or(vec![String::new()], |partitions| {
-            let tags = || (0..u32::MAX).map(|number| format!("{{{number}}}"));
-            let tag = |partition| tags().find(|tag| partitions.of(tag.as_bytes()) == partition);
-            (0..partitions.count()).map(|partition| tag(partition).expect("numbers reach every slot")).collect()
-        });
+        let tags = tags(partitions);
+        let mut active = Vec::from_iter(0..tags.len());
+        active.shuffle(&mut SmallRng::seed_from_u64(seed));
+        active.truncate(ACTIVE_MAX);
         Ground {
             which,
             addresses,
             prefix: format!("{seed}/"),
             partitions,
             tags,
+            active,
+            expiry_tolerance: CLOCK_TICK,
+            slowest: Mutex::default(),
             clock: LogicalClock::new(),
             is_over: AtomicBool::new(false),
             newest: Mutex::new((Instant::now(), Duration::ZERO)),
@@ -92,6 +121,19 @@ impl Ground {
     /// A key of this run in a partition.
     pub(crate) fn key(&self, partition: usize, name: &str) -> String {
         format!("{}{name}{}", self.prefix, self.tags[partition])
+    }
+
+    pub(crate) fn tag(&self, partition: usize) -> &str {
+        &self.tags[partition]
+    }
+
+    /// Sends one write, and records how long its response took.
+    pub(crate) fn timed<T>(&self, write: impl FnOnce() -> T) -> T {
+        let sent = Instant::now();
+        let response = write();
+        let mut slowest = self.slowest.lock().unwrap_or_else(PoisonError::into_inner);
+        *slowest = sent.elapsed().max(*slowest);
+        response
     }
 
     pub(crate) fn partition_of(&self, key: &str) -> usize {
@@ -132,7 +174,7 @@ impl Ground {
     /// Lets others have their turn: what is recorded is checked, which takes longer the more there is.
     /// More partitions have more clients, so each of them pauses longer.
     pub(crate) fn pause(&self) {
-        pass(PAUSE * self.tags.len() as u32);
+        pass(PAUSE * self.active.len() as u32);
     }
 }
 

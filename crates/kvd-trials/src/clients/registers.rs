@@ -31,7 +31,7 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
         let invocation = process.invoke();
         let failure = if random.random_range(0..3) == 0 {
             let set = |answer| Operation::Set { value, condition: Condition::Always, answer };
-            let outcome = client.set(&[(name, value.to_string())]).remove(0);
+            let outcome = ground.timed(|| client.set(&[(name, value.to_string())])).remove(0);
             match &outcome {
                 Ok(()) => {
                     process.respond(invocation, KeyOperation { key, operation: set(Answer::Done { revision: None }) })

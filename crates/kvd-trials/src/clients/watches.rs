@@ -68,7 +68,7 @@ impl Watcher {
     fn mark(&self, name: &str) -> Result<(), String> {
         let client = self.ground.rest(&self.ground.addresses);
         until(PATIENCE, || {
-            for partition in self.ground.all() {
+            for partition in self.ground.active.iter().copied() {
                 let written = client.set(self.ground.key(partition, name), "1");
                 written.map_err(|error| format!("nothing can be written: {error}"))?;
             }
@@ -83,7 +83,8 @@ impl Watcher {
 fn watch(ground: &Ground, has_begun: &Sender<()>) -> Result<Vec<Told>, String> {
     let client = ground.rest(&ground.addresses);
     let open = || client.watch(WatchOptions { prefix: format!("{}c/", ground.prefix).into_bytes(), from: None });
-    let mark = |name| -> BTreeSet<String> { ground.all().map(|partition| ground.key(partition, name)).collect() };
+    let mark =
+        |name| -> BTreeSet<String> { ground.active.iter().map(|partition| ground.key(*partition, name)).collect() };
     let (mut begin, mut end) = (mark(BEGIN), mark(END));
     let (mut watch, mut told) = (open(), vec![Told::default(); ground.all().len()]);
     let note_gap = |told: &mut [Told]| told.iter_mut().for_each(|told| told.gaps.push(told.commits.len()));

@@ -106,7 +106,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
 }
 
 fn start_etcd(store: &Store) -> anyhow::Result<()> {
-    Which::Etcd.begin(&store.group.lab, &store.group.setup);
+    Which::Etcd.begin(&store.group.lab, &store.group.setup).map_err(anyhow::Error::msg)?;
     let serves = |member| Which::Etcd.client(member).get("settled").map(drop).map_err(|why| format!("etcd: {why:?}"));
     until(SETTLE, || store.group.addresses().into_iter().try_for_each(serves)).map_err(anyhow::Error::msg)
 }

@@ -140,7 +140,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
             Part::Empty => empty::measure(&mut store, &plan),
             Part::Across => across::measure(&mut store, &plan),
         };
-        let figures = figures.inspect_err(|_| store.group.tell_logs()).with_context(|| name.clone())?;
+        let figures = figures.inspect_err(|_| store.print_logs()).with_context(|| name.clone())?;
         let seconds = begun.elapsed().as_secs();
         anstream::eprintln!("{name} took {seconds} s");
         if let Some(file) = &options.out {

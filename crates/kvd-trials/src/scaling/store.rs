@@ -11,7 +11,7 @@ use kvd_client::{Error, Key, Set, blocking};
 use kvd_testkit::{Machine, Network};
 use kvd_types::Partitions;
 
-use crate::faults::Group;
+use crate::group::Group;
 use crate::lab::Lab;
 use crate::load;
 use crate::systems::{Setup, Which};
@@ -49,16 +49,14 @@ impl Store {
     pub(super) fn begin(&mut self, partitions: u16, wrapper: &str, flags: &str) -> anyhow::Result<()> {
         (0..self.group.size()).for_each(|at| self.group.kill(at));
         while let Some(last) = self.group.size().checked_sub(1) {
-            until(MOVE, || if self.group.runs(last) { Err("a killed server goes on".to_owned()) } else { Ok(()) })
-                .map_err(anyhow::Error::msg)?;
-            self.group.lab.machines[last].run("rm -rf /var/lib/kvd");
+            self.group.wipe(last);
             self.spare.extend(self.group.lab.machines.pop());
         }
         let setup = &mut self.group.setup;
         setup.partitions = Some(Partitions::new(partitions).context("no store has so many partitions")?);
         (setup.wrapper, setup.flags) = (format!("{WITHOUT_FAULTS} {wrapper}"), flags.to_owned());
         self.group.lab.machines.extend(self.spare.pop());
-        Which::Kvd.begin(&self.group.lab, &self.group.setup);
+        Which::Kvd.begin(&self.group.lab, &self.group.setup).map_err(anyhow::Error::msg)?;
         self.settle()
     }
 
@@ -66,7 +64,7 @@ impl Store {
     pub(super) fn grow(&mut self, size: usize) -> anyhow::Result<()> {
         for at in self.group.size()..size {
             self.group.lab.machines.push(self.spare.pop().context("there is no further machine")?);
-            self.group.join(at, 0);
+            self.group.join(at, 0).map_err(anyhow::Error::msg)?;
         }
         self.settle()
     }
@@ -75,6 +73,14 @@ impl Store {
     pub(super) fn settle(&self) -> anyhow::Result<()> {
         until(MOVE, || self.group.is_settled())
             .map_err(|why| anyhow!("{} nodes don't settle: {why}", self.group.size()))
+    }
+
+    /// Prints the end of each node's log.
+    pub(super) fn print_logs(&self) {
+        for machine in &self.group.lab.machines {
+            let log = machine.run("tail --lines=40 /var/lib/kvd/kvd.log || true");
+            anstream::eprintln!("{}:\n{log}", machine.address());
+        }
     }
 
     /// Gives each node this share of a core, or lifts the caps.

@@ -9,7 +9,7 @@ use std::{fs, io};
 use anyhow::Context as _;
 use kvd_testkit::Machine;
 
-use crate::faults::Group;
+use crate::group::Group;
 use crate::time::pass;
 
 /// What was taken of the processors in some time.

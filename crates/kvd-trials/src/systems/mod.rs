@@ -14,6 +14,12 @@ pub(crate) use resp::Resp;
 
 use crate::lab::Lab;
 
+/// A shell condition that holds if no kvd runs on the machine.
+pub(crate) const IS_STOPPED: &str = "{ kvd status --data-dir /var/lib/kvd >/dev/null 2>&1 && false || [ $? = 3 ]; }";
+
+/// The marker that a start script prints if the start has failed.
+const START_FAILED: &str = "(start failed)";
+
 /// A system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Which {
@@ -34,6 +40,10 @@ pub(crate) struct Setup {
     pub(crate) wrapper: String,
     /// Further flags of `kvd start`.
     pub(crate) flags: String,
+    /// Shell commands that run before `kvd start`, in the same shell.
+    pub(crate) prelude: String,
+    /// The size of the preloaded data.
+    pub(crate) store_mb: u32,
 }
 
 impl Setup {
@@ -77,7 +87,7 @@ impl Which {
     }
 
     /// Has machines begin as a cluster.
-    pub(crate) fn begin(self, lab: &Lab, setup: &Setup) {
+    pub(crate) fn begin(self, lab: &Lab, setup: &Setup) -> Result<(), String> {
         match self {
             Which::Kvd => {
                 let first = &lab.machines[0];
@@ -89,11 +99,11 @@ impl Which {
                     first.address(),
                     partitions.unwrap_or_default()
                 ));
-                (0..lab.machines.len()).for_each(|at| self.start(lab, setup, at, (at > 0).then_some(0)));
+                (0..lab.machines.len()).try_for_each(|at| self.start(lab, setup, at, (at > 0).then_some(0)))
             }
             Which::Redis => {
                 for at in 0..lab.machines.len() {
-                    self.start(lab, setup, at, None);
+                    self.start(lab, setup, at, None)?;
                 }
                 for machine in &lab.machines[1..] {
                     machine.run(&format!("redis-cli replicaof {} 6379", lab.machines[0].address()));
@@ -109,18 +119,21 @@ impl Which {
                 }
                 lab.machines[0]
                     .run("until redis-cli -p 26379 info | grep -q 'slaves=2,sentinels=3'; do sleep 0.1; done");
+                Ok(())
             }
-            Which::Etcd => (0..lab.machines.len()).for_each(|at| self.start(lab, setup, at, None)),
+            Which::Etcd => (0..lab.machines.len()).try_for_each(|at| self.start(lab, setup, at, None)),
         }
     }
 
     /// Starts a member; `join` is one that is there, for a new one.
-    pub(crate) fn start(self, lab: &Lab, setup: &Setup, at: usize, join: Option<usize>) {
+    pub(crate) fn start(self, lab: &Lab, setup: &Setup, at: usize, join: Option<usize>) -> Result<(), String> {
+        lab.note(at, if join.is_some() { "start with --join" } else { "start" });
         let machine = &lab.machines[at];
         let address = machine.address();
         let script = match self {
             Which::Kvd => {
-                let Setup { bin_dir, plant, wrapper, flags, .. } = setup;
+                let Setup { bin_dir, plant, wrapper, flags, prelude, store_mb, .. } = setup;
+                let limit_s = 120 + store_mb / 4;
                 if let Some(other) = join {
                     machine.run(&format!("scp -r {}:/etc/kvd /etc", lab.machines[other].address()));
                 }
@@ -130,10 +143,10 @@ impl Which {
                     join.map(|other| format!("--join {}:7490 --cluster {address}:7490", lab.machines[other].address()));
                 let join = join.unwrap_or_default();
                 format!(
-                    "{}{}{planted}kvd status --data-dir /var/lib/kvd >/dev/null 2>&1 ||
-                    {wrapper} kvd start --data-dir /var/lib/kvd --listen 0.0.0.0:7480 --resp 0.0.0.0:6679 {join} {flags} \
+                    "{}{}{planted}{prelude}! {IS_STOPPED} || timeout --foreground {limit_s} {wrapper} kvd start {join} {flags} \
+                     --data-dir /var/lib/kvd --listen 0.0.0.0:7480 --resp 0.0.0.0:6679 \
                      --set security.insecure_no_auth=true --set security.insecure_no_tls=true \
-                     --set cluster.secret_file=/etc/kvd/cluster.secret",
+                     --set cluster.secret_file=/etc/kvd/cluster.secret || echo \"{START_FAILED} exit status $?\"",
                     path(bin_dir),
                     lab.faulty()
                 )
@@ -155,7 +168,8 @@ impl Which {
                 )
             }
         };
-        machine.run(&(lab.capped(at) + &script));
+        let output = machine.run(&(lab.capped(at) + &script));
+        if output.contains(START_FAILED) { Err(format!("{address} did not start: {}", output.trim())) } else { Ok(()) }
     }
 
     /// A script's words for the process of a member.

@@ -5,9 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use super::{Client, Failure};
-
-/// Longer than kvd waits for a leader.
-const TIMEOUT: Duration = Duration::from_secs(12);
+use crate::clients::TIMEOUT;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 

@@ -9,7 +9,7 @@ use crate::clients::Ground;
 const PREFIX: &str = "g/";
 
 fn keys(ground: &Ground) -> Vec<String> {
-    super::keys(ground, PREFIX, ground.all().len() + 1)
+    super::keys(ground, PREFIX, ground.active.len() + 1)
 }
 
 /// Sets the keys until the run is over.

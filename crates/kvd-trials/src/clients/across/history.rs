@@ -35,7 +35,7 @@ struct Request<'a> {
 }
 
 fn names(ground: &Ground) -> Vec<String> {
-    super::keys(ground, "h/", KEYS_MAX.max(ground.all().len() + 1))
+    super::keys(ground, "h/", KEYS_MAX.max(ground.active.len() + 1))
 }
 
 /// Asks until the run is over, and tells what was answered.

@@ -55,5 +55,5 @@ pub(crate) fn ask(ground: &Ground, holds_all: bool) -> Result<Tally, String> {
 
 /// So many keys under a prefix. Neighbours are in different partitions.
 fn keys(ground: &Ground, prefix: &str, count: usize) -> Vec<String> {
-    (0..count).map(|at| ground.key(at % ground.all().len(), &format!("{prefix}{at}"))).collect()
+    (0..count).map(|at| ground.key(ground.active[at % ground.active.len()], &format!("{prefix}{at}"))).collect()
 }

@@ -35,7 +35,7 @@ type Way = fn(&mut Session, &Transfer) -> Result<bool, Failure>;
 const WAYS: [Way; 6] = [by_increments, by_etags, by_open_transaction, by_multi, by_watch, by_script];
 
 fn accounts(ground: &Ground) -> Vec<String> {
-    super::keys(ground, PREFIX, ACCOUNTS_OF_PARTITION * ground.all().len())
+    super::keys(ground, PREFIX, ACCOUNTS_OF_PARTITION * ground.active.len())
 }
 
 /// Gives each account its balance.
@@ -46,7 +46,7 @@ pub(crate) fn open(ground: &Ground) -> Result<(), String> {
 
 /// Transfers until the run is over. Returns how many transfers were acknowledged.
 pub(super) fn transfer(ground: &Ground, id: u32) -> u64 {
-    let (accounts, partitions) = (accounts(ground), ground.all().len());
+    let (accounts, partitions) = (accounts(ground), ground.active.len());
     Session::repeat(ground, id, PAUSE, |session, _| {
         let from = session.random.random_range(0..accounts.len());
         let to = (from + session.random.random_range(1..partitions)) % accounts.len();

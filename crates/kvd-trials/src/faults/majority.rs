@@ -9,13 +9,13 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 
 use crate::clients::Ground;
-use crate::faults::Group;
+use crate::group::Group;
 use crate::settle::SETTLE;
 use crate::systems::Failure;
 use crate::time::{pass, until};
 
 /// With fewer nodes the nodes' own group would lose its majority too.
-pub(crate) const NODES_MIN: usize = 5;
+pub(super) const NODES_MIN: usize = 5;
 
 /// How long a healthy partition may take once it has a leader. A request waits longer for a partition that has none.
 const SERVE: Duration = Duration::from_secs(8);
@@ -27,10 +27,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// A healthy partition has not served, or another one has not refused.
-pub(crate) fn lose(group: &Group, ground: &Ground, random: &mut SmallRng) -> Result<(), String> {
-    if group.size() < NODES_MIN {
-        return Err(format!("this run needs {NODES_MIN} nodes"));
-    }
+pub(super) fn lose(group: &Group, ground: &Ground, random: &mut SmallRng) -> Result<(), String> {
     let places = group.places()?;
     let split = |pair: &[usize; 2]| -> (Vec<usize>, Vec<usize>) {
         (0..places.len()).partition(|partition| pair.iter().all(|at| places[*partition].replicas.contains(at)))
@@ -64,8 +61,8 @@ pub(crate) fn lose(group: &Group, ground: &Ground, random: &mut SmallRng) -> Res
         }
         asked.into_iter().try_for_each(|refused| refused.join().expect("it does not panic"))
     })?;
-    group.start(pair);
-    Ok(())
+    group.expect_degraded(&group.except(pair))?;
+    group.start(pair)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +87,7 @@ fn ask(ground: &Ground, partition: usize, node: Ipv4Addr, question: Question) ->
         failure => failure,
     };
     match question {
-        Question::RestSet => ground.rest(&[node]).set(key, "1").map(drop).map_err(of_rest),
+        Question::RestSet => ground.timed(|| ground.rest(&[node]).set(key, "1")).map(drop).map_err(of_rest),
         Question::RestGet => ground.rest(&[node]).get(key).map(drop).map_err(of_rest),
         Question::RespSet => ground.which.client(node).set(&[(key, "1".to_owned())]).remove(0).map_err(of_resp),
         Question::RespGet => ground.which.client(node).get(&key).map(drop).map_err(of_resp),

@@ -1,0 +1,81 @@
+//! Faults of the links between members. Clients can always reach every member.
+
+use rand::RngExt as _;
+use rand::seq::SliceRandom as _;
+
+use super::Injection;
+use crate::systems::Which;
+
+impl Injection<'_> {
+    /// Cuts the links between the target and these members in both directions.
+    fn separate(&self, members: &[usize]) {
+        for other in members {
+            self.group.lab.cut(self.target, *other, 100);
+            self.group.lab.cut(*other, self.target, 100);
+        }
+    }
+
+    fn heal_later(&mut self) -> Result<(), String> {
+        self.wait(300, 4_000);
+        self.group.lab.heal();
+        Ok(())
+    }
+
+    pub(super) fn cut_off(&mut self) -> Result<(), String> {
+        self.separate(&self.others());
+        self.heal_later()
+    }
+
+    pub(super) fn cut_off_leader(&mut self) -> Result<(), String> {
+        self.separate(&self.others());
+        self.expect_failover()?;
+        self.heal_later()
+    }
+
+    pub(super) fn cut_one_way(&mut self) -> Result<(), String> {
+        let is_outward = self.random.random();
+        for other in self.others() {
+            let (from, to) = if is_outward { (self.target, other) } else { (other, self.target) };
+            self.group.lab.cut(from, to, 100);
+        }
+        self.heal_later()
+    }
+
+    /// Cuts the link between the leader and one member. Both still reach all other members.
+    pub(super) fn cut_one_link(&mut self) -> Result<(), String> {
+        let other = self.any_other();
+        self.separate(&[other]);
+        self.wait(2_000, 4_000);
+        if self.group.which == Which::Kvd {
+            self.group.expect_writes(&self.group.except(&[]))?;
+        }
+        self.group.lab.heal();
+        Ok(())
+    }
+
+    /// Of five members, kills one and cuts the leader off from two more. The last member hears from the leader and from those
+    /// two, and the three connected followers must elect a new leader.
+    pub(super) fn leave_leader_in_minority(&mut self) -> Result<(), String> {
+        let mut others = self.others();
+        others.shuffle(self.random);
+        let (dead, connected) = (others[0], &others[1..]);
+        self.group.kill(dead);
+        self.separate(&connected[1..]);
+        match self.group.setup.partitions {
+            None => self.group.expect_writes(connected)?,
+            // A partition has only three replicas, so it may have lost its quorum.
+            Some(_) => self.wait(3_000, 5_000),
+        }
+        self.group.expect_degraded(connected)?;
+        self.group.lab.heal();
+        self.group.start(&[dead])
+    }
+
+    pub(super) fn lose_packets(&mut self) -> Result<(), String> {
+        let percent = self.random.random_range(5..40);
+        for to in 0..self.group.size() {
+            self.group.except(&[to]).into_iter().for_each(|from| self.group.lab.cut(from, to, percent));
+        }
+        self.heal_later()
+    }
+}

@@ -1,0 +1,242 @@
+//! One round: clients run during a fault and the recovery from it. Then their responses are checked against each other and
+//! against the contents of every member.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::thread::{self, Scope, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+
+use kvd_testkit::history::linearizable::{Answer, KeyOperation, Operation};
+use kvd_testkit::history::serializable::Transaction;
+use kvd_testkit::history::{Record, linearizable, merge, serializable};
+
+use crate::clients::watches::{self, Watcher};
+use crate::clients::{
+    Ground, RESPONSE_MAX, across, conditions, expiry, locks, registers, scripts, transactions, writes,
+};
+use crate::group::Group;
+use crate::settle::SETTLE;
+use crate::systems::Which;
+use crate::time::{pass, until};
+use crate::{contents, preload};
+
+/// Clients of each kind.
+const CLIENTS: u32 = 3;
+
+/// Clients of each kind in each active partition of a partitioned store.
+const CLIENTS_OF_PARTITION: u32 = 2;
+
+/// Clients of each active partition, at each node, that read only every few seconds.
+const SELDOM_OF_NODE: usize = 4;
+
+/// The ID of the first such client, which is above the IDs of all other clients.
+const FIRST_SELDOM: u32 = 1_000_000;
+
+/// Requests that only some rounds include.
+#[derive(Clone, Copy)]
+pub(crate) struct Besides {
+    pub(crate) has_scripts: bool,
+    /// With partitions: exports and deletes by prefix, which lock every partition until all have responded.
+    pub(crate) holds_all: bool,
+}
+
+/// The statistics of a round.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub(crate) acknowledged: u64,
+    pub(crate) unknown: u64,
+    /// Failed requests of any kind.
+    pub(crate) failed: u64,
+    /// Acknowledged script calls: increments, and writes under the script's lock.
+    pub(crate) scripted: (usize, usize),
+    /// How often a `SET NX PX` lock was granted.
+    pub(crate) grants: usize,
+    /// Acknowledged requests across partitions.
+    pub(crate) across: across::Tally,
+    /// The longest time in which no write was acknowledged.
+    pub(crate) longest_pause: Duration,
+    /// The longest time that a write waited for its response.
+    pub(crate) slowest: Duration,
+    /// The time from the repair of the fault to full redundancy.
+    pub(crate) recovery: Duration,
+}
+
+impl std::fmt::Display for Outcome {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Outcome { acknowledged, unknown, failed, scripted, grants, across, longest_pause, slowest, recovery } =
+            self;
+        write!(f, "{acknowledged} writes, {unknown} unknown, {} scripts, {grants} locks, ", scripted.0 + scripted.1)?;
+        if across.sums > 0 {
+            write!(f, "{} transfers, {} sums, ", across.transfers, across.sums)?;
+        }
+        write!(
+            f,
+            "{failed} failed requests; longest pause {longest_pause:.1?}, slowest {slowest:.1?}, recovery {recovery:.1?}"
+        )
+    }
+}
+
+/// Runs the clients during `fault` and until full redundancy returns. Returns the first violation too, if there is one.
+pub(crate) fn during(
+    group: &Group,
+    ground: &Arc<Ground>,
+    Besides { has_scripts, holds_all }: Besides,
+    fault: impl FnOnce() -> Result<(), String>,
+) -> (Outcome, Result<(), String>) {
+    let (is_kvd, mut outcome) = (group.which == Which::Kvd, Outcome::default());
+    let checked = thread::scope(|scope| {
+        ground.partitions.map_or(Ok(()), |_| across::open(ground))?;
+        let watcher = is_kvd.then(|| Watcher::begin(ground)).transpose()?;
+        let writing: Vec<_> = (1..=CLIENTS).map(|id| scope.spawn(move || writes::write(ground, 10 + id))).collect();
+        let asking: Vec<_> =
+            ground.active.iter().map(|partition| Asking::begin(scope, ground, *partition, has_scripts)).collect();
+        let across = ground.partitions.map(|_| scope.spawn(move || across::ask(ground, holds_all)));
+
+        pass(Duration::from_millis(500));
+        let injected = fault();
+        let repaired = Instant::now();
+        let settled = injected.and_then(|()| group.settle());
+        outcome.recovery = repaired.elapsed();
+        if let Some(logs) = &group.lab.logs {
+            logs.note(&format!("stopping the clients: {settled:?}"));
+        }
+        ground.is_over.store(true, Ordering::Relaxed); // see `Ground::is_over`
+
+        let written = join(writing);
+        for client in &written {
+            outcome.acknowledged += client.acknowledged.len() as u64;
+            outcome.unknown += client.unknown;
+        }
+        outcome.longest_pause = ground.newest.lock().unwrap_or_else(PoisonError::into_inner).1;
+        let answers: Vec<Answers> = asking.into_iter().map(Asking::end).collect();
+        outcome.slowest = *ground.slowest.lock().unwrap_or_else(PoisonError::into_inner);
+        outcome.grants = answers.iter().map(|answers| answers.locks.len()).sum();
+        let across = join(Vec::from_iter(across)).pop().transpose();
+        settled?;
+        if is_kvd && outcome.slowest > RESPONSE_MAX {
+            return Err(format!("a write had no response for {:.1?}; the limit is {RESPONSE_MAX:?}", outcome.slowest));
+        }
+        outcome.across = across.map_err(|flaw| format!("across partitions: {flaw}"))?.unwrap_or_default();
+        let watched = watcher.map(Watcher::end).transpose()?;
+        let mut revisions = Vec::new();
+        for (partition, answers) in ground.active.iter().copied().zip(answers) {
+            revisions.extend(answers.revisions().into_iter().map(|revision| (partition, revision)));
+            let watched = watched.as_ref().map(|watched| &watched[partition]);
+            let (counts, locks) =
+                answers.check(ground, partition, watched).map_err(|flaw| match ground.partitions {
+                    Some(_) => format!("partition {partition}: {flaw}"),
+                    None => flaw,
+                })?;
+            outcome.scripted = (outcome.scripted.0 + counts, outcome.scripted.1 + locks);
+        }
+        if !is_kvd {
+            return contents::check_keys(ground, &written);
+        }
+        contents::check_members(group, ground, &written, revisions)?;
+        preload::check(group)?;
+        let client = group.client(0);
+        until(SETTLE, || {
+            client.delete_prefix(&ground.prefix).map_err(|error| format!("cannot delete the keys: {error}"))
+        })
+        .map(drop)
+    });
+    outcome.failed = ground.failures.lock().unwrap_or_else(PoisonError::into_inner).0;
+    (outcome, checked)
+}
+
+type Threads<'scope, T> = Vec<ScopedJoinHandle<'scope, T>>;
+
+fn join<T>(clients: Threads<'_, T>) -> Vec<T> {
+    clients.into_iter().map(|client| client.join().expect("it does not panic")).collect()
+}
+
+/// The clients of one partition.
+struct Asking<'scope> {
+    registers: Threads<'scope, Vec<Record<KeyOperation>>>,
+    conditions: Threads<'scope, Vec<Record<KeyOperation>>>,
+    transactions: Threads<'scope, Vec<Record<Transaction>>>,
+    expiry: Threads<'scope, Result<u64, String>>,
+    locks: Threads<'scope, Vec<locks::Grant>>,
+    scripts: Threads<'scope, scripts::Told>,
+}
+
+/// The responses that the clients of one partition received.
+struct Answers {
+    registers: Vec<Record<KeyOperation>>,
+    conditions: Vec<Record<KeyOperation>>,
+    transactions: Vec<Record<Transaction>>,
+    expiry: Vec<Result<u64, String>>,
+    locks: Vec<locks::Grant>,
+    scripts: Vec<scripts::Told>,
+}
+
+impl<'scope> Asking<'scope> {
+    fn begin(scope: &'scope Scope<'scope, '_>, ground: &'scope Ground, partition: usize, has_scripts: bool) -> Self {
+        let count = if ground.partitions.is_some() { CLIENTS_OF_PARTITION } else { CLIENTS };
+        let ids = |kind: u32, asks: bool| {
+            (1..=count).filter(move |_| asks).map(move |id| partition as u32 * 100 + kind * 10 + id)
+        };
+        // Redis promises nothing of reads from its replicas.
+        let (has_reads, is_kvd) = (ground.which != Which::Redis, ground.which == Which::Kvd);
+        let members = ground.addresses.repeat(if ground.partitions.is_some() { SELDOM_OF_NODE } else { 0 });
+        let seldom = (FIRST_SELDOM..)
+            .zip(members)
+            .map(|(id, member)| scope.spawn(move || registers::ask_seldom(ground, partition, id, member)));
+        Asking {
+            registers: ids(2, has_reads)
+                .map(|id| scope.spawn(move || registers::ask(ground, partition, id)))
+                .chain(seldom)
+                .collect(),
+            conditions: ids(3, is_kvd).map(|id| scope.spawn(move || conditions::ask(ground, partition, id))).collect(),
+            transactions: ids(4, is_kvd)
+                .map(|id| scope.spawn(move || transactions::ask(ground, partition, id)))
+                .collect(),
+            expiry: ids(5, is_kvd).map(|id| scope.spawn(move || expiry::ask(ground, partition, id))).collect(),
+            locks: ids(7, is_kvd).map(|id| scope.spawn(move || locks::compete(ground, partition, id))).collect(),
+            scripts: ids(6, has_scripts).map(|id| scope.spawn(move || scripts::ask(ground, partition, id))).collect(),
+        }
+    }
+
+    fn end(self) -> Answers {
+        Answers {
+            registers: merge(join(self.registers)),
+            conditions: merge(join(self.conditions)),
+            transactions: merge(join(self.transactions)),
+            expiry: join(self.expiry),
+            locks: join(self.locks).concat(),
+            scripts: join(self.scripts),
+        }
+    }
+}
+
+impl Answers {
+    /// Returns the revisions of the acknowledged writes.
+    fn revisions(&self) -> Vec<u64> {
+        let of_keys = self.conditions.iter().filter_map(|record| match record.operation.operation {
+            Operation::Set { answer: Answer::Done { revision }, .. }
+            | Operation::Delete { answer: Answer::Done { revision }, .. } => revision,
+            _ => None,
+        });
+        let of_transactions = self.transactions.iter().filter_map(|record| match record.operation.outcome {
+            serializable::Outcome::Committed { revision } => revision,
+            _ => None,
+        });
+        of_keys.chain(of_transactions).collect()
+    }
+
+    /// Returns how many counts and how many writes under the lock were acknowledged.
+    fn check(
+        self,
+        ground: &Ground,
+        partition: usize,
+        watched: Option<&watches::Told>,
+    ) -> Result<(usize, usize), String> {
+        locks::check(&self.locks, ground.expiry_tolerance)?;
+        self.expiry.into_iter().try_for_each(|keys| keys.map(drop))?;
+        watched.map_or(Ok(()), |told| watches::check(ground, partition, told, &self.conditions))?;
+        linearizable::check(&self.registers).map_err(|violation| violation.to_string())?;
+        linearizable::check(&self.conditions).map_err(|violation| violation.to_string())?;
+        serializable::check(&self.transactions).map_err(|anomalies| anomalies.to_string())?;
+        if self.scripts.is_empty() { Ok((0, 0)) } else { scripts::check(ground, partition, self.scripts) }
+    }
+}
