@@ -1,50 +1,24 @@
-//! Changes on which all members agree: the members, the leader, the tokens, and the places of replicas.
+//! Changes on which all members agree, apart from the membership: the leader, the tokens, and the places of replicas.
 
-use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{ChangeMembers, RaftMetrics};
+use openraft::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::timeout;
 
-use crate::cluster::{Cluster, Refused, refused, sent_to};
-use crate::joining::ask_leader;
+use crate::cluster::{About, Cluster, Refused, refused, sent_to};
 use crate::layout::Layout;
-use crate::note::{LEVEL, Note, Peer, TOKENS_LEVEL, Tokens};
+use crate::note::{Note, TOKENS_LEVEL, Tokens};
 use crate::peers::Kind;
+use crate::rounds::COMMIT_TIMEOUT;
 use crate::types::{Proposal, Types};
-use crate::wire::{Answered, Enter, Question};
+use crate::wire::{Answered, Question};
 
-/// How long a new member may take for the log since the snapshot that it has.
-const CATCH_UP: Duration = Duration::from_secs(30);
-
-/// How long the next leader may take for the entries that it lacks.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
+/// How long the next leader may take to get the entries that it lacks.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// A number for a new member, which is that of an entry.
-    pub(crate) async fn name(&self) -> Result<u64, Refused> {
-        let named = self.raft.client_write(Proposal::new(Note::Named.entry([]), None)).await;
-        named.map(|named| named.log_id.index()).map_err(|error| refused(&error))
-    }
-
-    /// Waits until this member is one of those that vote, which the others are asked for. `peer` is where they reach it.
-    ///
-    /// # Errors
-    /// None of them was reached, or none leads.
-    pub async fn enter(&self, peer: Peer, members: &[String]) -> io::Result<()> {
-        let known = self.helm.known().1.members;
-        if known.votes(self.id()) && known.peer(self.id()) == Some(&peer) {
-            return Ok(());
-        }
-        let members: Vec<String> = known.addresses().chain(members.iter().cloned()).collect();
-        let question = Question::Enter(Enter { id: self.id(), peer, level: LEVEL });
-        match ask_leader(&self.peers, &members, &question).await?.1 {
-            Answered::Done => Ok(()),
-            other => Err(other.refused()),
-        }
-    }
-
     /// Has all members know this of tokens. The one that leads goes by it when this returns.
     ///
     /// # Errors
@@ -55,7 +29,7 @@ impl Cluster {
             Some((id, _)) if id == self.id() => self.decide_tokens(tokens).await,
             Some((id, leader)) => {
                 let question = Question::Tokens(tokens);
-                match self.peers.ask((id, &leader), Kind::Talk, &question, CATCH_UP).await {
+                match self.peers.ask((id, &leader), Kind::Change, &question, 2 * COMMIT_TIMEOUT).await {
                     Ok(Answered::Done) => Ok(()),
                     Ok(Answered::Elsewhere(_)) => Err(Refused::NotLeading),
                     Ok(other) => Err(Refused::Members(other.refused().to_string())),
@@ -75,8 +49,10 @@ impl Cluster {
         self.decide(Note::Tokens(tokens)).await
     }
 
-    async fn decide(&self, note: Note) -> Result<(), Refused> {
-        self.raft.client_write(Proposal::new(note.entry([]), None)).await.map(drop).map_err(|error| refused(&error))
+    pub(crate) async fn decide(&self, note: Note) -> Result<(), Refused> {
+        let written = timeout(COMMIT_TIMEOUT, self.raft.client_write(Proposal::new(note.entry([]), None))).await;
+        let written = written.map_err(|_| Refused::Stopped("the change did not commit in time".to_owned()))?;
+        written.map(drop).map_err(|error| refused(&error))
     }
 
     /// Where the replicas belong, if the members are the nodes of a store with partitions.
@@ -100,113 +76,66 @@ impl Cluster {
         self.decide(Note::Leaves(id)).await
     }
 
-    /// Whether the store's time stands for want of a grant. A time to live would then count from the past.
+    /// Brings the store's time up to date, and returns whether it is held until the next grant. A time to live would then count
+    /// from the past.
     pub fn lacks_time(&self) -> bool {
-        self.helm.lacks_time()
+        self.helm.time.is_held()
     }
 
     /// Has the members grant time, and waits for that or for the end of this member's reign.
     pub async fn gets_time(&self) {
-        self.helm.gets_time().await;
+        self.helm.time.runs().await;
     }
 
-    /// Whether this member votes, by what it has applied.
-    pub fn votes(&self) -> bool {
-        self.helm.members().votes(self.id())
-    }
-
-    /// Whether this is a member, or may become one by an entry that is not decided yet. Only the leader knows.
-    ///
-    /// # Errors
-    /// [`Refused`].
-    pub async fn has_member(&self, id: u64) -> Result<bool, Refused> {
-        let reign = self.reign().ok_or(Refused::NotLeading)?;
-        let is_listed = self.members().iter().any(|member| member.id == id) || self.helm.members().peer(id).is_some();
-        self.reads().confirm().await?;
-        if self.reign() == Some(reign) { Ok(is_listed) } else { Err(Refused::NotLeading) }
-    }
-
-    /// Takes a member in that has a snapshot of this one: first it gets the log, then it votes.
-    ///
-    /// # Errors
-    /// [`Refused`].
-    pub async fn add(&self, id: u64, peer: Peer) -> Result<(), Refused> {
-        let address = peer.address.clone();
-        let added = self.raft.add_learner(id, peer, false).await.map_err(|error| refused(&error))?;
-        let at = added.log_id.index();
-        let has_it = |metrics: &RaftMetrics<Types>| sent_to(metrics, id) >= Some(at);
-        // A vote of a member that can't be reached would be missing for the majority at once.
-        let is_over = |metrics: &RaftMetrics<Types>| {
-            let members = &metrics.membership_config;
-            let is_removed =
-                members.log_id().as_ref().is_some_and(|since| since.index() > at) && members.get_node(&id).is_none();
-            is_removed || !metrics.state.is_leader()
-        };
-        let wait = self.raft.wait(Some(CATCH_UP));
-        let caught_up = wait.metrics(|metrics| has_it(metrics) || is_over(metrics), "a new member has the log").await;
-        if caught_up.as_ref().is_ok_and(is_over) {
-            // The new member asks again.
-            return Err(Refused::NotLeading);
-        }
-        if caught_up.is_err() {
-            if !self.helm.known().1.members.votes(id) {
-                self.remove(id).await?;
-            }
-            return Err(Refused::Members(format!(
-                "the member that leads can't reach the new one at {address}, or it is too slow to catch up"
-            )));
-        }
-        let voters = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
-        self.raft.change_membership(voters, true).await.map(drop).map_err(|error| refused(&error))
-    }
-
-    /// Takes a member out.
-    ///
-    /// # Errors
-    /// [`Refused`].
-    pub async fn remove(&self, id: u64) -> Result<(), Refused> {
-        let ids = BTreeSet::from([id]);
-        let change = match self.helm.known().1.members.votes(id) {
-            true => ChangeMembers::RemoveVoters(ids),
-            false => ChangeMembers::RemoveNodes(ids),
-        };
-        self.raft.change_membership(change, false).await.map(drop).map_err(|error| refused(&error))
-    }
-
-    /// Has another member lead.
+    /// Transfers the leadership to the member `to`.
     ///
     /// # Errors
     /// [`Refused`].
     pub async fn transfer(&self, to: u64) -> Result<(), Refused> {
-        self.has_all(|id| id == to).await?;
-        self.raft.trigger().transfer_leader(to).await.map_err(|fatal| Refused::Stopped(fatal.to_string()))
+        self.transfer_to_any(&[to]).await
     }
 
-    /// Has any other member lead, if this one does and there is one. Returns whether one was asked to.
+    /// Transfers the leadership to any other member, preferably a healthy one. Returns whether a transfer has started.
     pub async fn hand_over(&self) -> bool {
-        if !self.leads() || self.helm.voters_count() == 1 {
-            return false;
-        }
-        match self.has_all(|_| true).await {
-            Ok(next) => self.raft.trigger().transfer_leader(next).await.is_ok(),
-            Err(_) => false,
-        }
+        let healthy = self.other_voters(|member| !member.has_problem);
+        let candidates = if healthy.is_empty() { self.other_voters(|_| true) } else { healthy };
+        self.leads() && !candidates.is_empty() && self.transfer_to_any(&candidates).await.is_ok()
     }
 
-    /// Waits until one of these members has all entries, and returns its number. Without them it would not be elected, and
-    /// meanwhile nobody would lead.
-    async fn has_all(&self, is_meant: impl Fn(u64) -> bool + Send + Sync) -> Result<u64, Refused> {
-        let finding = async {
-            // One that it takes now: a member that has just started knows nothing of its own log before.
-            let last = self.name().await?;
-            let next = |metrics: &RaftMetrics<Types>| {
-                let mut voters = metrics.membership_config.membership().voter_ids();
-                voters.find(|id| *id != self.id() && is_meant(*id) && sent_to(metrics, *id) >= Some(last))
-            };
-            let found = self.raft.wait(None).metrics(|metrics| next(metrics).is_some(), "another member has all").await;
-            found.ok().as_ref().and_then(next).ok_or_else(|| Refused::Stopped("it ends".to_owned()))
+    /// Does the same, but only to a member that reports that it has no problem.
+    pub(crate) async fn hand_over_to_healthy(&self) -> bool {
+        let healthy = self.other_voters(|member| self.status_of(member.id).is_some() && !member.has_problem);
+        !healthy.is_empty() && self.transfer_to_any(&healthy).await.is_ok()
+    }
+
+    fn other_voters(&self, is_meant: impl Fn(&About) -> bool) -> Vec<u64> {
+        let others = self.members().into_iter().filter(|member| member.votes && member.id != self.id());
+        others.filter(is_meant).map(|member| member.id).collect()
+    }
+
+    async fn transfer_to_any(&self, candidates: &[u64]) -> Result<(), Refused> {
+        let too_slow = |_| Refused::Members("the next leader is unreachable or far behind".to_owned());
+        let next = timeout(TRANSFER_TIMEOUT, self.first_current(candidates)).await.map_err(too_slow)??;
+        self.helm.time.freeze(2 * self.election_timeout);
+        // If the grant cannot be lowered, the next leader waits until it has passed.
+        let mut shown = self.helm.shown();
+        let _ = timeout(self.election_timeout / 2, shown.wait_for(|_| !self.helm.time.is_lowering())).await;
+        self.raft.trigger().transfer_leader(next).await.map_err(|fatal| Refused::Stopped(fatal.to_string()))
+    }
+
+    /// Waits until one of the voters among `candidates` has all entries, and returns its ID. It could not win the election
+    /// without them.
+    async fn first_current(&self, candidates: &[u64]) -> Result<u64, Refused> {
+        // A new entry also proves that the candidate is reachable. A full disk may take none.
+        let last = match self.log.is_full() {
+            true => self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0),
+            false => self.name().await?,
         };
-        let found = tokio::time::timeout(TRANSFER_PATIENCE, finding).await;
-        found.unwrap_or_else(|_| Err(Refused::Members("the next leader is gone, or far behind".to_owned())))
+        let next = |metrics: &RaftMetrics<Types>| {
+            let mut voters = metrics.membership_config.membership().voter_ids();
+            voters.find(|id| *id != self.id() && candidates.contains(id) && sent_to(metrics, *id) >= Some(last))
+        };
+        let found = self.raft.wait(None).metrics(|metrics| next(metrics).is_some(), "a voter has all entries").await;
+        found.ok().as_ref().and_then(next).ok_or_else(|| Refused::Stopped("the member is stopping".to_owned()))
     }
 }

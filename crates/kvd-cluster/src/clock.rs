@@ -1,162 +1,137 @@
-//! What time it is for a cluster. The leader's time goes by its elapsed time, and follows the clocks on which most members agree;
-//! it never runs further than the members have granted. So no key that has expired comes back when another member leads, and no
-//! member's own clock decides when keys go.
+//! The cluster's time, by which keys expire. This file has the rules and reads no clock; `timekeeper` applies them.
+//!
+//! Two properties must hold across leadership changes, and the tests check them in a model:
+//!
+//! - **An expired key never comes back.** The leader's time never passes the *grant*, a limit that the log records, and the next
+//!   leader starts at or after that limit.
+//! - **A key never expires early.** The next leader does not jump to the grant. It waits until that time has really come. A
+//!   leader that transfers its leadership freezes its time and lowers the grant to it, so that its successor need not wait.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
-use crate::planted::{self, Bug};
-
-/// How far time may run ahead of what was decided last, in ms.
+/// How far the grant reaches beyond the leader's time, in ms.
 const GRANT_MS: u64 = 1_000;
 
-/// After so long a clock may have been set.
-const HEARD: Duration = Duration::from_secs(10);
-
-/// Clocks that are so close, in ms, say the same.
+/// Clocks agree if they differ by at most this many ms.
 const AGREED_MS: u64 = 1_000;
 
-/// What the members' clocks say.
-#[derive(Default)]
-pub(crate) struct Clocks {
-    /// Of each other member: what its clock said, and when that was heard.
-    others: Mutex<BTreeMap<u64, (u64, Instant)>>,
-}
+/// A cluster time that is behind gains one part in this many, as NTP slews a clock. A faster rate would shorten times to live.
+const SLEW: u32 = 2_000;
 
-impl Clocks {
-    /// A member has told its time.
-    pub(crate) fn note(&self, member: u64, wall_ms: u64) {
-        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
-        others.insert(member, (wall_ms, Instant::now()));
-    }
-
-    /// How far a member's clock is ahead of this one's.
-    pub(crate) fn ahead_ms(&self, member: u64) -> Option<i64> {
-        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
-        let (its_ms, heard) = others.get(&member).filter(|(_, heard)| heard.elapsed() < HEARD)?;
-        Some((its_ms + heard.elapsed().as_millis() as u64) as i64 - wall_ms() as i64)
-    }
-
-    /// The time on which most of so many members agree, if they do.
-    pub(crate) fn agreed_ms(&self, members: usize) -> Option<u64> {
-        if planted::is(Bug::OwnClock) {
-            return Some(wall_ms());
-        }
-        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = |(wall_ms, heard): &(u64, Instant)| wall_ms + heard.elapsed().as_millis() as u64;
-        agreed([wall_ms()].into_iter().chain(others.values().map(now)).collect(), members)
-    }
-}
-
-fn agreed(mut clocks: Vec<u64>, members: usize) -> Option<u64> {
-    let majority = members / 2 + 1;
+/// Returns the time on which a quorum of `voters` agrees, given the clocks of some of them.
+pub(crate) fn agreed(mut clocks: Vec<u64>, voters: usize) -> Option<u64> {
+    let quorum = voters / 2 + 1;
     clocks.sort_unstable();
-    let close = clocks.windows(majority).find(|group| group[majority - 1] - group[0] <= AGREED_MS)?;
-    Some(close[majority / 2])
+    let close = clocks.windows(quorum).find(|group| group[quorum - 1] - group[0] <= AGREED_MS)?;
+    Some(close[quorum / 2])
 }
 
-/// This machine's clock, in ms since 1970.
-pub(crate) fn wall_ms() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |wall| wall.as_millis() as u64)
+/// The newest grant in the log. Times are in ms since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Grant {
+    /// The leader's time when it proposed the grant.
+    pub(crate) now_ms: u64,
+    pub(crate) until_ms: u64,
+    /// This member's monotonic clock when it applied the grant.
+    pub(crate) applied: Duration,
 }
 
-/// The time of a member that decides.
+impl Grant {
+    /// Returns the time with which a leader would start at the monotonic time `at`. The elapsed time since the grant gives a
+    /// lower bound that needs no system clock.
+    pub(crate) fn start_ms(&self, at: Duration, agreed_ms: Option<u64>) -> u64 {
+        let proposed_ms = self.now_ms.max(self.until_ms.saturating_sub(GRANT_MS));
+        (proposed_ms + at.saturating_sub(self.applied).as_millis() as u64).max(agreed_ms.unwrap_or(0))
+    }
+
+    /// Whether the previous leader cannot have used a later time than [`start_ms`](Grant::start_ms).
+    pub(crate) fn has_passed(&self, at: Duration, agreed_ms: Option<u64>) -> bool {
+        self.start_ms(at, agreed_ms) >= self.until_ms
+    }
+}
+
+/// The leader's time.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LeaderClock {
-    begun: Instant,
-    read: Instant,
-    /// Where it began.
-    first: Duration,
-    /// What it would be if all was granted.
+    /// The monotonic clock at the last call of `advance`.
+    read: Duration,
+    /// The time that the leader would use if it had no limit.
     wanted: Duration,
-    /// It stands, since the reign before may have been ahead.
-    stands: bool,
+    limit_ms: u64,
+    /// During a leadership transfer, the monotonic time until which the limit must not rise.
+    frozen_until: Option<Duration>,
 }
 
 impl LeaderClock {
-    /// Begins where the reign before may have come to, and stands there until others have come to that, too: else each of several
-    /// failovers in a row would add a grant. Where nobody led for longer, it begins with the time on which most agree: a key that
-    /// is set now must not lose what has passed before.
-    pub(crate) fn start(until_ms: u64, agreed_ms: Option<u64>) -> LeaderClock {
-        let (now, first) = (Instant::now(), Duration::from_millis(until_ms.max(agreed_ms.unwrap_or(0))));
-        LeaderClock { begun: now, read: now, first, wanted: first, stands: true }
+    pub(crate) fn start(grant: Grant, at: Duration, agreed_ms: Option<u64>) -> LeaderClock {
+        let start_ms = grant.start_ms(at, agreed_ms);
+        let (wanted, limit_ms) = (Duration::from_millis(start_ms), start_ms.max(grant.until_ms));
+        LeaderClock { read: at, wanted, limit_ms, frozen_until: None }
     }
 
-    /// What time it is, where `until_ms` is granted.
-    pub(crate) fn now_ms(&mut self, agreed_ms: Option<u64>, until_ms: u64) -> u64 {
-        let read = Instant::now();
-        let elapsed = read.duration_since(std::mem::replace(&mut self.read, read));
-        let agreed = agreed_ms.map(Duration::from_millis);
-        let is_there = agreed.is_some_and(|agreed| agreed >= self.wanted);
-        if self.stands && (is_there || read.duration_since(self.begun) >= Duration::from_millis(GRANT_MS)) {
-            self.stands = false;
-        } else if !self.stands {
-            self.wanted = advanced(self.wanted, elapsed, agreed);
+    /// Moves the time to the monotonic time `at`.
+    pub(crate) fn advance(&mut self, at: Duration, agreed_ms: Option<u64>) {
+        let elapsed = at.saturating_sub(std::mem::replace(&mut self.read, at));
+        self.wanted = advanced(self.wanted, elapsed, agreed_ms.map(Duration::from_millis));
+        self.frozen_until.take_if(|until| *until <= at);
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.wanted_ms().min(self.limit_ms)
+    }
+
+    /// Whether the time has stopped at the limit. A time to live would then count from the past.
+    pub(crate) fn is_held(&self) -> bool {
+        self.wanted_ms() > self.limit_ms
+    }
+
+    /// Whether a new grant is due, if anything depends on the time.
+    pub(crate) fn needs_grant(&self) -> bool {
+        self.frozen_until.is_none() && self.wanted_ms() + GRANT_MS / 2 > self.limit_ms
+    }
+
+    /// Whether the log's grant, which reaches to `until_ms`, must be lowered for a transfer.
+    pub(crate) fn must_lower(&self, until_ms: u64) -> bool {
+        self.frozen_until.is_some() && until_ms > self.limit_ms
+    }
+
+    /// Returns the grant for the next entry. Only one proposal may be in flight.
+    pub(crate) fn propose(&mut self) -> u64 {
+        let until_ms = if self.frozen_until.is_some() { self.limit_ms } else { self.wanted_ms() + GRANT_MS };
+        // The entry may commit without this member's knowledge, so a lower grant binds at once.
+        self.limit_ms = self.limit_ms.min(until_ms);
+        until_ms
+    }
+
+    /// Records that the proposal in flight has committed.
+    pub(crate) fn granted(&mut self, until_ms: u64) {
+        if self.frozen_until.is_none() {
+            self.limit_ms = until_ms;
         }
-        (self.wanted.min(Duration::from_millis(until_ms).max(self.first))).as_millis() as u64
     }
 
-    /// Whether it stands at `now_ms` for want of a grant.
-    pub(crate) fn is_held_at(&self, now_ms: u64) -> bool {
-        self.wanted.as_millis() as u64 > now_ms
+    /// Stops the time for at most `duration`.
+    pub(crate) fn freeze(&mut self, duration: Duration) {
+        (self.limit_ms, self.frozen_until) = (self.now_ms(), Some(self.read + duration));
     }
 
-    /// How far time is to be granted next: no further as long as it stands, since another member may lead before it goes on.
-    pub(crate) fn until_ms(&self) -> u64 {
-        self.wanted.as_millis() as u64 + if self.stands { 0 } else { GRANT_MS }
+    fn wanted_ms(&self) -> u64 {
+        self.wanted.as_millis() as u64
     }
 }
 
-/// Time after so long: a tenth slower or faster until it is what was agreed on. It jumps ahead where that is far, and never back.
+/// Returns the time after `elapsed`, steered towards `agreed`. It never goes back, and jumps only if a quorum of clocks was set.
 fn advanced(now: Duration, elapsed: Duration, agreed: Option<Duration>) -> Duration {
     let next = now + elapsed;
+    // `agreed` is rounded down to whole milliseconds.
+    let rounding = Duration::from_millis(1);
     match agreed {
         Some(agreed) if agreed > next + Duration::from_millis(AGREED_MS) => agreed,
-        Some(agreed) if agreed > next => (next + elapsed / 10).min(agreed),
-        Some(agreed) if agreed < next => (next - elapsed / 10).max(agreed),
+        Some(agreed) if agreed > next => (next + elapsed / SLEW).min(agreed),
+        Some(agreed) if agreed + rounding < next => (next - elapsed / 10).max(agreed + rounding),
         _ => next,
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn members_that_lead_one_after_the_other_grant_no_more_than_the_first() {
-        let mut until_ms = 5_000;
-        for _ in 0..5 {
-            let mut clock = LeaderClock::start(until_ms, Some(4_000));
-            assert_eq!(clock.now_ms(Some(4_000), until_ms), 5_000);
-            until_ms = clock.until_ms();
-        }
-        assert_eq!(until_ms, 5_000);
-    }
-
-    #[test]
-    fn a_key_that_is_set_after_a_long_pause_does_not_lose_it() {
-        let mut clock = LeaderClock::start(5_000, Some(60_000));
-        let set_ms = clock.now_ms(Some(60_001), 5_000);
-        assert_eq!(set_ms, 60_000);
-        assert!(clock.now_ms(Some(60_002), clock.until_ms()) < set_ms + 100);
-    }
-
-    #[test]
-    fn most_clocks_must_say_the_same() {
-        assert_eq!(agreed(vec![5_000], 1), Some(5_000));
-        assert_eq!(agreed(vec![5_000, 1], 3), None, "one of two is wrong, and nobody knows which");
-        assert_eq!(agreed(vec![5_000, 9_000_000, 5_900], 3), Some(5_900));
-        assert_eq!(agreed(vec![1, 5_000, 5_100, 5_200, 9_000], 5), Some(5_100));
-        assert_eq!(agreed(vec![5_000], 3), None);
-    }
-
-    #[test]
-    fn time_follows_what_was_agreed_and_never_goes_back() {
-        let ms = Duration::from_millis;
-        assert_eq!(advanced(ms(1_000), ms(100), None), ms(1_100));
-        assert_eq!(advanced(ms(1_000), ms(100), Some(ms(1_500))), ms(1_110));
-        assert_eq!(advanced(ms(1_000), ms(100), Some(ms(500))), ms(1_090));
-        assert_eq!(advanced(ms(1_000), ms(100), Some(ms(90_000))), ms(90_000));
-        assert_eq!(advanced(ms(1_000), ms(100), Some(ms(1_105))), ms(1_105));
-    }
-}
+mod tests;

@@ -1,49 +1,40 @@
-//! A member at work: its store, its log, and the threads beside them. Owns how they begin and end, what is known of the cluster,
-//! and what other members are answered.
+//! A running member: its store, its log, and the threads and tasks beside them. This file starts and ends them, and reports what
+//! the member knows of its group.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use kvd_engine::{Engine, Member};
 use kvd_journal::Disk;
 use kvd_types::Revision;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::raft::AppendEntriesRequest;
-use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
-use openraft::{Config, EntryPayload, Instant as _, RaftMetrics, SnapshotPolicy};
+use openraft::{Instant as _, RaftMetrics};
 use tokio::sync::watch;
-use tracing::warn;
+use tokio::task::JoinHandle;
+use tracing::{Instrument as _, warn};
 
-use crate::clock::{Clocks, wall_ms};
+use crate::catch_up::Download;
+use crate::halt::Halt;
 use crate::helm::{Helm, OnTokens};
 use crate::leader::{self, Heard, Leader};
-use crate::levels;
 use crate::log::Log;
 use crate::log_writer::{Store, Thread};
-use crate::machine::{Carried, Machine};
+use crate::machine::{Machine, Newest};
 use crate::member_log::MemberLog;
-use crate::note::{At, Ballot, Known, LEVEL, Peer, from_bytes, to_bytes};
-use crate::peers::{Carrier, Network, Peers};
+use crate::network::Network;
+use crate::note::{At, Known, Peer};
+use crate::peers::{Carrier, Peers};
+use crate::raft_config::{Settings, raft_config};
 use crate::reads::{self, Reads};
 use crate::rounds::Rounds;
-use crate::transfer::{fetch, part};
-use crate::types::{Proposal, Raft, Types};
-use crate::wire::{Answer, Answered, Enter, Named, Question};
-
-/// How a member behaves. All have the same.
-#[derive(Clone, Copy, Debug)]
-pub struct Settings {
-    /// How long a leader may be silent before another member wants to lead. Members are asked several times as often.
-    pub patience: Duration,
-    /// Entries that a snapshot has, and that are kept for members which are only a little behind.
-    pub kept_entries: u64,
-    /// Bytes of the newest entries that are kept in memory.
-    pub newest_bytes: usize,
-}
+use crate::transfer::Uploads;
+use crate::types::{Raft, Types};
+use crate::{levels, supervisor};
 
 /// Why a member can't do what it was asked.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -79,34 +70,46 @@ pub struct About {
     pub heard: Option<Duration>,
     /// How far its clock is ahead of this member's, in ms, as far as this one knows.
     pub clock_ahead_ms: Option<i64>,
+    /// Whether it reports a problem, such as a full disk. Only the leader knows.
+    pub has_problem: bool,
 }
 
 /// A member of a cluster.
 pub struct Cluster {
     engine: Engine,
     pub(crate) helm: Arc<Helm>,
-    log: Log,
+    pub(crate) log: Log,
     pub(crate) raft: Raft,
-    about_reads: Arc<reads::Member>,
+    pub(crate) about_reads: Arc<reads::Member>,
     reads: Reads,
     pub(crate) peers: Peers,
     leader: watch::Receiver<Leader>,
     /// Set when a leader has counted on this member since it began.
-    is_counted_on: watch::Sender<bool>,
-    heard: Arc<Heard>,
-    begun: Instant,
-    /// How long a leader may be silent.
-    patience: Duration,
+    pub(crate) is_counted_on: watch::Sender<bool>,
+    /// Set when the member has stopped taking part in Raft, because it has halted, failed or ended.
+    pub(crate) has_left: watch::Sender<bool>,
+    pub(crate) heard: Arc<Heard>,
+    pub(crate) begun: Instant,
+    pub(crate) election_timeout: Duration,
+    pub(crate) download: Mutex<Download>,
+    pub(crate) uploads: Uploads,
+    /// The number of snapshots that the store has taken since the log was last purged.
+    unpurged_snapshots: AtomicU64,
+    /// Held during a membership change.
+    pub(crate) changing: tokio::sync::Mutex<()>,
+    /// A follower that lacks this entry is behind.
+    pub(crate) expected_index: AtomicU64,
+    pub(crate) shared_settings: Mutex<BTreeMap<String, String>>,
+    /// The members whose checksum differed when it was last compared.
+    pub(crate) diverged: Mutex<BTreeSet<u64>>,
     /// Until it ends.
     threads: Mutex<Option<Threads>>,
 }
 
-/// Longer questions than this, in bytes, need waiting.
-const SHORT_BYTES: usize = 64;
-
 struct Threads {
     log: Thread,
     rounds: Rounds,
+    supervisor: JoinHandle<()>,
     is_replaced: watch::Receiver<bool>,
 }
 
@@ -137,21 +140,20 @@ impl Cluster {
         carrier: Arc<dyn Carrier>,
         settings: Settings,
         on_tokens: OnTokens,
-    ) -> io::Result<Cluster> {
+    ) -> io::Result<Arc<Cluster>> {
         let Member { engine, applied, shared, writer, .. } = member;
         let known = Known::from_bytes(&shared.note)?;
         let purged = At { term: known.term, index: applied.0 };
         let started = Log::start(writer, disk, Some(purged), settings.newest_bytes, Box::new(Beside(engine.clone())));
         let (log, log_thread) = started.map_err(io::Error::other)?;
-        let clocks = Arc::new(Clocks::default());
-        let is_removed: Arc<watch::Sender<bool>> = Arc::default();
-        let helm = Arc::new(Helm::new(engine.clone(), Arc::clone(&clocks), applied, &shared, known, on_tokens));
+        let (peers, election_timeout) = (Peers::new(carrier), settings.election_timeout);
+        let helm = Arc::new(Helm::new(engine.clone(), Arc::clone(&peers.clocks), applied, &shared, known, on_tokens));
         engine.set_log(Arc::new(MemberLog { helm: Arc::downgrade(&helm), log: log.clone() }));
         let (replaced, is_replaced) = watch::channel(false);
-        let machine = Machine { helm: Arc::clone(&helm), log: log.clone(), is_replaced: replaced };
-        let peers = Peers { carrier, clocks, pause: settings.patience / 10, is_removed, levels: Arc::default() };
-        let config = Arc::new(config(settings).validate().map_err(io::Error::other)?);
-        let network = Network { peers: peers.clone(), helm: Arc::clone(&helm) };
+        let newest = Newest::new(log.clone());
+        let machine = Machine { helm: Arc::clone(&helm), log: log.clone(), is_replaced: replaced, newest };
+        let config = Arc::new(raft_config(settings).validate().map_err(io::Error::other)?);
+        let network = Network { peers: peers.clone(), helm: Arc::clone(&helm), election_timeout };
         let raft = Raft::new(log.id(), config, network, log.clone(), machine).await.map_err(io::Error::other)?;
         let about_reads = Arc::new(reads::Member {
             engine: engine.clone(),
@@ -159,17 +161,15 @@ impl Cluster {
             log: log.clone(),
             raft: raft.clone(),
             peers: peers.clone(),
-            patience: settings.patience / 2,
+            patience: election_timeout,
+            lease: settings.lease(),
         });
         let reads = Reads::start(&about_reads, 0);
-        let rounds = Rounds::start(&helm, &engine, &raft, settings.patience)?;
-        let heard = Arc::new(Heard::new(settings.patience));
+        let rounds = Rounds::start(&helm, &engine, &raft, election_timeout)?;
+        let heard = Arc::new(Heard::new(election_timeout));
         let leader = leader::follow(&raft, helm.reigns(), Arc::clone(&heard));
         tokio::spawn(levels::agree(Arc::clone(&helm), raft.clone(), Arc::clone(&peers.levels), log.id()));
-        let threads = Mutex::new(Some(Threads { log: log_thread, rounds, is_replaced }));
-        let is_counted_on = watch::Sender::new(false);
-        let (begun, patience) = (Instant::now(), settings.patience);
-        Ok(Cluster {
+        let cluster = Arc::new(Cluster {
             engine,
             helm,
             log,
@@ -178,12 +178,29 @@ impl Cluster {
             reads,
             peers,
             leader,
-            is_counted_on,
+            is_counted_on: watch::Sender::new(false),
+            has_left: watch::Sender::new(false),
             heard,
-            begun,
-            patience,
-            threads,
-        })
+            begun: Instant::now(),
+            election_timeout,
+            download: Mutex::default(),
+            uploads: Uploads::default(),
+            unpurged_snapshots: AtomicU64::new(0),
+            changing: tokio::sync::Mutex::default(),
+            expected_index: AtomicU64::new(0),
+            shared_settings: Mutex::default(),
+            diverged: Mutex::default(),
+            threads: Mutex::default(),
+        });
+        let supervisor = supervisor::run(Arc::downgrade(&cluster), election_timeout / 2);
+        let supervisor = tokio::spawn(supervisor.instrument(cluster.helm.span.clone()));
+        *cluster.threads() = Some(Threads { log: log_thread, rounds, supervisor, is_replaced });
+        Ok(cluster)
+    }
+
+    /// How long the leader must be silent before a follower starts an election.
+    pub fn election_timeout(&self) -> Duration {
+        self.election_timeout
     }
 
     /// Its store.
@@ -270,24 +287,61 @@ impl Cluster {
         self.helm.shows(revision).await;
     }
 
-    /// The store has made a snapshot: what it has of the log may go.
+    /// Tells the member that the store has taken a snapshot, so that the log can be purged.
     pub async fn snapshot_made(&self) {
-        if let Err(error) = self.raft.trigger().snapshot().await {
-            warn!("the log stays as long as it is: {error}");
+        self.unpurged_snapshots.fetch_add(1, Ordering::Relaxed); // no partner: the count stands for nothing else
+        self.purge_if_due().await;
+    }
+
+    /// A member that downloads a snapshot needs the entries after it, so the purge waits for one more snapshot if the disk
+    /// allows.
+    pub(crate) async fn purge_if_due(&self) {
+        let tolerated = u64::from(self.uploads.are_active() && !self.log.is_full());
+        let due = |count| (count > tolerated).then_some(0);
+        // Relaxed: no partner, as in `snapshot_made`.
+        if self.unpurged_snapshots.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due).is_ok()
+            && let Err(error) = self.raft.trigger().snapshot().await
+        {
+            warn!("cannot purge the log: {error}");
         }
     }
 
-    /// The member to ask instead.
-    fn elsewhere(&self, refused: &Refused) -> io::Result<Answered> {
-        match self.leader().filter(|(id, _)| matches!(refused, Refused::NotLeading) && *id != self.id()) {
-            Some((_, leader)) => Ok(Answered::Elsewhere(leader)),
-            None => Err(io::Error::other(refused.to_string())),
+    /// Returns why this member has left Raft for good, if it has.
+    pub fn halt(&self) -> Option<Halt> {
+        self.log.halt()
+    }
+
+    /// Waits until this member has left Raft for good.
+    pub async fn halted(&self) -> Halt {
+        self.has_left().await;
+        match self.halt() {
+            Some(halt) => halt,
+            None => pending().await,
         }
+    }
+
+    pub(crate) async fn has_left(&self) {
+        // The sender is here.
+        let _ = self.has_left.subscribe().wait_for(|has_left| *has_left).await;
+    }
+
+    /// Stops taking part in Raft.
+    pub(crate) async fn leave_raft(&self) {
+        self.helm.end();
+        self.has_left.send_replace(true);
+        if let Err(error) = self.raft.shutdown().await {
+            warn!("Raft did not stop cleanly: {error}");
+        }
+    }
+
+    /// Whether the newest membership is a joint configuration.
+    pub(crate) fn is_joint(&self) -> bool {
+        self.raft.server_metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
 
     /// Where others reach this member, as they know it.
     pub fn peer(&self) -> Option<Peer> {
-        self.helm.known().1.members.peer(self.id()).cloned()
+        self.helm.members().peer(self.id()).cloned()
     }
 
     /// All members, in order of their numbers.
@@ -301,9 +355,10 @@ impl Cluster {
             address: peer.address.clone(),
             leads: metrics.current_leader == Some(*id),
             votes: membership.voter_ids().any(|voter| voter == *id),
-            behind: sent_to(&metrics, *id).map(|sent| last.saturating_sub(sent)),
+            behind: metrics.replication.as_ref().map(|_| last.saturating_sub(sent_to(&metrics, *id).unwrap_or(0))),
             heard: heard_of(&metrics, *id),
             clock_ahead_ms: self.peers.clocks.ahead_ms(*id),
+            has_problem: self.peers.followers.has_problem(*id, self.silence()),
         };
         membership.nodes().map(about).collect()
     }
@@ -313,136 +368,18 @@ impl Cluster {
         self.leader.clone()
     }
 
-    /// Answers what another member asks.
-    pub async fn answer(&self, question: Bytes) -> Bytes {
-        let what = match from_bytes(&question) {
-            Ok(question) => self.answer_to(question).await,
-            Err(error) => Err(error),
-        };
-        self.answer_with(what.unwrap_or_else(refuse))
-    }
-
-    /// The same for a question that needs no waiting, as reads have them. None for any other.
-    pub fn answer_at_once(&self, question: &[u8]) -> Option<Bytes> {
-        if question.len() > SHORT_BYTES {
-            return None;
-        }
-        let what = match from_bytes(question) {
-            Ok(Question::Word) => self.about_reads.word(),
-            Ok(Question::Newest(word)) => self.about_reads.newest_by(word)?,
-            _ => return None,
-        };
-        Some(self.answer_with(what))
-    }
-
-    fn answer_with(&self, what: Answered) -> Bytes {
-        to_bytes(&Answer { member: self.id(), wall_ms: wall_ms(), what, level: LEVEL }).into()
-    }
-
-    async fn answer_to(&self, question: Question) -> io::Result<Answered> {
-        Ok(match question {
-            Question::Word => self.about_reads.word(),
-            Question::Newest(word) => match self.about_reads.newest_by(word) {
-                Some(newest) => newest,
-                None => {
-                    self.reads.confirm().await.map_err(io::Error::other)?;
-                    self.about_reads.newest()
-                }
-            },
-            Question::Append(append) => {
-                let mut request = append.into_request()?;
-                self.reserve(&mut request).await?;
-                let appended = self.raft.append_entries(request).await.map_err(io::Error::other)?.into();
-                if matches!(appended, Answered::Done | Answered::DoneUpTo(_)) {
-                    self.heard.note();
-                    self.is_counted_on.send_replace(true);
-                }
-                appended
-            }
-            Question::Vote(candidate) | Question::WouldVote(candidate) if self.has_removed(candidate.id()).await => {
-                Answered::Removed
-            }
-            // Another member may have a lease that this one has promised before it ended.
-            Question::Vote(candidate) | Question::WouldVote(candidate)
-                if !candidate.is_asked_for() && self.begun.elapsed() < self.patience =>
-            {
-                return Err(io::Error::other("it has just begun, and votes soon"));
-            }
-            Question::Vote(candidate) => {
-                self.raft.vote(candidate.into_request()).await.map_err(io::Error::other)?.into()
-            }
-            Question::WouldVote(candidate) => {
-                self.raft.pre_vote(candidate.into_request()).await.map_err(io::Error::other)?.into()
-            }
-            Question::Lead(transfer) => {
-                let led = self.raft.handle_transfer_leader(transfer.into_request()).await.map_err(io::Error::other)?;
-                led.map_err(io::Error::other)?;
-                Answered::Done
-            }
-            Question::Health => Answered::Health(self.health()),
-            Question::Fetch(vote) => self.fetch(vote).await?,
-            Question::Part(asked) => Answered::Part(part(self.log.snapshots(), asked)?),
-            Question::Name => match self.name().await {
-                Ok(id) => Answered::Named(Named { id, epoch: self.engine.epoch().0 }),
-                Err(refused) => self.elsewhere(&refused)?,
-            },
-            Question::Tokens(tokens) => match self.decide_tokens(tokens).await {
-                Ok(()) => Answered::Done,
-                Err(refused) => self.elsewhere(&refused)?,
-            },
-            Question::Enter(Enter { level, .. }) if level < self.helm.known().1.level => {
-                let why = "the members know what this version of kvd does not: install theirs";
-                return Err(io::Error::other(why));
-            }
-            Question::Enter(Enter { id, peer, .. }) => match self.add(id, peer).await {
-                Ok(()) => Answered::Done,
-                Err(refused) => self.elsewhere(&refused)?,
-            },
-        })
-    }
-
-    /// Whether this is no member any more, for certain: it would want to lead for ever, and never hear why it can't.
-    async fn has_removed(&self, id: u64) -> bool {
-        self.leads() && self.members().iter().all(|member| member.id != id) && self.reads.confirm().await.is_ok()
-    }
-
-    /// Takes room for entries before openraft has them: for a log that can't take what it was given there is no way back.
-    async fn reserve(&self, request: &mut AppendEntriesRequest<Types>) -> io::Result<()> {
-        for entry in &mut request.entries {
-            if let EntryPayload::Normal(proposal) = &mut entry.payload {
-                let room = self.log.reserve(&proposal.encoded).await.map_err(io::Error::other)?;
-                *proposal = Proposal::new(proposal.encoded.clone(), Some(room));
-            }
-        }
-        Ok(())
-    }
-
-    /// Gets the leader's newest snapshot. Then the store is opened again.
-    async fn fetch(&self, vote: Ballot) -> io::Result<Answered> {
-        let Some(leader) = self.leader().filter(|(id, _)| *id == vote.member) else {
-            return Err(io::Error::other("the member that leads is not known yet"));
-        };
-        let (arriving, at) = fetch(&self.peers, (leader.0, &leader.1), self.log.snapshots(), || {}).await?;
-        let meta = SnapshotMetaOf::<Types> { last_log_id: Some(at.into()), ..SnapshotMetaOf::<Types>::default() };
-        let snapshot = SnapshotOf::<Types, Carried> { meta, snapshot: Carried::Arriving(Box::new(arriving)) };
-        tokio::select! {
-            () = self.is_replaced() => Err(io::Error::other("the snapshot is there, and the member starts again with it")),
-            installed = self.raft.install_full_snapshot(vote.into(), snapshot) => {
-                Ok(Answered::Higher(Ballot::from(&installed.map_err(io::Error::other)?.vote)))
-            }
-        }
-    }
-
     /// Ends a member's work, in order. The store is closed.
     pub async fn end(&self) {
-        let Some(Threads { log, rounds, is_replaced }) = self.threads().take() else { return };
+        let Some(Threads { log, rounds, supervisor, is_replaced }) = self.threads().take() else { return };
+        supervisor.abort();
         drop(is_replaced);
+        self.log.stop_waiting_for_space();
         self.engine.close();
         self.helm.end();
-        let ended = tokio::task::spawn_blocking(move || rounds.end()).await;
-        if ended.is_err() || self.raft.shutdown().await.is_err() {
-            warn!("the member did not end in order");
+        if tokio::task::spawn_blocking(move || rounds.end()).await.is_err() {
+            warn!("the thread that proposes entries did not stop cleanly");
         }
+        self.leave_raft().await;
         self.log.close();
         // It writes what is left.
         let _ = tokio::task::spawn_blocking(move || log.join()).await;
@@ -451,10 +388,6 @@ impl Cluster {
     fn threads(&self) -> MutexGuard<'_, Option<Threads>> {
         self.threads.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn refuse(error: io::Error) -> Answered {
-    Answered::Refused(error.to_string())
 }
 
 /// The newest entry that a member is known to have. Only the one that leads knows.
@@ -472,25 +405,5 @@ pub(crate) fn refused(error: &RaftError<Types, ClientWriteError<Types>>) -> Refu
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Refused::NotLeading,
         RaftError::APIError(error) => Refused::Members(error.to_string()),
         RaftError::Fatal(fatal) => Refused::Stopped(fatal.to_string()),
-    }
-}
-
-fn config(Settings { patience, kept_entries, .. }: Settings) -> Config {
-    let patience_ms = patience.as_millis() as u64;
-    Config {
-        cluster_name: "kvd".to_owned(),
-        heartbeat_interval: patience_ms / 6,
-        // The most is also how long members wait for a leader that is silent, before they count these. Both together come to the
-        // patience at least.
-        election_timeout_min: patience_ms * 3 / 10,
-        election_timeout_max: patience_ms * 7 / 10,
-        // The store makes them when it is time.
-        snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: kept_entries,
-        max_payload_entries: 1_000,
-        enable_pre_vote: Some(true),
-        // A member that has started again asks the others.
-        enable_leader_restore: Some(false),
-        ..Config::default()
     }
 }

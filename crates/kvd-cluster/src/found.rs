@@ -117,7 +117,7 @@ pub fn recover(
     let mut log = join(to, options, FIRST, now_ms)?;
     // Its next vote has to be newer than the log.
     let vote = Some(Ballot { term, member: FIRST, is_committed: false });
-    log.save_hard_state(to_bytes(&Remembered { id: FIRST, vote, committed: None }).into())?;
+    log.save_hard_state(to_bytes(&Remembered { id: FIRST, vote, ..Remembered::default() }).into())?;
     let shared = SharedState { revision, note: known.to_bytes() };
     engine.copy_to(&mut engine.worker(), &log.snapshots(), Revision(index), shared)?;
     log.close(now_ms)?;

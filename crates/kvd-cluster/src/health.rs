@@ -1,13 +1,16 @@
 //! The redundancy of one Raft group, and the alarms that tell an operator what reduces it.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use minicbor::{Decode, Encode};
+use openraft::async_runtime::watch::WatchReceiver as _;
 
-use crate::cluster::{About, Cluster};
-
-/// A follower that has not responded for this long is unreachable.
-const SILENCE: Duration = Duration::from_secs(2);
+use crate::cluster::{About, Cluster, sent_to};
+use crate::halt::Halt;
+use crate::wire::{Problem, Status};
 
 /// The state of a Raft group, as its leader sees it. It changes only when a member's condition does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -40,26 +43,153 @@ pub struct Alarm {
     pub detail: String,
 }
 
+/// The codes of alarms that normal operation raises for a moment. They are not logged.
+pub(crate) const TRANSIENT: [&str; 3] = ["behind", "joining", "membership-change"];
+
+const EXPORT: &str = "See \"A member has diverged\" in docs/cluster.md to export its data and replace it";
+
+fn problem(code: &str, detail: impl Into<String>) -> Problem {
+    Problem { code: code.to_owned(), detail: detail.into() }
+}
+
+fn alarm(member: &About, Problem { code, detail }: Problem) -> Alarm {
+    Alarm { member: member.id, address: member.address.clone(), code, detail }
+}
+
+fn lost_log() -> Problem {
+    let detail = "the member has lost entries that it had acknowledged, and does not count until it has rejoined under a new \
+                  ID. If it does not rejoin by itself, start it with an empty data directory and --join";
+    problem("lost-log", detail)
+}
+
 impl Cluster {
+    /// Adds or updates settings that must be equal on all members, by name. The leader raises an alarm for those that differ.
+    pub fn set_shared_settings(&self, settings: impl IntoIterator<Item = (String, String)>) {
+        self.shared_settings.lock().unwrap_or_else(PoisonError::into_inner).extend(settings);
+    }
+
+    /// Returns the reason why this member cannot serve or is stuck, if there is one.
+    pub fn own_alarm(&self) -> Option<Alarm> {
+        let Problem { code, detail } = self.own_problem()?;
+        Some(Alarm { member: self.id(), address: self.peer().unwrap_or_default().address, code, detail })
+    }
+
+    pub(crate) fn own_problem(&self) -> Option<Problem> {
+        match self.halt() {
+            Some(Halt::LostLog) => return Some(lost_log()),
+            Some(Halt::Diverged(reason)) => {
+                return Some(problem("diverged", format!("the member has stopped, because {reason}. {EXPORT}")));
+            }
+            None => {}
+        }
+        let fatal = || self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string);
+        if let Some(failure) = self.log.failure().or_else(fatal) {
+            let detail = format!("the member's log has failed: {failure}. Fix the cause and restart the member");
+            return Some(problem("log-failed", detail));
+        }
+        if self.log.is_full() {
+            return Some(problem("disk-full", "the member's disk is full. It resumes when space is freed"));
+        }
+        let (_, failure) = self.download().failure.clone()?;
+        Some(problem("snapshot-failed", format!("the member cannot download the leader's snapshot: {failure}")))
+    }
+
+    /// Returns what this member reports to the leader.
+    pub(crate) fn status(&self) -> Status {
+        let settings = self.shared_settings.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Status { problem: self.own_problem(), settings, checksum: self.helm.checksums.newest() }
+    }
+
+    /// A follower that has not responded for this long is unreachable.
+    pub(crate) fn silence(&self) -> Duration {
+        2 * self.election_timeout
+    }
+
+    /// Returns a follower's status, if it has sent one recently.
+    pub(crate) fn status_of(&self, id: u64) -> Option<Status> {
+        let (received, status) = self.peers.followers.with(id, |follower| follower.status.clone())?;
+        (received.elapsed() < self.silence()).then_some(status)
+    }
+
     /// Returns the group's health, or `None` if this member is not the leader.
     pub fn health(&self) -> Option<Health> {
-        self.reign()?;
-        let mut health = Health::default();
-        for About { id, address, leads, votes, heard, .. } in self.members() {
-            health.voters += u32::from(votes);
-            if leads || heard.is_some_and(|heard| heard < SILENCE) {
-                health.current += u32::from(votes);
-            } else {
-                let (code, detail) = ("unreachable".to_owned(), "the member does not respond to the leader".to_owned());
-                health.alarms.push(Alarm { member: id, address, code, detail });
-            }
+        let (reign, members, own) = (self.reign()?, self.members(), self.status());
+        let status = |id| if id == self.id() { Some(own.clone()) } else { self.status_of(id) };
+        let statuses: BTreeMap<_, _> = members.iter().filter_map(|about| Some((about.id, status(about.id)?))).collect();
+        let (mut health, diverged) = (Health::default(), self.diverged_members(&statuses));
+        for member in &members {
+            let status = statuses.get(&member.id);
+            let differs = || {
+                let detail = format!("the checksum of the member's data differs from the other members'. {EXPORT}");
+                diverged.contains(&member.id).then(|| problem("diverged", detail))
+            };
+            let found = status.and_then(|status| status.problem.clone()).or_else(differs);
+            let found = found.or_else(|| self.replication_problem(member, reign));
+            health.voters += u32::from(member.votes);
+            health.current += u32::from(member.votes && found.is_none());
+            let settings = status.and_then(|status| settings_problem(&own.settings, &status.settings));
+            health.alarms.extend(found.into_iter().chain(settings).map(|found| alarm(member, found)));
+        }
+        if let Some(leader) = members.iter().find(|member| member.id == self.id()).filter(|_| self.is_joint()) {
+            let detail = "a membership change is in progress. Until it ends, writes need a quorum of both the old and the new \
+                          voters";
+            health.alarms.push(alarm(leader, problem("membership-change", detail)));
         }
         Some(health)
     }
 
-    /// Returns the reason why this member cannot serve, if there is one.
-    pub fn own_alarm(&self) -> Option<Alarm> {
-        let detail = self.engine().durability()?.failure?;
-        Some(Alarm { member: self.id(), address: self.peer()?.address, code: "log-failed".to_owned(), detail })
+    fn replication_problem(&self, member: &About, reign: u64) -> Option<Problem> {
+        if member.id == self.id() {
+            return None;
+        }
+        // Relaxed: no partner, the index stands for nothing else.
+        let expected = self.expected_index.load(Ordering::Relaxed).max(reign);
+        let is_behind = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            sent_to(&metrics, member.id) < Some(expected).max(metrics.purged.map(|purged| purged.index()))
+        };
+        Some(if self.peers.followers.has_lost_log(member.id) {
+            lost_log()
+        } else if member.heard.is_none_or(|heard| heard >= self.silence()) {
+            problem("unreachable", "the member does not respond to the leader. Check its process and the network")
+        } else if !member.votes {
+            problem("joining", "the member is catching up, and does not vote yet")
+        } else if is_behind {
+            problem("behind", "the member lacks entries that are several seconds old, or needs a snapshot")
+        } else {
+            return None;
+        })
     }
+
+    /// Updates and returns the members whose last comparable checksum was not that of the majority. The leader wins a tie.
+    fn diverged_members(&self, statuses: &BTreeMap<u64, Status>) -> BTreeSet<u64> {
+        let mut diverged = self.diverged.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(own) = statuses.get(&self.id()).and_then(|status| status.checksum) {
+            let checksums = statuses.iter().filter_map(|(id, status)| Some((*id, status.checksum?)));
+            let comparable: Vec<_> = checksums.filter(|(_, checksum)| checksum.index == own.index).collect();
+            let count = |value| comparable.iter().filter(|(_, checksum)| checksum.value == value).count();
+            let values = comparable.iter().map(|(_, checksum)| checksum.value);
+            let common = values.max_by_key(|value| (count(*value), *value == own.value));
+            for (id, checksum) in comparable.iter().filter(|_| comparable.len() > 1) {
+                match Some(checksum.value) == common {
+                    true => diverged.remove(id),
+                    false => diverged.insert(*id),
+                };
+            }
+        }
+        diverged.clone()
+    }
+}
+
+fn settings_problem(leader: &BTreeMap<String, String>, member: &BTreeMap<String, String>) -> Option<Problem> {
+    let differences: Vec<String> = leader
+        .iter()
+        .filter_map(|(name, expected)| {
+            let found = member.get(name).filter(|found| *found != expected)?;
+            Some(format!("{name} is {found} on the member and {expected} on the leader"))
+        })
+        .collect();
+    let advice = "The settings of whichever member leads apply to all data, so make them equal";
+    (!differences.is_empty()).then(|| problem("settings-differ", format!("{}. {advice}", differences.join("; "))))
 }

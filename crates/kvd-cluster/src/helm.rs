@@ -2,8 +2,8 @@
 //! order of both: whatever changes hands does so between two entries of the log.
 //!
 //! **A reign** is the time in which a member decides. It begins with an entry of its own, and is named by that entry's index. A
-//! round counts if it is of the reign that the log is in, and begins at the next revision; else it is void, for every member.
-//! All members have the same log before an entry, so they come to the same answer.
+//! round of an earlier reign is void on every member. A round of the current reign that does not begin at the next revision
+//! proves that this member's store differs from the leader's, and halts the member.
 //!
 //! | an entry | in the open reign of this member | else |
 //! |---|---|---|
@@ -11,23 +11,25 @@
 //! | a round of that reign | its commits are here already: readers see them | its commits are applied |
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kvd_engine::{Batch, Engine, Worker};
+use kvd_engine::{Batch, Engine, NotApplied, Worker};
 use kvd_journal::SharedState;
 use kvd_types::{Now, Revision};
 use minicbor::bytes::ByteVec;
 use openraft::EntryPayload;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tracing::{Span, error, info};
 
-use crate::clock::{Clocks, LeaderClock};
+use crate::checksums::Checksums;
+use crate::halt::Halt;
 use crate::layout::Layout;
 use crate::note::{At, DATABASES_LEVEL, Known, Members, Note, Round, Tokens};
+use crate::peer_clocks::Clocks;
 use crate::planted::{self, Bug};
 use crate::records;
+use crate::timekeeper::Timekeeper;
 use crate::types::{Entry, Outcome, Proposal};
 
 /// Bytes of commits from which on a round goes on in another entry.
@@ -54,7 +56,8 @@ pub(crate) struct Shown {
 /// Who steers.
 pub(crate) struct Helm {
     engine: Engine,
-    clocks: Arc<Clocks>,
+    pub(crate) time: Timekeeper,
+    pub(crate) checksums: Checksums,
     state: Mutex<State>,
     /// An entry was applied, or a reign has ended; with `state`.
     moved: Condvar,
@@ -64,14 +67,11 @@ pub(crate) struct Helm {
     shown: watch::Sender<Shown>,
     members: watch::Sender<Arc<Members>>,
     layout: watch::Sender<Option<Arc<Layout>>>,
-    /// The store's time stands: while no key has an expiry, only commits bring grants.
-    lacks_time: AtomicBool,
-    has_time_again: Notify,
     on_tokens: OnTokens,
     /// Each [`InReign`](crate::InReign) has a clone.
     pub(crate) unfinished: Arc<()>,
     /// Names the partition in the log.
-    span: Span,
+    pub(crate) span: Span,
 }
 
 /// Is told all changes of tokens so far, whenever there are more.
@@ -93,11 +93,8 @@ struct State {
 /// What the reign of this member has.
 struct Own {
     reign: u64,
-    clock: LeaderClock,
     /// The round that is under way.
     sealed: Vec<Batch>,
-    /// A command waits for a grant.
-    wants_time: bool,
 }
 
 impl Helm {
@@ -115,19 +112,19 @@ impl Helm {
         let shown = Shown { at: At { term: known.term, index: at.0 }, revision };
         let (shown, members) = (watch::Sender::new(shown), watch::Sender::new(Arc::new(known.members.clone())));
         let layout = watch::Sender::new(known.layout.clone().map(Arc::new));
+        let time = Timekeeper::new(engine.clone(), clocks, members.subscribe(), (known.now_ms, known.until_ms));
         let state = State { worker, index: at.0, revision, known, awaited: None, own: None, is_ending: false };
         let (state, reign) = (Mutex::new(state), watch::Sender::new(None));
         Helm {
             engine,
-            clocks,
+            time,
+            checksums: Checksums::default(),
             state,
             moved: Condvar::new(),
             reign,
             shown,
             members,
             layout,
-            lacks_time: AtomicBool::new(false),
-            has_time_again: Notify::new(),
             on_tokens,
             unfinished: Arc::default(),
             span: Span::current(),
@@ -150,7 +147,7 @@ impl Helm {
 
     /// How many members vote.
     pub(crate) fn voters_count(&self) -> usize {
-        self.state().known.members.voters_count()
+        self.members.borrow().voters_count()
     }
 
     /// The newest entry that was applied, and what is known there.
@@ -179,6 +176,10 @@ impl Helm {
                 Note::Round(round) => self.round(&mut state, round, &[], proposal)?,
                 Note::Marked(round, marks) => self.round(&mut state, round, &marks, proposal)?,
                 Note::Named => Outcome::Done,
+                Note::Checkpoint => {
+                    self.checksums.start(&self.engine, at.index, state.revision);
+                    Outcome::Done
+                }
                 Note::Places(places) => self.change_layout(&mut state.known, |layout| layout.places = places),
                 Note::Leaves(id) => self.change_layout(&mut state.known, |layout| layout.leaving.extend([id])),
                 Note::Tokens(tokens) => {
@@ -200,7 +201,8 @@ impl Helm {
                 Note::Blank | Note::Members(_) => return Err(io::Error::other("an entry is not what it says")),
             },
         };
-        (state.index, state.known.term) = (at.index, at.term);
+        let last_index = std::mem::replace(&mut state.index, at.index);
+        state.known.enter_term(at.term, last_index);
         let shown = Shown { at, revision: state.revision };
         drop(state);
         self.moved.notify_all();
@@ -225,13 +227,10 @@ impl Helm {
         self.close(state)?;
         let reign = at.index;
         state.known.reign = reign;
-        if state.awaited == Some(awaited) && !state.is_ending {
-            state.awaited = None;
-            let agreed_ms = self.clocks.agreed_ms(state.known.members.voters_count());
-            let until_ms = state.known.until_ms.max(state.known.now_ms);
-            let mut clock = LeaderClock::start(until_ms, agreed_ms);
-            self.engine.tick_to(Now::at(clock.now_ms(agreed_ms, until_ms)));
-            state.own = Some(Own { reign, clock, sealed: Vec::new(), wants_time: false });
+        // The previous leader's last grant may have been applied only just now. Then `rounds` waits, and opens another reign.
+        if state.awaited.take_if(|own| *own == awaited).is_some() && !state.is_ending && self.time.may_lead() {
+            self.time.lead();
+            state.own = Some(Own { reign, sealed: Vec::new() });
             self.engine.lead();
             self.reign.send_replace(Some(Reign { number: reign, term: at.term }));
             info!(parent: &self.span, reign, revision = state.revision, "this member leads");
@@ -240,8 +239,13 @@ impl Helm {
     }
 
     fn round(&self, state: &mut State, round: Round, marks: &[ByteVec], proposal: &Proposal) -> io::Result<Outcome> {
-        if round.reign != state.known.reign || round.first != state.revision + 1 {
+        // A later reign than the known one cannot be in the same log.
+        if round.reign < state.known.reign {
             return Ok(Outcome::Void);
+        }
+        if round.reign != state.known.reign || round.first != state.revision + 1 {
+            let (own, leaders) = (state.revision, round.first - 1);
+            return Err(Halt::diverged(format!("it is at revision {own}, where the leader was at revision {leaders}")));
         }
         marks.iter().try_for_each(|mark| records::apply(&mut state.known.records, mark))?;
         if let Some(own) = state.own.as_mut().filter(|own| own.reign == round.reign) {
@@ -260,6 +264,7 @@ impl Helm {
             self.engine.show(self.engine.seal().1);
         }
         (state.revision, state.known.now_ms, state.known.until_ms) = (round.last, round.now_ms, round.until_ms);
+        self.time.applied(round.now_ms, round.until_ms);
         Ok(Outcome::Done)
     }
 
@@ -267,7 +272,7 @@ impl Helm {
     fn close(&self, state: &mut State) -> io::Result<()> {
         let Some(own) = state.own.take() else { return Ok(()) };
         self.reign.send_replace(None);
-        self.set_lacks_time(false);
+        self.time.follow();
         if planted::is(Bug::NothingTakenBack) {
             return Ok(());
         }
@@ -340,6 +345,7 @@ impl Helm {
     /// Nobody waits here any more.
     pub(crate) fn end(&self) {
         self.state().is_ending = true;
+        self.checksums.end();
         self.give_up();
         // Whoever waits for the next one learns that there is none.
         self.reign.send_replace(None);
@@ -359,61 +365,18 @@ impl Helm {
         Some((Revision(state.index), shared))
     }
 
-    /// Moves the store's time, while this member decides.
-    pub(crate) fn tick(&self) {
-        let mut state = self.state();
-        let State { own, known, .. } = &mut *state;
-        if let Some(own) = own {
-            let agreed_ms = self.clocks.agreed_ms(known.members.voters_count());
-            let now_ms = own.clock.now_ms(agreed_ms, known.until_ms);
-            self.engine.tick_to(Now::at(now_ms));
-            let lacks_time = own.clock.is_held_at(now_ms);
-            own.wants_time &= lacks_time;
-            self.set_lacks_time(lacks_time);
-        }
-    }
-
-    /// With `state`.
-    fn set_lacks_time(&self, lacks_time: bool) {
-        if self.lacks_time() != lacks_time {
-            self.lacks_time.store(lacks_time, Ordering::Release); // pairs with the load in `lacks_time`
-            self.has_time_again.notify_waiters();
-        }
-    }
-
-    /// Whether this member decides by a time that is past.
-    pub(crate) fn lacks_time(&self) -> bool {
-        self.lacks_time.load(Ordering::Acquire) // pairs with the store in `set_lacks_time`
-    }
-
-    /// Has time granted, and waits until the store has it or the reign is over.
-    pub(crate) async fn gets_time(&self) {
-        let has_time_again = self.has_time_again.notified();
-        match &mut self.state().own {
-            Some(own) if self.lacks_time() => own.wants_time = true,
-            _ => return,
-        }
-        self.engine.wake_flusher();
-        has_time_again.await;
-    }
-
-    /// Whether time runs out: a round without commits grants more.
-    fn needs_time(&self, own: &Own, known: &Known) -> bool {
-        (own.wants_time || self.engine.has_expiries()) && own.clock.until_ms() > known.until_ms + 500
-    }
-
     /// The next round: what was committed since the last one, which is decided. None outside of a reign, and none where there is
     /// nothing to decide.
     pub(crate) fn next_round(&self) -> Option<Vec<Proposal>> {
         let mut state = self.state();
-        let State { own, known, revision, .. } = &mut *state;
+        let State { own, revision, .. } = &mut *state;
         let own = own.as_mut()?;
         assert!(own.sealed.is_empty(), "one round at a time");
         let (_, mut batches) = self.engine.seal();
-        if batches.is_empty() && !self.needs_time(own, known) {
+        if batches.is_empty() && !self.time.needs_entry() {
             return None;
         }
-        let (now_ms, until_ms) = (self.engine.now().wall_ms(), own.clock.until_ms());
+        let (now_ms, until_ms) = (self.engine.now().wall_ms(), self.time.propose()?);
         let mut round = Round { reign: own.reign, first: *revision + 1, last: *revision, now_ms, until_ms };
         let mut proposals = Vec::new();
         let mut rest = &mut batches[..];
@@ -452,6 +415,7 @@ impl Helm {
     }
 }
 
-fn diverged(revision: Revision, error: &kvd_engine::NotApplied) -> io::Error {
-    io::Error::other(format!("commit {revision} of the log can't be applied: {error}"))
+fn diverged(revision: Revision, error: &NotApplied) -> io::Error {
+    let reason = format!("commit {revision} of the log cannot be applied: {error}");
+    if matches!(error, NotApplied::Refused(_)) { io::Error::other(reason) } else { Halt::diverged(reason) }
 }

@@ -9,8 +9,8 @@ use kvd_types::{Epoch, Revision};
 
 use crate::found;
 use crate::note::Peer;
-use crate::peers::{Carrier, Kind, Peers};
-use crate::transfer::fetch;
+use crate::peers::{ANY_MEMBER, Carrier, Kind, Peers};
+use crate::transfer::{download, first_part};
 use crate::wire::{Answered, Question};
 
 /// How long a member may take to answer: it has the new one catch up, and then give it a vote.
@@ -25,11 +25,15 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Members that are asked one after the other, each naming the next: more would be a circle.
 const HOPS_MAX: usize = 5;
 
+/// The leader's reason for not promoting a learner yet. The learner keeps asking for as long as it gets this response.
+pub(crate) const CATCHING_UP: &str = "the new member is still catching up";
+
 /// Makes an empty directory that of a new member, who starts with it. `members` are addresses of some that are there.
 /// `after_part` is called between the parts of the snapshot.
 ///
 /// # Errors
-/// None of them was reached, or none leads; there is no room.
+/// [`NotConnected`](io::ErrorKind::NotConnected) if the cluster did not respond, so that a later attempt may succeed. Any other
+/// kind is an error of the local disk.
 pub async fn join(
     carrier: Arc<dyn Carrier>,
     members: &[String],
@@ -38,18 +42,18 @@ pub async fn join(
     now_ms: u64,
     after_part: impl Fn(),
 ) -> io::Result<()> {
-    let peers = Peers {
-        carrier,
-        clocks: Arc::default(),
-        pause: ASK_TIMEOUT,
-        is_removed: Arc::default(),
-        levels: Arc::default(),
-    };
+    let peers = Peers::new(carrier);
     let (leader, answered) = ask_leader(&peers, members, &Question::Name).await?;
     let Answered::Named(named) = answered else { return Err(answered.refused()) };
     let options = Options { epoch: Epoch(named.epoch), ..options };
     let log = found::join(disk, options, named.id, now_ms).map_err(io::Error::other)?;
-    let (arriving, at) = fetch(&peers, (0, &leader), &log.snapshots(), after_part).await?;
+    let downloaded = async {
+        let first = first_part(&peers, (ANY_MEMBER, &leader)).await?;
+        let at = first.at;
+        Ok((download(&peers, (ANY_MEMBER, &leader), first, &log.snapshots(), after_part).await?, at))
+    };
+    let (arriving, at) =
+        downloaded.await.map_err(|error: io::Error| not_joined(format!("{}: {error}", leader.address)))?;
     log.close(now_ms).map_err(io::Error::other)?;
     arriving.finish(Revision(at.index)).map_err(io::Error::other)
 }
@@ -59,26 +63,36 @@ pub async fn join(
 /// # Errors
 /// None was reached for a while, or none leads.
 pub(crate) async fn ask_leader(peers: &Peers, members: &[String], question: &Question) -> io::Result<(Peer, Answered)> {
-    let until = Instant::now() + PATIENCE;
-    let mut failure = io::Error::other("no member is named");
+    let mut until = Instant::now() + PATIENCE;
     loop {
+        let mut failures = Vec::new();
         for address in members {
             match ask_by_way_of(peers, address, question).await {
                 Ok(answered) => return Ok(answered),
-                Err(error) => failure = io::Error::new(error.kind(), format!("{address}: {error}")),
+                Err(error) => failures.push(format!("{address}: {error}")),
             }
         }
-        if Instant::now() > until || members.is_empty() {
-            return Err(failure);
+        if failures.iter().any(|failure| failure.contains(CATCHING_UP)) {
+            until = Instant::now() + PATIENCE;
+        }
+        if members.is_empty() {
+            return Err(not_joined("no other member is known".to_owned()));
+        }
+        if Instant::now() > until {
+            return Err(not_joined(failures.join("; ")));
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
+fn not_joined(reason: String) -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, reason)
+}
+
 async fn ask_by_way_of(peers: &Peers, address: &str, question: &Question) -> io::Result<(Peer, Answered)> {
     let mut peer = Peer { address: address.to_owned() };
     for _ in 0..HOPS_MAX {
-        match peers.ask((0, &peer), Kind::Talk, question, ASK_TIMEOUT).await? {
+        match peers.ask((ANY_MEMBER, &peer), Kind::Change, question, ASK_TIMEOUT).await? {
             Answered::Elsewhere(leader) => peer = leader,
             Answered::Refused(why) => return Err(io::Error::other(why)),
             answered => return Ok((peer, answered)),

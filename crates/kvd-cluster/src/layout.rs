@@ -47,6 +47,15 @@ impl Layout {
         places
     }
 
+    /// Returns the places with `successor` in the places of its `predecessors`, or `None` if they have none.
+    pub(crate) fn inherited(&self, predecessors: &BTreeSet<u64>, successor: u64) -> Option<Vec<Vec<u64>>> {
+        let mut places = self.places.clone();
+        for place in places.iter_mut().filter(|place| !place.contains(&successor)) {
+            place.iter_mut().filter(|node| predecessors.contains(node)).take(1).for_each(|node| *node = successor);
+        }
+        (places != self.places).then_some(places)
+    }
+
     /// Moves a replica from the fullest node to the emptiest. Returns false if they differ by one at most.
     fn move_replica(&self, places: &mut [Vec<u64>], nodes: &BTreeSet<u64>) -> bool {
         let held = count(nodes, places.iter().flatten());

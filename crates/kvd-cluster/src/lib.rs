@@ -9,11 +9,15 @@
 //!  follower   log, synced -> decided -> the store applies it -> readers see it
 //! ```
 
+mod catch_up;
 mod changes;
+mod checksums;
 mod clock;
 mod cluster;
 mod entry;
+mod followers;
 mod found;
+mod halt;
 mod health;
 mod health_query;
 mod helm;
@@ -27,21 +31,30 @@ mod log;
 mod log_writer;
 mod machine;
 mod member_log;
+mod membership;
 mod moves;
+mod network;
 mod note;
+mod offload;
 mod older;
+mod peer_clocks;
 mod peers;
 mod planted;
+mod raft_config;
 mod reads;
 mod records;
+mod requests;
 mod rounds;
+mod supervisor;
 mod tickets;
+mod timekeeper;
 mod transfer;
 mod types;
 mod wire;
 
-pub use cluster::{About, Cluster, Refused, Settings};
+pub use cluster::{About, Cluster, Refused};
 pub use found::{Recovered, found, found_nodes, recover};
+pub use halt::Halt;
 pub use health::{Alarm, Health};
 pub use health_query::HealthUnknown;
 pub use helm::OnTokens;
@@ -55,5 +68,7 @@ pub use note::{Peer, Tokens};
 pub use peers::{Asked, Carrier, Kind};
 #[cfg(feature = "planted")]
 pub use planted::{Bug, plant};
+pub use raft_config::Settings;
 pub use reads::Reads;
 pub use records::{InReign, Records};
+pub use requests::no_replica;

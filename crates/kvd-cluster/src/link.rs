@@ -4,9 +4,11 @@
 //! Each member has a certificate of its own making, which names no member. The secret proves that it is one, over what both
 //! sides of this one connection alone know (RFC 9266): whoever stands between two members has two connections, and no proof fits.
 
+use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use aws_lc_rs::hmac;
 use bytes::Bytes;
@@ -16,9 +18,12 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, aws_lc_rs::default_provider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ConnectionCommon, DigitallySignedStruct, ServerConfig, SignatureScheme};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Interest};
 use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
+use tracing::warn;
 
 use crate::note::{from_bytes, to_bytes};
 
@@ -31,8 +36,22 @@ const GREETING_BYTES_MAX: u32 = 16 << 10;
 /// Shorter messages than this leave in one packet with their length.
 const TOGETHER_BYTES: usize = 16 << 10;
 
+/// How long name resolution and the TCP handshake may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long the TLS handshake and the greeting may take. A busy member needs time, and a retry would only add to its load.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The most Raft connections that are being opened to one member at a time. A node with 64 partitions needs about 200.
+const HANDSHAKES_MAX: usize = 32;
+
+/// A wrong secret is logged once in this period for each direction.
+const WARNING_PERIOD: Duration = Duration::from_secs(10);
+
 /// Where a proof is taken from.
 const LABEL: &[u8] = b"EXPORTER-kvd-member";
+
+const WRONG_SECRET: &str = "the cluster secrets differ; all members need a copy of the same secret file";
 
 /// What a connection is for.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -102,6 +121,10 @@ pub struct Links {
     secret: hmac::Key,
     connector: TlsConnector,
     acceptor: TlsAcceptor,
+    /// By address.
+    handshakes: Arc<Mutex<HashMap<String, Arc<Semaphore>>>>,
+    /// When a wrong secret was last logged, by direction.
+    warned: Arc<Mutex<HashMap<&'static str, Instant>>>,
 }
 
 /// A connection to another member.
@@ -138,6 +161,8 @@ impl Links {
             secret: hmac::Key::new(hmac::HMAC_SHA256, secret),
             connector: TlsConnector::from(Arc::new(client)),
             acceptor: TlsAcceptor::from(Arc::new(server.map_err(io::Error::other)?)),
+            handshakes: Arc::default(),
+            warned: Arc::default(),
         })
     }
 
@@ -147,13 +172,26 @@ impl Links {
         Links { epoch: Some(epoch), ..self }
     }
 
+    /// Waits until another connection to `address` may be opened.
+    pub(crate) async fn handshake_permit(&self, address: &str) -> OwnedSemaphorePermit {
+        let permits = {
+            let mut handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(handshakes.entry(address.to_owned()).or_insert_with(|| Semaphore::new(HANDSHAKES_MAX).into()))
+        };
+        permits.acquire_owned().await.expect("the semaphore is never closed")
+    }
+
     /// Connects to a member.
     ///
     /// # Errors
     /// It can't be reached, does not know the secret, or is of another cluster.
     pub async fn connect(&self, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
-        let socket = TcpStream::connect(address).await?;
+        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| ErrorKind::TimedOut)??;
         socket.set_nodelay(true)?;
+        timeout(HANDSHAKE_TIMEOUT, self.greet(socket, address, purpose)).await.map_err(|_| ErrorKind::TimedOut)?
+    }
+
+    async fn greet(&self, socket: TcpStream, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
         let name = ServerName::try_from("kvd").expect("a name");
         let connecting = self.connector.connect(name, socket);
         let no_member = |error| refuse(&format!("no member of a cluster listens there ({error})"));
@@ -162,12 +200,12 @@ impl Links {
         let epoch = self.epoch.map(|epoch| epoch.0);
         let greeting = Greeting { version: VERSION, epoch, purpose: purpose.clone(), proof: asks };
         send(&mut stream, &to_bytes(&greeting)).await?;
-        // A member does not answer one without the secret.
+        // An older member closes the connection if the secret is wrong.
         let welcome = receive(&mut stream, GREETING_BYTES_MAX).await;
         let welcome =
             welcome.map_err(|_| refuse("that member does not answer: it has another secret, or is stopping"))?;
         let Welcome { proof, refused } = from_bytes(&welcome)?;
-        check(&answers, &proof)?;
+        check(&answers, &proof).inspect_err(|_| self.warn_of_secret("to", address))?;
         refused.map_or(Ok(stream), |why| Err(refuse(&why)))
     }
 
@@ -176,11 +214,24 @@ impl Links {
     /// # Errors
     /// It does not.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<(Purpose, Incoming)> {
+        timeout(HANDSHAKE_TIMEOUT, self.welcome(socket)).await?
+    }
+
+    async fn welcome(&self, socket: TcpStream) -> io::Result<(Purpose, Incoming)> {
+        // A connection may have waited in the backlog until its caller gave up. Its handshake would be wasted.
+        if socket.ready(Interest::READABLE).await?.is_read_closed() {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        let address = socket.peer_addr()?.ip().to_string();
         let mut stream = self.acceptor.accept(socket).await?;
         let Proofs { asks, answers } = self.proofs(stream.get_ref().1)?;
         let greeting: Greeting = from_bytes(&receive(&mut stream, GREETING_BYTES_MAX).await?)?;
-        // Without a word: only members are told why.
-        check(&asks, &greeting.proof)?;
+        if let Err(error) = check(&asks, &greeting.proof) {
+            self.warn_of_secret("from", &address);
+            // An empty proof tells the caller that the secrets differ, and nothing about this one.
+            send(&mut stream, &to_bytes(&Welcome { proof: Vec::new(), refused: None })).await?;
+            return Err(error);
+        }
         let refused = match greeting.epoch {
             _ if greeting.version != VERSION => {
                 Some("members of these two versions of kvd don't understand each other")
@@ -192,6 +243,14 @@ impl Links {
         match refused {
             None => Ok((greeting.purpose, stream)),
             Some(why) => Err(refuse(why)),
+        }
+    }
+
+    fn warn_of_secret(&self, direction: &'static str, address: &str) {
+        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned.get(direction).is_none_or(|last| last.elapsed() >= WARNING_PERIOD) {
+            warned.insert(direction, Instant::now());
+            warn!("refused a connection {direction} {address}: {WRONG_SECRET}");
         }
     }
 
@@ -211,7 +270,7 @@ fn check(expected: &[u8], proof: &[u8]) -> io::Result<()> {
     if aws_lc_rs::constant_time::verify_slices_are_equal(expected, proof).is_ok() {
         return Ok(());
     }
-    Err(refuse("the other side does not know the cluster's secret"))
+    Err(refuse(WRONG_SECRET))
 }
 
 /// What each side has to say on one connection.
@@ -315,7 +374,8 @@ mod tests {
         assert!(matches!(accepted.unwrap(), Purpose::Rest(client) if client.names == ["app"]));
         for (one, other) in [(&right, &wrong), (&wrong, &right)] {
             let (connected, accepted) = meet(one, other).await;
-            assert!(connected.is_err() && accepted.is_err());
+            assert_eq!(connected.unwrap_err().to_string(), WRONG_SECRET);
+            assert_eq!(accepted.unwrap_err().to_string(), WRONG_SECRET);
         }
         let (connected, _) = meet(&right, &links("secret").of(Epoch(2))).await;
         assert_eq!(connected.unwrap_err().to_string(), "this is a member of another cluster");

@@ -7,10 +7,11 @@ use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures_util::Stream;
 use futures_util::stream::{self, TryStreamExt as _};
-use kvd_journal::{Disk, Error, LogEntry, Refused, Reservation, Room, Snapshots, Writer};
+use kvd_journal::{Disk, Error, LogEntry, Purpose, Refused, Reservation, Room, Snapshots, Writer};
 use kvd_types::Revision;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
@@ -18,8 +19,10 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use crate::entry::{from_log, to_log};
+use crate::halt::Halt;
 use crate::log_writer::{Appended, Command, Store, Thread};
 use crate::note::{At, Ballot, Remembered, from_bytes, to_bytes};
+use crate::offload::offload;
 use crate::older::{Kept, Older};
 use crate::types::{Entry, LogId, Types, Vote};
 
@@ -56,7 +59,11 @@ struct State {
     remembered: Remembered,
     /// The newest index on disk.
     durable: u64,
-    has_failed: bool,
+    /// Why nothing is written any more.
+    failure: Option<String>,
+    /// The log's thread is waiting for disk space.
+    is_blocked: bool,
+    is_closing: bool,
 }
 
 impl Log {
@@ -85,7 +92,9 @@ impl Log {
             purged,
             remembered,
             durable: writer.durable().0,
-            has_failed: false,
+            failure: None,
+            is_blocked: false,
+            is_closing: false,
         };
         let log = Log(Arc::new(Parts {
             older: Older::new(Arc::clone(&disk), newest_bytes_max),
@@ -110,6 +119,49 @@ impl Log {
         self.state().remembered.vote.map_or(0, |vote| vote.term)
     }
 
+    /// The newest entry that this member knows to be committed.
+    pub(crate) fn committed(&self) -> Option<At> {
+        self.state().remembered.committed
+    }
+
+    pub(crate) fn halt(&self) -> Option<Halt> {
+        self.state().remembered.halt.clone()
+    }
+
+    /// Halts this member at once, unless it has halted before, and queues the record of that for the disk.
+    pub(crate) fn set_halt(&self, halt: Halt) {
+        let mut state = self.state();
+        state.remembered.halt.get_or_insert(halt);
+        // The log's thread reports its own errors.
+        let (done, _) = oneshot::channel();
+        self.send(Command::Remember { state: to_bytes(&state.remembered).into(), done });
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.state().failure.clone()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.0.room.is_full() || self.state().is_blocked
+    }
+
+    /// Lets the log's thread wait for disk space. Returns false if the member is ending, and the thread must give up.
+    pub(crate) fn wait_for_space(&self, pause: Duration) -> bool {
+        let mut state = self.state();
+        state.is_blocked = true;
+        let waited = self.0.advanced.wait_timeout_while(state, pause, |state| !state.is_closing);
+        !waited.unwrap_or_else(PoisonError::into_inner).0.is_closing
+    }
+
+    pub(crate) fn stop_waiting_for_space(&self) {
+        self.state().is_closing = true;
+        self.0.advanced.notify_all();
+    }
+
+    pub(crate) fn note_unblocked(&self) {
+        self.state().is_blocked = false;
+    }
+
     /// Makes snapshots beside it.
     pub(crate) fn snapshots(&self) -> &Snapshots {
         &self.0.snapshots
@@ -119,10 +171,10 @@ impl Log {
     ///
     /// # Errors
     /// The disk is full, or the log has failed.
-    pub(crate) async fn reserve(&self, entry: &kvd_journal::Encoded) -> Result<Reservation, Refused> {
+    pub(crate) async fn reserve(&self, entry: &kvd_journal::Encoded, purpose: Purpose) -> Result<Reservation, Refused> {
         loop {
             let last = Revision(self.state().last.map_or(0, |last| last.index));
-            match self.0.room.reserve(entry.size(), kvd_journal::Purpose::Write, last) {
+            match self.0.room.reserve(entry.size(), purpose, last) {
                 Err(Refused::Wait { .. } | Refused::Behind) => {
                     let (done, made) = oneshot::channel();
                     // One that does not wait any more needs none.
@@ -148,7 +200,7 @@ impl Log {
     /// Blocks until this entry is on disk. Returns whether it is.
     pub(crate) fn wait_for(&self, index: u64) -> bool {
         let mut state = self.state();
-        while state.durable < index && !state.has_failed {
+        while state.durable < index && state.failure.is_none() {
             state = self.0.advanced.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         state.durable >= index
@@ -159,7 +211,7 @@ impl Log {
         let mut state = self.state();
         match appended {
             Appended::Through(index) => state.durable = index.0,
-            Appended::Failed => state.has_failed = true,
+            Appended::Failed(reason) => _ = state.failure.get_or_insert(reason),
         }
         let (durable, purged) = (state.durable, state.purged.map_or(0, |purged| purged.index));
         while let Some(oldest) = state.newest.front()
@@ -210,7 +262,7 @@ impl Log {
             }
         };
         if let Some((start, end, kept_from)) = first_kept {
-            found = self.0.older.read(start, end, kept_from, bytes_max)?;
+            found = offload(|| self.0.older.read(start, end, kept_from, bytes_max))?;
         }
         found.into_iter().map(from_log).collect()
     }

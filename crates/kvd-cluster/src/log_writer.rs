@@ -40,7 +40,8 @@ pub(crate) enum Command {
 pub(crate) enum Appended {
     /// All up to this one are on disk.
     Through(Revision),
-    Failed,
+    /// Nothing is written any more, for this reason.
+    Failed(String),
 }
 
 /// What the log asks of the store beside it.
@@ -94,7 +95,8 @@ struct End {
 impl End {
     fn run(mut self, commands: &Receiver<Command>) {
         loop {
-            let first = if self.writer.has_unwritten() {
+            // Nobody sends a command when space is freed.
+            let first = if self.writer.has_unwritten() || self.is_full() {
                 match commands.recv_timeout(RETRY) {
                     Ok(command) => Some(command),
                     Err(RecvTimeoutError::Timeout) => None,
@@ -136,14 +138,14 @@ impl End {
                         self.writer.keep_hard_state(state);
                         Ok(())
                     }
-                    false => self.writer.save_hard_state(state),
+                    false => self.retry_while_full(|writer| writer.save_hard_state(state.clone())),
                 };
                 self.answer(saved, done);
             }
             Command::Keep(state) => self.writer.keep_hard_state(state),
             Command::Truncate { after, done } => {
                 self.flush();
-                let truncated = self.writer.truncate_after(after);
+                let truncated = self.retry_while_full(|writer| writer.truncate_after(after));
                 if truncated.is_ok() {
                     // The flush has told of what is void now.
                     self.log.note_appended(Appended::Through(after.min(self.writer.durable())));
@@ -164,7 +166,7 @@ impl End {
         for (LogEntry { index, term, encoded }, room) in entries {
             let reservation = match room {
                 Some(room) => room,
-                None => self.reserve(&encoded)?,
+                None => self.retry_while_full(|writer| reserve(writer, &encoded))?,
             };
             self.bytes += encoded.size().bytes() as u64;
             batches.push(Batch { revision: index, term, encoded, reservation });
@@ -172,19 +174,23 @@ impl End {
         self.writer.append(batches, self.store.now_ms()).map(drop)
     }
 
-    /// Room for what no client has asked for: a leader's first entry, another member.
-    fn reserve(&mut self, encoded: &kvd_journal::Encoded) -> Result<Reservation, Error> {
-        loop {
-            match self.writer.room().reserve(encoded.size(), Purpose::Delete, self.writer.last()) {
-                Ok(reservation) => return Ok(reservation),
-                Err(Refused::Wait { .. }) => self.make_room(),
-                Err(Refused::Behind) => self.writer.sync()?,
-                Err(Refused::DiskFull { needed }) => {
-                    return Err(Error::DiskFull { file: "the log".to_owned(), needed });
-                }
-                Err(Refused::Failed) => return Err(Error::Closed),
+    fn is_full(&self) -> bool {
+        self.log.is_full() && self.log.failure().is_none()
+    }
+
+    /// Repeats `attempt` while it fails for lack of space, files or memory. openraft would stop for good at such an error.
+    fn retry_while_full<T>(&mut self, attempt: impl Fn(&mut Writer) -> Result<T, Error>) -> Result<T, Error> {
+        let mut result = attempt(&mut self.writer);
+        for round in 0.. {
+            if !result.as_ref().is_err_and(Error::is_passing) || round > 0 && !self.log.wait_for_space(RETRY) {
+                break;
             }
+            self.flush();
+            self.make_room();
+            result = attempt(&mut self.writer);
         }
+        self.log.note_unblocked();
+        result
     }
 
     /// Brings all that was appended to the disk, and says so.
@@ -219,8 +225,10 @@ impl End {
 
     /// A failure is final: this member does not vote, nor take entries, before it starts again.
     fn fail(&mut self, error: &Error) {
-        error!("the log has failed: {error}");
-        self.log.note_appended(Appended::Failed);
+        if self.log.failure().is_none() {
+            error!("the log has failed: {error}");
+        }
+        self.log.note_appended(Appended::Failed(error.to_string()));
         self.flushed.drain(..).for_each(|done| done.io_completed(Err(io::Error::other(error.to_string()))));
     }
 
@@ -241,6 +249,20 @@ impl End {
             Err(error) => warn!("the log was not ended in order: {error}"),
         }
         // Nothing comes to the disk any more that somebody may wait for.
-        self.log.note_appended(Appended::Failed);
+        self.log.note_appended(Appended::Failed("the log is closed".to_owned()));
+    }
+}
+
+/// Reserves space for an entry that no client wrote, such as a leader's first entry or a membership change.
+fn reserve(writer: &mut Writer, encoded: &kvd_journal::Encoded) -> Result<Reservation, Error> {
+    loop {
+        match writer.room().reserve(encoded.size(), Purpose::Delete, writer.last()) {
+            Ok(reservation) => return Ok(reservation),
+            Err(Refused::Behind) => writer.sync()?,
+            Err(Refused::Wait { needed } | Refused::DiskFull { needed }) => {
+                return Err(Error::DiskFull { file: "the log".to_owned(), needed });
+            }
+            Err(Refused::Failed) => return Err(Error::Closed),
+        }
     }
 }

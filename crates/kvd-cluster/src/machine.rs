@@ -2,7 +2,7 @@
 //! makes by itself.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt as _};
@@ -13,10 +13,12 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
+use crate::halt::Halt;
 use crate::helm::Helm;
 use crate::log::Log;
 use crate::note::{At, Known};
-use crate::types::{LogId, StoredMembership, Types};
+use crate::offload::{offload, offload_if_large};
+use crate::types::{LogId, StoredMembership, Types, payload_bytes};
 
 /// How long entries are applied before other tasks have their turn. A member that catches up has thousands of them, and the
 /// members of other partitions answer their heartbeats on the same threads.
@@ -28,6 +30,7 @@ pub(crate) struct Machine {
     pub(crate) log: Log,
     /// Set when the store is to be opened again, since another member's snapshot has come.
     pub(crate) is_replaced: watch::Sender<bool>,
+    pub(crate) newest: Newest,
 }
 
 /// A snapshot on its way.
@@ -38,17 +41,33 @@ pub(crate) enum Carried {
     Arriving(Box<Arriving>),
 }
 
-/// The newest snapshot.
-pub(crate) struct Newest(Log);
+/// The newest snapshot that openraft was told of. The store may have a newer one, but the log reaches back to this one. So a
+/// follower that has downloaded this snapshot needs no other.
+#[derive(Clone)]
+pub(crate) struct Newest {
+    log: Log,
+    known: Arc<Mutex<Option<SnapshotMetaOf<Types>>>>,
+}
 
 impl Newest {
-    fn find(&self) -> io::Result<Option<SnapshotOf<Types, Carried>>> {
-        let Some(snapshot) = self.0.snapshots().newest().map_err(io::Error::other)? else { return Ok(None) };
+    pub(crate) fn new(log: Log) -> Newest {
+        Newest { log, known: Arc::default() }
+    }
+
+    fn get(&self, refreshes: bool) -> io::Result<Option<SnapshotOf<Types, Carried>>> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if refreshes || known.is_none() {
+            *known = self.find()?;
+        }
+        Ok(known.clone().map(|meta| SnapshotOf::<Types, Carried> { meta, snapshot: Carried::Own }))
+    }
+
+    fn find(&self) -> io::Result<Option<SnapshotMetaOf<Types>>> {
+        let Some(snapshot) = self.log.snapshots().newest().map_err(io::Error::other)? else { return Ok(None) };
         let Some(shared) = snapshot.shared() else { return Ok(None) };
         let known = Known::from_bytes(&shared.note)?;
         let at = At { term: known.term, index: snapshot.revision().0 };
-        let meta = SnapshotMetaOf::<Types> { last_log_id: Some(at.into()), last_membership: known.membership() };
-        Ok(Some(SnapshotOf::<Types, Carried> { meta, snapshot: Carried::Own }))
+        Ok(Some(SnapshotMetaOf::<Types> { last_log_id: Some(at.into()), last_membership: known.membership() }))
     }
 }
 
@@ -56,7 +75,7 @@ impl RaftSnapshotBuilder<Types> for Newest {
     type SnapshotData = Carried;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Carried>> {
-        self.find()?.ok_or_else(|| io::Error::other("a member has a snapshot from its begin on, and there is none"))
+        self.get(true)?.ok_or_else(|| io::Error::other("a member has a snapshot from its begin on, and there is none"))
     }
 }
 
@@ -76,7 +95,18 @@ impl RaftStateMachine<Types> for Machine {
         let mut turn = Instant::now();
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let outcome = self.helm.apply(&entry)?;
+            // A halted member keeps its store as it is. An error would keep openraft from starting, and with it a whole node.
+            if self.log.halt().is_some() {
+                continue;
+            }
+            let outcome = match offload_if_large(payload_bytes(&entry), || self.helm.apply(&entry)) {
+                Ok(outcome) => outcome,
+                Err(error) => {
+                    self.log.set_halt(Halt::of(&error).cloned().ok_or(error)?);
+                    self.helm.end();
+                    continue;
+                }
+            };
             if let Some(responder) = responder {
                 responder.send(outcome);
             }
@@ -89,14 +119,14 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Newest {
-        Newest(self.log.clone())
+        self.newest.clone()
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, snapshot: Carried) -> io::Result<()> {
         let (Carried::Arriving(arriving), Some(end)) = (snapshot, &meta.last_log_id) else {
             return Err(io::Error::other("only another member's snapshot replaces the store"));
         };
-        arriving.finish(Revision(end.index())).map_err(io::Error::other)?;
+        offload(|| arriving.finish(Revision(end.index()))).map_err(io::Error::other)?;
         self.helm.end();
         self.is_replaced.send_replace(true);
         // Nothing may be applied to the store that is: it is opened again.
@@ -105,6 +135,6 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Carried>>> {
-        Newest(self.log.clone()).find()
+        self.newest.get(false)
     }
 }

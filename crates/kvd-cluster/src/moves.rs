@@ -58,7 +58,7 @@ pub fn leader_step(members: &[About], wanted: &[&str], is_ready: impl Fn(&str) -
     let is_well = |member: &About| {
         let keeps_up = member.heard.is_some_and(|heard| heard < SILENCE)
             && member.behind.is_some_and(|behind| behind <= BEHIND_MAX);
-        member.leads || keeps_up && is_ready(&member.address)
+        member.leads || keeps_up && !member.has_problem && is_ready(&member.address)
     };
     // Of two at one address, the node has lost the older one.
     let newest_at =

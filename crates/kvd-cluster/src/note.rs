@@ -10,6 +10,7 @@ use kvd_types::Revision;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
+use crate::halt::Halt;
 use crate::layout::Layout;
 use crate::records::Records;
 use crate::types::{LogId, Membership, StoredMembership, Vote};
@@ -49,11 +50,14 @@ pub(crate) enum Note {
     /// A round, and the marks of its commits. Only once all members can read it: see `LEVEL`.
     #[n(10)]
     Marked(#[n(0)] Round, #[n(1)] Vec<ByteVec>),
+    /// Every member computes a checksum of its store here. Needs `CHECKPOINTS_LEVEL`.
+    #[n(11)]
+    Checkpoint,
 }
 
-/// What this version understands of others. 1: tokens; 2: levels themselves; 3: databases; 4: records. An entry that is new in a
-/// level is written only once all members have come to that, and none that has not may join then.
-pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 5 } else { 4 };
+/// What this version understands of others. 1: tokens; 2: levels themselves; 3: databases; 4: records; 5: checkpoints. An entry
+/// that is new in a level is written only once all members support that level, and older members cannot join from then on.
+pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 6 } else { 5 };
 
 /// From which on members understand tokens.
 pub(crate) const TOKENS_LEVEL: u32 = 1;
@@ -63,6 +67,12 @@ pub(crate) const DATABASES_LEVEL: u32 = 3;
 
 /// From which on members understand marks and records.
 pub(crate) const RECORDS_LEVEL: u32 = 4;
+
+/// The level from which members understand checkpoints.
+pub(crate) const CHECKPOINTS_LEVEL: u32 = 5;
+
+/// The number of terms whose last entry a snapshot lists.
+const TERM_ENDS_MAX: usize = 256;
 
 /// Clients that are let in, or not any more: by a token's name what it is, or nothing once it is revoked.
 pub type Tokens = BTreeMap<String, Option<String>>;
@@ -146,6 +156,10 @@ pub(crate) struct Known {
     /// None while there is no record.
     #[n(9)]
     pub(crate) records: Option<Records>,
+    /// The last entry of each recent term before `term`, so that a follower can compare its log with a snapshot. Older versions
+    /// drop the list, so it may have gaps.
+    #[n(10)]
+    pub(crate) term_ends: Option<Vec<At>>,
 }
 
 /// A CBOR tag before a `Known` with a layout. An older version can't read past it, and so does not serve an empty store.
@@ -162,6 +176,8 @@ pub(crate) struct Remembered {
     /// The newest entry that it knows to be decided. An older one is right, too.
     #[n(2)]
     pub(crate) committed: Option<At>,
+    #[n(3)]
+    pub(crate) halt: Option<Halt>,
 }
 
 /// A vote.
@@ -217,6 +233,15 @@ impl Known {
     /// As `from_bytes`.
     pub(crate) fn from_bytes(bytes: &[u8]) -> io::Result<Known> {
         from_bytes(bytes.strip_prefix(OF_NODES).unwrap_or(bytes))
+    }
+
+    /// Records that the entry after `last_index` belongs to `term`.
+    pub(crate) fn enter_term(&mut self, term: u64, last_index: u64) {
+        if term != self.term {
+            let ends = self.term_ends.get_or_insert_default();
+            ends.push(At { term: std::mem::replace(&mut self.term, term), index: last_index });
+            ends.drain(..ends.len().saturating_sub(TERM_ENDS_MAX));
+        }
     }
 
     /// As openraft wants it.

@@ -53,6 +53,7 @@ pub(crate) struct Member {
     pub(crate) peers: Peers,
     /// How long another member may take.
     pub(crate) patience: Duration,
+    pub(crate) lease: Duration,
 }
 
 /// What reads wait for: those of one thread share it, and connections to other members.
@@ -107,7 +108,15 @@ impl Reads {
     /// # Errors
     /// [`Refused`].
     pub async fn has_lease(&self) -> Result<(), Refused> {
-        ensure(&self.asker.member.raft, ReadPolicy::LeaseRead).await
+        let Member { helm, log, raft, peers, lease, .. } = &*self.asker.member;
+        let (reign, members) = (helm.own_reign().ok_or(Refused::NotLeading)?, helm.members());
+        // openraft knows of leadership transfers, which end a lease, but it takes late heartbeats for recent ones.
+        let holds =
+            |id: &u64| *id == log.id() || peers.followers.with(*id, |other| other.holds_lease(reign.term, *lease));
+        if !members.is_majority(&members.ids().filter(holds).collect()) {
+            return self.confirm().await;
+        }
+        ensure(raft, ReadPolicy::LeaseRead).await
     }
 
     /// Waits until readers see here whatever was answered before, by any member. For one that does not lead.
@@ -130,7 +139,8 @@ impl Member {
         if self.helm.own_reign().is_none_or(|reign| term.max(self.log.term()) > reign.term) {
             return Some(Answered::NotLeading);
         }
-        self.helm.members().is_majority(&BTreeSet::from([member, self.log.id()])).then(|| self.newest())
+        let is_quorum = self.helm.members().is_majority(&BTreeSet::from([member, self.log.id()]));
+        (is_quorum && !self.peers.followers.has_lost_log(member)).then(|| self.newest())
     }
 
     /// The time first: it must not be newer than what it is the time of.

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use kvd_engine::Engine;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::runtime::Handle;
-use tracing::{debug, error};
+use tracing::{debug, error, warn};
 
 use crate::helm::Helm;
 use crate::note::Note;
@@ -25,6 +25,10 @@ const LOOK_IDLE: Duration = Duration::from_millis(200);
 
 /// How long any other member sleeps. It is woken when it is elected.
 const REST: Duration = Duration::from_secs(1);
+
+/// How long a round may take to commit, and a command may wait for a grant. Followers can answer heartbeats without accepting
+/// entries, so only this limit guarantees that every write gets a response.
+pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The thread. It ends when it is told to.
 pub(crate) struct Rounds {
@@ -85,20 +89,18 @@ impl Leader {
     fn run(&self) {
         while !self.is_ending() {
             if self.helm.own_reign().is_some() {
-                let is_idle = self.helm.lacks_time() && !self.engine.has_expiries();
+                let time = &self.helm.time;
+                let is_idle = time.is_held() && !self.engine.has_expiries();
                 self.engine.sleep_until_commits(if is_idle { LOOK_IDLE } else { LOOK });
-                self.helm.tick();
+                time.tick();
                 let is_decided = match self.helm.next_round() {
                     Some(proposals) => self.runtime.block_on(self.decide(proposals)),
                     None => self.hears_others(),
                 };
-                if !is_decided {
+                if !is_decided || time.waited() > COMMIT_TIMEOUT {
                     self.helm.give_up();
-                } else if self.helm.lacks_time() {
-                    // The round may have brought a grant.
-                    self.helm.tick();
                 }
-            } else if self.hears_others() && Arc::strong_count(&self.helm.unfinished) == 1 {
+            } else if self.may_open() {
                 self.runtime.block_on(self.open());
             } else {
                 // Not until the next commit: that is the leader's, and this thread would spin until it is applied.
@@ -109,6 +111,11 @@ impl Leader {
 
     fn is_ending(&self) -> bool {
         self.is_ending.load(Ordering::Acquire) // pairs with the store in `end`
+    }
+
+    fn may_open(&self) -> bool {
+        let is_unused = Arc::strong_count(&self.helm.unfinished) == 1;
+        self.hears_others() && is_unused && !self.helm.is_ending() && self.helm.time.may_lead()
     }
 
     fn is_elected(&self) -> bool {
@@ -138,6 +145,7 @@ impl Leader {
 
     /// Whether the members have agreed on all of these.
     async fn decide(&self, proposals: Vec<Proposal>) -> bool {
+        let begun = Instant::now();
         let mut written = match self.raft.client_write_many(proposals).await {
             Ok(written) => written,
             Err(error) => {
@@ -160,7 +168,12 @@ impl Leader {
                         return false;
                     }
                 },
-                () = tokio::time::sleep(self.patience / 4) => {
+                () = tokio::time::sleep(LOOK) => {
+                    self.helm.time.tick();
+                    if begun.elapsed() > COMMIT_TIMEOUT {
+                        warn!(parent: &self.helm.span, "no quorum has stored an entry within {COMMIT_TIMEOUT:?}");
+                        return false;
+                    }
                     if self.is_ending() || !self.hears_others() {
                         return false;
                     }

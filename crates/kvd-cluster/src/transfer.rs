@@ -1,59 +1,135 @@
-//! A snapshot from another member, part by part: for one that is far behind, and for one that joins.
+//! Transfers a snapshot in parts, to a follower that is far behind or to a member that joins. The receiver pulls the parts.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use kvd_journal::{Arriving, Snapshots};
+use kvd_journal::{Arriving, Snapshot, Snapshots};
 
 use crate::note::{At, Known, Peer};
+use crate::offload::offload;
 use crate::peers::{Kind, Peers};
 use crate::wire::{Answered, FilePart, Part, Question};
 
-/// Bytes that are sent at once.
-const PART_BYTES: u64 = 256 << 10;
+/// The size of the first part, and of every part from an older member.
+const PART_BYTES_MIN: u64 = 256 << 10;
 
-/// How long they may take.
-const PART_TIMEOUT: Duration = Duration::from_secs(10);
+/// Parts grow up to this size on a link with a long round trip.
+const PART_BYTES_MAX: u64 = 8 << 20;
 
-/// Gets a member's newest snapshot. Returns it without its name, with the entry at its end. `after_part` is called between parts.
+const PART_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Requests the first part of a member's newest snapshot.
+pub(crate) async fn first_part(peers: &Peers, from: (u64, &Peer)) -> io::Result<FilePart> {
+    request(peers, from, Part { index: 0, offset: 0, bytes: None }).await
+}
+
+/// Downloads the rest of the snapshot that begins with `first`, and returns it unnamed. `after_part` is called between parts.
 ///
 /// # Errors
-/// The member was not reached, or there is no room.
-pub(crate) async fn fetch(
+/// The member stopped responding, or the disk is full.
+pub(crate) async fn download(
     peers: &Peers,
     from: (u64, &Peer),
+    first: FilePart,
     snapshots: &Snapshots,
     after_part: impl Fn(),
-) -> io::Result<(Arriving, At)> {
-    let mut arriving = snapshots.receive().map_err(io::Error::other)?;
-    let mut next = Part { index: 0, offset: 0 };
+) -> io::Result<Arriving> {
+    let mut arriving = offload(|| snapshots.receive()).map_err(io::Error::other)?;
+    let (mut part, mut offset, mut size) = (first, 0, PART_BYTES_MIN);
     loop {
-        let asked = peers.ask(from, Kind::Snapshot, &Question::Part(next), PART_TIMEOUT).await?;
-        let FilePart { at, file_bytes, bytes } = match asked {
-            Answered::Part(part) => part,
-            other => return Err(other.refused()),
-        };
-        arriving.write(&bytes).map_err(io::Error::other)?;
-        next = Part { index: at.index, offset: next.offset + bytes.len() as u64 };
-        if next.offset >= file_bytes {
-            return Ok((arriving, at));
+        offload(|| arriving.write(&part.bytes)).map_err(io::Error::other)?;
+        offset += part.bytes.len() as u64;
+        if offset >= part.file_bytes {
+            return Ok(arriving);
         }
         after_part();
+        let (next, begun) = (Part { index: part.at.index, offset, bytes: Some(size) }, Instant::now());
+        part = loop {
+            match request(peers, from, next).await {
+                // A broken connection should not cost the parts that have arrived.
+                Err(error) if error.kind() != io::ErrorKind::Other && begun.elapsed() < PART_TIMEOUT / 3 => {
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+                part => break part?,
+            }
+        };
+        size = next_size(size, begun.elapsed());
     }
 }
 
-/// The part that another member asks for.
-///
-/// # Errors
-/// A newer snapshot has taken its place, or it can't be read.
-pub(crate) fn part(snapshots: &Snapshots, Part { index, offset }: Part) -> io::Result<FilePart> {
-    let newest = snapshots.newest().map_err(io::Error::other)?;
-    let snapshot = newest.filter(|newest| index == 0 || newest.revision().0 == index);
-    let snapshot = snapshot.ok_or_else(|| io::Error::other("a newer snapshot has taken its place: begin again"))?;
-    let shared = snapshot.shared().ok_or_else(|| io::Error::other("the snapshot is no member's"))?;
-    let known = Known::from_bytes(&shared.note)?;
-    let file_bytes = snapshot.file_bytes().map_err(io::Error::other)?;
-    let mut bytes = vec![0; file_bytes.saturating_sub(offset).min(PART_BYTES) as usize];
-    snapshot.read_file(offset, &mut bytes).map_err(io::Error::other)?;
-    Ok(FilePart { at: At { term: known.term, index: snapshot.revision().0 }, file_bytes, bytes })
+/// Small parts disturb clients least, but each costs a round trip.
+fn next_size(size: u64, took: Duration) -> u64 {
+    let next = match took.as_millis() {
+        ..10 | 2_000.. => size / 2,
+        20..1_000 => size * 2,
+        _ => size,
+    };
+    next.clamp(PART_BYTES_MIN, PART_BYTES_MAX)
+}
+
+async fn request(peers: &Peers, from: (u64, &Peer), part: Part) -> io::Result<FilePart> {
+    match peers.ask(from, Kind::Snapshot, &Question::Part(part), PART_TIMEOUT).await? {
+        Answered::Part(part) => Ok(part),
+        other => Err(other.refused()),
+    }
+}
+
+/// The snapshots that other members are downloading, by their last index. Each file stays open, so a newer snapshot does not
+/// interrupt its transfer.
+#[derive(Default)]
+pub(crate) struct Uploads(Mutex<BTreeMap<u64, Upload>>);
+
+struct Upload {
+    snapshot: Arc<Snapshot>,
+    begun: Instant,
+    /// Until then the receiver may ask for more parts, or for the entries that follow the snapshot.
+    needed_until: Instant,
+}
+
+impl Uploads {
+    /// Reads the part that another member requests.
+    ///
+    /// # Errors
+    /// The snapshot is gone or unreadable.
+    pub(crate) fn part(&self, snapshots: &Snapshots, Part { index, offset, bytes }: Part) -> io::Result<FilePart> {
+        let open = self.uploads().get(&index).map(|upload| Arc::clone(&upload.snapshot));
+        let snapshot = match open {
+            Some(snapshot) => snapshot,
+            None => {
+                let newest = snapshots.newest().map_err(io::Error::other)?;
+                let snapshot = newest.filter(|newest| index == 0 || newest.revision().0 == index);
+                Arc::new(snapshot.ok_or_else(|| io::Error::other("a newer snapshot has replaced the requested one"))?)
+            }
+        };
+        let shared = snapshot.shared().ok_or_else(|| io::Error::other("the snapshot does not belong to a cluster"))?;
+        let Known { term, term_ends, .. } = Known::from_bytes(&shared.note)?;
+        let (at, file_bytes) = (At { term, index: snapshot.revision().0 }, snapshot.file_bytes());
+        let file_bytes = file_bytes.map_err(io::Error::other)?;
+        let size = bytes.unwrap_or(PART_BYTES_MIN).min(PART_BYTES_MAX);
+        let mut bytes = vec![0; file_bytes.saturating_sub(offset).min(size) as usize];
+        snapshot.read_file(offset, &mut bytes).map_err(io::Error::other)?;
+
+        let (now, mut uploads) = (Instant::now(), self.uploads());
+        let upload = uploads.entry(at.index).or_insert(Upload { snapshot, begun: now, needed_until: now });
+        if offset == 0 {
+            upload.begun = now;
+        }
+        // Checking and loading a snapshot take longer than its transfer over a fast link.
+        let is_last = offset + size >= file_bytes;
+        upload.needed_until = now + if is_last { 3 * (now - upload.begun) } else { PART_TIMEOUT };
+        Ok(FilePart { at, file_bytes, bytes, term_ends: term_ends.filter(|_| offset == 0) })
+    }
+
+    /// Closes the files of finished transfers, and returns whether any transfer remains.
+    pub(crate) fn are_active(&self) -> bool {
+        let mut uploads = self.uploads();
+        uploads.retain(|_, upload| Instant::now() < upload.needed_until);
+        !uploads.is_empty()
+    }
+
+    fn uploads(&self) -> MutexGuard<'_, BTreeMap<u64, Upload>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }

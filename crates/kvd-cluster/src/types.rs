@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_journal::{Encoded, Reservation};
+use openraft::EntryPayload;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf};
 
@@ -27,6 +28,14 @@ pub(crate) type LogId = LogIdOf<Types>;
 pub(crate) type Vote = VoteOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
 pub(crate) type StoredMembership = StoredMembershipOf<Types>;
+
+/// Returns the size of an entry, or 0 for one of openraft's own, which are small.
+pub(crate) fn payload_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.encoded.size().bytes(),
+        _ => 0,
+    }
+}
 
 /// An entry that a leader asks the members to agree on.
 #[derive(Clone)]

@@ -1,5 +1,6 @@
 //! What members ask each other, as bytes. Entries are the journal's. Knows nothing of connections.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
@@ -24,9 +25,9 @@ pub(crate) enum Question {
     WouldVote(#[n(0)] Candidate),
     #[n(3)]
     Lead(#[n(0)] Transfer),
-    /// The log has no entries so old any more: fetch the newest snapshot.
+    /// The log has no entries so old any more: fetch the newest snapshot, unless the named entry is applied.
     #[n(4)]
-    Fetch(#[n(0)] Ballot),
+    Fetch(#[n(0)] Ballot, #[n(1)] Option<At>),
     /// Some bytes of the newest snapshot.
     #[n(5)]
     Part(#[n(0)] Part),
@@ -46,8 +47,41 @@ pub(crate) enum Question {
     #[n(10)]
     Newest(#[n(0)] Word),
     /// The health of the group, as its leader sees it.
-    #[n(20)]
+    #[n(12)]
     Health,
+    /// The member with this ID runs on an outdated directory, and must rejoin under a new ID.
+    #[n(11)]
+    Rejoin(#[n(0)] u64),
+}
+
+/// What a member reports about itself in response to a heartbeat, and with an error.
+#[derive(Clone, Default, Encode, Decode)]
+pub(crate) struct Status {
+    #[n(0)]
+    pub(crate) problem: Option<Problem>,
+    /// The settings that must be equal on all members.
+    #[n(1)]
+    pub(crate) settings: BTreeMap<String, String>,
+    #[n(2)]
+    pub(crate) checksum: Option<Checksum>,
+}
+
+/// The code and the detail of an [`Alarm`](crate::Alarm).
+#[derive(Clone, Encode, Decode)]
+pub(crate) struct Problem {
+    #[n(0)]
+    pub(crate) code: String,
+    #[n(1)]
+    pub(crate) detail: String,
+}
+
+/// The checksum of a member's store at the checkpoint with this index.
+#[derive(Clone, Copy, Encode, Decode)]
+pub(crate) struct Checksum {
+    #[n(0)]
+    pub(crate) index: u64,
+    #[n(1)]
+    pub(crate) value: u64,
 }
 
 /// A member's word: the newest term in which it has voted.
@@ -96,6 +130,9 @@ pub(crate) struct Append {
     committed: Option<At>,
     #[n(3)]
     entries: Vec<Sent>,
+    /// True if the leader does not take the response as proof that entries are on disk. Older versions omit it.
+    #[n(4)]
+    pub(crate) is_heartbeat: Option<bool>,
 }
 
 #[derive(Encode, Decode)]
@@ -135,6 +172,9 @@ pub(crate) struct Part {
     pub(crate) index: u64,
     #[n(1)]
     pub(crate) offset: u64,
+    /// The size that the receiver wants. Older versions ignore it.
+    #[n(2)]
+    pub(crate) bytes: Option<u64>,
 }
 
 /// An answer, and what the member's clock says.
@@ -151,6 +191,8 @@ pub(crate) struct Answer {
     #[n(3)]
     #[cbor(default)]
     pub(crate) level: u32,
+    #[n(4)]
+    pub(crate) status: Option<Status>,
 }
 
 #[derive(Encode, Decode)]
@@ -190,7 +232,7 @@ pub(crate) enum Answered {
     #[n(12)]
     NotLeading,
     /// `None` if the member is not the leader.
-    #[n(20)]
+    #[n(13)]
     Health(#[n(0)] Option<Health>),
 }
 
@@ -223,10 +265,20 @@ pub(crate) struct FilePart {
     pub(crate) file_bytes: u64,
     #[cbor(n(2), with = "minicbor::bytes")]
     pub(crate) bytes: Vec<u8>,
+    /// In the first part, the snapshot's `Known::term_ends`.
+    #[n(3)]
+    pub(crate) term_ends: Option<Vec<At>>,
 }
 
 fn at(id: Option<&LogId>) -> Option<At> {
     id.map(At::from)
+}
+
+impl Question {
+    /// Returns the size of the entries that the request carries.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        if let Question::Append(append) = self { append.bytes() } else { 0 }
+    }
 }
 
 impl Append {
@@ -239,6 +291,7 @@ impl Append {
             committed: at(request.leader_commit.as_ref())
                 .map(|committed| if committed.index < shown.index { committed } else { shown }),
             entries: request.entries.iter().map(sent).collect(),
+            is_heartbeat: None,
         }
     }
 
@@ -347,3 +400,6 @@ impl Answered {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

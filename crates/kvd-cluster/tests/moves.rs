@@ -121,6 +121,7 @@ impl State {
             behind: Some(0),
             heard: self.runs(id, node).then_some(Duration::ZERO),
             clock_ahead_ms: None,
+            has_problem: false,
         };
         match leader_step(&self.members.iter().map(about).collect::<Vec<_>>(), &wanted.map(|node| NODES[node]), |_| {
             true

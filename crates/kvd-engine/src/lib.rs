@@ -145,6 +145,7 @@ mod awaited;
 mod batch_transaction;
 mod buffers;
 mod change_feed;
+mod checksum;
 mod clear;
 mod clocks;
 mod commit;

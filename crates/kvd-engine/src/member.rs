@@ -56,7 +56,8 @@ impl Engine {
             store.history.begin_at(shared.revision);
         }
         store.history.resume(jumps);
-        store.sequence.resume(shared.revision, Now::at(now_ms));
+        // The log tells the cluster's time. This machine's clock may be ahead, and the store's time never goes back.
+        store.sequence.resume(shared.revision, Now::at(0));
         store.sequence.follow();
         let journal = Journal::of_member(&writer, report.journal_bytes, applied);
         assert!(store.durable.set(journal).is_ok(), "a store is recovered once");

@@ -21,7 +21,7 @@ use crate::planted::{self, Bug};
 use crate::position::Position;
 use crate::stats::Tally;
 use crate::store::{Engine, Store, Worker};
-use crate::{admit, batch_transaction, condition, memory_limit, read, sorted};
+use crate::{admit, batch_transaction, checksum, condition, memory_limit, read, sorted};
 
 /// A read point, given up when it is dropped.
 struct Point {
@@ -126,6 +126,14 @@ impl View {
     /// As `get`; [`Error::StaleCursor`] when the cursor belongs to another store.
     pub fn list(&self, engine: &Engine, worker: &mut Worker, list: &List<'_>) -> Result<Page, Error> {
         read::list_at(self.0.store(engine, worker), worker, list, &self.0.pinned)
+    }
+
+    /// Returns a checksum of all keys at this revision, with their values, content types, expiries and revisions.
+    ///
+    /// Returns `None` if `proceeds`, which is called between slices of the scan, returns false, or if the store needed the memory
+    /// of this revision or reordered its keys meanwhile.
+    pub fn checksum(&self, engine: &Engine, worker: &mut Worker, proceeds: impl Fn() -> bool) -> Option<u64> {
+        checksum::of(self.0.store(engine, worker), worker, &self.0.pinned, proceeds)
     }
 }
 

@@ -97,7 +97,7 @@ fn run(
     };
     let ended = loop {
         match serve() {
-            Ok(End::Replaced) => info!("starting again with the data that another member has sent"),
+            Ok(End::Restart) => {}
             ended => break ended.map(drop),
         }
     };

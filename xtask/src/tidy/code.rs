@@ -25,6 +25,10 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvd-client/src/retry.rs", "the pause before another attempt: nothing tells when it will succeed"),
     ("crates/kvd-cluster/src/joining.rs", "other machines that are not there yet: nothing tells when they are"),
     ("crates/kvd-cluster/src/rounds.rs", "most members may never answer: nothing tells that"),
+    (
+        "crates/kvd-cluster/src/transfer.rs",
+        "a broken connection: nothing signals when the other member is reachable again",
+    ),
     ("crates/kvd-cluster/tests/members/time.rs", "members change by themselves, and the network is late"),
     ("crates/kvd-testkit/src/nodes.rs", "replicas move by themselves: nothing tells a client when they are done"),
     ("crates/kvd-trials/src/time.rs", "faults last for some time, and clients pause"),

@@ -37,19 +37,25 @@ pub(crate) struct Running {
 
 pub(crate) struct Group {
     pub(crate) network: Network,
-    disks: BTreeMap<u64, SimDisk>,
+    pub(crate) disks: BTreeMap<u64, SimDisk>,
     pub(crate) running: BTreeMap<u64, Running>,
     lives: u64,
+    election_timeout: Duration,
 }
 
 impl Group {
     /// One member, whose store was one by itself before.
     pub(crate) async fn found(seed: u64, disk: SimDisk) -> Group {
+        Group::found_with(seed, disk, PATIENCE).await
+    }
+
+    pub(crate) async fn found_with(seed: u64, disk: SimDisk, election_timeout: Duration) -> Group {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         found(&shared, config(), options(1), peer(1), 1_000).unwrap();
         drop(shared);
         let disks = BTreeMap::from([(1, disk)]);
-        let mut group = Group { network: Network::new(seed), disks, running: BTreeMap::new(), lives: 1 };
+        let mut group =
+            Group { network: Network::new(seed), disks, running: BTreeMap::new(), lives: 1, election_timeout };
         group.start(1).await;
         group
     }
@@ -80,9 +86,8 @@ impl Group {
         };
         let member = time::until("the directory", open).await;
         let engine = member.engine.clone();
-        let settings = Settings { patience: PATIENCE, kept_entries: 20, newest_bytes: 16 << 20 };
+        let settings = Settings { election_timeout: self.election_timeout, kept_entries: 20, newest_bytes: 16 << 20 };
         let cluster = Cluster::start(member, disk, self.network.carrier(id), settings, Box::new(|_| {})).await.unwrap();
-        let cluster = Arc::new(cluster);
         self.network.join(id, &cluster);
         self.running.insert(id, Running { cluster, engine });
     }
@@ -94,7 +99,7 @@ impl Group {
         drop(engine);
         // Whoever asks it something has it for a moment.
         time::until("the last question to a member", async || (Arc::strong_count(&cluster) == 1).then_some(())).await;
-        Arc::into_inner(cluster).expect("nobody finds it any more").end().await;
+        cluster.end().await;
     }
 
     /// Cuts a member's power: what was not synced is gone or torn.

@@ -3,6 +3,7 @@
 mod faults;
 mod group;
 mod network;
+mod recovery;
 mod time;
 
 use kvd_testkit::disk::SimDisk;

@@ -23,6 +23,8 @@ struct State {
     /// Of a hundred messages, so many are lost.
     lost_of_100: u32,
     late_us_max: u64,
+    /// Added to the way of every message.
+    delay: Duration,
     random: SmallRng,
 }
 
@@ -30,7 +32,14 @@ impl Network {
     pub(crate) fn new(seed: u64) -> Network {
         let random = SmallRng::seed_from_u64(seed);
         let (members, cut) = (BTreeMap::new(), BTreeSet::new());
-        Network(Arc::new(Mutex::new(State { members, cut, lost_of_100: 0, late_us_max: 300, random })))
+        Network(Arc::new(Mutex::new(State {
+            members,
+            cut,
+            lost_of_100: 0,
+            late_us_max: 300,
+            delay: Duration::ZERO,
+            random,
+        })))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -59,6 +68,10 @@ impl Network {
         self.state().lost_of_100 = lost_of_100;
     }
 
+    pub(crate) fn set_delay(&self, one_way: Duration) {
+        self.state().delay = one_way;
+    }
+
     /// All is as it should be.
     pub(crate) fn heal(&self) {
         let mut state = self.state();
@@ -75,7 +88,7 @@ impl Network {
     fn send(&self, from: u64, to: u64) -> Option<u64> {
         let mut state = self.state();
         let late_us_max = state.late_us_max;
-        let late_us = state.random.random_range(0..=late_us_max);
+        let late_us = state.random.random_range(0..=late_us_max) + state.delay.as_micros() as u64;
         let lost_of_100 = state.lost_of_100;
         let is_lost = state.random.random_range(0..100) < lost_of_100;
         (!is_lost && !state.cut.contains(&(from, to))).then_some(late_us)

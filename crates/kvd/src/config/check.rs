@@ -174,6 +174,11 @@ fn check_cluster(Settings { storage, cluster, .. }: &Settings) -> Result<(), Pro
     if let Some((key, text)) = addresses.find_map(|(key, address)| Some((key, no_member(address)?))) {
         return Err(Problem { key, text });
     }
+    // Requests wait 10 s for a leader, and an election can take 1.4 timeouts.
+    if !(Duration::from_millis(200)..=Duration::from_secs(5)).contains(&cluster.election_timeout) {
+        let text = format!("expected 200ms to 5s, found {}", humantime::format_duration(cluster.election_timeout));
+        return Err(Problem { key: "cluster.election_timeout", text });
+    }
     if storage.in_memory && (cluster.address.is_some() || !cluster.join.is_empty()) {
         let text = "a member of a cluster keeps its data on disk, so that it remembers how it has voted; leave out --in-memory";
         return Err(Problem { key: "storage.in_memory", text: text.to_owned() });

@@ -3,6 +3,7 @@
 //! | file | what it owns |
 //! |---|---|
 //! | `settings` | every key, its type and default |
+//! | `shared` | the settings that must be equal on all members of a cluster |
 //! | `address` | where a protocol can be served |
 //! | `units` | how sizes, durations and addresses are spelt |
 //! | `layer` | file < environment < `--set` < flags, and who set what |
@@ -18,8 +19,10 @@ mod layer;
 mod locate;
 mod paths;
 mod settings;
+mod shared;
 mod units;
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -89,6 +92,8 @@ pub(crate) struct Config {
     pub(crate) tls: Tls,
     /// Of a member of a cluster.
     pub(crate) cluster: Cluster,
+    /// The settings that must be equal on all members of a cluster, by name.
+    pub(crate) shared_settings: BTreeMap<String, String>,
     /// What is logged, and how.
     pub(crate) log: Log,
 }
@@ -259,6 +264,7 @@ pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError
         tokens: settings.security.tokens,
         tls: settings.tls,
         cluster: settings.cluster,
+        shared_settings: shared::of(&table),
         log: settings.log,
     };
     Ok(Loaded { config, file: file.map(|(path, _)| path), layers, settings: table })

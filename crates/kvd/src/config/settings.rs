@@ -253,7 +253,7 @@ pub(crate) struct Tls {
 }
 
 /// The `[cluster]` table: for a member of a cluster, or a server that is to become one.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Cluster {
     /// Where the other members reach this one, as `host:port`. What a member was told last it remembers.
@@ -266,6 +266,16 @@ pub(crate) struct Cluster {
     pub(crate) reads: ReadsDefault,
     /// A node sends Redis clients to the node that leads a key's partition, as Redis Cluster does.
     pub(crate) redirect: bool,
+    /// How long the leader must be silent before a follower starts an election.
+    #[serde(with = "units::duration")]
+    pub(crate) election_timeout: Duration,
+}
+
+impl Default for Cluster {
+    fn default() -> Cluster {
+        let (address, join, secret_file, reads, redirect) = Default::default();
+        Cluster { address, join, secret_file, reads, redirect, election_timeout: Duration::from_secs(1) }
+    }
 }
 
 /// As [`Reads`](kvd_wire::rest::reads::Reads), without a revision.

@@ -11,10 +11,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
 use kvd_cluster::{Cluster, Leader, Lines, Links, OnTokens, Outgoing, Peer, Purpose, Refused, Settings, Tokens};
 use kvd_journal::Disk;
-use kvd_types::{Epoch, Revision};
+use kvd_types::Revision;
 use kvd_wire::rest::body::{ClusterAnswer, ClusterMember};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
@@ -25,8 +24,8 @@ use tracing::debug;
 pub(super) use self::changes::{lead, remove};
 use crate::config::Config;
 
-/// How long the member that leads may be silent before another one takes its place.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long the cluster's threads may take to stop.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a request waits for a member that leads.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,8 +84,9 @@ pub(super) fn runtime() -> anyhow::Result<Runtime> {
 }
 
 /// How a member behaves that keeps so many bytes of its log in memory.
-pub(super) fn settings(newest_bytes: u64) -> Settings {
-    Settings { patience: PATIENCE, kept_entries: KEPT_ENTRIES, newest_bytes: newest_bytes as usize }
+pub(super) fn settings(config: &Config, newest_bytes: u64) -> Settings {
+    let election_timeout = config.cluster.election_timeout;
+    Settings { election_timeout, kept_entries: KEPT_ENTRIES, newest_bytes: newest_bytes as usize }
 }
 
 /// The connections to other members.
@@ -116,21 +116,23 @@ impl Member {
         member: kvd_engine::Member,
         disk: Arc<dyn Disk>,
         links: Links,
-        epoch: Epoch,
+        config: &Config,
         runtime: Runtime,
         on_tokens: OnTokens,
     ) -> anyhow::Result<Member> {
-        let links = links.of(epoch);
+        let links = links.of(member.engine.epoch());
         let carrier = Arc::new(Lines::new(links.clone(), None));
-        let cluster = runtime.block_on(Cluster::start(member, disk, carrier, settings(NEWEST_BYTES), on_tokens))?;
+        let cluster =
+            runtime.block_on(Cluster::start(member, disk, carrier, settings(config, NEWEST_BYTES), on_tokens))?;
+        cluster.set_shared_settings(config.shared_settings.clone());
         let member = Member::new(cluster, links, runtime.handle().clone());
         Ok(Member { runtime: Mutex::new(Some(runtime)), ..member })
     }
 
     /// One that has begun in this runtime.
-    pub(super) fn new(cluster: Cluster, links: Links, handle: Handle) -> Member {
+    pub(super) fn new(cluster: Arc<Cluster>, links: Links, handle: Handle) -> Member {
         let (leader, is_stopping) = (cluster.leaders(), watch::Sender::new(false));
-        Member { cluster: Arc::new(cluster), links, leader, is_stopping, runtime: Mutex::new(None), handle }
+        Member { cluster, links, leader, is_stopping, runtime: Mutex::new(None), handle }
     }
 
     pub(super) fn cluster(&self) -> &Arc<Cluster> {
@@ -175,7 +177,7 @@ impl Member {
 
     /// Waits until this one counts for the cluster, but not for long: the others may be gone.
     pub(super) async fn is_counted(&self) {
-        let _ = tokio::time::timeout(2 * PATIENCE, self.cluster.is_counted()).await;
+        let _ = tokio::time::timeout(2 * self.cluster.election_timeout(), self.cluster.is_counted()).await;
     }
 
     /// The member that decides at the moment.
@@ -218,7 +220,7 @@ impl Member {
     /// The same, and until what was asked before that has had time to be answered.
     pub(super) async fn is_long_over(&self, peer: &Peer) {
         self.is_over(Some(peer)).await;
-        tokio::time::sleep(PATIENCE).await;
+        tokio::time::sleep(self.cluster.election_timeout()).await;
     }
 
     /// What the reads of a worker wait for, which calls this.
@@ -298,11 +300,12 @@ impl Member {
         let connecting = async {
             loop {
                 let Way::There(peer) = self.way(is_forwarded).await? else { return Ok(None) };
-                let connecting = tokio::time::timeout(PATIENCE, self.links.connect(&peer.address, purpose));
-                match connecting.await {
-                    Ok(Ok(stream)) => return Ok(Some((peer, stream))),
-                    Ok(Err(error)) => debug!(%error, "the member that leads can't be reached"),
-                    Err(_) => {}
+                tokio::select! {
+                    connected = self.links.connect(&peer.address, purpose) => match connected {
+                        Ok(stream) => return Ok(Some((peer, stream))),
+                        Err(error) => debug!(%error, "cannot connect to the leader"),
+                    },
+                    () = self.is_over(Some(&peer)) => {}
                 }
                 self.is_over_soon(&peer).await;
             }
@@ -342,23 +345,13 @@ impl Member {
         &self.links
     }
 
-    /// Answers what another member asks.
-    pub(super) async fn answer(&self, question: Bytes) -> io::Result<Bytes> {
-        if let Some(answer) = self.cluster.answer_at_once(&question) {
-            return Ok(answer);
-        }
-        let cluster = Arc::clone(&self.cluster);
-        // Not on a thread that serves clients.
-        self.handle.spawn(async move { cluster.answer(question).await }).await.map_err(io::Error::other)
-    }
-
     /// Has another member lead, if this one does, so that clients need not wait until it is missed.
     pub(super) async fn hand_over(&self) {
         let cluster = Arc::clone(&self.cluster);
         let handed_over = self.handle.spawn(async move { cluster.hand_over().await });
         if matches!(handed_over.await, Ok(true)) {
             // Without a word from it the others choose one by themselves.
-            let _ = tokio::time::timeout(PATIENCE, self.is_over(None)).await;
+            let _ = tokio::time::timeout(self.cluster.election_timeout(), self.is_over(None)).await;
         }
     }
 
@@ -376,11 +369,6 @@ impl Member {
             Ok(Ok(Err(refused @ Refused::Members(_)))) => Err(Problem::members_unchanged(refused.to_string())),
             _ => Err(Problem::outcome_unknown()),
         }
-    }
-
-    /// Waits until this server is none of the cluster's any more.
-    pub(super) async fn is_removed(&self) {
-        self.cluster.is_removed().await;
     }
 
     /// Waits until the store is to be opened again.
@@ -419,7 +407,7 @@ impl Member {
         let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.handle.block_on(self.cluster.end());
         if let Some(runtime) = runtime {
-            runtime.shutdown_timeout(PATIENCE);
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         }
     }
 }

@@ -115,8 +115,8 @@ impl Beginning<'_> {
         }
         let opened = Engine::recover_member(engine, Arc::clone(&disk), options, now_ms, config.workers, tell);
         let opened = opened.with_context(|| format!("the data in {}", config.data_dir.display()))?;
-        let (engine, epoch) = (opened.engine.clone(), opened.engine.epoch());
-        let member = Member::start(opened, disk, links, epoch, runtime, on_tokens)?;
+        let engine = opened.engine.clone();
+        let member = Member::start(opened, disk, links, config, runtime, on_tokens)?;
         match Node::new(config, &member) {
             Ok(node) => Ok(Begun { engine, member, node }),
             Err(error) => {

@@ -8,6 +8,7 @@ mod caller;
 mod clock;
 mod current;
 mod delete_prefix;
+mod departure;
 mod door;
 mod execute;
 mod export;
@@ -25,6 +26,7 @@ mod network_wait;
 mod pace;
 mod partitions;
 mod peers;
+mod rejoin;
 mod relay;
 mod reloading;
 mod resp;
@@ -49,7 +51,6 @@ mod worker;
 mod write_output;
 
 use std::cell::Cell;
-use std::future::pending;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,6 +67,7 @@ pub(crate) use self::member::SECRET_FILE;
 pub(crate) use self::member_store::{found, recover, secret_file};
 pub(crate) use self::partitions::{PARTITIONS_DIR, found as found_partitions};
 
+use self::departure::{Departure, REMOVED};
 use self::gate::Gate;
 use self::listener::Listeners;
 use self::shared::Shared;
@@ -103,8 +105,8 @@ pub(crate) struct Started {
 pub(crate) enum End {
     /// It was told to.
     Stopped,
-    /// Another member's data has taken the place of its own: it is to start again.
-    Replaced,
+    /// It must start again, with the leader's snapshot or to rejoin its cluster.
+    Restart,
 }
 
 /// Is given a line on the progress of the loading now and then, from any thread; dropped when that is done.
@@ -118,6 +120,23 @@ pub(crate) type Show = Box<dyn Fn(&str) + Send + Sync>;
 /// # Errors
 /// An address can't be listened on, the system refuses threads or randomness, or the end was not in order.
 pub(crate) fn run(
+    config: &Config,
+    private: &Path,
+    reload: &Reload,
+    show: Show,
+    ready: impl FnOnce(&Started),
+) -> anyhow::Result<End> {
+    let Some(rejoining) = rejoin::resume(config)? else { return serve(config, private, reload, show, ready) };
+    match serve(&rejoining, private, reload, show, ready) {
+        Err(error) if rejoin::may_succeed_later(&error) => {
+            warn!("{error:#}. Retrying");
+            Ok(End::Restart)
+        }
+        ended => ended,
+    }
+}
+
+fn serve(
     config: &Config,
     private: &Path,
     reload: &Reload,
@@ -192,8 +211,10 @@ pub(crate) fn run(
             error = &mut meeting => Err(error),
             (error, ..) = &mut accepting => Err(error),
         };
-        if entered.is_err() {
-            return threads.end(&shared, entered).map(|()| End::Stopped);
+        if let Some(next) = entered.transpose() {
+            drop((accepting, meeting));
+            let next = next.and_then(|departure| departure.prepare(config, &shared));
+            return stop(next, workers, threads, config.stop_timeout, &shared, &mut signals).await;
         }
         shared.set_ready();
         // A member has got more from the others since.
@@ -203,54 +224,68 @@ pub(crate) fn run(
         };
         ready(&Started { listen, resp, policy: shared.policy(), keys, mended });
         let stop_timeout = Cell::new(config.stop_timeout);
-        let mut end = End::Stopped;
-        let told = tokio::select! {
-            reason = told_to_stop(&mut signals, &shared) => Ok(reason),
+        let next = tokio::select! {
+            reason = told_to_stop(&mut signals, &shared) => {
+                info!(reason, "stopping: no new connections, requests under way finish");
+                Ok(End::Stopped)
+            }
             (error, ..) = &mut accepting => Err(error),
             error = &mut meeting => Err(error),
-            () = is_removed(&shared) => {
-                warn!("{REMOVED}");
-                Ok("it is no member any more")
-            }
-            () = is_replaced(&shared) => {
-                end = End::Replaced;
-                Ok("another member's data has come")
-            }
+            departure = Departure::of(&shared) => departure.prepare(config, &shared),
             never = reloading::serve(reload, hangup, asking, &shared, &stop_timeout) => match never {},
         };
-        drop((accepting, meeting));
-        notify::stopping();
-        let served = match told {
-            Ok(reason) => {
-                info!(reason, "stopping: no new connections, requests under way finish");
-                if let Some(node) = shared.node() {
-                    node.hand_over().await;
-                }
-                if let Some(member) = shared.member() {
-                    member.hand_over().await;
-                }
-                match drain(workers, stop_timeout.get(), &shared, &mut signals).await {
-                    // It goes on at once, with other data.
-                    Err(error) if end == End::Replaced => {
-                        warn!("{error:#}");
-                        Ok(())
-                    }
-                    drained => drained,
-                }
-            }
-            Err(error) => Err(error),
-        };
-        // Whatever has ended it: what was answered goes to the disk.
-        threads.end(&shared, served).map(|()| end)
+        drop(accepting);
+        if !matches!(next, Ok(End::Restart)) {
+            notify::stopping();
+        }
+        // The next leader may need a new connection to ask for this member's vote.
+        tokio::select! {
+            () = hand_over(&shared) => {}
+            error = meeting => warn!("{error:#}"),
+        }
+        stop(next, workers, threads, stop_timeout.get(), &shared, &mut signals).await
     })
 }
 
-const REMOVED: &str =
-    "this server was taken out of its cluster: to have it back, start it with an empty data directory and --join";
+async fn hand_over(shared: &Shared) {
+    if let Some(node) = shared.node() {
+        node.hand_over().await;
+    }
+    if let Some(member) = shared.member() {
+        member.hand_over().await;
+    }
+}
+
+/// Drains the workers and closes the store. Returns `next` unless that fails.
+async fn stop(
+    next: anyhow::Result<End>,
+    workers: Workers,
+    threads: Threads,
+    timeout: Duration,
+    shared: &Shared,
+    signals: &mut Signals,
+) -> anyhow::Result<End> {
+    let drained = drain(workers, timeout, shared, signals).await;
+    let (end, served) = match (next, drained) {
+        (Ok(End::Stopped), drained) => (End::Stopped, drained),
+        (next, drained) => {
+            if let Err(error) = drained {
+                warn!("{error:#}");
+            }
+            (End::Restart, next.map(drop))
+        }
+    };
+    // Acknowledged writes reach the disk in any case.
+    threads.end(shared, served).map(|()| end)
+}
 
 /// Has a member that is to join be one of those that vote, and each hear of the others before it says that it is ready.
-/// A node opens its replicas first.
-async fn enter(config: &Config, shared: &Arc<Shared>, show: Arc<dyn Fn(&str) + Send + Sync>) -> anyhow::Result<()> {
+/// A node opens its replicas first. Returns the event that has interrupted this, if any.
+async fn enter(
+    config: &Config,
+    shared: &Arc<Shared>,
+    show: Arc<dyn Fn(&str) + Send + Sync>,
+) -> anyhow::Result<Option<Departure>> {
     match shared.node() {
         Some(node) => {
             let (opening, beside) = (Arc::clone(node), Arc::clone(shared));
@@ -259,32 +294,26 @@ async fn enter(config: &Config, shared: &Arc<Shared>, show: Arc<dyn Fn(&str) + S
         }
         None => drop(show),
     }
-    let Some(member) = shared.member() else { return Ok(()) };
-    if !config.cluster.join.is_empty() {
-        let entered = member.enter(&member.address(config)?, &config.cluster.join).await;
-        entered.context("this server has the cluster's data, but is no member yet")?;
-    }
+    let Some(member) = shared.member() else { return Ok(None) };
+    let entering = async {
+        if !config.cluster.join.is_empty() {
+            let entered = member.enter(&member.address(config)?, &config.cluster.join).await;
+            entered.context("this server has the cluster's data, but is no member yet")?;
+            rejoin::finish(config)?;
+        }
+        member.is_counted().await;
+        if let Some(node) = shared.node() {
+            node.become_ready().await;
+        }
+        Ok(None)
+    };
     tokio::select! {
-        () = member.is_counted() => {}
-        () = member.is_removed() => bail!(REMOVED),
-    }
-    if let Some(node) = shared.node() {
-        node.become_ready().await;
-    }
-    Ok(())
-}
-
-async fn is_removed(shared: &Shared) {
-    match shared.member() {
-        Some(member) => member.is_removed().await,
-        None => pending().await,
-    }
-}
-
-async fn is_replaced(shared: &Shared) {
-    match shared.member() {
-        Some(member) => member.is_replaced().await,
-        None => pending().await,
+        biased;
+        departure = Departure::of(shared) => match departure {
+            Departure::Removed => bail!(REMOVED),
+            departure => Ok(Some(departure)),
+        },
+        entered = entering => entered,
     }
 }
 

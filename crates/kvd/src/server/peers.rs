@@ -1,27 +1,23 @@
 //! Connections from other members of the cluster: with questions of theirs, or with clients that they hand on.
 
 use std::io::{self, ErrorKind};
-use std::pin::pin;
+use std::os::fd::AsFd as _;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::select;
-use kvd_cluster::{Duplex, Purpose, receive, send};
+use kvd_cluster::{Incoming, Purpose, no_replica, receive, send};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use super::caller::Caller;
-use super::member::Member;
 use super::partitions::Sessions;
 use super::rest;
 use super::shared::Shared;
 use super::stream::{Accepted, Stream};
 use super::timeouts::ConnectionTimer;
-
-/// How long a member may take to prove that it is one.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a member may be silent before the system asks whether it is there.
 const SILENCE: Duration = Duration::from_secs(30);
@@ -40,17 +36,25 @@ pub(super) async fn serve(
     // While the store is loading there is nothing to be asked: members ask again.
     let (Accepted::Tcp(socket), Some(member)) = (socket, shared.member()) else { return Ok(()) };
     SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE).with_interval(SILENCE))?;
-    let accepting = member.links().accept(TcpStream::from_std(socket)?);
-    let (purpose, incoming) = tokio::time::timeout(GREETING_TIMEOUT, accepting).await??;
+    let (purpose, incoming) = member.links().accept(TcpStream::from_std(socket)?).await?;
+    if let Purpose::Members | Purpose::Replicas(_) = purpose {
+        timer.is_known();
+        // Between two requests any time may pass.
+        timer.request_begins();
+        // Dropping the set ends the task.
+        let mut task = JoinSet::new();
+        task.spawn_on(serve_raft(Arc::clone(&shared), purpose, incoming), member.runtime());
+        return tokio::select! {
+            Some(ended) = task.join_next() => match ended? {
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
+                ended => Ok(ended?),
+            },
+            _ = stopping.wait_for(|is_stopping| *is_stopping) => Ok(()),
+        };
+    }
     let stream = Stream::Tls(Box::new(incoming));
     match purpose {
-        Purpose::Members => answer_until(member, stream, &timer, stopping.wait_for(|is_stopping| *is_stopping)).await,
-        Purpose::Replicas(partition) => {
-            // Without the replica the connection ends, and the other one asks again.
-            let Some(replica) = shared.node().and_then(|node| node.replica(partition)) else { return Ok(()) };
-            let (closed, stopped) = (pin!(replica.closed()), pin!(stopping.wait_for(|is_stopping| *is_stopping)));
-            answer_until(replica.member(), stream, &timer, select(closed, stopped)).await
-        }
+        Purpose::Members | Purpose::Replicas(_) => unreachable!("served above"),
         Purpose::Calls if shared.node().is_none() => Ok(()),
         Purpose::Calls => {
             timer.is_known();
@@ -69,28 +73,25 @@ pub(super) async fn serve(
     }
 }
 
-async fn answer_until(
-    member: &Member,
-    stream: Stream,
-    timer: &ConnectionTimer,
-    end: impl Future,
-) -> anyhow::Result<()> {
-    timer.is_known();
-    // Between two questions any time may pass.
-    timer.request_begins();
-    tokio::select! {
-        ended = answer(member, stream) => match ended {
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
-            ended => Ok(ended?),
-        },
-        _ = end => Ok(()),
-    }
-}
-
-async fn answer(member: &Member, mut stream: impl Duplex) -> io::Result<()> {
+/// Answers Raft requests on the cluster's threads, so that a worker that is busy with clients does not delay heartbeats.
+async fn serve_raft(shared: Arc<Shared>, purpose: Purpose, mut stream: Incoming) -> io::Result<()> {
+    // A socket is polled by the runtime that registered it, so it is replaced by a duplicate of this runtime's.
+    let socket = stream.get_mut().0;
+    *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
     loop {
-        let question = receive(&mut stream, u32::MAX).await?;
-        let answer = member.answer(question).await?;
-        send(&mut stream, &answer).await?;
+        let request = receive(&mut stream, u32::MAX).await?;
+        // The connection outlives a replica. Closing it would make the other node repeat the handshake until the replica is back.
+        let cluster = match purpose {
+            Purpose::Replicas(partition) => shared
+                .node()
+                .and_then(|node| node.replica(partition))
+                .map(|replica| Arc::clone(replica.member().cluster())),
+            _ => shared.member().map(|member| Arc::clone(member.cluster())),
+        };
+        let response = match cluster {
+            Some(cluster) => cluster.answer(request).await,
+            None => no_replica(),
+        };
+        send(&mut stream, &response).await?;
     }
 }

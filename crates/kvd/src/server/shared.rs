@@ -208,6 +208,11 @@ impl Shared {
         let engine = &self.inside.opened().engine;
         let before = engine.memory_limit().map_or(u64::MAX, |(max, _)| max);
         engine.set_memory_limit(config.memory.bytes_max());
+        if let Some(member) = self.member() {
+            // The other shared settings only change at a restart.
+            let reloaded = config.shared_settings.clone().into_iter().filter(|(name, _)| name == "memory.max");
+            member.cluster().set_shared_settings(reloaded);
+        }
         if config.memory.bytes_max() < before {
             self.inside.snapshots.limit_is_lowered();
         }

@@ -16,6 +16,7 @@ use rustix::process::geteuid;
 
 use crate::config::Config;
 use crate::server::member::wall_ms;
+use crate::server::rejoin::SET_ASIDE;
 use crate::server::store::{engine_config, options};
 
 /// In a node's data directory.
@@ -109,6 +110,18 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
         File::open(path.parent().expect("it is inside of the data directory"))?.sync_all()?;
         fs::remove_dir_all(&dropped)
     }))
+}
+
+/// Renames a replica's directory, in place of the one that was set aside before, and returns the new path.
+///
+/// # Errors
+/// The system's.
+pub(super) fn set_aside(path: &Path) -> io::Result<PathBuf> {
+    let target = path.with_extension(SET_ASIDE);
+    remove(&target)?;
+    fs::rename(path, &target)?;
+    File::open(path.parent().expect("it is inside of the data directory"))?.sync_all()?;
+    Ok(target)
 }
 
 /// Makes an unused data directory that of the first node, which others reach at `address`.

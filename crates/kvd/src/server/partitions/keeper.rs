@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::FutureExt as _;
-use kvd_cluster::{Held, LeaderStep, Lines, OwnStep, Peer, leader_step, own_step};
+use kvd_cluster::{Halt, Held, LeaderStep, Lines, OwnStep, Peer, leader_step, own_step};
 use kvd_engine::Buffers;
 use tokio::time::{Instant, timeout};
 use tracing::{Instrument as _, info, warn};
@@ -54,7 +54,7 @@ pub(super) async fn run(node: Arc<Node>, shared: Arc<Shared>, partition: u16) {
         loop {
             let failure = keeper.step().await.err().map(|error| format!("{error:#}"));
             if let Some(failure) = failure.as_ref().filter(|_| failure != told) {
-                warn!("{failure}; this is tried again");
+                warn!(partition, "{failure}");
             }
             told = failure;
             let _ = timeout(REPORT_PERIOD, pending::<()>()).await;
@@ -93,6 +93,10 @@ impl Keeper {
         let (node, partition) = (Arc::clone(&self.node), self.partition);
         let path = directory::path(&node.config, partition);
         let replica = node.replica(partition);
+        if let Some(halt) = replica.as_ref().and_then(|replica| replica.member().cluster().halt()) {
+            drop(replica);
+            return self.handle_halt(&halt).await;
+        }
         match &replica {
             Some(replica) if replica.member().is_replaced().now_or_never().is_some() => {
                 info!("starting again with the data that another node has sent");
@@ -127,6 +131,28 @@ impl Keeper {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A replica that has lost entries is copied again under a new ID. One that has diverged waits for an operator.
+    async fn handle_halt(&self, halt: &Halt) -> anyhow::Result<()> {
+        let path = directory::path(&self.node.config, self.partition);
+        if let Halt::Diverged(_) = halt {
+            bail!(
+                "{halt}. The replica has stopped and keeps its data in {}. See \"A member has diverged\" in docs/cluster.md to \
+                 export and replace it",
+                path.display()
+            );
+        }
+        self.close().await?;
+        self.blocking(move |_, _| {
+            let target = directory::set_aside(&path)?;
+            warn!(
+                "the replica is outdated, and is copied again. Delete {} when `kvcli status` shows no alarm",
+                target.display()
+            );
+            Ok(())
+        })
+        .await
     }
 
     async fn lead(&mut self, replica: &Replica, wanted: &[&str], map: &Map) -> anyhow::Result<()> {

@@ -82,6 +82,10 @@ pub(super) fn staying(node: &Node) -> BTreeSet<u64> {
 }
 
 async fn plan(node: &Node) -> Result<(), Refused> {
+    // A learner may be about to inherit the places of the node that it replaces.
+    if node.cluster.members().iter().any(|member| !member.votes) {
+        return Ok(());
+    }
     let (layout, staying) = (node.layout(), staying(node));
     let places = layout.balanced(&staying);
     if places != layout.places {

@@ -80,7 +80,7 @@ impl Replica {
         let opened = opened.with_context(|| format!("the replica in {}", path.display()))?;
         let engine = opened.engine.clone();
         ensure!(engine.epoch() == epoch, "{} is not partition {number} of this store: move it away", path.display());
-        let settings = member::settings(directory::share(member::NEWEST_BYTES, partitions));
+        let settings = member::settings(config, directory::share(member::NEWEST_BYTES, partitions));
         let carrier = Arc::new(Lines::new(node.links.clone(), Some(number)));
         let cluster = node.runtime.block_on(Cluster::start(opened, disk, carrier, settings, Box::new(|_| {})))?;
         let member = Some(Member::new(cluster, node.links.clone(), node.runtime.clone()));

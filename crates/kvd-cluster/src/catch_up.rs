@@ -1,0 +1,97 @@
+//! Replaces the store of a follower that needs entries which the leader has purged.
+//!
+//! The leader repeats its request until the follower has the snapshot. The first request starts one download, which no timeout or
+//! lost connection of the leader interrupts. The member then restarts with the snapshot, and confirms the next request.
+
+use std::io;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
+use tracing::{Instrument as _, info, warn};
+
+use crate::cluster::Cluster;
+use crate::halt::check_term_end;
+use crate::machine::Carried;
+use crate::note::{At, Ballot};
+use crate::transfer::{download, first_part};
+use crate::types::Types;
+use crate::wire::Answered;
+
+#[derive(Default)]
+pub(crate) struct Download {
+    /// While a download runs, the vote of the last leader that asked for it. A snapshot is valid for every later leader.
+    leader: Option<Ballot>,
+    /// When and why the last download failed. Cleared when the member accepts entries again.
+    pub(crate) failure: Option<(Instant, String)>,
+}
+
+impl Cluster {
+    pub(crate) fn download(&self) -> MutexGuard<'_, Download> {
+        self.download.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Handles the leader's request to have a snapshot that reaches at least to `needed`. An older leader names no entry.
+    pub(crate) async fn fetch(self: &Arc<Self>, vote: Ballot, needed: Option<At>) -> io::Result<Answered> {
+        if let Some(needed) = needed.filter(|needed| needed.index <= self.applied()) {
+            self.check_log(vote, [needed])?;
+            return self.install(vote, needed, Carried::Own).await;
+        }
+        {
+            let mut download = self.download();
+            let rests = |(failed, _): &&(Instant, String)| failed.elapsed() < 2 * self.election_timeout;
+            if let Some((_, failure)) = download.failure.as_ref().filter(rests) {
+                return Err(io::Error::other(failure.clone()));
+            }
+            if download.leader.replace(vote).is_some() {
+                return Err(receiving());
+            }
+        }
+        let cluster = Arc::clone(self);
+        let task = async move {
+            let result = tokio::select! {
+                result = cluster.replace_store(vote) => result,
+                // The state of the download no longer matters: nothing may start another.
+                () = cluster.is_replaced() => return Err(receiving()),
+                () = cluster.has_left() => return Err(receiving()),
+            };
+            let failure = result.as_ref().err().map(|error| (Instant::now(), error.to_string()));
+            let mut download = cluster.download();
+            if let (Some((_, error)), None) = (&failure, &download.failure) {
+                warn!("cannot download the leader's snapshot, retrying: {error}");
+            }
+            *download = Download { leader: None, failure };
+            result
+        };
+        let task = tokio::spawn(task.instrument(self.helm.span.clone()));
+        tokio::time::timeout(self.election_timeout, task).await.map_err(|_| receiving())??
+    }
+
+    async fn replace_store(&self, vote: Ballot) -> io::Result<Answered> {
+        let Some((id, peer)) = self.leader().filter(|(id, _)| *id == vote.member) else {
+            return Err(io::Error::other("the leader's address is not known yet"));
+        };
+        let first = first_part(&self.peers, (id, &peer)).await?;
+        let at = first.at;
+        self.check_log(vote, [at])?;
+        self.check_with(vote, first.term_ends.iter().flatten().copied(), check_term_end)?;
+        if at.index <= self.applied() {
+            return self.install(vote, at, Carried::Own).await;
+        }
+        info!(bytes = first.file_bytes, index = at.index, "downloading the leader's snapshot");
+        let arriving = download(&self.peers, (id, &peer), first, self.log.snapshots(), || {}).await?;
+        let vote = self.download().leader.unwrap_or(vote);
+        self.install(vote, at, Carried::Arriving(Box::new(arriving))).await
+    }
+
+    /// Offers a snapshot to openraft, which checks the vote, and ignores a snapshot that is not newer than the committed entries.
+    async fn install(&self, vote: Ballot, at: At, snapshot: Carried) -> io::Result<Answered> {
+        let meta = SnapshotMetaOf::<Types> { last_log_id: Some(at.into()), ..SnapshotMetaOf::<Types>::default() };
+        let installed = self.raft.install_full_snapshot(vote.into(), SnapshotOf::<Types, Carried> { meta, snapshot });
+        Ok(Answered::Higher(Ballot::from(&installed.await.map_err(io::Error::other)?.vote)))
+    }
+}
+
+fn receiving() -> io::Error {
+    io::Error::other("the member is receiving the snapshot")
+}

@@ -1,0 +1,72 @@
+//! Computes a checksum of the store at each checkpoint in the log. All members do so at the same entry, so the leader can compare
+//! the results.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use kvd_engine::{Engine, View};
+use tracing::debug;
+
+use crate::wire::Checksum;
+
+#[derive(Clone, Default)]
+pub(crate) struct Checksums(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    /// The newest checkpoint that is not being scanned yet. A member that replays its log skips the older ones.
+    pending: Option<(u64, View)>,
+    is_scanning: bool,
+    is_ending: bool,
+    newest: Option<Checksum>,
+}
+
+impl Checksums {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn newest(&self) -> Option<Checksum> {
+        self.state().newest
+    }
+
+    /// Starts to scan the store in the background, as it is at `revision`, for the checkpoint at `index`.
+    pub(crate) fn start(&self, engine: &Engine, index: u64, revision: u64) {
+        // An offline replay has no runtime, and nobody to compare with.
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let Some(view) = engine.view().ok().filter(|view| view.revision().0 == revision) else {
+            return debug!(index, "skipped a checkpoint: its revision cannot be read");
+        };
+        let mut state = self.state();
+        state.pending = Some((index, view));
+        if !std::mem::replace(&mut state.is_scanning, true) {
+            let (checksums, engine) = (self.clone(), engine.clone());
+            runtime.spawn_blocking(move || checksums.scan(&engine));
+        }
+    }
+
+    /// Abandons the scan, which keeps the store's directory locked.
+    pub(crate) fn end(&self) {
+        let mut state = self.state();
+        (state.is_ending, state.pending) = (true, None);
+    }
+
+    fn scan(&self, engine: &Engine) {
+        let proceeds = || {
+            std::thread::yield_now();
+            let state = self.state();
+            !state.is_ending && state.pending.is_none()
+        };
+        while let Some((index, view)) = self.next() {
+            match view.checksum(engine, &mut engine.worker(), proceeds) {
+                Some(value) => self.state().newest = Some(Checksum { index, value }),
+                None => debug!(index, "abandoned the checksum of a checkpoint"),
+            }
+        }
+    }
+
+    fn next(&self) -> Option<(u64, View)> {
+        let mut state = self.state();
+        state.is_scanning = state.pending.is_some();
+        state.pending.take()
+    }
+}

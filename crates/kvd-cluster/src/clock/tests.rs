@@ -1,0 +1,171 @@
+//! Checks the rules of the cluster's time, in examples and in a model that explores every order of events. The model runs the
+//! real `LeaderClock` through failovers, leadership transfers, and proposals that commit after their leader is gone.
+
+use std::collections::HashSet;
+
+use super::*;
+
+const STEP_MS: u64 = GRANT_MS / 2;
+const BEGIN_MS: u64 = 10 * GRANT_MS;
+const END_MS: u64 = BEGIN_MS + 7 * STEP_MS;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Bug {
+    None,
+    JumpsToTheGrant,
+    IgnoresTheGrant,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct State {
+    /// Real time, which all system clocks and monotonic clocks show.
+    real_ms: u64,
+    leader: Option<LeaderClock>,
+    /// The time and the grant of the entry in flight.
+    proposed: Option<(u64, u64)>,
+    grant: Grant,
+    /// The latest time by which any client saw keys expire.
+    seen_ms: u64,
+    /// The largest lag behind real time at which a key got a time to live.
+    lag_ms: u64,
+    elections: u8,
+}
+
+impl State {
+    fn at(&self) -> Duration {
+        Duration::from_millis(self.real_ms)
+    }
+
+    fn commit(&mut self) {
+        let (now_ms, until_ms) = self.proposed.take().unwrap();
+        self.grant = Grant { now_ms, until_ms, applied: self.at() };
+        self.leader.iter_mut().for_each(|clock| clock.granted(until_ms));
+    }
+
+    fn successors(&self, bug: Bug) -> Vec<State> {
+        let mut all = Vec::new();
+        let mut step = |change: &dyn Fn(&mut State)| {
+            let mut next = self.clone();
+            change(&mut next);
+            all.push(next);
+        };
+        if self.real_ms < END_MS {
+            step(&|next| {
+                next.real_ms += STEP_MS;
+                let (at, agreed) = (next.at(), Some(next.real_ms));
+                // Without steering, so that a leader that is ahead stays on the model's grid.
+                let agreed = agreed.filter(|_| bug == Bug::None);
+                next.leader.iter_mut().for_each(|clock| clock.advance(at, agreed));
+            });
+        }
+        if self.proposed.is_some() {
+            step(&State::commit);
+        }
+        let Some(clock) = &self.leader else {
+            let (at, agreed) = (self.at(), Some(self.real_ms));
+            let agreed = match bug {
+                Bug::None => agreed,
+                Bug::JumpsToTheGrant => agreed.max(Some(self.grant.until_ms)),
+                // It relies on its own system clock, which may be a step behind.
+                Bug::IgnoresTheGrant => Some(self.real_ms - STEP_MS),
+            };
+            if self.elections < 3 && (self.grant.has_passed(at, agreed) || bug == Bug::IgnoresTheGrant) {
+                step(&|next| {
+                    next.leader = Some(LeaderClock::start(self.grant, at, agreed));
+                    (next.proposed, next.elections) = (None, self.elections + 1);
+                });
+            }
+            return all;
+        };
+        if self.proposed.is_none() {
+            step(&|next| next.proposed = Some((clock.now_ms(), next.leader.as_mut().unwrap().propose())));
+        }
+        step(&|next| next.leader.as_mut().unwrap().freeze(Duration::from_millis(2 * STEP_MS)));
+        step(&|next| next.leader = None);
+        all
+    }
+
+    /// Lets clients read and write at the leader, and returns the property that they see violated.
+    fn observe(&mut self) -> Result<(), &'static str> {
+        let Some(clock) = &self.leader else { return Ok(()) };
+        let now_ms = clock.now_ms();
+        if !clock.is_held() {
+            self.lag_ms = self.lag_ms.max(self.real_ms.saturating_sub(now_ms));
+        }
+        if now_ms < self.seen_ms {
+            return Err("an expired key comes back");
+        }
+        self.seen_ms = now_ms;
+        if now_ms + self.lag_ms > self.real_ms {
+            return Err("a key expires early");
+        }
+        Ok(())
+    }
+}
+
+/// Returns all violations that some order of events leads to.
+fn explore(bug: Bug) -> HashSet<&'static str> {
+    let grant = Grant { now_ms: BEGIN_MS, until_ms: BEGIN_MS, applied: Duration::from_millis(BEGIN_MS) };
+    let first = State { real_ms: BEGIN_MS, leader: None, proposed: None, grant, seen_ms: 0, lag_ms: 0, elections: 0 };
+    let (mut seen, mut open, mut violations) = (HashSet::new(), vec![first], HashSet::new());
+    while let Some(state) = open.pop() {
+        for mut next in state.successors(bug) {
+            match next.observe() {
+                Err(violation) => _ = violations.insert(violation),
+                Ok(()) if seen.insert(next.clone()) => open.push(next),
+                Ok(()) => {}
+            }
+        }
+    }
+    assert!(seen.iter().any(|state| state.elections == 3 && state.seen_ms == END_MS), "the model gets stuck");
+    violations
+}
+
+#[test]
+fn no_order_of_failovers_and_transfers_expires_a_key_early_or_revives_it() {
+    assert_eq!(explore(Bug::None), HashSet::new());
+}
+
+#[test]
+fn the_model_finds_injected_bugs() {
+    assert!(explore(Bug::JumpsToTheGrant).contains("a key expires early"));
+    assert!(explore(Bug::IgnoresTheGrant).contains("an expired key comes back"));
+}
+
+#[test]
+fn a_successor_need_not_wait_after_a_transfer() {
+    let ms = Duration::from_millis;
+    let mut clock = LeaderClock::start(Grant { now_ms: 5_000, until_ms: 5_000, applied: ms(0) }, ms(0), None);
+    let until_ms = clock.propose();
+    clock.granted(until_ms);
+    clock.advance(ms(100), None);
+    assert!(!Grant { now_ms: 5_000, until_ms, applied: ms(0) }.has_passed(ms(100), Some(5_100)));
+    clock.freeze(ms(1_000));
+    assert!(clock.must_lower(until_ms));
+    let lowered = Grant { now_ms: clock.now_ms(), until_ms: clock.propose(), applied: ms(101) };
+    assert!(lowered.has_passed(ms(101), None));
+}
+
+#[test]
+fn a_leader_starts_at_the_agreed_time_after_a_long_outage() {
+    let grant = Grant { now_ms: 4_000, until_ms: 5_000, applied: Duration::ZERO };
+    assert_eq!(LeaderClock::start(grant, Duration::ZERO, Some(60_000)).now_ms(), 60_000);
+}
+
+#[test]
+fn a_quorum_of_clocks_must_agree() {
+    assert_eq!(agreed(vec![5_000], 1), Some(5_000));
+    assert_eq!(agreed(vec![5_000, 1], 3), None, "one of two is wrong, and nobody knows which");
+    assert_eq!(agreed(vec![5_000, 9_000_000, 5_900], 3), Some(5_900));
+    assert_eq!(agreed(vec![1, 5_000, 5_100, 5_200, 9_000], 5), Some(5_100));
+    assert_eq!(agreed(vec![5_000], 3), None);
+}
+
+#[test]
+fn time_follows_the_agreed_time_without_shortening_times_to_live() {
+    let ms = Duration::from_millis;
+    assert_eq!(advanced(ms(1_000), ms(100), None), ms(1_100));
+    assert_eq!(advanced(ms(1_000), ms(2_000), Some(ms(3_500))), ms(3_001));
+    assert_eq!(advanced(ms(1_000), ms(100), Some(ms(500))), ms(1_090));
+    assert_eq!(advanced(ms(1_000), ms(100), Some(ms(90_000))), ms(90_000));
+}

@@ -1,0 +1,63 @@
+//! What this member has learned from the responses of the other members, beyond what openraft tracks.
+//!
+//! A follower that reports a conflict at an entry that it has acknowledged has lost part of its log, and may have lost votes too.
+//! From then on none of its responses count, and it is told to rejoin under a new ID. `tests/replacement.rs` models this rule.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::note::At;
+use crate::wire::Status;
+
+#[derive(Default)]
+pub(crate) struct Followers(Mutex<BTreeMap<u64, Follower>>);
+
+#[derive(Clone, Default)]
+pub(crate) struct Follower {
+    /// A term in which this member was the leader, and the highest index that the follower acknowledged in it.
+    acknowledged: Option<At>,
+    /// When the newest request that it acknowledged in that term was sent.
+    renewed: Option<Instant>,
+    pub(crate) has_lost_log: bool,
+    /// The ID of another member that now responds at the follower's address.
+    pub(crate) displaced_by: Option<u64>,
+    /// Its newest status, and when that arrived. Older versions send none.
+    pub(crate) status: Option<(Instant, Status)>,
+}
+
+impl Follower {
+    pub(crate) fn acknowledge(&mut self, term: u64, index: u64, sent: Instant) {
+        if self.acknowledged.is_none_or(|before| (before.term, before.index) < (term, index)) {
+            self.acknowledged = Some(At { term, index });
+        }
+        if self.has_acknowledged(term, index) {
+            self.renewed = self.renewed.max(Some(sent));
+        }
+    }
+
+    /// Whether the follower's promise not to vote against the leader of `term` still holds.
+    pub(crate) fn holds_lease(&self, term: u64, lease: Duration) -> bool {
+        self.has_acknowledged(term, 0) && !self.has_lost_log && self.renewed.is_some_and(|sent| sent.elapsed() < lease)
+    }
+
+    pub(crate) fn has_acknowledged(&self, term: u64, index: u64) -> bool {
+        self.acknowledged.is_some_and(|at| at.term == term && index <= at.index)
+    }
+}
+
+impl Followers {
+    pub(crate) fn with<T>(&self, id: u64, visit: impl FnOnce(&mut Follower) -> T) -> T {
+        visit(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default())
+    }
+
+    /// Whether a follower has lost entries, or has reported a problem within the last `recent`.
+    pub(crate) fn has_problem(&self, id: u64, recent: Duration) -> bool {
+        let reports = |(received, status): &(Instant, Status)| received.elapsed() < recent && status.problem.is_some();
+        self.with(id, |follower| follower.has_lost_log || follower.status.as_ref().is_some_and(reports))
+    }
+
+    pub(crate) fn has_lost_log(&self, id: u64) -> bool {
+        self.with(id, |follower| follower.has_lost_log)
+    }
+}

@@ -1,0 +1,83 @@
+//! The reasons for which a member leaves Raft for good, and the check for a log that contradicts the leader's.
+//!
+//! Raft assumes that a member never forgets what it has synced. A directory that was restored from a copy breaks that assumption:
+//! it can help to elect a leader that lacks committed entries. openraft does not check for that.
+
+use std::io;
+
+use minicbor::{Decode, Encode};
+
+use crate::note::At;
+
+/// Why a member has left Raft. It is stored with the member's vote, so a restart does not undo it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
+pub enum Halt {
+    /// The member has data that the cluster lacks. Only an operator may discard that data.
+    #[n(0)]
+    #[error("this member's data has diverged from the cluster's: {0}")]
+    Diverged(#[n(0)] String),
+    /// The leader has everything that the member has, and the member must rejoin under a new ID.
+    #[n(1)]
+    #[error("this member has lost entries that it had acknowledged, so its directory is probably an older copy")]
+    LostLog,
+}
+
+impl Halt {
+    pub(crate) fn diverged(reason: String) -> io::Error {
+        io::Error::other(Halt::Diverged(reason))
+    }
+
+    /// Returns the reason for a halt that `error` carries, if any.
+    pub(crate) fn of(error: &io::Error) -> Option<&Halt> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+/// Checks that a log can contain both `committed`, this member's newest committed entry, and `entry`, which the leader has.
+///
+/// Terms never decrease within a log. By the log matching property, two logs that agree on `committed` agree on every earlier
+/// entry, and the leader cannot replicate anything beyond `committed` without naming its own entry at that index.
+pub(crate) fn check_entry(committed: At, entry: At) -> Result<(), Halt> {
+    let is_too_new = entry.index <= committed.index && entry.term > committed.term;
+    let is_too_old = entry.index >= committed.index && entry.term < committed.term;
+    if is_too_new || is_too_old { Err(contradiction(committed, entry)) } else { Ok(()) }
+}
+
+/// Checks the same for `end`, the leader's last entry of one term. Snapshots list such entries in place of the log.
+pub(crate) fn check_term_end(committed: At, end: At) -> Result<(), Halt> {
+    if end.term == committed.term && end.index < committed.index {
+        return Err(contradiction(committed, end));
+    }
+    check_entry(committed, end)
+}
+
+fn contradiction(committed: At, entry: At) -> Halt {
+    Halt::Diverged(format!(
+        "it has committed entry {} of term {}, which the leader's log lacks (that log has entry {} of term {})",
+        committed.index, committed.term, entry.index, entry.term
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_entries_that_cannot_share_a_log_contradict_each_other() {
+        let at = |term, index| At { term, index };
+        for (entry, fits) in [
+            (at(3, 20), true),
+            (at(2, 10), true),
+            (at(3, 10), true),
+            (at(4, 21), true),
+            (at(4, 20), false),
+            (at(4, 10), false),
+            (at(2, 20), false),
+            (at(2, 30), false),
+        ] {
+            assert_eq!(check_entry(at(3, 20), entry).is_ok(), fits, "{entry:?}");
+        }
+        assert!(check_term_end(at(3, 20), at(3, 19)).is_err());
+        assert_eq!(check_term_end(at(3, 20), at(3, 20)), Ok(()));
+    }
+}

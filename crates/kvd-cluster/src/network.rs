@@ -1,0 +1,223 @@
+//! openraft's network. It ignores the timeouts that openraft suggests: they are as short as a heartbeat interval, and a late
+//! response is still useful.
+//!
+//! openraft abandons a heartbeat after one interval, which a long round trip exceeds. So the exchange continues in a task, and
+//! its result answers the next heartbeat. openraft then overestimates its lease, and lease reads also check `followers`.
+
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use openraft::OptionalSend;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::SnapshotOf;
+use tokio::task::JoinHandle;
+
+use crate::helm::Helm;
+use crate::machine::Carried;
+use crate::note::{At, Ballot, Peer};
+use crate::offload::offload_if_large;
+use crate::peers::{Kind, Peers};
+use crate::types::{Types, Vote, payload_bytes};
+use crate::wire::{Answered, Append, Candidate, Question, Transfer};
+
+/// The slowest link that is supported: 1 MiB a second.
+const LINK_BYTES_PER_MS: usize = 1 << 10;
+
+/// An older follower responds only when it has the whole snapshot, and a retry would start a second download.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
+#[derive(Clone)]
+pub(crate) struct Network {
+    pub(crate) peers: Peers,
+    pub(crate) helm: Arc<Helm>,
+    pub(crate) election_timeout: Duration,
+}
+
+/// openraft's client for one member.
+pub(crate) struct Client {
+    link: Link,
+    /// The heartbeat in flight.
+    heartbeat: Option<JoinHandle<io::Result<AppendEntriesResponse<Types>>>>,
+}
+
+#[derive(Clone)]
+struct Link {
+    network: Network,
+    to: u64,
+    peer: Peer,
+    kind: Kind,
+}
+
+impl Network {
+    fn client(&self, to: u64, peer: &Peer, kind: Kind) -> Client {
+        Client { link: Link { network: self.clone(), to, peer: peer.clone(), kind }, heartbeat: None }
+    }
+
+    fn pause(&self) -> Duration {
+        self.election_timeout / 10
+    }
+}
+
+impl Link {
+    async fn ask(&self, kind: Kind, question: Question, within: Duration) -> io::Result<Answered> {
+        self.network.peers.ask((self.to, &self.peer), kind, &question, within).await
+    }
+
+    /// openraft sends votes and transfers through the client for entries, where they would wait for the follower's disk.
+    async fn talk(&self, question: Question) -> io::Result<Answered> {
+        self.ask(Kind::Talk, question, self.network.election_timeout).await
+    }
+
+    /// Returns the ID of the process at the follower's address if it runs on an outdated directory. Either the follower has lost
+    /// entries, or a member that it replaced is back.
+    fn outdated_id(&self) -> Option<u64> {
+        let members = self.network.helm.members();
+        self.network.peers.followers.with(self.to, |follower| {
+            let replaced = follower.displaced_by.filter(|id| *id < self.to && members.peer(*id).is_none());
+            replaced.or((follower.has_lost_log && follower.displaced_by.is_none()).then_some(self.to))
+        })
+    }
+
+    async fn append(self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
+        let Network { peers, helm, election_timeout } = &self.network;
+        if let Some(id) = self.outdated_id() {
+            return Err(self.talk(Question::Rejoin(id)).await?.refused());
+        }
+        // No member shows a commit before this one does: `reads` counts on it.
+        let committed = rpc.leader_commit.as_ref().map(|committed| committed.index());
+        let shown = helm.applies(committed, self.network.pause()).await;
+        let bytes = rpc.entries.iter().map(payload_bytes).sum();
+        let (mut append, is_heartbeat) =
+            (offload_if_large(bytes, || Append::new(&rpc, shown)), self.kind == Kind::Talk);
+        append.is_heartbeat = is_heartbeat.then_some(true);
+        let (term, previous) = (Ballot::from(&rpc.vote).term, rpc.prev_log_id);
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous).map_or(0, |id| id.index());
+        // A heartbeat names the follower's last acknowledged entry. For other requests this is sampled beforehand, because an
+        // acknowledgement on another connection may overtake an honest conflict.
+        let is_acknowledged = |index| peers.followers.with(self.to, |follower| follower.has_acknowledged(term, index));
+        let was_acknowledged = previous.is_some_and(|id| is_heartbeat || is_acknowledged(id.index()));
+        let within = 2 * *election_timeout + Duration::from_millis((bytes / LINK_BYTES_PER_MS) as u64);
+        let sent = Instant::now();
+        let response = self.ask(self.kind, Question::Append(append), within).await?.into_appended()?;
+        match &response {
+            AppendEntriesResponse::Success => {
+                peers.followers.with(self.to, |follower| follower.acknowledge(term, last, sent));
+            }
+            AppendEntriesResponse::Conflict if was_acknowledged => {
+                peers.followers.with(self.to, |follower| follower.has_lost_log = true);
+                return Err(io::Error::other("the follower has lost entries that it had acknowledged"));
+            }
+            _ => {}
+        }
+        Ok(response)
+    }
+}
+
+impl Client {
+    async fn heartbeat(&mut self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
+        let previous = match &mut self.heartbeat {
+            Some(task) => task.await.ok().and_then(Result::ok),
+            None => None,
+        };
+        // The follower needs this heartbeat even if the previous one's response stands in for its own.
+        let task = self.heartbeat.insert(tokio::spawn(self.link.clone().append(rpc)));
+        if let Some(response) = previous {
+            return Ok(response);
+        }
+        let result = task.await;
+        self.heartbeat = None;
+        result?
+    }
+}
+
+fn unreachable(error: &io::Error) -> Unreachable<Types> {
+    Unreachable::from_string(error)
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Client;
+
+    async fn new_client(&mut self, target: u64, node: &Peer) -> Client {
+        self.client(target, node, Kind::Log)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Client {
+        self.client(target, node, Kind::Talk)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &Peer) -> Client {
+        self.client(target, node, Kind::Snapshot)
+    }
+}
+
+impl RaftNetworkV2<Types> for Client {
+    type SnapshotData = Carried;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let result = match self.link.kind {
+            Kind::Talk => self.heartbeat(rpc).await,
+            _ => self.link.clone().append(rpc).await,
+        };
+        result.map_err(|error| unreachable(&error).into())
+    }
+
+    async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let asked = self.link.talk(Question::Vote(Candidate::new(&rpc))).await;
+        asked.and_then(Answered::into_voted).map_err(|error| unreachable(&error).into())
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let asked = self.link.talk(Question::WouldVote(Candidate::new(&rpc))).await;
+        asked.and_then(Answered::into_voted).map_err(|error| unreachable(&error).into())
+    }
+
+    /// Tells the follower to download a snapshot. openraft repeats the request until the follower has restarted with it.
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<Types, Carried>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let question = Question::Fetch(Ballot::from(&vote), snapshot.meta.last_log_id.as_ref().map(At::from));
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            answered = self.link.ask(Kind::Snapshot, question, SNAPSHOT_TIMEOUT) => match answered {
+                Ok(Answered::Higher(vote)) => Ok(SnapshotResponse::new(vote.into())),
+                Ok(other) => Err(unreachable(&other.refused()).into()),
+                Err(error) => Err(unreachable(&error).into()),
+            },
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        match self.link.talk(Question::Lead(Transfer::new(&req))).await {
+            Ok(Answered::Done) => Ok(Ok(())),
+            Ok(other) => Err(unreachable(&other.refused()).into()),
+            Err(error) => Err(unreachable(&error).into()),
+        }
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(self.link.network.pause())))
+    }
+}

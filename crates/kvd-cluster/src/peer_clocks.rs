@@ -1,0 +1,86 @@
+//! What this member knows of the other members' system clocks. Every response carries the responder's clock.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use crate::clock::agreed;
+use crate::note::Members;
+use crate::planted::{self, Bug};
+
+/// An older reading is not reported, because the clock may have been set since.
+const RECENT: Duration = Duration::from_secs(10);
+
+/// Clocks are read in whole milliseconds, twice for each comparison.
+const ROUNDING_MS: u64 = 2;
+
+/// The newest reading of each other member's clock.
+#[derive(Default)]
+pub(crate) struct Clocks(Mutex<BTreeMap<u64, Reading>>);
+
+/// A clock showed `wall_ms` at some moment between `sent` and `received`.
+struct Reading {
+    wall_ms: u64,
+    sent: Instant,
+    received: Instant,
+}
+
+impl Reading {
+    /// Estimates the clock at `now`, when this member's clock shows `own_ms`. A difference that the round trip explains counts as
+    /// none, so that a slow network does not disturb synchronized clocks.
+    fn estimate_ms(&self, now: Instant, own_ms: u64) -> u64 {
+        let since = |moment: Instant| self.wall_ms + now.saturating_duration_since(moment).as_millis() as u64;
+        let (earliest, latest) = (since(self.received), since(self.sent) + ROUNDING_MS);
+        if (earliest..=latest).contains(&own_ms) { own_ms } else { earliest }
+    }
+}
+
+impl Clocks {
+    /// Records the clock in a response that has just arrived, to a request that left at `sent`.
+    pub(crate) fn note(&self, member: u64, wall_ms: u64, sent: Instant) {
+        self.readings().insert(member, Reading { wall_ms, sent, received: Instant::now() });
+    }
+
+    /// Returns how far a member's clock is ahead of this member's.
+    pub(crate) fn ahead_ms(&self, member: u64) -> Option<i64> {
+        let readings = self.readings();
+        let reading = readings.get(&member).filter(|reading| reading.received.elapsed() < RECENT)?;
+        let (now, own_ms) = (Instant::now(), wall_ms());
+        Some(reading.estimate_ms(now, own_ms) as i64 - own_ms as i64)
+    }
+
+    /// Returns the time on which a quorum of the voters agrees, if there is one.
+    pub(crate) fn agreed_ms(&self, members: &Members) -> Option<u64> {
+        let readings = self.readings();
+        let (now, own_ms) = (Instant::now(), wall_ms());
+        if planted::is(Bug::OwnClock) {
+            return Some(own_ms);
+        }
+        let others = readings.iter().filter(|(id, _)| members.votes(**id));
+        let clocks = others.map(|(_, reading)| reading.estimate_ms(now, own_ms)).chain([own_ms]);
+        agreed(clocks.collect(), members.voters_count())
+    }
+
+    fn readings(&self) -> MutexGuard<'_, BTreeMap<u64, Reading>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// This machine's clock, in ms since 1970.
+pub(crate) fn wall_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |wall| wall.as_millis() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_round_trip_does_not_look_like_a_wrong_clock() {
+        let sent = Instant::now();
+        let received = sent + Duration::from_millis(150);
+        let reading = Reading { wall_ms: 5_075, sent, received };
+        assert_eq!(reading.estimate_ms(received, 5_150), 5_150);
+        assert_eq!(reading.estimate_ms(received, 9_000), 5_075);
+    }
+}

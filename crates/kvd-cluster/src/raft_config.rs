@@ -1,0 +1,77 @@
+//! A member's settings, and the configuration of openraft that follows from them.
+
+use std::time::Duration;
+
+use openraft::{Config, SnapshotPolicy, StepDownPolicy};
+
+/// How a member behaves.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// How long the leader must be silent before a follower starts an election. All members must use the same value.
+    pub election_timeout: Duration,
+    /// The number of entries before the newest snapshot that are kept for followers which are slightly behind.
+    pub kept_entries: u64,
+    /// Bytes of the newest entries that are kept in memory.
+    pub newest_bytes: usize,
+}
+
+impl Settings {
+    /// How long after a message from the leader a follower refuses to vote for another member.
+    pub(crate) fn lease(&self) -> Duration {
+        self.election_timeout * 7 / 10
+    }
+}
+
+/// Names every field, so that an option of a later openraft cannot take effect unreviewed.
+#[expect(deprecated, reason = "`send_snapshot_timeout` is unused, but it is a field")]
+pub(crate) fn raft_config(settings: Settings) -> Config {
+    let timeout_ms = settings.election_timeout.as_millis() as u64;
+    // A follower waits for the leader's lease, which is the maximum below, and then for a random time between both bounds.
+    let (election_timeout_min, election_timeout_max) = (timeout_ms * 3 / 10, settings.lease().as_millis() as u64);
+    Config {
+        cluster_name: "kvd".to_owned(),
+        election_timeout_min,
+        election_timeout_max,
+        heartbeat_interval: timeout_ms / 6,
+        // Heartbeats must continue under load, because their responses carry the followers' status.
+        heartbeat_min_interval: Some(0),
+        // A leader without a quorum falls silent at times. Otherwise the followers that it still reaches would never vote.
+        quorum_loss_probe_interval: Some(2 * election_timeout_max),
+        enable_tick: true,
+        enable_heartbeat: true,
+        enable_elect: true,
+        enable_pre_vote: Some(true),
+        // A restarted leader may have lost its log. Waiting lets a member with the whole log win.
+        enable_leader_restore: Some(false),
+        // A follower that lost entries must rejoin under a new ID; see `followers`.
+        allow_log_reversion: Some(false),
+        // A leader never removes itself, but it may inherit its own removal from its predecessor.
+        removed_leader_step_down: StepDownPolicy::After(timeout_ms / 6),
+        reset_backoff_on_transfer_leader: Some(true),
+
+        // The store decides when to take a snapshot.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: settings.kept_entries,
+        purge_batch_size: 1,
+        // `log` also bounds the bytes of a request.
+        max_payload_entries: 1_000,
+        max_append_entries: Some(4_096),
+
+        // One round is in flight at a time and batches all commits, so these queues stay short and nothing should linger.
+        api_channel_size: Some(4_096),
+        api_batch_capacity: 4_096,
+        api_batch_linger_ms: 0,
+        notification_channel_size: Some(65_536),
+        state_machine_channel_size: Some(1_024),
+        broadcast_submitted_on_append: Some(false),
+
+        // These have no effect: `network` sets timeouts and backoff, `transfer` sizes the parts of a snapshot, and `membership`
+        // waits for learners.
+        install_snapshot_timeout: timeout_ms,
+        send_snapshot_timeout: 0,
+        backoff: "200ms".to_owned(),
+        snapshot_max_chunk_size: 1 << 20,
+        replication_lag_threshold: 0,
+        log_stage_capacity: None,
+    }
+}

@@ -1,0 +1,151 @@
+//! The periodic task that keeps a Raft group healthy without an operator. A step that fails is repeated at the next turn.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::{MissedTickBehavior, interval};
+use tracing::{debug, info, warn};
+
+use crate::cluster::{Cluster, Refused};
+use crate::health::{Alarm, TRANSIENT};
+use crate::note::{CHECKPOINTS_LEVEL, Note};
+use crate::peers::Kind;
+use crate::wire::Question;
+
+/// A learner is removed when it has been unreachable for this long. It asks to be added again if it returns.
+const LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The first checkpoint of a leadership follows after this many election timeouts, and later ones after at least the second
+/// number.
+const CHECKPOINT_TIMEOUTS: [u32; 2] = [5, 60];
+
+/// Checkpoints are so far apart that a member scans at most this many bytes a second, on average.
+const SCAN_BYTES_PER_SECOND: u64 = 2 << 20;
+
+/// How often a follower reads the leader's clock, so that it agrees on the same time if it takes over.
+const CLOCK_PERIOD: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+struct Supervisor {
+    /// The leader's last index at a recent instant. Followers are expected to reach it a little later.
+    mark: Option<(Instant, u64)>,
+    /// The leadership for which a checkpoint is scheduled, and when it is due.
+    checkpoint: Option<(u64, Instant)>,
+    /// When each learner was first found unreachable.
+    unreachable: BTreeMap<u64, Instant>,
+    logged: Vec<Alarm>,
+    clock_read: Option<Instant>,
+}
+
+/// Runs until the member ends.
+pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
+    let (mut supervisor, mut turns) = (Supervisor::default(), interval(period));
+    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        turns.tick().await;
+        let Some(cluster) = cluster.upgrade() else { return };
+        if cluster.halt().is_some() || cluster.log.failure().is_some() {
+            // Without heartbeats from this member, the others elect a leader that can write.
+            return cluster.leave_raft().await;
+        }
+        cluster.purge_if_due().await;
+        if cluster.log.is_full() && cluster.raft.is_leader() && cluster.hand_over_to_healthy().await {
+            warn!("transferring the leadership, because this member's disk is full");
+            continue;
+        }
+        match cluster.reign() {
+            Some(reign) => {
+                if let Err(error) = supervisor.lead(&cluster, reign).await {
+                    debug!("maintenance of the Raft group failed, retrying: {error}");
+                }
+            }
+            None => supervisor.follow(&cluster),
+        }
+    }
+}
+
+impl Supervisor {
+    fn follow(&mut self, cluster: &Cluster) {
+        *self = Supervisor { clock_read: self.clock_read, ..Supervisor::default() };
+        let is_due = self.clock_read.is_none_or(|read| read.elapsed() >= CLOCK_PERIOD);
+        if let Some((id, peer)) = cluster.leader().filter(|(id, _)| is_due && *id != cluster.id()) {
+            self.clock_read = Some(Instant::now());
+            let (peers, within) = (cluster.peers.clone(), cluster.election_timeout);
+            // Every response carries the clock. Without a response, the previous reading remains.
+            tokio::spawn(async move { peers.ask((id, &peer), Kind::Talk, &Question::Word, within).await.is_ok() });
+        }
+    }
+
+    async fn lead(&mut self, cluster: &Cluster, reign: u64) -> Result<(), Refused> {
+        self.advance_mark(cluster);
+        self.log_alarms(cluster);
+        if cluster.changing.try_lock().is_ok() {
+            self.repair_membership(cluster).await?;
+        }
+        self.checkpoint_if_due(cluster, reign).await
+    }
+
+    fn advance_mark(&mut self, cluster: &Cluster) {
+        if self.mark.is_none_or(|(marked, _)| marked.elapsed() >= cluster.silence()) {
+            let last = cluster.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+            let expected = self.mark.replace((Instant::now(), last)).map_or(0, |(_, index)| index);
+            cluster.expected_index.store(expected, Ordering::Relaxed); // no partner: the index stands for nothing else
+        }
+    }
+
+    fn log_alarms(&mut self, cluster: &Cluster) {
+        let Some(health) = cluster.health() else { return };
+        let alarms: Vec<_> = health.alarms.into_iter().filter(|alarm| !TRANSIENT.contains(&&*alarm.code)).collect();
+        let is_in =
+            |alarms: &[Alarm], one: &Alarm| alarms.iter().any(|is| (is.member, &is.code) == (one.member, &one.code));
+        for Alarm { member, address, code, detail } in alarms.iter().filter(|alarm| !is_in(&self.logged, alarm)) {
+            warn!(member, address, code, "{detail}");
+        }
+        for Alarm { member, address, code, .. } in self.logged.iter().filter(|alarm| !is_in(&alarms, alarm)) {
+            info!(member, address, code, "the alarm has cleared");
+        }
+        self.logged = alarms;
+    }
+
+    async fn repair_membership(&mut self, cluster: &Cluster) -> Result<(), Refused> {
+        if cluster.is_joint() {
+            cluster.complete_change().await?;
+            info!("completed an interrupted membership change");
+            return Ok(());
+        }
+        let members = cluster.members();
+        let is_heard = |heard: Option<Duration>| heard.is_some_and(|heard| heard < cluster.silence());
+        // Older versions added a wiped member as a voter beside its old self.
+        let mut voters = members.iter().filter(|member| member.votes && (member.leads || is_heard(member.heard)));
+        if let Some(successor) = voters.find(|member| !cluster.predecessors(&members, member).is_empty()) {
+            return cluster.promote(successor.id).await;
+        }
+        let since = |id| self.unreachable.get(&id).copied().unwrap_or_else(Instant::now);
+        let learners = members.iter().filter(|member| !member.votes && !is_heard(member.heard));
+        self.unreachable = learners.map(|learner| (learner.id, since(learner.id))).collect();
+        match self.unreachable.iter().find(|(_, since)| since.elapsed() >= LEARNER_TIMEOUT) {
+            Some((id, _)) => cluster.remove(*id).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn checkpoint_if_due(&mut self, cluster: &Cluster, reign: u64) -> Result<(), Refused> {
+        let [first, later] = CHECKPOINT_TIMEOUTS.map(|count| count * cluster.election_timeout);
+        match self.checkpoint.filter(|(scheduled_in, _)| *scheduled_in == reign) {
+            None => self.checkpoint = Some((reign, Instant::now() + first)),
+            Some((_, due)) if Instant::now() >= due && cluster.helm.level() >= CHECKPOINTS_LEVEL => {
+                let scan = Duration::from_secs(cluster.engine().snapshot_bytes() / SCAN_BYTES_PER_SECOND);
+                self.checkpoint = Some((reign, Instant::now() + later.max(scan)));
+                // A full disk keeps its last space for deletes.
+                if !cluster.log.is_full() {
+                    cluster.decide(Note::Checkpoint).await?;
+                }
+            }
+            Some(_) => {}
+        }
+        Ok(())
+    }
+}

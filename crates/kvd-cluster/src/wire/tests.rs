@@ -1,0 +1,119 @@
+//! Fixes the bytes of the messages between members. A rolling upgrade depends on them, so an existing line must never change.
+
+use super::*;
+use crate::halt::Halt;
+use crate::health::Alarm;
+use crate::note::{Members, Note, Remembered, Round, from_bytes, to_bytes};
+
+const AT: At = At { term: 2, index: 3 };
+const VOTE: Ballot = Ballot { term: 4, member: 5, is_committed: true };
+
+fn peer() -> Peer {
+    Peer { address: "a:1".to_owned() }
+}
+
+/// Checks each value's bytes, and that decoding them loses nothing.
+#[track_caller]
+fn check<T: Encode<()> + for<'b> Decode<'b, ()>>(cases: impl IntoIterator<Item = (T, &'static str)>) {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let (mut found, mut expected) = (Vec::new(), Vec::new());
+    for (value, golden) in cases {
+        let bytes = to_bytes(&value);
+        assert_eq!(to_bytes(&from_bytes::<T>(&bytes).unwrap()), bytes);
+        found.push(hex(&bytes));
+        expected.push(golden.replace(' ', ""));
+    }
+    assert_eq!(found, expected);
+}
+
+fn append(entries: Vec<Sent>, is_heartbeat: Option<bool>) -> Question {
+    Question::Append(Append { vote: VOTE, before: Some(AT), committed: None, entries, is_heartbeat })
+}
+
+#[test]
+fn requests_of_level_4_keep_their_bytes() {
+    let candidate = || Candidate { vote: VOTE, last: Some(AT), is_asked_for: false };
+    check([
+        (append(vec![Sent { at: AT, bytes: vec![9] }], None), "8200 81 84 830405f5 820203 f6 81 82 820203 4109"),
+        (Question::Vote(candidate()), "8201 81 83 830405f5 820203 f4"),
+        (Question::WouldVote(candidate()), "8202 81 83 830405f5 820203 f4"),
+        (Question::Lead(Transfer { from: VOTE, to: 6, last: Some(AT) }), "8203 81 83 830405f5 06 820203"),
+        (Question::Fetch(VOTE, None), "8204 81 830405f5"),
+        (Question::Part(Part { index: 3, offset: 7, bytes: None }), "8205 81 820307"),
+        (Question::Name, "8206 80"),
+        (Question::Enter(Enter { id: 6, peer: peer(), level: 4 }), "8207 81 83 06 8163613a31 04"),
+        (Question::Tokens([("t".to_owned(), None)].into()), "8208 81 a1 6174 f6"),
+        (Question::Word, "8209 80"),
+        (Question::Newest(Word { member: 5, term: 4 }), "820a 81 820504"),
+    ]);
+}
+
+#[test]
+fn responses_of_level_4_keep_their_bytes() {
+    check([(Answer { member: 5, wall_ms: 9, what: Answered::Done, level: 4, status: None }, "84 05 09 820080 04")]);
+    check([
+        (Answered::DoneUpTo(Some(AT)), "8201 81 820203"),
+        (Answered::Conflict, "8202 80"),
+        (Answered::Higher(VOTE), "8203 81 830405f5"),
+        (Answered::Voted(Voted { vote: VOTE, is_granted: true, last: Some(AT) }), "8204 81 83 830405f5 f5 820203"),
+        (
+            Answered::Part(FilePart { at: AT, file_bytes: 1, bytes: vec![9], term_ends: None }),
+            "8205 81 83 820203 01 4109",
+        ),
+        (Answered::Refused("x".to_owned()), "8206 81 6178"),
+        (Answered::Named(Named { id: 6, epoch: 7 }), "8207 81 820607"),
+        (Answered::Elsewhere(peer()), "8208 81 8163613a31"),
+        (Answered::Removed, "8209 80"),
+        (Answered::Word(4), "820a 81 04"),
+        (Answered::Newest(Newest { revision: 1, now_ms: 2, index: 3 }), "820b 81 83010203"),
+        (Answered::NotLeading, "820c 80"),
+    ]);
+}
+
+#[test]
+fn log_entries_and_the_stored_vote_keep_their_bytes() {
+    let round = Round { reign: 1, first: 2, last: 3, now_ms: 4, until_ms: 5 };
+    check([
+        (Note::Blank, "8200 80"),
+        (Note::Members(Members::first(1, peer())), "8201 81 82 818101 a1 01 8163613a31"),
+        (Note::Opens(7), "8202 81 07"),
+        (Note::Round(round), "8203 81 850102030405"),
+        (Note::Named, "8204 80"),
+        (Note::Tokens([("t".to_owned(), None)].into()), "8205 81 a1 6174 f6"),
+        (Note::Level(4), "8206 81 04"),
+        (Note::Places(vec![vec![1]]), "8208 81 818101"),
+        (Note::Leaves(1), "8209 81 01"),
+        (Note::Checkpoint, "820b 80"),
+    ]);
+    let remembered = |halt| Remembered { id: 1, vote: Some(VOTE), committed: Some(AT), halt };
+    check([
+        (remembered(None), "83 01 830405f5 820203"),
+        (remembered(Some(Halt::Diverged("x".to_owned()))), "84 01 830405f5 820203 8200816178"),
+        (remembered(Some(Halt::LostLog)), "84 01 830405f5 820203 820180"),
+    ]);
+}
+
+#[test]
+fn messages_of_level_5_keep_their_bytes() {
+    check([
+        (append(Vec::new(), Some(true)), "8200 81 85 830405f5 820203 f6 80 f5"),
+        (Question::Fetch(VOTE, Some(AT)), "8204 82 830405f5 820203"),
+        (Question::Part(Part { index: 3, offset: 7, bytes: Some(8) }), "8205 81 83030708"),
+        (Question::Rejoin(6), "820b 81 06"),
+        (Question::Health, "820c 80"),
+    ]);
+    let (code, detail) = ("c".to_owned(), "d".to_owned());
+    let alarms = vec![Alarm { member: 1, address: "a".to_owned(), code: code.clone(), detail: detail.clone() }];
+    let part = FilePart { at: AT, file_bytes: 1, bytes: vec![9], term_ends: Some(vec![AT]) };
+    check([
+        (Answered::Part(part), "8205 81 84 820203 01 4109 81820203"),
+        (Answered::Health(Some(Health { voters: 3, current: 2, alarms })), "820d 81 83 03 02 81 84 01 6161 6163 6164"),
+    ]);
+    let status = Some(Status {
+        problem: Some(Problem { code, detail }),
+        settings: [("k".to_owned(), "v".to_owned())].into(),
+        checksum: Some(Checksum { index: 3, value: 8 }),
+    });
+    let answer = Answer { member: 5, wall_ms: 9, what: Answered::Done, level: 5, status };
+    check([(answer, "85 05 09 820080 05 83 8261636164 a1616b6176 820308")]);
+}

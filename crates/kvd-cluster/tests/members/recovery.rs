@@ -1,0 +1,233 @@
+//! After a fault the group must report the problem, keep serving if it has a quorum, and regain its redundancy by itself. These
+//! tests use the default election timeout.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvd_cluster::Halt;
+use kvd_engine::{Engine, Member};
+use kvd_journal::Disk;
+use kvd_testkit::disk::{Call, SimDisk};
+use kvd_types::{Command, Key, Set};
+
+use crate::faults::PLANTING;
+use crate::group::{Group, config, options, read, write};
+use crate::time::until;
+
+async fn group_of(size: u64) -> Group {
+    let mut group = Group::found_with(size, SimDisk::new(), Duration::from_secs(1)).await;
+    for machine in 2..=size {
+        group.add(machine).await;
+    }
+    group.become_healthy(size).await;
+    group
+}
+
+impl Group {
+    /// Returns the leader, and the other machines.
+    async fn roles(&self) -> (u64, Vec<u64>) {
+        let leader = self.leader().await;
+        (leader, self.running.keys().copied().filter(|machine| *machine != leader).collect())
+    }
+
+    /// Writes at whichever member leads, until the write is acknowledged.
+    async fn put(&self, key: &str, value: &str) {
+        until("an acknowledged write", async || {
+            write(&self.running[&self.leader().await].engine, key, value).await.ok()
+        })
+        .await;
+    }
+
+    async fn become_healthy(&mut self, size: u64) {
+        let is_healthy = async || {
+            self.reopen().await;
+            let health = self.running.values().find_map(|member| member.cluster.health())?;
+            (health.alarms.is_empty() && [health.voters, health.current] == [size as u32; 2]).then_some(())
+        };
+        until("full redundancy", is_healthy).await;
+    }
+
+    fn has_alarm(&self, machine: u64, code: &str) -> bool {
+        let health = self.running.values().find_map(|member| member.cluster.health());
+        let address = crate::network::address(machine);
+        health.is_some_and(|health| health.alarms.iter().any(|alarm| alarm.address == address && alarm.code == code))
+    }
+
+    async fn alarm(&self, machine: u64, code: &str) {
+        until(code, async || self.has_alarm(machine, code).then_some(())).await;
+    }
+
+    /// Takes away a machine's free space, and writes until its log is full.
+    async fn fill(&self, machine: u64) {
+        self.disks[&machine].set_capacity(self.disks[&machine].used());
+        let is_full = async || {
+            // The leader refuses this write if it is the one with the full disk.
+            let _ = write(&self.running[&self.leader().await].engine, "filler", &"x".repeat(50_000)).await;
+            self.running[&machine].cluster.own_alarm().filter(|alarm| alarm.code == "disk-full")
+        };
+        until("a full disk", is_full).await;
+    }
+
+    /// Makes the running members purge everything that they have written so far from their logs.
+    async fn purge(&self) {
+        for round in 0..3 {
+            for number in 0..25 {
+                self.put("purged", &format!("{round} {number}")).await;
+            }
+            for machine in self.running.keys() {
+                self.snapshot(*machine).await;
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_gets_a_snapshot_over_a_slow_link_while_newer_ones_are_taken() {
+    let _alone = PLANTING.read().await;
+    let mut group = group_of(3).await;
+    let (leader, followers) = group.roles().await;
+    group.stop(followers[0]).await;
+    for number in 0..30 {
+        group.put(&format!("key {number}"), &"x".repeat(100_000)).await;
+    }
+    group.purge().await;
+    group.network.set_delay(Duration::from_millis(90));
+    group.start(followers[0]).await;
+    let disk = group.disks[&followers[0]].clone();
+    until("a download", async || disk.names().contains(&"received.new".to_owned()).then_some(())).await;
+    group.put("during", "the download").await;
+    group.snapshot(leader).await;
+    group.become_healthy(3).await;
+    until("the data", async || read(&group.running[&followers[0]].engine, "during")).await;
+    assert_eq!(read(&group.running[&followers[0]].engine, "key 29").unwrap().len(), 100_000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_disk_costs_the_leadership_and_the_member_resumes_when_space_is_freed() {
+    let _alone = PLANTING.read().await;
+    let mut group = group_of(3).await;
+    let full = group.leader().await;
+    group.fill(full).await;
+    until("another leader", async || (group.leader().await != full).then_some(())).await;
+    group.put("meanwhile", &"x".repeat(500_000)).await;
+    group.alarm(full, "disk-full").await;
+    group.disks[&full].set_capacity(u64::MAX / 2);
+    group.become_healthy(3).await;
+    until("the missed write", async || read(&group.running[&full].engine, "meanwhile")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_no_follower_can_store_ends_in_an_error() {
+    let _alone = PLANTING.read().await;
+    let mut group = group_of(3).await;
+    let (_, followers) = group.roles().await;
+    group.fill(followers[0]).await;
+    group.disks[&followers[1]].set_capacity(group.disks[&followers[1]].used());
+    let engine = group.running[&group.leader().await].engine.clone();
+    let written = tokio::time::timeout(Duration::from_secs(30), write(&engine, "large", &"x".repeat(3 << 20))).await;
+    written.expect("a response in time").unwrap_err();
+    followers.iter().for_each(|machine| group.disks[machine].set_capacity(u64::MAX / 2));
+    group.become_healthy(3).await;
+    group.put("afterwards", "1").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_disk_has_failed_is_replaced() {
+    let _alone = PLANTING.read().await;
+    let group = group_of(3).await;
+    let failed = group.leader().await;
+    group.disks[&failed].fail(Call::Sync, 0, std::io::ErrorKind::Other);
+    group.put("fails", "1").await;
+    group.alarm(failed, "log-failed").await;
+    group.put("afterwards", "1").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_connected_members_of_five_elect_a_leader_although_one_still_hears_the_old_one() {
+    let _alone = PLANTING.read().await;
+    let mut group = group_of(5).await;
+    let (old, followers) = group.roles().await;
+    group.stop(followers[0]).await;
+    for cut_off in &followers[1..3] {
+        group.network.cut(old, *cut_off);
+        group.network.cut(*cut_off, old);
+    }
+    until("another leader", async || (group.leader().await != old).then_some(())).await;
+    group.put("afterwards", "1").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_leader_completes_an_interrupted_membership_change() {
+    let _alone = PLANTING.read().await;
+    let mut group = group_of(4).await;
+    let (leader, followers) = group.roles().await;
+    // One follower gets the joint configuration. It cannot commit, and only that follower can win the next election.
+    group.stop(followers[0]).await;
+    group.stop(followers[1]).await;
+    let (cluster, keeper) = (group.running[&leader].cluster.clone(), group.running[&followers[2]].cluster.clone());
+    let (removed, calls) = (cluster.id(), group.disks[&followers[2]].calls());
+    let removal = tokio::spawn(async move { cluster.remove(removed).await });
+    let has_it = async || (group.disks[&followers[2]].calls() > calls + 1 || removal.is_finished()).then_some(());
+    until("the joint configuration", has_it).await;
+    removal.abort();
+    group.stop(leader).await;
+    group.start(followers[0]).await;
+    group.start(followers[1]).await;
+    group.put("afterwards", "1").await;
+    until("three members", async || (keeper.members().len() == 3).then_some(())).await;
+    group.become_healthy(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_data_differs_raises_an_alarm() {
+    let _alone = PLANTING.read().await;
+    let mut group = group_of(3).await;
+    let (leader, followers) = group.roles().await;
+    group.put("key", "right").await;
+    group.settle().await;
+    group.snapshot(followers[0]).await;
+    group.stop(followers[0]).await;
+    // The follower restarts with a snapshot that has another value at the same revision, which no later entry reveals.
+    let disk: Arc<dyn Disk> = Arc::new(group.disks[&followers[0]].clone());
+    let open = async || Engine::recover_member(config(), Arc::clone(&disk), options(99), 1_000, 1, &|_| {}).ok();
+    let Member { applied, shared, writer, .. } = until("the directory", open).await;
+    let forged = Engine::open(config());
+    for revision in 1..=shared.revision.0 {
+        let set = Set::new(Key::new(&b"key"[..]).unwrap(), format!("wrong {revision}"));
+        forged.execute(&mut forged.worker(), &Command::Set(set)).unwrap();
+    }
+    forged.copy_to(&mut forged.worker(), &writer.snapshots(), applied, shared).unwrap();
+    writer.close(1_000).unwrap();
+    group.start(followers[0]).await;
+    // A new leader soon writes a checkpoint.
+    let next = group.running[&followers[1]].cluster.id();
+    group.running[&group.leader().await].cluster.transfer(next).await.unwrap();
+    group.alarm(followers[0], "diverged").await;
+    assert!(!group.has_alarm(leader, "diverged") && !group.has_alarm(followers[1], "diverged"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_does_not_replace_committed_entries_that_the_cluster_has_lost() {
+    let _alone = PLANTING.read().await;
+    let mut group = group_of(3).await;
+    let (first, followers) = group.roles().await;
+    group.stop(followers[1]).await;
+    let copy = group.disks[&followers[0]].copy();
+    for number in 0..20 {
+        group.put(&format!("lost {number}"), "1").await;
+    }
+    group.stop(followers[0]).await;
+    group.stop(first).await;
+    group.disks.insert(followers[0], copy);
+    group.start(followers[0]).await;
+    group.start(followers[1]).await;
+    group.purge().await;
+    for _restart in 0..2 {
+        group.start(first).await;
+        let halt = until("a halt", async || group.running[&first].cluster.halt()).await;
+        assert!(matches!(halt, Halt::Diverged(_)), "{halt}");
+        group.alarm(first, "diverged").await;
+        assert_eq!(group.reopen().await, 0);
+        group.stop(first).await;
+    }
+}

@@ -1,0 +1,69 @@
+//! The events at which a member stops serving on its own, and what the server does next.
+
+use std::future::pending;
+
+use anyhow::{anyhow, bail};
+use kvd_cluster::Halt;
+use tracing::{info, warn};
+
+use super::shared::Shared;
+use super::{End, rejoin};
+use crate::config::Config;
+use crate::daemon::quoted;
+
+pub(super) const REMOVED: &str =
+    "this server was taken out of its cluster: to have it back, start it with an empty data directory and --join";
+
+pub(super) enum Departure {
+    /// An operator has removed the member.
+    Removed,
+    /// The leader's snapshot has replaced the member's store.
+    Replaced,
+    Halted(Halt),
+}
+
+impl Departure {
+    /// Waits for the next departure. A standalone server has none.
+    pub(super) async fn of(shared: &Shared) -> Departure {
+        let Some(member) = shared.member() else { return pending().await };
+        tokio::select! {
+            biased;
+            halt = member.cluster().halted() => Departure::Halted(halt),
+            () = member.cluster().is_replaced() => Departure::Replaced,
+            () = member.cluster().is_removed() => Departure::Removed,
+        }
+    }
+
+    /// Prepares what follows the stop.
+    ///
+    /// # Errors
+    /// The member needs an operator.
+    pub(super) fn prepare(self, config: &Config, shared: &Shared) -> anyhow::Result<End> {
+        match self {
+            Departure::Removed => {
+                warn!("{REMOVED}");
+                Ok(End::Stopped)
+            }
+            Departure::Replaced => {
+                info!("starting again with the data that another member has sent");
+                Ok(End::Restart)
+            }
+            Departure::Halted(halt @ Halt::LostLog) => {
+                warn!("{halt}. It rejoins the cluster under a new ID");
+                rejoin::request(config, shared.member().ok_or_else(|| anyhow!("only a member halts"))?)?;
+                Ok(End::Restart)
+            }
+            Departure::Halted(halt @ Halt::Diverged(_)) => {
+                let (dir, mut saved) = (quoted(&config.data_dir), config.data_dir.clone());
+                saved.as_mut_os_string().push(".saved");
+                let saved = quoted(&saved);
+                bail!(
+                    "{halt}. This happens when another member was restored from an older copy. This member has stopped and keeps \
+                     its data, which may include acknowledged writes that the cluster has lost. To export the data, run `kvd \
+                     salvage {dir} {saved}`, start a standalone server on {saved}, and run `kvcli export`. To rejoin, move {dir} \
+                     away and start with --join. See \"A member has diverged\" in docs/cluster.md"
+                )
+            }
+        }
+    }
+}

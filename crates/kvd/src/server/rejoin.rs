@@ -1,0 +1,94 @@
+//! Lets a member whose directory is an outdated copy rejoin its cluster under a new ID.
+//!
+//! A marker file holds the addresses that the join needs, so that a crash at any step resumes the join. The old data is moved to
+//! a subdirectory and not deleted: it is the last resort if the other members are lost meanwhile.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::path::Path;
+
+use anyhow::Context;
+use kvd_files::Draft;
+use tracing::warn;
+
+use super::member::Member;
+use crate::config::Config;
+
+/// Has the member's own address in its first line, and those of the other members in the following lines.
+const MARKER: &str = "cluster.rejoin";
+
+/// The old data, of the last rejoin only.
+pub(super) const SET_ASIDE: &str = "set-aside";
+
+/// Exists until all old files have been moved into it.
+const STAGING: &str = "set-aside.new";
+
+/// Records that the next start must rejoin.
+pub(super) fn request(config: &Config, member: &Member) -> anyhow::Result<()> {
+    let own = member.address(config)?;
+    let known = member.cluster().members().into_iter().map(|member| member.address);
+    let mut others: Vec<String> = known.chain(config.cluster.join.clone()).filter(|address| *address != own).collect();
+    others.sort();
+    others.dedup();
+    let write = || {
+        fs::create_dir_all(config.data_dir.join(STAGING))?;
+        File::open(&config.data_dir)?.sync_all()?;
+        let mut marker = Draft::new(&config.data_dir.join(MARKER))?;
+        writeln!(marker, "{own}\n{}", others.join("\n"))?;
+        marker.replace()
+    };
+    write().with_context(|| format!("cannot write {}", config.data_dir.join(MARKER).display()))
+}
+
+/// If a rejoin is pending, sets the old data aside and returns the configuration with which to join.
+pub(super) fn resume(config: &Config) -> anyhow::Result<Option<Config>> {
+    let path = config.data_dir.join(MARKER);
+    if config.durability.is_none() {
+        return Ok(None);
+    }
+    let marker = match fs::read_to_string(&path) {
+        // The store explains a directory that it cannot use.
+        Err(_) if !path.exists() => return Ok(None),
+        marker => marker.with_context(|| format!("cannot read {}", path.display()))?,
+    };
+    set_aside(&config.data_dir)
+        .with_context(|| format!("cannot move the old data in {}", config.data_dir.display()))?;
+    let (mut addresses, mut config) = (marker.lines().map(str::to_owned), config.clone());
+    config.cluster.address = addresses.next();
+    config.cluster.join = addresses.collect();
+    Ok(Some(config))
+}
+
+fn set_aside(dir: &Path) -> io::Result<()> {
+    let (staging, target) = (dir.join(STAGING), dir.join(SET_ASIDE));
+    if !staging.exists() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        if Path::new(&name).extension().is_some_and(|kind| kind == "journal" || kind == "snapshot") {
+            fs::rename(dir.join(&name), staging.join(&name))?;
+        }
+    }
+    File::open(&staging)?.sync_all()?;
+    File::open(dir)?.sync_all()?;
+    unless_missing(fs::remove_dir_all(&target))?;
+    fs::rename(&staging, &target)?;
+    warn!("the old data is in {}. Delete it when `kvcli status` shows no alarm", target.display());
+    File::open(dir)?.sync_all()
+}
+
+/// Records that the member has rejoined, if it had to.
+pub(super) fn finish(config: &Config) -> anyhow::Result<()> {
+    let path = config.data_dir.join(MARKER);
+    unless_missing(fs::remove_file(&path)).with_context(|| format!("cannot remove {}", path.display()))
+}
+
+/// Whether a start failed only because the cluster had no reachable leader.
+pub(super) fn may_succeed_later(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::NotConnected)
+}
+
+fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
