@@ -82,6 +82,9 @@ pub struct Client {
     /// Of its certificate.
     #[n(1)]
     pub names: Vec<String>,
+    /// Whether its TCP connection uses TLS. `None` for a Unix socket, and from an older member.
+    #[n(2)]
+    pub is_tls: Option<bool>,
 }
 
 impl Client {
@@ -358,7 +361,7 @@ mod tests {
     async fn meet(one: &Links, other: &Links) -> (io::Result<()>, io::Result<Purpose>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let client = Client { address: "10.0.0.9:1234".to_owned(), names: vec!["app".to_owned()] };
+        let client = Client { address: "10.0.0.9:1234".to_owned(), names: vec!["app".to_owned()], is_tls: Some(true) };
         let purpose = Purpose::Rest(client);
         let connecting = async { one.connect(&address, &purpose).await.map(drop) };
         let accepting = async { Ok::<_, io::Error>(other.accept(listener.accept().await?.0).await?.0) };

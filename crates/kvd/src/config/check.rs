@@ -52,6 +52,7 @@ pub(super) fn check(settings: &Settings, layers: &Layers, is_unfinished: bool) -
         .and_then(|()| check_sizes_fit(settings, layers))
         .and_then(|()| check_hosts(settings))
         .and_then(|()| check_cluster(settings))
+        .and_then(|()| check_advertise(settings))
         .and_then(|()| if is_unfinished { Ok(()) } else { check_listen(settings) })
         .map_err(|Problem { key, text }| ConfigError::new(format!("{key} ({}): {text}", layers.origin(key))))
 }
@@ -182,6 +183,22 @@ fn check_cluster(Settings { storage, cluster, .. }: &Settings) -> Result<(), Pro
     if storage.in_memory && (cluster.address.is_some() || !cluster.join.is_empty()) {
         let text = "a member of a cluster keeps its data on disk, so that it remembers how it has voted; leave out --in-memory";
         return Err(Problem { key: "storage.in_memory", text: text.to_owned() });
+    }
+    Ok(())
+}
+
+fn check_advertise(Settings { resp, .. }: &Settings) -> Result<(), Problem> {
+    for (is_tls, kind) in [(false, "plain"), (true, "TLS")] {
+        let is_served = resp.listen.iter().any(|one| one.tcp().is_some() && matches!(one, Address::Tls(_)) == is_tls);
+        let text = match resp.advertise.iter().filter(|one| one.is_tls == is_tls).collect::<Vec<_>>()[..] {
+            [one, other, ..] => format!("expected at most one {kind} address, found {one} and {other}: remove one"),
+            [one] if !is_served && !resp.listen.is_empty() => format!(
+                "{one} is for {kind} connections, but resp.listen has no {kind} TCP address: use the prefix tls: in both \
+                 settings or in neither"
+            ),
+            _ => continue,
+        };
+        return Err(Problem { key: "resp.advertise", text });
     }
     Ok(())
 }

@@ -14,6 +14,7 @@
 //! Knows nothing of commands and of the server that uses the settings.
 
 mod address;
+mod advertised;
 mod check;
 mod layer;
 mod locate;
@@ -35,6 +36,7 @@ use kvd_wire::text::decode_utf8;
 use toml::{Table, Value};
 
 pub(crate) use address::Address;
+pub(crate) use advertised::Advertised;
 pub(crate) use check::no_member;
 pub(crate) use layer::{Layers, known_keys};
 pub(crate) use locate::in_memory_dir;
@@ -56,6 +58,8 @@ pub(crate) struct Config {
     pub(crate) is_listen_set: bool,
     /// Where RESP is served; empty for nowhere.
     pub(crate) resp: Vec<Address>,
+    /// The addresses that Redis Cluster clients are told instead of those in `resp`.
+    pub(crate) advertise: Vec<Advertised>,
     /// Which keyspace notifications are sent until CONFIG SET changes it.
     pub(crate) notify: Events,
     /// Who may connect to the Unix sockets among them: their permission bits.
@@ -241,6 +245,7 @@ pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError
         is_listen_set: layers.value("server.listen").is_some(),
         listen: settings.server.listen,
         resp: settings.resp.listen,
+        advertise: settings.resp.advertise,
         notify: settings.resp.notify,
         socket_mode: settings.server.socket_mode,
         workers: settings.server.workers,

@@ -9,6 +9,7 @@ use kvd_types::Limits;
 use kvd_wire::resp::events::Events;
 use serde::{Deserialize, Serialize};
 
+use super::advertised::Advertised;
 use super::{Address, units};
 
 /// Where `kvd` and `kvcli` meet when nobody says anything else.
@@ -63,6 +64,9 @@ pub(crate) struct Resp {
     /// RESP listeners; empty for none.
     #[serde(with = "units::addresses_or_off")]
     pub(crate) listen: Vec<Address>,
+    /// The addresses that Redis Cluster clients are told: at most one for plain connections and one for TLS.
+    #[serde(deserialize_with = "units::advertised")]
+    pub(crate) advertise: Vec<Advertised>,
     /// Which keyspace notifications are sent.
     #[serde(with = "units::events")]
     pub(crate) notify: Events,
@@ -326,7 +330,11 @@ pub(crate) enum LogFormat {
 
 impl Default for Resp {
     fn default() -> Self {
-        Resp { listen: vec![RESP_DEFAULT.parse().expect("a literal address")], notify: Events::default() }
+        Resp {
+            listen: vec![RESP_DEFAULT.parse().expect("a literal address")],
+            advertise: Vec::new(),
+            notify: Events::default(),
+        }
     }
 }
 

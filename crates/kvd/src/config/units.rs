@@ -8,6 +8,7 @@ use serde::de::Unexpected;
 use serde::{Deserialize, Deserializer, de};
 
 use super::address::{Address, TLS, UNIX};
+use super::advertised::Advertised;
 
 /// Bytes: an integer, or text such as `64MiB` (1024s) and `64MB` (1000s).
 pub(super) mod size {
@@ -159,6 +160,15 @@ pub(super) fn addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ve
         addresses.extend(resolve(&text)?);
     }
     Ok(addresses)
+}
+
+/// HOST:PORT or tls:HOST:PORT, or a list of them. Names are not resolved.
+pub(super) fn advertised<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Advertised>, D::Error> {
+    let texts = match Listed::deserialize(deserializer)? {
+        Listed::One(text) => vec![text],
+        Listed::Many(texts) => texts,
+    };
+    texts.into_iter().map(|text| Advertised::try_from(text).map_err(de::Error::custom)).collect()
 }
 
 /// As `addresses`, or `off` for none.

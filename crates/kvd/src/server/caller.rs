@@ -16,6 +16,8 @@ pub(super) struct Caller {
     pub(super) local: Option<SocketAddr>,
     /// Of its certificate.
     pub(super) names: Vec<String>,
+    /// Whether its TCP connection uses TLS. `None` for a Unix socket, and for a client that an older member forwards.
+    pub(super) is_tls: Option<bool>,
     /// Another member has let it in, and hands on what it says.
     pub(super) is_forwarded: bool,
 }
@@ -25,7 +27,8 @@ impl Caller {
     /// The connection is gone already.
     pub(super) fn new(stream: &Stream) -> io::Result<Caller> {
         let (address, local) = stream.addresses()?.unzip();
-        Ok(Caller { address, local, names: client_names(stream), is_forwarded: false })
+        let is_tls = address.map(|_| matches!(stream, Stream::Tls(_)));
+        Ok(Caller { address, local, names: client_names(stream), is_tls, is_forwarded: false })
     }
 
     /// One that another member tells of.
@@ -34,12 +37,18 @@ impl Caller {
     /// As above.
     pub(super) fn forwarded(client: Client, stream: &Stream) -> io::Result<Caller> {
         let local = stream.addresses()?.map(|(_, local)| local);
-        Ok(Caller { address: client.socket_addr(), local, names: client.names, is_forwarded: true })
+        Ok(Caller {
+            address: client.socket_addr(),
+            local,
+            names: client.names,
+            is_tls: client.is_tls,
+            is_forwarded: true,
+        })
     }
 
     /// As another member is told of it.
     pub(super) fn client(&self) -> Client {
         let address = self.address.map(|address| address.to_string()).unwrap_or_default();
-        Client { address, names: self.names.clone() }
+        Client { address, names: self.names.clone(), is_tls: self.is_tls }
     }
 }

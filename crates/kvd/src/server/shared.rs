@@ -2,7 +2,6 @@
 //! and /v1/info report. Knows nothing of sockets. Each replica of a partition has its own, and shares what is behind an
 //! `Arc` with its node.
 
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
@@ -52,8 +51,8 @@ pub(super) struct Shared {
     pub(super) threads: Arc<Threads>,
     /// Priority for jobs that are often in conflict.
     pub(super) lanes: Lanes,
-    /// Where RESP is served in the network.
-    resp: Vec<SocketAddr>,
+    /// The RESP listeners, with the ports that they are bound to.
+    pub(super) resp: Vec<Address>,
     /// What is allowed to come in.
     pub(super) limits: Limits,
     /// Who may come in.
@@ -131,7 +130,7 @@ impl Shared {
             scripts: Arc::default(),
             threads: Arc::default(),
             lanes: Lanes::default(),
-            resp: resp.iter().filter_map(Address::tcp).collect(),
+            resp: resp.to_vec(),
             limits: config.limits.clone(),
             gate: Arc::new(Current::new(Gate::new(&own_hosts, tls.as_ref(), config, &Agreed::default())?)),
             agreed: Mutex::default(),
@@ -246,14 +245,9 @@ impl Shared {
         self.expiry_lag_ms.load(Ordering::Relaxed) // no partner, as above
     }
 
-    /// Where RESP is served in the network.
-    pub(super) fn resp_address(&self) -> Option<SocketAddr> {
-        self.resp.first().copied()
-    }
-
     /// The port where RESP is served; 0 where it is not.
     pub(super) fn resp_port(&self) -> u16 {
-        self.resp.first().map_or(0, SocketAddr::port)
+        self.resp.iter().find_map(Address::tcp).map_or(0, |address| address.port())
     }
 
     /// Tells one store from another, and one start of a server that keeps nothing from the next.

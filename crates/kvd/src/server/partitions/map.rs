@@ -10,6 +10,7 @@ use minicbor::{Decode, Encode};
 use tokio::time::{Instant, interval, timeout_at};
 
 use super::calls::Calls;
+use super::endpoints::Endpoint;
 use super::node::Node;
 use super::questions::NextReport;
 use super::router::{Group, Outcome, question};
@@ -32,12 +33,15 @@ pub(in crate::server) struct Report {
     /// It serves clients, and is not stopping.
     #[n(1)]
     pub(in crate::server) is_ready: bool,
-    /// Where Redis clients reach it: host and port.
+    /// The host and port of the first of `endpoints`. Older nodes know only this field.
     #[n(2)]
-    pub(in crate::server) resp: Option<(String, u16)>,
+    pub(super) resp: Option<(String, u16)>,
     /// By partition.
     #[n(3)]
     pub(in crate::server) replicas: BTreeMap<u16, Holding>,
+    /// Where Redis clients reach the node. `None` in the report of an older node.
+    #[n(4)]
+    pub(super) endpoints: Option<Vec<Endpoint>>,
 }
 
 /// What a node says of one replica.

@@ -8,6 +8,7 @@
 //! | `directory`, `replica` | the files of the replicas; one open replica |
 //! | `keeper`, `planner` | the steps of moves, for one partition; the layout |
 //! | `map` | what the nodes report to each other, and who leads each partition |
+//! | `endpoints` | which address of a node is announced to a Redis client |
 //! | `router`, `work` | where work runs; what work is |
 //! | `across` | requests whose keys are in several partitions |
 //! | `calls` | questions to other nodes, many on one connection |
@@ -17,6 +18,7 @@
 mod across;
 mod calls;
 mod directory;
+mod endpoints;
 mod figures;
 mod health;
 mod keeper;
@@ -30,6 +32,7 @@ mod work;
 
 pub(super) use across::{Access, Ground, Ran, Runnable, Wanted, content_type, each_need, to_value, to_version};
 pub(crate) use directory::{PARTITIONS_DIR, found};
+pub(super) use endpoints::Viewpoint;
 pub(super) use map::Map;
 pub(super) use node::{Node, avoid_huge_pages};
 pub(super) use replica::Partition;

@@ -142,11 +142,7 @@ impl Node {
 
     /// Begins to report, and to move replicas.
     pub(in crate::server) fn start(self: &Arc<Self>, shared: &Arc<Shared>) {
-        let resp = shared.resp_address().map(|resp| {
-            let of_node = self.address.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
-            (if resp.ip().is_unspecified() { of_node.to_owned() } else { resp.ip().to_string() }, resp.port())
-        });
-        self.change_report(|report| report.resp = resp);
+        self.change_report(|report| report.set_endpoints(&self.address, &shared.resp, &self.config.advertise));
         let mut tasks = locked(&self.tasks);
         tasks.spawn_on(planner::run(Arc::clone(self)), &self.runtime);
         for partition in 0..self.partitions.count() {

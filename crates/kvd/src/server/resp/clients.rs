@@ -261,6 +261,11 @@ impl Registered {
         self.client.address
     }
 
+    /// The server's end of the connection. `None` for a Unix socket.
+    pub(super) fn local_address(&self) -> Option<SocketAddr> {
+        self.client.local
+    }
+
     /// What changes.
     pub(super) fn about(&self) -> MutexGuard<'_, About> {
         locked(&self.client.about)

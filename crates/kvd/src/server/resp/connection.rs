@@ -81,6 +81,8 @@ pub(super) struct Connection<'s> {
     pub(super) is_member: bool,
     /// The client is connected to another member.
     pub(super) is_forwarded: bool,
+    /// See [`Caller::is_tls`].
+    pub(super) is_tls: Option<bool>,
     /// The session's store is loaded, and has clients' keys. That of a node never has.
     pub(super) has_store: bool,
     /// This server is a node, and ready: partitions answer for keys.
@@ -122,7 +124,7 @@ pub(super) async fn serve(
     timer: &Rc<ConnectionTimer>,
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let Caller { address, local, ref names, is_forwarded } = caller;
+    let Caller { address, local, ref names, is_tls, is_forwarded } = caller;
     let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let client = Client::new(address, local, timer, waker);
     let client = Arc::clone(&session.shared).register(client);
@@ -134,6 +136,7 @@ pub(super) async fn serve(
     }
     let mut connection = Connection::new(session, login, timer, client);
     (connection.socket, connection.names, connection.is_forwarded) = (Some(socket), names.clone(), is_forwarded);
+    connection.is_tls = is_tls;
     timer.request_begins();
     let mut parser = Parser::new(&session.shared.limits);
     let mut told_to_stop = pin!(told_to_stop(&stopping));
@@ -235,6 +238,7 @@ impl<'s> Connection<'s> {
             waiting: None,
             is_member: false,
             is_forwarded: false,
+            is_tls: None,
             has_store: false,
             is_routed: false,
             reads: session.shared.reads,

@@ -11,8 +11,9 @@ use kvd_wire::resp::encode::Output;
 use kvd_wire::resp::error::Refusal;
 
 use super::unit::is_plain_read;
+use crate::config::Address;
 use crate::server::door;
-use crate::server::partitions::{Map, Node};
+use crate::server::partitions::{Map, Node, Viewpoint};
 use crate::server::resp::connection::Connection;
 
 /// A node that Redis clients can reach.
@@ -32,22 +33,34 @@ fn node_id(number: u64) -> String {
 }
 
 /// The node to which clients are sent for a partition. Without a leader that they can reach it is this one, which serves any key.
-fn server<'a>(node: &'a Node, map: &'a Map, partition: u16) -> &'a str {
-    let is_reached = |leader: &&str| map.report(leader).is_some_and(|report| report.resp.is_some());
+fn server<'a>(node: &'a Node, map: &'a Map, client: &Viewpoint<'_>, partition: u16) -> &'a str {
+    let is_reached =
+        |leader: &&str| map.report(leader).is_some_and(|report| client.address_of(leader, report).is_some());
     map.leader(partition).filter(is_reached).unwrap_or(&node.address)
 }
 
-fn masters(node: &Node, map: &Map) -> Vec<Master> {
+fn masters(node: &Node, map: &Map, client: &Viewpoint<'_>) -> Vec<Master> {
+    let servers: Vec<_> = (0..node.partitions.count()).map(|partition| server(node, map, client, partition)).collect();
     let master = |(number, address): (u64, String)| {
-        let (host, port) = map.report(&address)?.resp.clone()?;
-        let served = (0..node.partitions.count()).filter(|partition| server(node, map, *partition) == address);
+        let (host, port) = client.address_of(&address, map.report(&address)?)?;
+        let served = (0..node.partitions.count()).filter(|partition| servers[usize::from(*partition)] == address);
         let slots = served.map(|partition| node.partitions.slots(partition)).collect();
         Some(Master { id: node_id(number), host, port, address, slots })
     };
     node.addresses().into_iter().filter_map(master).collect()
 }
 
-impl Connection<'_> {
+impl<'s> Connection<'s> {
+    fn viewpoint(&self) -> Viewpoint<'s> {
+        let has_no_plain_port = || !self.session.shared.resp.iter().any(|listener| matches!(listener, Address::Tcp(_)));
+        Viewpoint {
+            node: &self.router().node().address,
+            is_tls: self.is_tls.unwrap_or_else(has_no_plain_port),
+            is_local: self.client.address().is_none_or(|client| client.ip().to_canonical().is_loopback()),
+            listener: self.client.local_address().filter(|_| !self.is_forwarded),
+        }
+    }
+
     /// A connection that was handed on has reached another node than this one, so MOVED could lead back to that.
     pub(super) fn redirects(&self) -> bool {
         self.router().node().config.cluster.redirect && !self.is_forwarded
@@ -56,8 +69,9 @@ impl Connection<'_> {
     /// The partitions that KEYS, SCAN, DBSIZE and RANDOMKEY cover, in order.
     pub(super) fn covered(&self) -> Vec<u16> {
         let (node, is_whole) = (self.router().node(), !self.redirects());
-        let all = 0..node.partitions.count();
-        self.router().map(|map| all.filter(|one| is_whole || server(node, map, *one) == node.address).collect())
+        let (all, client) = (0..node.partitions.count(), self.viewpoint());
+        self.router()
+            .map(|map| all.filter(|one| is_whole || server(node, map, &client, *one) == node.address).collect())
     }
 
     /// For what names no key: a partition that has a leader, best this node.
@@ -84,7 +98,7 @@ impl Connection<'_> {
                 }
                 leader = peer.address;
             }
-            let (host, port) = map.report(&leader)?.resp.as_ref()?;
+            let (host, port) = self.viewpoint().address_of(&leader, map.report(&leader)?)?;
             Some(format!("MOVED {slot} {host}:{port}"))
         });
         moved.map_or(Ok(()), |moved| Err(moved.into()))
@@ -92,7 +106,7 @@ impl Connection<'_> {
 
     pub(super) fn tell_layout(&mut self, asked: Cluster) -> Result<(), Refusal> {
         self.enter(&door::Request::Figures)?;
-        let (router, output) = (self.router(), &mut self.output);
+        let (router, client, output) = (self.router(), self.viewpoint(), &mut self.output);
         let node = router.node();
         router.map(|map| match asked {
             Cluster::Asking => output.simple("OK"),
@@ -101,21 +115,21 @@ impl Connection<'_> {
                 Some((number, _)) => output.bulk(node_id(number).as_bytes()),
                 None => output.error("ERR this node is no member of its cluster any more"),
             },
-            Cluster::Info => output.verbatim(&info(node, map)),
-            Cluster::Nodes => output.verbatim(&nodes(&masters(node, map), &node.address)),
-            Cluster::Shards => shards(output, &masters(node, map)),
-            Cluster::Slots => slots(output, &masters(node, map)),
+            Cluster::Info => output.verbatim(&info(node, map, &masters(node, map, &client))),
+            Cluster::Nodes => output.verbatim(&nodes(&masters(node, map, &client), &node.address)),
+            Cluster::Shards => shards(output, &masters(node, map, &client), client.is_tls),
+            Cluster::Slots => slots(output, &masters(node, map, &client)),
         });
         Ok(())
     }
 }
 
 /// The state is ok while any partition has a leader: some clients ask nothing of a cluster that says `fail`.
-fn info(node: &Node, map: &Map) -> String {
+fn info(node: &Node, map: &Map, masters: &[Master]) -> String {
     let led = (0..node.partitions.count()).filter(|partition| map.leader(*partition).is_some());
     let ok: usize = led.map(|partition| node.partitions.slots(partition).len()).sum();
     let (state, failed) = (if ok > 0 { "ok" } else { "fail" }, usize::from(SLOTS) - ok);
-    let (known, size) = (node.addresses().len(), masters(node, map).iter().filter(|one| !one.slots.is_empty()).count());
+    let (known, size) = (node.addresses().len(), masters.iter().filter(|one| !one.slots.is_empty()).count());
     format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\ncluster_slots_pfail:0\r\n\
          cluster_slots_fail:{failed}\r\ncluster_known_nodes:{known}\r\ncluster_size:{size}\r\ncluster_current_epoch:0\r\n\
@@ -150,7 +164,7 @@ fn slots(output: &mut Output, masters: &[Master]) {
     }
 }
 
-fn shards(output: &mut Output, masters: &[Master]) {
+fn shards(output: &mut Output, masters: &[Master], is_tls: bool) {
     output.array(masters.len());
     for Master { id, host, port, slots, .. } in masters {
         output.map(2);
@@ -159,13 +173,15 @@ fn shards(output: &mut Output, masters: &[Master]) {
         slots.iter().flat_map(|range| [range.start(), range.end()]).for_each(|slot| output.integer((*slot).into()));
         output.bulk(b"nodes");
         output.array(1);
-        output.map(7);
+        output.map(7 + usize::from(is_tls));
         for (name, text) in [("id", &**id), ("ip", host), ("endpoint", host), ("role", "master"), ("health", "online")]
         {
             output.bulk(name.as_bytes());
             output.bulk(text.as_bytes());
         }
-        for (name, number) in [("port", *port), ("replication-offset", 0)] {
+        // Some clients read `tls-port` on a TLS connection, and others read only `port`.
+        let tls_port = is_tls.then_some(("tls-port", *port));
+        for (name, number) in [("port", *port), ("replication-offset", 0)].into_iter().chain(tls_port) {
             output.bulk(name.as_bytes());
             output.integer(number.into());
         }
