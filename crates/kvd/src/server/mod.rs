@@ -47,6 +47,7 @@ mod unix_socket;
 mod visibility_wait;
 mod visitor;
 mod watch;
+mod watch_guard;
 mod worker;
 mod write_output;
 

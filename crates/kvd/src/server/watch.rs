@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::body::counted;
 use super::timeouts::Streaming;
+use super::watch_guard::{Guard, STOPPING};
 
 /// When nothing was shown for so long, a comment is.
 pub(super) const QUIET_MAX: Duration = Duration::from_secs(15);
@@ -70,6 +71,7 @@ impl Watches {
         &self,
         watch: kvd_engine::Watch,
         shown: Shown,
+        guard: Rc<Guard>,
         buffers: &Buffers,
         streaming: Streaming,
     ) -> Events {
@@ -77,7 +79,7 @@ impl Watches {
         let quiet = Rc::new(Quiet { since, is_long: Cell::new(false), waker: Cell::new(None) });
         self.0.borrow_mut().push(Rc::downgrade(&quiet));
         let (state, buffers) = (State::Beginning, buffers.clone());
-        Events { watch, shown, state, passed_bytes: 0, gives_way: false, quiet, buffers, streaming }
+        Events { watch, shown, guard, state, passed_bytes: 0, gives_way: false, quiet, buffers, streaming }
     }
 }
 
@@ -94,6 +96,7 @@ pub(super) struct Shown {
 pub(super) struct Events {
     watch: kvd_engine::Watch,
     shown: Shown,
+    guard: Rc<Guard>,
     state: State,
     /// Bytes of commits that had nothing to show, since the client was last told its place.
     passed_bytes: u64,
@@ -142,15 +145,20 @@ impl Events {
     fn fill(&mut self, context: &mut Context<'_>, to: &mut Vec<u8>) -> Result<Pause, Overtaken> {
         let mut effects = 0;
         loop {
-            let commits = match self.watch.poll_commits(context, COMMITS_AT_ONCE) {
+            // A partly sent commit has passed the guard already. It is completed, so that a reason can follow it.
+            let is_mid_commit = matches!(self.state, State::Writing(_));
+            let polled = self.watch.poll_commits(context, if is_mid_commit { 1 } else { COMMITS_AT_ONCE });
+            // The guard is checked after the poll, so it sees every revocation that precedes these commits.
+            if !is_mid_commit && let Poll::Ready(reason) = self.guard.poll_end(context) {
+                return Ok(self.end(reason, to));
+            }
+            let commits = match polled {
                 Poll::Pending => return Ok(Pause::Nothing),
                 Poll::Ready(Ok(commits)) => commits,
                 Poll::Ready(Err(gone)) => return self.end_overtaken(gone, to).map(|()| Pause::Turn),
             };
             if commits.is_empty() {
-                write_place("the server is stopping", self.watch.place(), to);
-                self.state = State::Over;
-                return Ok(Pause::Turn);
+                return Ok(self.end(STOPPING, to));
             }
             for commit in commits {
                 if !self.show(&commit, to) || to.len() >= FRAME_BYTES {
@@ -213,6 +221,13 @@ impl Events {
             }
         }
         true
+    }
+
+    /// Ends the watch with a comment that gives the reason, and with the position to resume from.
+    fn end(&mut self, reason: &str, to: &mut Vec<u8>) -> Pause {
+        self.write_place(reason, to);
+        self.state = State::Over;
+        Pause::Turn
     }
 
     fn end_overtaken(&mut self, gone: NotKept, to: &mut Vec<u8>) -> Result<(), Overtaken> {

@@ -1,14 +1,20 @@
 //! What requests and answers wait for: that this server has what is to be read, that readers see what an answer tells of, and in
 //! a cluster that no other member may have changed it.
 
+use std::time::Duration;
+
 use kvd_engine::Position;
 use kvd_types::Error;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::response::Answer;
+use tokio::time::{Instant, interval_at};
 
 use super::{Executor, Withheld};
 use crate::server::member::{Member, NoLeader};
+
+/// The pause between two attempts of `sync`.
+const SYNC_RETRY: Duration = Duration::from_millis(100);
 
 impl Executor {
     /// Tells one time in which this member decides from the next. Between them another may have changed what was read before.
@@ -28,6 +34,25 @@ impl Executor {
         match self.shared.member() {
             Some(member) => member.catches_up(self.reads_of(member)).await,
             None => Ok(false),
+        }
+    }
+
+    /// Waits until this member has applied every log entry that was committed before the call, including token changes. A
+    /// follower catches up with the leader, and the leader confirms its leadership. Without a quorum this never returns.
+    pub(in crate::server) async fn sync(&self) {
+        let Some(member) = self.shared.member() else { return };
+        let mut retries = interval_at(Instant::now() + SYNC_RETRY, SYNC_RETRY);
+        loop {
+            let is_in_sync = match self.catches_up().await {
+                Ok(true) => true,
+                Ok(false) => member.confirm(self.reads_of(member), Reads::Linearizable, member.reign()).await.is_ok(),
+                Err(NoLeader) => false,
+            };
+            if is_in_sync {
+                return;
+            }
+            retries.reset();
+            retries.tick().await;
         }
     }
 

@@ -1,5 +1,7 @@
 //! Work that nodes ask of each other for themselves, and not for a client.
 
+use std::time::Duration;
+
 use kvd_wire::rest::body::{Format, Message as _};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
@@ -71,6 +73,9 @@ impl Work for NewSnapshot {
 #[derive(Encode, Decode)]
 pub(super) struct CatchUp;
 
+/// A node that cannot reach the leader gives up after this time, before `kvd token` stops waiting for its response.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
 impl Work for CatchUp {
     const KIND: Kind = Kind::CatchUp;
     type Done = ();
@@ -80,7 +85,7 @@ impl Work for CatchUp {
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<()> {
-        sessions.executor.catches_up().await.ok().map(drop)
+        timeout(CATCH_UP_TIMEOUT, sessions.executor.sync()).await.ok()
     }
 }
 

@@ -188,12 +188,13 @@ impl<'s> Connection<'s> {
         let mailbox = self.client.mailbox();
         let mut left = mailbox.count();
         loop {
+            let letters = mailbox.take(WRITE_BYTES);
+            // The token is checked after the take, so the check sees every revocation that precedes these letters.
             self.look_again();
             self.is_ending |= self.has_other_rights() || mailbox.is_closed();
-            let letters = if self.is_ending { Vec::new() } else { mailbox.take(WRITE_BYTES) };
             let session = self.session;
             let mut post = Post::new(&session.shared);
-            for letter in &letters {
+            for letter in if self.is_ending { &[][..] } else { &letters } {
                 match &letter.content {
                     Content::Message(push) => self.output.pushed(push),
                     Content::Line(line) => self.output.simple(line),

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use crate::server::member::{LEADER_TIMEOUT, Member, NoLeader};
 use crate::server::shared::Shared;
 use crate::server::timeouts::{ConnectionTimer, Streaming};
 use crate::server::visitor::Visitor;
+use crate::server::watch_guard::STOPPING;
 
 /// What concerns one connection, and not the request.
 const OF_CONNECTION: [HeaderName; 4] = [CONNECTION, HeaderName::from_static("keep-alive"), TE, UPGRADE];
@@ -59,14 +60,28 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// An answer between members has this header where no member leads, and nothing was done.
 pub(super) const NOBODY_LEADS: HeaderName = HeaderName::from_static("kvd-nobody-leads");
 
+const LEADER_LOST: &str = "the watch has ended: this member lost its connection to the leader; reconnect to resume";
+
 /// An answer on its way from that member.
 pub(super) struct Relayed {
     body: Incoming,
-    /// Of an answer without an end: when that is due all the same.
-    ending: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    /// `None` unless the response is a watch.
+    watch: Option<RelayedWatch>,
     /// Keeps the connection from being taken for an idle one.
     _streaming: Streaming,
 }
+
+/// Tracks the event boundaries of a forwarded watch, so that this member can end it with a reason.
+struct RelayedWatch {
+    /// Completes when this server stops. `None` after that.
+    stopping: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    /// The last two bytes that were relayed.
+    tail: [u8; 2],
+    has_ended: bool,
+}
+
+/// The bytes that end a server-sent event. They never occur inside of one.
+const EVENT_END: [u8; 2] = *b"\n\n";
 
 impl Session {
     /// Where a request is carried out.
@@ -106,7 +121,8 @@ impl Session {
         match self.identify(head, visitor, timer) {
             Ok(_) if reads.is_some_and(Reads::is_local) => return Ok(HERE),
             Ok(_) if is_late => return Err(Problem::no_leader()),
-            Ok(_) if reads::is_alike(&head.method, &head.uri, &head.headers) => {
+            // Every member has the same commits, so a watch that is served here survives a change of leader.
+            Ok(_) if reads::is_alike(&head.method, &head.uri, &head.headers) || head.uri.path() == "/v1/watch" => {
                 match self.executor.catches_up().await {
                     Ok(true) => return Ok(Way::Here { is_newest: true }),
                     Ok(false) => {}
@@ -205,13 +221,20 @@ async fn begin(shared: &Arc<Shared>, stream: Outgoing, leader: &Peer) -> Result<
     let (shared, leader) = (Arc::clone(shared), leader.clone());
     tokio::task::spawn_local(async move {
         let Some(member) = shared.member() else { return };
+        let leader_is_lost = async {
+            member.is_long_over(&leader).await;
+            // The same leader is often back by now, after a late heartbeat.
+            while matches!(member.leader(), Leader::There(current) if current == leader) {
+                member.is_long_over(&leader).await;
+            }
+        };
         tokio::select! {
             ended = connection => {
                 if let Err(error) = ended {
                     debug!(%error, "a connection to the member that leads has failed");
                 }
             }
-            () = member.is_long_over(&leader) => {}
+            () = leader_is_lost => {}
         }
     });
     Ok(sender)
@@ -224,19 +247,49 @@ fn relay(response: Response<Incoming>, timer: &Rc<ConnectionTimer>, shared: &Arc
     head.headers.remove(NOBODY_LEADS);
     let is_endless = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
     let shared = Arc::clone(shared);
-    let ending = is_endless.then(|| -> Pin<Box<dyn Future<Output = ()>>> {
-        Box::pin(async move {
-            if let Some(member) = shared.member() {
-                member.watches_end().await;
-            }
-        })
-    });
-    Response::from_parts(head, Relayed { body, ending, _streaming: timer.stream_begins(is_endless) })
+    let stopping = async move {
+        if let Some(member) = shared.member() {
+            member.watches_end().await;
+        }
+    };
+    let watch =
+        is_endless.then(|| RelayedWatch { stopping: Some(Box::pin(stopping)), tail: EVENT_END, has_ended: false });
+    Response::from_parts(head, Relayed { body, watch, _streaming: timer.stream_begins(is_endless) })
 }
 
 fn remove_hops(headers: &mut HeaderMap) {
     for name in &OF_CONNECTION {
         headers.remove(name);
+    }
+}
+
+impl RelayedWatch {
+    fn poll_frame(
+        &mut self,
+        body: &mut Incoming,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        self.stopping.take_if(|stopping| stopping.as_mut().poll(context).is_ready());
+        let is_between_events = self.tail == EVENT_END;
+        let reason = if self.stopping.is_none() && is_between_events {
+            STOPPING
+        } else {
+            match ready!(Pin::new(body).poll_frame(context)) {
+                Some(Ok(frame)) => {
+                    let data = frame.data_ref().map_or(&[][..], |data| &data[data.len().saturating_sub(2)..]);
+                    self.tail = data.iter().fold(self.tail, |[_, last], byte| [last, *byte]);
+                    return Poll::Ready(Some(Ok(frame)));
+                }
+                Some(Err(_)) if is_between_events => LEADER_LOST,
+                // Either the leader has given its own reason, or the client must discard an incomplete event.
+                end => return Poll::Ready(end),
+            }
+        };
+        self.has_ended = true;
+        Poll::Ready(Some(Ok(Frame::data(format!(": {reason}\n\n").into()))))
     }
 }
 
@@ -248,13 +301,11 @@ impl Body for Relayed {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        if let Some(ending) = &mut self.ending
-            && ending.as_mut().poll(context).is_ready()
-        {
-            self.ending = None;
-            return Poll::Ready(None);
+        let Relayed { body, watch, .. } = &mut *self;
+        match watch {
+            Some(watch) => watch.poll_frame(body, context),
+            None => Pin::new(body).poll_frame(context),
         }
-        Pin::new(&mut self.body).poll_frame(context)
     }
 
     fn is_end_stream(&self) -> bool {

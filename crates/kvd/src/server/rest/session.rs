@@ -46,13 +46,14 @@ use crate::server::shared::{Shared, State};
 use crate::server::timeouts::{ConnectionTimer, Streaming};
 use crate::server::visitor::Visitor;
 use crate::server::watch::{Events, Shown, Watches};
+use crate::server::watch_guard::Guards;
 use crate::server::{blocking, status};
 
 /// What leaves: a body that is there, commits as they come, keys as they are read, the answer of another member, or what
 /// comes from several partitions. hyper moves it about: what is seldom and large is behind a pointer.
 pub(super) type Outgoing = Either<Pieces, Pin<Box<Either<Either<Events, Exported>, Either<Relayed, Merged>>>>>;
 
-/// An answer that goes on, and whether another member may have what it shows.
+/// An export in progress.
 struct Streamed {
     timer: Weak<ConnectionTimer>,
     principal: Rc<Principal>,
@@ -69,11 +70,12 @@ pub(in crate::server) struct Session {
     /// Who comes in without a token: where none is asked for, and on the private socket.
     anyone: Rc<Principal>,
     owner: Rc<Principal>,
-    /// Answers that go on for clients whose tokens may end.
+    /// Exports, which are aborted when their tokens are revoked.
     streams: RefCell<Vec<Streamed>>,
     http: http1::Builder,
     /// Of all its connections.
     watches: Watches,
+    pub(super) guards: Guards,
     /// Problems answered so far: numbers them.
     problems: Cell<u64>,
     pub(super) buffers: Cell<Buffers>,
@@ -94,6 +96,7 @@ impl Session {
             http: http_settings(&shared.limits),
             shared: Arc::clone(shared),
             watches: Watches::default(),
+            guards: Guards::new(shared, executor),
             problems: Cell::default(),
             buffers: Cell::default(),
             heads: CurrentHeads::default(),
@@ -115,6 +118,7 @@ impl Session {
     /// Now and then: has quiet watches say something, and ends answers that go on for clients whose tokens have ended.
     pub(in crate::server) fn sweep(&self, now: Instant) {
         self.watches.sweep(now);
+        self.guards.sweep(now);
         if self.shared.node().is_some() {
             self.shared.bindings.sweep(&self.shared.limits, now);
         }
@@ -132,18 +136,17 @@ impl Session {
         });
     }
 
-    pub(super) fn stream_begins(
+    pub(super) fn export_begins(
         &self,
         principal: &Rc<Principal>,
         timer: &Rc<ConnectionTimer>,
         reads: Reads,
-        is_endless: bool,
     ) -> Streaming {
         if !matches!(**principal, Principal::Owner) {
             let streamed = Streamed { timer: Rc::downgrade(timer), principal: Rc::clone(principal), reads };
             self.streams.borrow_mut().push(streamed);
         }
-        timer.stream_begins(is_endless)
+        timer.stream_begins(false)
     }
 
     pub(super) fn is_stopping(&self) -> bool {
@@ -317,7 +320,7 @@ impl Session {
         // What is reserved for a body is held until its command is carried out. Rare work is boxed: this future is copied for
         // each request.
         let response: Result<Response<Bytes>, Problem> = match operation {
-            Operation::Watch(watch) => return self.watch(&principal, watch, &answer, connection),
+            Operation::Watch(watch) => return self.watch(&principal, watch, &answer, is_newest, connection),
             Operation::Export(export) => {
                 let export = Box::pin(self.export(&principal, export, answer, connection));
                 return socket.while_there(head.version == Version::HTTP_11, export).await;
@@ -378,17 +381,22 @@ impl Session {
         principal: &Rc<Principal>,
         watch: wire_watch::Watch<'_>,
         answer: &Answer,
+        is_follower: bool,
         connection: &Rc<ConnectionTimer>,
     ) -> Result<Response<Outgoing>, Problem> {
         let engine = self.shared.enter(principal, &door::Request::Watch(&watch.filter))?.engine()?;
-        let watched = engine.watch(watch.from).map_err(|gone| Problem::commits_not_kept(gone.to_string()))?;
+        let watched = engine.watch(watch.from).map_err(|gone| match is_follower {
+            // The leader may retain older commits than this follower. This error makes `serve` forward the request.
+            true => Problem::no_leader(),
+            false => Problem::commits_not_kept(gone.to_string()),
+        })?;
         let head = wire_watch::head(engine.epoch(), watched.place());
         if answer.is_head() {
             return Ok(self.whole(head.map(|()| Bytes::new())));
         }
         let shown = Shown { filter: watch.filter.into_owned(), base64: watch.base64, epoch: engine.epoch() };
-        let streaming = self.stream_begins(principal, connection, Reads::Linearizable, true);
-        let events = self.watches.begin(watched, shown, &self.shared.buffers, streaming);
+        let (guard, streaming) = (self.guards.add(principal), connection.stream_begins(true));
+        let events = self.watches.begin(watched, shown, guard, &self.shared.buffers, streaming);
         Ok(head.map(|()| Either::Right(Box::pin(Either::Left(Either::Left(events))))))
     }
 
@@ -413,7 +421,7 @@ impl Session {
         let first = blocking::run(move |awaited| exporter.piece(&awaited)).await?;
         let first = first.map_err(|error| answer.refuse_whole(error))?;
         self.executor.reach(Position::NONE, reads, since).await?;
-        let streaming = self.stream_begins(principal, connection, reads, false);
+        let streaming = self.export_begins(principal, connection, reads);
         let exported = Exported::new(first, &self.shared.buffers, streaming);
         Ok(head.map(|()| Either::Right(Box::pin(Either::Left(Either::Right(exported))))))
     }

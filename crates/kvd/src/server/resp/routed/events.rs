@@ -17,7 +17,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::parts::failure;
-use crate::server::partitions::{Group, Kind, Needs, Router, Sessions, Work};
+use crate::server::execute::Executor;
+use crate::server::partitions::{Group, Kind, Needs, Sessions, Work};
 use crate::server::resp::connection::OUTPUT_BYTES_MAX;
 use crate::server::resp::mailbox::Post;
 use crate::server::shared::Shared;
@@ -146,7 +147,8 @@ impl Relay {
     ///
     /// # Errors
     /// A partition has no leader.
-    pub(super) async fn join(shared: &Arc<Shared>, router: &Rc<Router>) -> Result<Arc<Relay>, Refusal> {
+    pub(super) async fn join(shared: &Arc<Shared>, executor: &Rc<Executor>) -> Result<Arc<Relay>, Refusal> {
+        let router = executor.router();
         let mut current = shared.channels.relay.lock().await;
         if let Some(relay) = current.upgrade() {
             return Ok(relay);
@@ -155,7 +157,7 @@ impl Relay {
         let begins = try_join_all(groups.clone().map(|group| router.ask(group, &NextChanges(None))));
         let mut tasks = JoinSet::new();
         for (group, begin) in groups.zip(begins.await.map_err(failure)?) {
-            tasks.spawn_local(follow(Arc::clone(shared), Rc::clone(router), group, begin.place));
+            tasks.spawn_local(follow(Arc::clone(shared), Rc::clone(executor), group, begin.place));
         }
         let relay = Arc::new(Relay { _tasks: tasks });
         *current = Arc::downgrade(&relay);
@@ -163,17 +165,21 @@ impl Relay {
     }
 }
 
-async fn follow(shared: Arc<Shared>, router: Rc<Router>, group: Group, mut place: u64) {
+async fn follow(shared: Arc<Shared>, executor: Rc<Executor>, group: Group, mut place: u64) {
     let mut channel = Vec::new();
     loop {
         // A partition without a leader makes no commits, so nothing is missed meanwhile.
-        let Ok(next) = router.ask(group, &NextChanges(Some(place))).await else { continue };
+        let Ok(next) = executor.router().ask(group, &NextChanges(Some(place))).await else { continue };
         place = next.place;
         let events = shared.channels.events();
         if next.changes.is_none() && events.is_on() {
             shared.channels.event_receivers(|receiver| receiver.mailbox.cut(&shared, MISSED));
         }
         let mut changes = next.changes.unwrap_or_default().into_iter();
+        if changes.len() > 0 && events.is_on() && shared.gate.newest().asks() {
+            // The subscribers' tokens must be checked against every revocation that precedes these changes.
+            executor.sync().await;
+        }
         while changes.len() > 0 {
             let mut post = Post::new(&shared);
             for change in changes.by_ref().take(CHANGES_AT_ONCE) {

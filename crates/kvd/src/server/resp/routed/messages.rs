@@ -76,7 +76,7 @@ impl Connection<'_> {
             return Ok(());
         }
         let is_needed = names.iter().any(|name| hears_events(naming, name));
-        let relay = if is_needed { Some(Relay::join(shared, self.router()).await?) } else { None };
+        let relay = if is_needed { Some(Relay::join(shared, &self.session.executor).await?) } else { None };
         self.subscribe(naming, names).await;
         let Some(own) = self.listener.as_mut().map(|listener| &mut listener.on_node) else { return Ok(()) };
         own.relay = own.relay.take().or(relay);

@@ -45,8 +45,11 @@ impl Session {
         asker: &Asker<'_>,
         is_endless: bool,
     ) -> (Response<Outgoing>, Writer) {
-        // As a local read, it goes on whichever node leads the nodes.
-        let _streaming = self.stream_begins(&asker.principal, asker.connection, Reads::Local(Revision(0)), is_endless);
+        let _streaming = match is_endless {
+            true => asker.connection.stream_begins(true),
+            // Like a local read, the export continues when the nodes elect another leader.
+            false => self.export_begins(&asker.principal, asker.connection, Reads::Local(Revision(0))),
+        };
         let (sender, frames) = channel(1);
         let body = Either::Right(Box::pin(Either::Right(Either::Right(Merged { frames, _streaming }))));
         (head.map(|()| body), Writer { frames: sender, buffers: self.shared.buffers.clone() })

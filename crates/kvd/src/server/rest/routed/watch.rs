@@ -1,6 +1,7 @@
 //! A watch of all partitions, or of one: their commits as they come, in order within each. It keeps its place in each partition,
 //! and asks for what follows. So a replica or a lead can move, and no commit is missed or shown twice.
 
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,12 +26,16 @@ use super::merged::Writer;
 use super::sent::{ask, unanswered};
 use super::{Asker, only, spanned};
 use crate::server::door::Request;
+use crate::server::execute::Executor;
 use crate::server::partitions::{Failed, Group, Router};
 use crate::server::rest::session::{Outgoing, Session};
 use crate::server::watch::QUIET_MAX;
+use crate::server::watch_guard::{Guard, STOPPING};
 
 /// How soon a client is told its place, when commits have passed that had nothing to show.
 const PASSED_MAX: Duration = Duration::from_secs(1);
+
+const INTERNAL_ERROR: &str = "the watch has ended: internal error, see the server's log; reconnect to resume";
 
 /// The commit that a partition begins with. It has no key, and no replica keeps it for watches.
 const FOUNDED: Revision = Revision(1);
@@ -38,6 +43,8 @@ const FOUNDED: Revision = Revision(1);
 /// A watch that has begun.
 struct Watching {
     router: Rc<Router>,
+    executor: Rc<Executor>,
+    guard: Rc<Guard>,
     /// What its first partition is asked.
     asked: Commits,
     /// From that partition on.
@@ -79,8 +86,15 @@ impl Session {
             return Ok(self.whole(head.map(|()| Bytes::new())));
         }
         let (response, writer) = self.merged(head, asker, true);
-        let mut watching =
-            Watching { router: Rc::clone(router), asked: Commits { waits: true, ..asked }, place, writer };
+        let (executor, guard) = (Rc::clone(&self.executor), self.guards.add(&asker.principal));
+        let mut watching = Watching {
+            router: Rc::clone(router),
+            executor,
+            guard,
+            asked: Commits { waits: true, ..asked },
+            place,
+            writer,
+        };
         let shared = Arc::clone(&self.shared);
         tokio::task::spawn_local(async move {
             watching.comment(&format!("store {epoch}")).await;
@@ -123,7 +137,7 @@ async fn next(router: &Rc<Router>, asked: &Commits) -> Result<Polled, Failed> {
 }
 
 impl Watching {
-    /// Shows commits until the client leaves, the watch is overtaken, or the server stops.
+    /// Shows commits until the client leaves, the watch is overtaken, its guard ends it, or the server stops.
     async fn show(&mut self, stops: impl Future<Output = ()>) {
         // Tasks of their own, so that a client that does not read keeps no replica from being closed.
         let (mut polls, mut stops) = (JoinSet::new(), std::pin::pin!(stops));
@@ -133,9 +147,13 @@ impl Watching {
             let due = told + if has_passed { PASSED_MAX } else { QUIET_MAX };
             let polled = tokio::select! {
                 () = self.writer.is_left() => return,
-                () = &mut stops => return self.comment("the server is stopping").await,
+                () = &mut stops => return self.comment(STOPPING).await,
+                reason = poll_fn(|context| self.guard.poll_end(context)) => return self.comment(reason).await,
                 polled = timeout_at(due, polls.join_next()) => polled,
             };
+            if let Some(reason) = self.guard.reason_to_end() {
+                return self.comment(reason).await;
+            }
             let mut frame = Vec::new();
             match polled {
                 Ok(Some(Ok((at, Ok(Polled::Events(events, place)))))) => {
@@ -152,7 +170,7 @@ impl Watching {
                 Ok(Some(Ok((at, Err(_))))) => self.poll(at, &mut polls),
                 Ok(failed) => {
                     error!("a watch has lost a partition: {:?}", failed.and_then(Result::err));
-                    return self.writer.break_off(Problem::internal()).await;
+                    return self.comment(INTERNAL_ERROR).await;
                 }
                 Err(_) => {}
             }
@@ -170,8 +188,16 @@ impl Watching {
     /// Asks one of its partitions for what follows.
     fn poll(&self, at: usize, polls: &mut JoinSet<(usize, Result<Polled, Failed>)>) {
         let asked = Commits { partition: self.partition(at), after: self.place.0[at].0, ..self.asked.clone() };
-        let router = Rc::clone(&self.router);
-        polls.spawn_local(async move { (at, next(&router, &asked).await) });
+        let (router, executor, has_token) =
+            (Rc::clone(&self.router), Rc::clone(&self.executor), self.guard.has_token());
+        polls.spawn_local(async move {
+            let polled = next(&router, &asked).await;
+            if has_token && matches!(&polled, Ok(Polled::Events(events, _)) if !events.is_empty()) {
+                // The guard must know of every revocation that precedes these events.
+                executor.sync().await;
+            }
+            (at, polled)
+        });
     }
 
     fn partition(&self, at: usize) -> u16 {

@@ -1,0 +1,150 @@
+//! Decides when the server must end a watch: its token is no longer valid, or this member has lost contact with its cluster.
+//!
+//! A watch checks its guard after it has fetched commits and before it sends them. A member applies token changes and commits in
+//! log order, so that check sees every revocation that precedes the commits. With partitions, tokens and commits are in different
+//! logs, so the watch first calls `Executor::sync`. A periodic sweep ends idle watches.
+
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::door::Principal;
+use super::execute::Executor;
+use super::member::wall_ms;
+use super::shared::Shared;
+
+/// The reason that a watch gives when the server shuts down.
+pub(super) const STOPPING: &str = "the server is stopping";
+
+const TOKEN_INVALID: &str = "the watch has ended: its token is missing, revoked or expired";
+const TOKEN_CHANGED: &str = "the watch has ended: the permissions of its token have changed; reconnect to resume";
+const NO_QUORUM: &str = "the watch has ended: this member is out of sync with its cluster; resume at another member";
+
+/// How often a worker with watches confirms that this member is in sync with its cluster.
+const SYNC_PERIOD: Duration = Duration::from_secs(1);
+
+/// The time limit of one confirmation. It is long enough for an election.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Watches end after this many timeouts in a row. A single timeout can mean that this process was paused.
+const SYNC_ATTEMPTS: usize = 2;
+
+/// The guards of one worker's watches.
+pub(super) struct Guards {
+    shared: Arc<Shared>,
+    executor: Rc<Executor>,
+    guards: RefCell<Vec<Weak<Guard>>>,
+    /// When the next confirmation is due. `None` while one is in flight.
+    next_sync: Rc<Cell<Option<Instant>>>,
+}
+
+/// The conditions under which one watch may continue.
+pub(super) struct Guard {
+    shared: Arc<Shared>,
+    principal: Rc<Principal>,
+    /// The version of the token set that the principal was last checked against, and the token's expiry in that version.
+    checked: Cell<Option<(u64, Option<u64>)>>,
+    /// Set once, when the watch must end.
+    reason: Cell<Option<&'static str>>,
+    /// Wakes the watch when the sweep sets `reason`.
+    waker: Cell<Option<Waker>>,
+}
+
+impl Guards {
+    pub(super) fn new(shared: &Arc<Shared>, executor: &Rc<Executor>) -> Guards {
+        let (shared, executor) = (Arc::clone(shared), Rc::clone(executor));
+        Guards { shared, executor, guards: RefCell::default(), next_sync: Rc::new(Cell::new(Some(Instant::now()))) }
+    }
+
+    /// Creates the guard of a new watch.
+    pub(super) fn add(&self, principal: &Rc<Principal>) -> Rc<Guard> {
+        let (shared, principal) = (Arc::clone(&self.shared), Rc::clone(principal));
+        let (checked, reason, waker) = Default::default();
+        let guard = Rc::new(Guard { shared, principal, checked, reason, waker });
+        self.guards.borrow_mut().push(Rc::downgrade(&guard));
+        guard
+    }
+
+    /// Ends idle watches whose tokens are no longer valid, and starts a confirmation if one is due.
+    pub(super) fn sweep(&self, now: Instant) {
+        let mut guards = self.guards.borrow_mut();
+        guards.retain(|guard| guard.upgrade().is_some_and(|guard| guard.reason_to_end().is_none()));
+        if self.next_sync.get().is_none_or(|due| now < due) {
+            return;
+        }
+        let needs_quorum = |guard: &&Weak<Guard>| guard.upgrade().is_some_and(|guard| guard.needs_quorum());
+        let dependent: Vec<_> = guards.iter().filter(needs_quorum).cloned().collect();
+        if dependent.is_empty() {
+            return;
+        }
+        self.next_sync.set(None);
+        let (executor, next_sync) = (Rc::clone(&self.executor), Rc::clone(&self.next_sync));
+        tokio::task::spawn_local(async move {
+            if !is_in_sync(&executor).await {
+                dependent.iter().filter_map(Weak::upgrade).for_each(|guard| guard.end(NO_QUORUM));
+            }
+            next_sync.set(Some(now + SYNC_PERIOD));
+        });
+    }
+}
+
+async fn is_in_sync(executor: &Executor) -> bool {
+    for _ in 0..SYNC_ATTEMPTS {
+        if timeout(SYNC_TIMEOUT, executor.sync()).await.is_ok() {
+            return true;
+        }
+    }
+    false
+}
+
+impl Guard {
+    /// Whether the client authenticated with a token, which can be revoked.
+    pub(super) fn has_token(&self) -> bool {
+        matches!(*self.principal, Principal::Known(_))
+    }
+
+    /// Without partitions, the commits come from this member's log. With partitions, only the tokens do.
+    fn needs_quorum(&self) -> bool {
+        match self.shared.node() {
+            Some(_) => self.has_token(),
+            None => self.shared.member().is_some() && !matches!(*self.principal, Principal::Owner),
+        }
+    }
+
+    /// Returns why the watch must end, or `None` if it may send the commits that it has fetched so far.
+    pub(super) fn reason_to_end(&self) -> Option<&'static str> {
+        let version = self.shared.gate.changes();
+        let is_checked = self.checked.get().is_some_and(|(checked, expires_ms)| {
+            checked == version && expires_ms.is_none_or(|expires_ms| wall_ms() < expires_ms)
+        });
+        if !is_checked {
+            match self.shared.renewed(&self.principal) {
+                Err(_) => self.end(TOKEN_INVALID),
+                Ok(renewed) if renewed.owner() != self.principal.owner() => self.end(TOKEN_CHANGED),
+                Ok(Principal::Known(known)) => self.checked.set(Some((version, known.token.expires_ms))),
+                Ok(_) => self.checked.set(Some((version, None))),
+            }
+        }
+        self.reason.get()
+    }
+
+    /// Like `reason_to_end`, but also wakes the task when a reason arises.
+    pub(super) fn poll_end(&self, context: &Context<'_>) -> Poll<&'static str> {
+        if let Some(reason) = self.reason_to_end() {
+            return Poll::Ready(reason);
+        }
+        self.waker.set(Some(context.waker().clone()));
+        Poll::Pending
+    }
+
+    fn end(&self, reason: &'static str) {
+        self.reason.set(self.reason.get().or(Some(reason)));
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+}
