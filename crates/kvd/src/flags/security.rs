@@ -32,6 +32,21 @@ Examples:
 Examples:
   kvd token list")]
     List(WhichArgs),
+    /// Export the tokens in the format of tokens.toml, for a backup
+    ///
+    /// In a cluster, a member's own tokens.toml misses the changes that were made on other members. This command exports the
+    /// cluster's current tokens, and fails if the member cannot reach a quorum. The output has hashes, not secrets.
+    #[command(after_help = "\
+Examples:
+  kvd token export -f backup/tokens.toml
+  kvd token export -f /etc/kvd/tokens.toml      update this member's file")]
+    Export {
+        /// Replace this file atomically [default: write to standard output]
+        #[arg(short, long)]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        which: WhichArgs,
+    },
     /// End a token
     ///
     /// When the command returns, a running server refuses it, and ends its watches and exports.
@@ -106,9 +121,10 @@ impl TokenCommand {
     /// Whose tokens are meant.
     pub(crate) fn which(&self) -> &WhichArgs {
         match self {
-            TokenCommand::Create { which, .. } | TokenCommand::List(which) | TokenCommand::Revoke { which, .. } => {
-                which
-            }
+            TokenCommand::Create { which, .. }
+            | TokenCommand::List(which)
+            | TokenCommand::Export { which, .. }
+            | TokenCommand::Revoke { which, .. } => which,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Who may come in: by which names clients may call the server, and which tokens they have to say. What a client may do then is
 //! for `door` to judge.
 
+use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -24,6 +25,8 @@ const REMEMBERED: Duration = Duration::from_secs(60);
 pub(super) struct Gate {
     /// Names of the server.
     pub(super) hosts: Arc<Access>,
+    /// The path of tokens.toml.
+    pub(super) file: Option<PathBuf>,
     /// Of the file.
     own: Option<Arc<Tokens>>,
     /// Those that count. None where every client may do everything.
@@ -53,13 +56,13 @@ impl Gate {
         let hosts = Access::new(hosts).context("http.allowed_hosts")?;
         let own = config.tokens.as_deref().map(Tokens::read).transpose().context("security.tokens")?;
         let tokens = own.as_ref().map(|own| own.in_force(agreed));
-        Ok(Gate { hosts: Arc::new(hosts), own: own.map(Arc::new), tokens })
+        Ok(Gate { hosts: Arc::new(hosts), file: config.tokens.clone(), own: own.map(Arc::new), tokens })
     }
 
     /// The same where the members have agreed on this.
     fn with(&self, agreed: &Agreed) -> Gate {
         let (hosts, own) = (Arc::clone(&self.hosts), self.own.clone());
-        Gate { hosts, tokens: own.as_ref().map(|own| own.in_force(agreed)), own }
+        Gate { hosts, file: self.file.clone(), tokens: own.as_ref().map(|own| own.in_force(agreed)), own }
     }
 
     /// All clients that are let in; none where everyone is.

@@ -2,19 +2,63 @@
 //! by itself goes by its file.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use kvd_cluster::Tokens as Agreed;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::text::decode_utf8;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tracing::warn;
 
+use super::blocking;
+use super::execute::Executor;
 use super::member::Member;
-use super::partitions::Router;
+use super::partitions::{Router, Sessions};
 use super::shared::Shared;
-use crate::tokens::{Token, Tokens, created, parse, revoked, to_text};
+use crate::tokens::{Token, Tokens, UNCONFIRMED, created, parse, revoked, stale_file_warning, to_text};
 
-/// All that count, as tokens.toml has them.
-pub(super) fn list(shared: &Shared) -> String {
-    to_text(shared.gate.newest().tokens().into_iter().flat_map(Tokens::all))
+/// How long a listing waits for a quorum. `kvd token` waits longer for the response.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How often a member checks whether its tokens have changed.
+const CHECK_PERIOD: Duration = Duration::from_secs(2);
+
+/// Returns the tokens in effect, in the format of tokens.toml. If this member cannot confirm that it knows the latest changes,
+/// the text starts with a comment that says so.
+pub(super) async fn list(shared: &Shared, executor: &Executor) -> String {
+    let is_confirmed = timeout(SYNC_TIMEOUT, executor.sync()).await.is_ok();
+    let text = to_text(shared.gate.newest().tokens().into_iter().flat_map(Tokens::all));
+    if is_confirmed { text } else { format!("{UNCONFIRMED}{text}") }
+}
+
+/// Logs a warning if a member's tokens.toml differs from the cluster's tokens: after the start, and after each reload or change.
+pub(super) async fn check_file(sessions: Rc<Sessions>) {
+    let Sessions { shared, executor, .. } = &*sessions;
+    let mut ticks = interval(CHECK_PERIOD);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut seen, mut checked) = (None, None);
+    loop {
+        ticks.tick().await;
+        let version = shared.gate.changes();
+        // Waiting for one period gives `kvd token` time to update the file.
+        if seen.replace(version) != Some(version) || checked == seen || shared.member().is_none() {
+            continue;
+        }
+        if shared.gate.newest().asks() {
+            executor.sync().await;
+        }
+        let gate = shared.gate.newest();
+        if shared.gate.changes() != version {
+            continue;
+        }
+        let compare = move |_| stale_file_warning(gate.file.as_deref()?, gate.tokens()?.all());
+        if let Ok(warning) = blocking::run(compare).await {
+            checked = seen;
+            if let Some(warning) = warning {
+                warn!("{warning}");
+            }
+        }
+    }
 }
 
 /// Lets those in that a text has, in the form of tokens.toml.

@@ -149,6 +149,7 @@ async fn serve(
         Services { index, sessions: Sessions::of_worker(index, &shared), shared, stopping: watch::Sender::new(false) };
     if index == 0 {
         tokio::task::spawn_local(Rc::clone(services.sessions.executor.router()).tend());
+        tokio::task::spawn_local(super::tokens::check_file(Rc::clone(&services.sessions)));
     }
     let timeout = loop {
         tokio::select! {

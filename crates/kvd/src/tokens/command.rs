@@ -6,10 +6,12 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use anyhow::{Context, bail};
+use kvd_files::expand;
 use kvd_types::Grant;
 
-use super::file::{check_name, date};
-use super::place::{Place, configuration};
+use super::copy::{self, stale_file_warning};
+use super::file::{check_name, contents, date, write};
+use super::place::{Access, Listing, Place, configuration};
 use super::{Hash, Token, of_secret, secret};
 use crate::config::Loaded;
 use crate::daemon::{Which, reload_running};
@@ -17,11 +19,18 @@ use crate::flags::{NewToken, TokenCommand};
 use crate::{note, say};
 
 pub(crate) fn token(loaded: &Loaded, which: &Which, command: &TokenCommand) -> anyhow::Result<ExitCode> {
-    let place = Place::find(loaded, which, !matches!(command, TokenCommand::List(_)))?;
-    let tokens = place.tokens()?;
+    let access = match command {
+        TokenCommand::List(_) => Access::List,
+        TokenCommand::Export { .. } => Access::Export,
+        TokenCommand::Create { .. } | TokenCommand::Revoke { .. } => Access::Change,
+    };
+    let place = Place::find(loaded, which, access)?;
+    let listing = place.tokens()?;
     match command {
-        TokenCommand::List(_) => return list(&tokens),
+        TokenCommand::List(_) => return list(&place, listing),
+        TokenCommand::Export { file, .. } => return export(&listing.confirmed()?, file.as_deref()),
         TokenCommand::Create { new, .. } => {
+            let tokens = listing.tokens;
             check_name(&new.name)?;
             if tokens.iter().any(|token| token.name == new.name) {
                 bail!(
@@ -44,6 +53,7 @@ pub(crate) fn token(loaded: &Loaded, which: &Which, command: &TokenCommand) -> a
             note(&format!("{shown}. The line above is its secret, and is not shown again"));
         }
         TokenCommand::Revoke { name, .. } => {
+            let tokens = listing.tokens;
             if tokens.iter().all(|token| token.name != *name) {
                 bail!("there is no token {name}; `kvd token list` shows those there are");
             }
@@ -56,10 +66,28 @@ pub(crate) fn token(loaded: &Loaded, which: &Which, command: &TokenCommand) -> a
             place.remove(tokens, name)?;
         }
     }
-    match place {
-        Place::File { path, .. } => tell(loaded, which, command, &path),
-        Place::Cluster(_) => Ok(ExitCode::SUCCESS),
+    match &place {
+        Place::File { path, .. } => tell(loaded, which, command, path),
+        Place::Cluster { path, .. } => {
+            // The change is in effect whatever happens to the file, so the command succeeds.
+            note(&copy::update(&place, path));
+            Ok(ExitCode::SUCCESS)
+        }
     }
+}
+
+fn export(tokens: &[Token], file: Option<&Path>) -> anyhow::Result<ExitCode> {
+    if tokens.is_empty() {
+        bail!("there are no tokens to export; `kvd token create NAME --admin` creates one");
+    }
+    match file.filter(|file| file.as_os_str() != "-").map(expand).transpose()? {
+        Some(file) if file.exists() && !file.is_file() => {
+            bail!("{} is not a regular file: name a file, or omit --file to write to standard output", file.display())
+        }
+        Some(file) => write(&std::path::absolute(file)?, tokens)?,
+        None => say(contents(tokens).trim_end())?,
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Has the server go by the file that was changed, or says how it will.
@@ -111,9 +139,17 @@ fn read_secret(path: &Path) -> anyhow::Result<String> {
     Ok(text.to_owned())
 }
 
-fn list(tokens: &[Token]) -> anyhow::Result<ExitCode> {
-    for token in tokens {
+fn list(place: &Place, listing: Listing) -> anyhow::Result<ExitCode> {
+    let Listing { tokens, is_confirmed } = listing;
+    for token in &tokens {
         say(&describe(token))?;
+    }
+    if !is_confirmed {
+        note("this member cannot reach a quorum, so the list may be out of date");
+    } else if let Place::Cluster { path, .. } = place
+        && let Some(warning) = stale_file_warning(path, &tokens)
+    {
+        note(&warning);
     }
     if tokens.is_empty() {
         note("there are no tokens; `kvd token create NAME --admin` makes one");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -13,6 +13,7 @@ use base64::prelude::BASE64_STANDARD;
 use kvd_files::{Draft, make_shared_dir};
 use kvd_types::{Database, Databases, Grant, UnknownDatabase};
 use kvd_wire::text::decode_utf8;
+use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use toml::value::Datetime;
 
@@ -101,16 +102,25 @@ pub(crate) fn to_text<'t>(tokens: impl IntoIterator<Item = &'t Token>) -> String
     toml::to_string(&File { token: tokens.into_iter().map(entry).collect() }).expect("it has texts and dates alone")
 }
 
+/// The whole text of a file with these tokens.
+pub(super) fn contents(tokens: &[Token]) -> String {
+    format!("{HEAD}\n{}", to_text(tokens))
+}
+
 /// Replaces the file by one with these tokens.
 pub(super) fn write(path: &Path, tokens: &[Token]) -> anyhow::Result<()> {
-    let text = format!("{HEAD}\n{}", to_text(tokens));
+    let text = contents(tokens);
     let written = || {
         // The server may have a user of its own, who is to read this whatever the umask is.
-        let mode = fs::metadata(path).map_or(0o644, |file| file.permissions().mode());
+        let old = fs::metadata(path).ok();
+        let mode = old.as_ref().map_or(0o644, |old| old.permissions().mode());
         path.parent().map_or(Ok(()), make_shared_dir)?;
         let mut draft = Draft::with_mode(path, mode)?;
         draft.write_all(text.as_bytes())?;
-        draft.replace()
+        draft.replace()?;
+        // If the file is not world-readable, the server depends on its owner or group.
+        old.filter(|_| mode & 0o004 == 0 && geteuid().is_root())
+            .map_or(Ok(()), |old| chown(path, Some(old.uid()), Some(old.gid())))
     };
     written().with_context(|| format!("can't write {}", path.display()))
 }

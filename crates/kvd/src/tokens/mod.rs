@@ -5,6 +5,7 @@
 //! | `secret` | how a secret is made, spelt and recognised |
 //! | `file` | tokens.toml, to tokens and back |
 //! | `agreed` | those that a cluster's members have agreed on |
+//! | `copy` | keeping a member's tokens.toml equal to the cluster's tokens |
 //! | `place` | where `kvd token` finds and leaves them |
 //! | `command` | `kvd token` |
 //!
@@ -12,6 +13,7 @@
 
 mod agreed;
 mod command;
+mod copy;
 mod file;
 mod place;
 mod secret;
@@ -24,6 +26,7 @@ use kvd_types::Grant;
 
 pub(crate) use agreed::{created, revoked};
 pub(crate) use command::token;
+pub(crate) use copy::{UNCONFIRMED, stale_file_warning};
 pub(crate) use file::{check_name, parse, to_text};
 pub(crate) use secret::{Hash, is_same, new as new_secret, of_secret};
 

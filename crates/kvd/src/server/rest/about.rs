@@ -72,7 +72,7 @@ impl Session {
             }
             Operation::Tokens => {
                 shared.enter(&principal, &door::Request::Settings)?;
-                Ok(answer.tokens(tokens::list(shared)))
+                Ok(answer.tokens(tokens::list(shared, &self.executor).await))
             }
             Operation::CreateTokens => {
                 shared.enter(&principal, &door::Request::Control("create token"))?;

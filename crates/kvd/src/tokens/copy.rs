@@ -1,0 +1,76 @@
+//! Compares a member's tokens.toml with the cluster's tokens, and updates it. The cluster does not depend on the file being
+//! current, but a new cluster that is restored from it does. The server only warns, because it often cannot write the file.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::Token;
+use super::file::{read, write};
+use super::place::{Place, lock};
+
+/// The first line of a token listing from a member that could not reach a quorum.
+pub(crate) const UNCONFIRMED: &str = "# This member cannot reach a quorum, so these tokens may be out of date.\n";
+
+/// Returns a warning if the file does not contain exactly the cluster's tokens.
+pub(crate) fn stale_file_warning<'t>(path: &Path, cluster: impl IntoIterator<Item = &'t Token>) -> Option<String> {
+    let found = match read(path) {
+        Ok(file) => differences(&file, cluster)?,
+        Err(error) => format!("{error:#}"),
+    };
+    Some(format!("{} differs from the cluster's tokens ({found}). {}", path.display(), advice(path)))
+}
+
+/// Replaces the file with the cluster's tokens. Returns a message for the user, whether that worked or not.
+pub(super) fn update(cluster: &Place, path: &Path) -> String {
+    let update = || {
+        // The lock comes first, so that a concurrent command cannot overwrite a newer listing with an older one.
+        let _lock = lock(path)?;
+        write(path, &cluster.tokens()?.confirmed()?)
+    };
+    let shown = path.display();
+    match update() {
+        Ok(()) => format!("{shown} now has the cluster's tokens; the files of other members are unchanged"),
+        Err(error) => format!("the change is in effect, but {shown} was not updated: {error:#}. {}", advice(path)),
+    }
+}
+
+fn advice(path: &Path) -> String {
+    format!(
+        "A cluster restored from this file would have the wrong tokens. Update it with `kvd token export -f {}`, as a user \
+         who can write it",
+        path.display()
+    )
+}
+
+/// Describes the differences by token name. Returns `None` if there are none.
+fn differences<'t>(file: &[Token], cluster: impl IntoIterator<Item = &'t Token>) -> Option<String> {
+    let mut cluster: BTreeMap<_, _> = cluster.into_iter().map(|token| (&token.name, token)).collect();
+    let mut found = Vec::new();
+    for token in file {
+        match cluster.remove(&token.name) {
+            None => found.push(format!("{} is only in the file", token.name)),
+            Some(current) if current != token => found.push(format!("{} has changed", token.name)),
+            Some(_) => {}
+        }
+    }
+    found.extend(cluster.keys().map(|name| format!("{name} is missing from the file")));
+    (!found.is_empty()).then(|| found.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_types::Grant;
+
+    use super::*;
+
+    #[test]
+    fn differences_name_revoked_replaced_and_new_tokens() {
+        let token = |name: &str, hash| Token::new(name.to_owned(), [hash; 32], Grant::all(), None);
+        let file = [token("kept", 1), token("replaced", 2), token("revoked", 3)];
+        assert_eq!(differences(&file, file.iter().rev()), None);
+        assert_eq!(
+            differences(&file, &[token("kept", 1), token("new", 4), token("replaced", 5)]).unwrap(),
+            "replaced has changed, revoked is only in the file, new is missing from the file"
+        );
+    }
+}
