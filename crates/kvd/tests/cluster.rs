@@ -1,6 +1,13 @@
 //! Three members of a cluster on machines of their own, started once, by the commands of docs/cluster.md as they are printed: a
 //! store that was one by itself before, and two that join it. And what is left of them goes on by those of docs/operations.md.
 
+#[path = "cluster/addresses.rs"]
+mod addresses;
+#[path = "cluster/trio.rs"]
+mod trio;
+#[path = "cluster/watches.rs"]
+mod watches;
+
 use std::io::{self, Write as _};
 
 use kvd_client::blocking::Client;
@@ -332,12 +339,27 @@ fn what_is_left_of_a_cluster_goes_on() {
 
     // Another one leads for the second time.
     client.run("kvcli member lead 10.0.0.2:7490 && kvcli member lead 10.0.0.1:7490");
-    client.run("kvcli export -f backup.ndjson");
-    first.run("cp -r /etc/kvd /var/lib/user/copy");
+    // Tokens change on another member than the one that is backed up.
+    let revoked = secret(&first.run("kvd token create revoked --read")).to_owned();
+    let newer = secret(&second.run("kvd token create newer --read")).to_owned();
+    second.run("kvd token revoke revoked");
+    second.run("grep token.newer /etc/kvd/tokens.toml && ! grep token.revoked /etc/kvd/tokens.toml");
+    first.run(&logs("revoked is only in the file, newer is missing from the file"));
+    assert!(first.run("kvd token list").contains("kvd token export -f /etc/kvd/tokens.toml"));
+    // A file that cannot be written does not prevent the change.
+    third.run("mount --bind -o ro /etc/kvd /etc/kvd");
+    let output = third.run("kvd token create unwritten && umount /etc/kvd");
+    assert!(output.contains("the change is in effect, but /etc/kvd/tokens.toml was not updated"), "{output}");
+    let [export, export_settings] = blocks(OPERATIONS, "Backup and restore", "sh")[..] else {
+        panic!("the page has other scripts");
+    };
+    client.run(export);
+    first.run(export_settings);
     cluster.lose(0);
     cluster.lose(2);
     // What the last member has can be read before anything is done.
     assert_eq!(client.run("kvcli --url https://10.0.0.2:7481 --read local get before").trim_end(), "1");
+    assert!(second.refuses("kvd token export").contains("cannot reach a quorum"));
     second.run(recover);
     has("1");
     for machine in [first, third] {
@@ -346,8 +368,12 @@ fn what_is_left_of_a_cluster_goes_on() {
     has("3");
 
     (0..3).for_each(|at| cluster.lose(at));
-    first.run(&format!("cp -r /var/lib/user/copy /etc/kvd\n{begin}"));
+    first.run(begin);
     second.run(join_first);
     client.run(import);
     has("2");
+    for machine in [first, second] {
+        assert_eq!(self::client(machine, &revoked).get("before").unwrap_err().code(), Some("unauthenticated"));
+        assert!(self::client(machine, &newer).get("before").unwrap().is_some());
+    }
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kvd_testkit::{Launch, RawConnection};
+use kvd_testkit::{EventStream, Launch, RawConnection};
 
 use crate::guarded::{Guarded, bearer};
 
@@ -38,16 +38,20 @@ fn one_secret_works_in_every_client_until_it_is_revoked() {
 
     let mut kept = RawConnection::open(guarded.server.address());
     assert_eq!(guarded.ask_on(&mut kept, &bearer(&secret), "GET /v1/keys/jobs/1", "").status, 200);
-    let mut watch = RawConnection::open(guarded.server.address());
     let said = bearer(&secret);
-    watch.send(
-        format!("GET /v1/watch?prefix=jobs/ HTTP/1.1\r\nHost: localhost\r\nAuthorization: {said}\r\n\r\n").as_bytes(),
-    );
+    let headers = format!("Authorization: {said}\n");
+    let [mut busy, mut idle] = ["jobs/", "config/"]
+        .map(|prefix| EventStream::open(guarded.server.address(), &format!("/v1/watch?prefix={prefix}"), &headers));
     guarded.token(&["revoke", "worker"]);
+    assert_eq!(guarded.resp(&guarded.admin).tell("SET jobs/2 secret"), "OK");
     assert_eq!(guarded.ask_on(&mut kept, &said, "GET /v1/keys/jobs/1", "").status, 401);
     assert_eq!(resp.tell("GET jobs/1"), "(error) NOAUTH Authentication required.");
-    let streamed = String::from_utf8(watch.wait_until_closed()).unwrap();
-    assert!(streamed.starts_with("HTTP/1.1 200 OK"), "{streamed}");
+    for watch in [&mut busy, &mut idle] {
+        let blocks: Vec<_> = std::iter::from_fn(|| watch.next_block()).collect();
+        assert!(blocks.iter().all(|block| block.data.is_none()), "{blocks:?}");
+        assert!(watch.has_ended_in_order() && blocks.last().unwrap().comment.contains("revoked"), "{blocks:?}");
+    }
+    assert_eq!(guarded.token(&["export"]), std::fs::read_to_string(guarded.path("tokens.toml")).unwrap().trim());
 }
 
 #[test]
