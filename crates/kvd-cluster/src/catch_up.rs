@@ -13,7 +13,7 @@ use tracing::{Instrument as _, info, warn};
 use crate::cluster::Cluster;
 use crate::halt::check_term_end;
 use crate::machine::Carried;
-use crate::note::{At, Ballot};
+use crate::note::{At, Ballot, Peer};
 use crate::transfer::{download, first_part};
 use crate::types::Types;
 use crate::wire::Answered;
@@ -32,11 +32,18 @@ impl Cluster {
     }
 
     /// Handles the leader's request to have a snapshot that reaches at least to `needed`. An older leader names no entry.
-    pub(crate) async fn fetch(self: &Arc<Self>, vote: Ballot, needed: Option<At>) -> io::Result<Answered> {
+    pub(crate) async fn fetch(
+        self: &Arc<Self>,
+        vote: Ballot,
+        needed: Option<At>,
+        leader: Option<Peer>,
+    ) -> io::Result<Answered> {
         if let Some(needed) = needed.filter(|needed| needed.index <= self.applied()) {
             self.check_log(vote, [needed])?;
             return self.install(vote, needed, Carried::Own).await;
         }
+        let leader = leader.or_else(|| self.helm.members().peer(vote.member).cloned());
+        let leader = leader.ok_or_else(|| io::Error::other("the leader's address is not known"))?;
         {
             let mut download = self.download();
             let rests = |(failed, _): &&(Instant, String)| failed.elapsed() < 2 * self.election_timeout;
@@ -50,7 +57,7 @@ impl Cluster {
         let cluster = Arc::clone(self);
         let task = async move {
             let result = tokio::select! {
-                result = cluster.replace_store(vote) => result,
+                result = cluster.replace_store(vote, &leader) => result,
                 // The state of the download no longer matters: nothing may start another.
                 () = cluster.is_replaced() => return Err(receiving()),
                 () = cluster.has_left() => return Err(receiving()),
@@ -67,11 +74,8 @@ impl Cluster {
         tokio::time::timeout(self.election_timeout, task).await.map_err(|_| receiving())??
     }
 
-    async fn replace_store(&self, vote: Ballot) -> io::Result<Answered> {
-        let Some((id, peer)) = self.leader().filter(|(id, _)| *id == vote.member) else {
-            return Err(io::Error::other("the leader's address is not known yet"));
-        };
-        let first = first_part(&self.peers, (id, &peer)).await?;
+    async fn replace_store(&self, vote: Ballot, leader: &Peer) -> io::Result<Answered> {
+        let first = first_part(&self.peers, (vote.member, leader)).await?;
         let at = first.at;
         self.check_log(vote, [at])?;
         self.check_with(vote, first.term_ends.iter().flatten().copied(), check_term_end)?;
@@ -79,7 +83,7 @@ impl Cluster {
             return self.install(vote, at, Carried::Own).await;
         }
         info!(bytes = first.file_bytes, index = at.index, "downloading the leader's snapshot");
-        let arriving = download(&self.peers, (id, &peer), first, self.log.snapshots(), || {}).await?;
+        let arriving = download(&self.peers, (vote.member, leader), first, self.log.snapshots(), || {}).await?;
         let vote = self.download().leader.unwrap_or(vote);
         self.install(vote, at, Carried::Arriving(Box::new(arriving))).await
     }

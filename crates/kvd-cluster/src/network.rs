@@ -194,7 +194,8 @@ impl RaftNetworkV2<Types> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let question = Question::Fetch(Ballot::from(&vote), snapshot.meta.last_log_id.as_ref().map(At::from));
+        let (vote, needed) = (Ballot::from(&vote), snapshot.meta.last_log_id.as_ref().map(At::from));
+        let question = Question::Fetch(vote, needed, self.link.network.helm.members().peer(vote.member).cloned());
         tokio::select! {
             closed = cancel => Err(closed.into()),
             answered = self.link.ask(Kind::Snapshot, question, SNAPSHOT_TIMEOUT) => match answered {

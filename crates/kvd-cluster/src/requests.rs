@@ -86,7 +86,7 @@ impl Cluster {
                 led.map_err(io::Error::other)?;
                 Answered::Done
             }
-            Question::Fetch(vote, needed) => self.fetch(vote, needed).await?,
+            Question::Fetch(vote, needed, leader) => self.fetch(vote, needed, leader).await?,
             Question::Part(part) => Answered::Part(offload(|| self.uploads.part(self.log.snapshots(), part))?),
             Question::Name => match self.name().await {
                 Ok(id) => Answered::Named(Named { id, epoch: self.engine().epoch().0 }),

@@ -25,9 +25,10 @@ pub(crate) enum Question {
     WouldVote(#[n(0)] Candidate),
     #[n(3)]
     Lead(#[n(0)] Transfer),
-    /// The log has no entries so old any more: fetch the newest snapshot, unless the named entry is applied.
+    /// The log has no entries so old any more: fetch the newest snapshot, unless the named entry is applied. The address is the
+    /// leader's, which may have joined while the follower was away. Older versions send only the vote.
     #[n(4)]
-    Fetch(#[n(0)] Ballot, #[n(1)] Option<At>),
+    Fetch(#[n(0)] Ballot, #[n(1)] Option<At>, #[n(2)] Option<Peer>),
     /// Some bytes of the newest snapshot.
     #[n(5)]
     Part(#[n(0)] Part),

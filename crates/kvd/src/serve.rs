@@ -97,7 +97,7 @@ fn run(
     };
     let ended = loop {
         match serve() {
-            Ok(End::Restart) => {}
+            Ok(End::Restart) => info!("restarting to catch up with the cluster"),
             ended => break ended.map(drop),
         }
     };

@@ -259,7 +259,9 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
     for at in &rest {
         machines[*at].run("kvcli --url unix:///var/lib/kvd/kvd.admin.sock snapshot");
     }
-    machines[killed].run(&format!("kvd start\n{}", logs("starting again with the data that another member has sent")));
+    machines[killed].run(&format!("kvd start\n{}", logs("restarting to catch up with the cluster")));
+    // The server closes its ports for a moment.
+    machines[killed].run("timeout 60 sh -c 'until kvcli --url unix:///var/lib/kvd/kvd.admin.sock ping; do :; done'");
     let missed = ask_past("loading", || clients[killed].get("missed"));
     assert_eq!(missed.unwrap().bytes, MISSED.to_string());
 

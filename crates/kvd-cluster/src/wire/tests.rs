@@ -38,7 +38,7 @@ fn requests_of_level_4_keep_their_bytes() {
         (Question::Vote(candidate()), "8201 81 83 830405f5 820203 f4"),
         (Question::WouldVote(candidate()), "8202 81 83 830405f5 820203 f4"),
         (Question::Lead(Transfer { from: VOTE, to: 6, last: Some(AT) }), "8203 81 83 830405f5 06 820203"),
-        (Question::Fetch(VOTE, None), "8204 81 830405f5"),
+        (Question::Fetch(VOTE, None, None), "8204 81 830405f5"),
         (Question::Part(Part { index: 3, offset: 7, bytes: None }), "8205 81 820307"),
         (Question::Name, "8206 80"),
         (Question::Enter(Enter { id: 6, peer: peer(), level: 4 }), "8207 81 83 06 8163613a31 04"),
@@ -97,7 +97,7 @@ fn log_entries_and_the_stored_vote_keep_their_bytes() {
 fn messages_of_level_5_keep_their_bytes() {
     check([
         (append(Vec::new(), Some(true)), "8200 81 85 830405f5 820203 f6 80 f5"),
-        (Question::Fetch(VOTE, Some(AT)), "8204 82 830405f5 820203"),
+        (Question::Fetch(VOTE, Some(AT), Some(peer())), "8204 83 830405f5 820203 8163613a31"),
         (Question::Part(Part { index: 3, offset: 7, bytes: Some(8) }), "8205 81 83030708"),
         (Question::Rejoin(6), "820b 81 06"),
         (Question::Health, "820c 80"),

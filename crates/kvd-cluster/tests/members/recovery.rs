@@ -103,6 +103,21 @@ async fn a_follower_gets_a_snapshot_over_a_slow_link_while_newer_ones_are_taken(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_gets_a_snapshot_from_a_leader_that_joined_while_it_was_away() {
+    let _alone = PLANTING.read().await;
+    let mut group = group_of(3).await;
+    let (_, followers) = group.roles().await;
+    group.stop(followers[0]).await;
+    group.add(4).await;
+    let newcomer = group.running[&4].cluster.id();
+    group.running[&group.leader().await].cluster.transfer(newcomer).await.unwrap();
+    until("the transfer", async || (group.leader().await == 4).then_some(())).await;
+    group.purge().await;
+    group.start(followers[0]).await;
+    group.become_healthy(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_costs_the_leadership_and_the_member_resumes_when_space_is_freed() {
     let _alone = PLANTING.read().await;
     let mut group = group_of(3).await;

@@ -4,7 +4,7 @@ use std::future::pending;
 
 use anyhow::{anyhow, bail};
 use kvd_cluster::Halt;
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::shared::Shared;
 use super::{End, rejoin};
@@ -44,10 +44,7 @@ impl Departure {
                 warn!("{REMOVED}");
                 Ok(End::Stopped)
             }
-            Departure::Replaced => {
-                info!("starting again with the data that another member has sent");
-                Ok(End::Restart)
-            }
+            Departure::Replaced => Ok(End::Restart),
             Departure::Halted(halt @ Halt::LostLog) => {
                 warn!("{halt}. It rejoins the cluster under a new ID");
                 rejoin::request(config, shared.member().ok_or_else(|| anyhow!("only a member halts"))?)?;
