@@ -27,7 +27,7 @@ const NO_QUORUM: &str = "the watch has ended: this member is out of sync with it
 /// How often a worker with watches confirms that this member is in sync with its cluster.
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
 
-/// The time limit of one confirmation. It is long enough for an election.
+/// The time limit of one confirmation, unless three election timeouts are longer.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Watches end after this many timeouts in a row. A single timeout can mean that this process was paused.
@@ -82,9 +82,12 @@ impl Guards {
             return;
         }
         self.next_sync.set(None);
+        let election_timeout =
+            self.shared.member().map_or(Duration::ZERO, |member| member.cluster().election_timeout());
+        let limit = SYNC_TIMEOUT.max(3 * election_timeout);
         let (executor, next_sync) = (Rc::clone(&self.executor), Rc::clone(&self.next_sync));
         tokio::task::spawn_local(async move {
-            if !is_in_sync(&executor).await {
+            if !is_in_sync(&executor, limit).await {
                 dependent.iter().filter_map(Weak::upgrade).for_each(|guard| guard.end(NO_QUORUM));
             }
             next_sync.set(Some(now + SYNC_PERIOD));
@@ -92,9 +95,9 @@ impl Guards {
     }
 }
 
-async fn is_in_sync(executor: &Executor) -> bool {
+async fn is_in_sync(executor: &Executor, limit: Duration) -> bool {
     for _ in 0..SYNC_ATTEMPTS {
-        if timeout(SYNC_TIMEOUT, executor.sync()).await.is_ok() {
+        if timeout(limit, executor.sync()).await.is_ok() {
             return true;
         }
     }
