@@ -43,7 +43,7 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Result<u64, Str
         let set = Instant::now();
         // The cluster's clock runs a tenth slower while it is ahead of the members' clocks.
         let (first, last) = (asked + ttl, set + ttl.mul_f32(1.1));
-        let mut gone: Option<Instant> = None;
+        let (mut gone, mut has_committed) = (None::<Instant>, false);
         while !ground.is_over() && gone.is_none_or(|gone| gone.elapsed() < Duration::from_millis(500)) {
             let begun = Instant::now();
             let found = client.get(&name);
@@ -65,8 +65,17 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Result<u64, Str
                 Ok(Some(_)) if gone.is_some() => {
                     return Err(format!("a key that was set for {ttl:?} came back after {:?}", asked.elapsed()));
                 }
+                Ok(Some(_)) if has_committed && begun > last.max(steady_since) + LATE => {
+                    return Err(format!(
+                        "a key expired late: its TTL is {ttl:?}, but it existed after {:?}",
+                        set.elapsed()
+                    ));
+                }
+                // The cluster's time advances only while the leader can commit, which prompt reads do not prove.
                 Ok(Some(_)) if begun > last.max(steady_since) + LATE => {
-                    return Err(format!("a key that was set for {ttl:?} was there after {:?}", set.elapsed()));
+                    let write = ground.timed(|| client.set(ground.key(partition, "e/commit"), "1"));
+                    has_committed = write.inspect_err(|error| ground.note_failure(error)).is_ok();
+                    steady_since = Instant::now();
                 }
                 Ok(Some(_)) => {}
             }
