@@ -256,7 +256,9 @@ impl Helm {
             // Of this member's reign before, or of another's.
             self.close(state)?;
             for commit in proposal.encoded.commits() {
-                let applied = self.engine.apply(&mut state.worker, commit.revision, &commit.effects);
+                // A leader without history records no time. The entry's time is also the same on every member.
+                let time_ms = commit.time_ms.or(Some(round.now_ms));
+                let applied = self.engine.apply_at(&mut state.worker, commit.revision, time_ms, &commit.effects);
                 applied.map_err(|error| diverged(commit.revision, &error))?;
             }
             // Not before: readers' time moves with what they see.
@@ -279,7 +281,8 @@ impl Helm {
         self.engine.take_back(&mut state.worker, &own.sealed);
         // Of a round in several entries, some may be decided: readers were to see them with the others.
         for batch in own.sealed.iter().take_while(|batch| batch.revision.0 <= state.revision) {
-            let applied = self.engine.apply(&mut state.worker, batch.revision, &batch.effects());
+            let time_ms = batch.encoded().time_ms();
+            let applied = self.engine.apply_at(&mut state.worker, batch.revision, time_ms, &batch.effects());
             applied.map_err(|error| diverged(batch.revision, &error))?;
         }
         self.engine.show(self.engine.seal().1);
@@ -372,6 +375,7 @@ impl Helm {
         let State { own, revision, .. } = &mut *state;
         let own = own.as_mut()?;
         assert!(own.sealed.is_empty(), "one round at a time");
+        self.engine.set_history_time(self.time.agreed_ms().unwrap_or(0));
         let (_, mut batches) = self.engine.seal();
         if batches.is_empty() && !self.time.needs_entry() {
             return None;

@@ -69,6 +69,23 @@ impl Engine {
         worker.trash.tidy();
         applied
     }
+
+    /// Like [`Engine::apply`], but history records `time_ms`, if given, in place of this store's time.
+    ///
+    /// # Errors
+    /// [`NotApplied`].
+    pub fn apply_at(
+        &self,
+        worker: &mut Worker,
+        revision: Revision,
+        time_ms: Option<u64>,
+        effects: &[Effect<'_>],
+    ) -> Result<(), NotApplied> {
+        worker.applied_time_ms = time_ms;
+        let applied = self.apply(worker, revision, effects);
+        worker.applied_time_ms = None;
+        applied
+    }
 }
 
 fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(), NotApplied> {

@@ -191,7 +191,7 @@ fn try_one<'c>(
         let revision = last_under(store, &roots, worker.unchanged, &guard)?;
         return Ok(Committed { revision, changed: 0, counted: false });
     };
-    let time_ms = store.version_time(now);
+    let time_ms = store.version_time(now, worker.applied_time_ms);
     let (change, expiry) = (mutation.change(key.as_bytes(), time_ms), mutation.expiry());
     current.note_use(&change, hashed, &mut worker.uses);
     let batch =
@@ -270,7 +270,7 @@ fn try_many<'c>(
     }
 
     let commit = Commit::new();
-    let time_ms = store.version_time(now);
+    let time_ms = store.version_time(now, worker.applied_time_ms);
     let mut delta = Delta::default();
     let is_queued = store.sequence.queues();
     let mut effects = Vec::with_capacity(if is_queued { mutations.len() } else { 0 });

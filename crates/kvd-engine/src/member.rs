@@ -2,6 +2,7 @@
 //! them. Which member leads, and what most of them have on disk, is known above.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use kvd_journal::{Disk, Error, Options, Policy, Report, SharedState, Writer};
 use kvd_types::{Now, Revision};
@@ -84,6 +85,12 @@ impl Engine {
     /// gets [`OlderMember`](kvd_types::Error::OlderMember).
     pub fn allow_databases(&self, is_allowed: bool) {
         self.parts().in_use.allow_others(is_allowed);
+    }
+
+    /// Makes history record at least `wall_ms` for this store's own commits. The expiry clock of an idle cluster stands still,
+    /// so the store's time alone would date a write too early.
+    pub fn set_history_time(&self, wall_ms: u64) {
+        self.parts().history_time_ms.store(wall_ms, Ordering::Relaxed); // no partner: it publishes no other data
     }
 
     /// Whether commits are another store's.

@@ -65,6 +65,8 @@ pub(crate) struct Store {
     /// The same of long attempts. The memory limit does not count it: an attempt that fails must not have evicted keys.
     pub(crate) attempts_bytes: atomic::AtomicU64,
     pub(crate) default_ttl_ms: Option<u64>,
+    /// See [`Engine::set_history_time`]. Not replaced under a model checker, because it orders nothing.
+    pub(crate) history_time_ms: atomic::AtomicU64,
     /// Where the next sweep begins: a database and a hash. The standard library's mutex also under a model checker: it orders
     /// nothing.
     sweep_from: Mutex<(Database, u64)>,
@@ -94,6 +96,8 @@ pub struct Worker {
     pub(crate) request_bytes: u64,
     /// Its commits are another store's.
     pub(crate) is_applying: bool,
+    /// The time that the other store gave the commit that is being applied.
+    pub(crate) applied_time_ms: Option<u64>,
     /// Whether someone waits for its walks over all keys; none where that is not to be asked.
     pub(crate) awaited: Option<Awaited>,
     /// Its sorted lists keep the names of the page too.
@@ -194,6 +198,7 @@ impl Engine {
             transactions_bytes: atomic::AtomicU64::new(0),
             attempts_bytes: atomic::AtomicU64::new(0),
             default_ttl_ms: config.default_ttl_ms,
+            history_time_ms: atomic::AtomicU64::new(0),
             sweep_from: Mutex::default(),
             registry: Registry::default(),
             closed: AtomicBool::new(false),
@@ -219,6 +224,7 @@ impl Engine {
             position,
             request_bytes,
             is_applying,
+            applied_time_ms: None,
             awaited,
             keeps_shown: false,
             unchanged: None,
@@ -351,9 +357,13 @@ impl Store {
         newest + self.held_bytes(&reader.pin())
     }
 
-    /// The time of a commit as its versions keep it: by the system clock.
-    pub(crate) fn version_time(&self, now: Now) -> Option<u64> {
-        (self.keeps_history() && now.wall_ms() > 0).then(|| now.wall_ms())
+    /// Returns the time that history records for a commit. An applied commit keeps the time that it was given.
+    pub(crate) fn version_time(&self, now: Now, applied_time_ms: Option<u64>) -> Option<u64> {
+        if !self.keeps_history() {
+            return None;
+        }
+        let earliest_ms = self.history_time_ms.load(atomic::Ordering::Relaxed); // no partner: it publishes no other data
+        Some(applied_time_ms.unwrap_or(now.wall_ms().max(earliest_ms))).filter(|time_ms| *time_ms > 0)
     }
 
     /// What the system clock says when so much time has elapsed.

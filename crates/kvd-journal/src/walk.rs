@@ -1,7 +1,7 @@
 //! From the bytes of a commit back to its effects, one at a time, where they lie: for readers of commits that are in the
 //! journal already. Knows nothing of that reader.
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use kvd_types::Effect;
 
 use crate::batch::{EffectHead, Encoded, decode_effect_head, take};
@@ -20,6 +20,12 @@ impl Encoded {
     pub fn effects(&self) -> Vec<Effect<'static>> {
         let mut place = Place::default();
         std::iter::from_fn(|| self.next_effect(&mut place, |_| true).map(Effect::into_owned)).collect()
+    }
+
+    /// Returns the time of the commit, if it was recorded.
+    pub fn time_ms(&self) -> Option<u64> {
+        let start = self.time_bytes().checked_sub(size_of::<u64>())?;
+        Some((&self.bytes[start..]).get_u64_le())
     }
 
     /// The next effect that is on a key that is `wanted`, or on all keys; none after the last. Of what it passes over it looks at
