@@ -35,6 +35,7 @@ mod membership;
 mod moves;
 mod network;
 mod note;
+mod offline;
 mod offload;
 mod older;
 mod peer_clocks;
@@ -65,6 +66,7 @@ pub use lines::Lines;
 pub use link::{Client, Duplex, Incoming, Links, Outgoing, Purpose, receive, send};
 pub use moves::{Held, LeaderStep, OwnStep, leader_step, own_step};
 pub use note::{Peer, Tokens};
+pub use offline::{CheckedMember, SalvagedMember, check, salvage};
 pub use peers::{Asked, Carrier, Kind};
 #[cfg(feature = "planted")]
 pub use planted::{Bug, plant};

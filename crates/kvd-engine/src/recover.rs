@@ -85,6 +85,21 @@ impl Engine {
         }
         Ok((engine, report))
     }
+
+    /// Loads a snapshot into a store without a journal. Its time stands at zero, so no key expires.
+    ///
+    /// # Errors
+    /// The snapshot is damaged, or needs more memory than is allowed.
+    pub fn from_snapshot(config: Config, snapshot: Option<&Snapshot>) -> Result<Engine, Error> {
+        let Some(snapshot) = snapshot else { return Ok(Engine::open(config)) };
+        let (epoch, mut loader) = (config.epoch, Loader::new(config, 1, &|_| {}, None));
+        loader.begin(epoch, Some(snapshot))?;
+        snapshot.tail().try_for_each(|group| loader.group(group?, Share::default()))?;
+        let engine = loader.replay.expect("loading has begun").end()?;
+        let revision = snapshot.shared().map_or(snapshot.revision(), |shared| shared.revision);
+        engine.parts().sequence.resume(revision, Now::at(0));
+        Ok(engine)
+    }
 }
 
 /// What a member's snapshot says of the cluster: the entry at its end, and what members shared there.

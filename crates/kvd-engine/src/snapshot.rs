@@ -93,6 +93,18 @@ impl Engine {
     ) -> Result<(), Error> {
         let store = self.store(worker);
         let mut writer = snapshots.begin_copy(index, store.keeps_history())?;
+        self.copy_keys(worker, &mut writer)?;
+        writer.set_past(past(store));
+        writer.set_shared(shared);
+        writer.finish(index, index, store.sequence.now().wall_ms())
+    }
+
+    /// Adds all keys to a snapshot. The store must not change meanwhile.
+    ///
+    /// # Errors
+    /// The disk is full, or the write failed.
+    pub fn copy_keys(&self, worker: &mut Worker, writer: &mut SnapshotWriter) -> Result<(), Error> {
+        let store = self.store(worker);
         let (mut walk, now) = (Walk::new(store, worker, Database::ZERO), store.sequence.now());
         loop {
             let (mut added, database) = (Ok(()), walk.database);
@@ -114,13 +126,10 @@ impl Engine {
             match walked {
                 Ok(true) => {}
                 Ok(false) if walk.next_database(store, worker) => {}
-                Ok(false) => break,
+                Ok(false) => return Ok(()),
                 Err(_) => unreachable!("a store that nobody changes keeps its order"),
             }
         }
-        writer.set_past(past(store));
-        writer.set_shared(shared);
-        writer.finish(index, index, now.wall_ms())
     }
 
     fn begin_run(&self, worker: &mut Worker, first: Option<Bytes>) -> Result<Option<SnapshotRun>, Error> {

@@ -115,7 +115,7 @@ impl Group {
     }
 
     /// Whose leader's they are; 0 without replication.
-    pub(crate) fn term(&self) -> u32 {
+    pub fn term(&self) -> u32 {
         self.term
     }
 
@@ -130,8 +130,8 @@ impl Group {
     /// Shows each entry of a replicated log, in order.
     ///
     /// # Errors
-    /// As for `raw`.
-    pub(crate) fn entries(&self, visit: &mut dyn FnMut(LogEntry) -> Result<(), Error>) -> Result<(), Error> {
+    /// Damage, or what `visit` returns.
+    pub fn entries(&self, visit: &mut dyn FnMut(LogEntry) -> Result<(), Error>) -> Result<(), Error> {
         self.batches(|batch| {
             let index = batch.stamp.revision;
             if !self.wanted.contains(&index) {

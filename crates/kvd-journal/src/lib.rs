@@ -122,9 +122,9 @@ pub use planted::{Bug, plant};
 pub use purge::Purged;
 pub use read::{between, entries_between};
 pub use real_disk::{RealDisk, make_for_owner};
-pub use recover::{Checked, Load, Options, Recovery, Replayed, Share, check, check_files, lock_shared};
+pub use recover::{Checked, Load, Options, Recovery, Replayed, Share, check, check_files, check_member, lock_shared};
 pub use report::{Cut, Jump, Report};
-pub use salvage::{Salvaged, salvage};
+pub use salvage::{Salvaged, create_store, is_member, read_member, salvage};
 pub use snapshot::{
     Arriving, Chunk, Content, ENTRY_BYTES, Entry, History, Past, SharedState, Snapshot, SnapshotWriter, Snapshots,
     Version,

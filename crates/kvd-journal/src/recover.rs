@@ -107,6 +107,8 @@ pub struct Checked {
     /// Older snapshots that are damaged, each with what is wrong. No start reads them while the newest is whole, and they are the
     /// way back from it.
     pub older_damaged: Vec<(String, String)>,
+    /// The ID and vote of a cluster member.
+    pub hard_state: Option<Bytes>,
 }
 
 /// What a start would find, and whether there could be one. Changes nothing, and needs no right to write.
@@ -114,10 +116,23 @@ pub struct Checked {
 /// # Errors
 /// As for [`Recovery::open`] and [`Recovery::load`].
 pub fn check(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<Checked, Error> {
+    check_as(disk, target, |recovery| recovery)
+}
+
+/// Like [`check`], for the directory of a cluster member.
+///
+/// # Errors
+/// As for [`check`].
+pub fn check_member(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<Checked, Error> {
+    check_as(disk, target, Recovery::replicate)
+}
+
+fn check_as(disk: Arc<dyn Disk>, target: &mut dyn Load, kind: fn(Recovery) -> Recovery) -> Result<Checked, Error> {
     let lock = lock_shared(&*disk)?;
     // Only for a directory that is to be written to.
     let options = Options { epoch: Epoch(0), entropy: 0, segment_bytes: 0, policy: Policy::Off };
-    let Replayed { epoch, report, .. } = Recovery::of(Arc::clone(&disk), lock, options)?.load(target)?;
+    let Replayed { epoch, report, hard_state, .. } =
+        kind(Recovery::of(Arc::clone(&disk), lock, options)?).load(target)?;
     let names = disk.list().map_err(Error::trying("list", &disk.location()))?;
     let mut older_damaged = Vec::new();
     for older in snapshot::revisions(&names).into_iter().filter(|older| Some(*older) < report.snapshot) {
@@ -126,7 +141,7 @@ pub fn check(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<Checked, Erro
             checked => checked?,
         }
     }
-    Ok(Checked { epoch, report, older_damaged })
+    Ok(Checked { epoch, report, older_damaged, hard_state: hard_state.map(|(_, state)| state) })
 }
 
 /// Takes the directory to look at it: no kvd can start there meanwhile, and none may be running.

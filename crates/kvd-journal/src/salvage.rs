@@ -1,12 +1,16 @@
 //! Saving what is whole of a damaged directory into a new one: the newest whole snapshot, and the commits after it up to the
 //! first that is not. Judges the files as a start does; changes nothing in the old directory.
 
+mod member;
+
 use std::io::IoSlice;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kvd_types::Revision;
 
+pub use self::member::{create_store, is_member, read_member};
 use crate::disk::{Disk, DiskLock};
 use crate::error::Error;
 use crate::read::{self, Source};
@@ -37,7 +41,11 @@ pub struct Salvaged {
 /// no room, or what the operating system says.
 pub fn salvage(from: &dyn Disk, to: Arc<dyn Disk>, entropy: u64) -> Result<Salvaged, Error> {
     let (_reading, writing) = (lock_shared(from)?, lock(&*to)?);
-    let saved = save(from, &to, writing, entropy);
+    or_empty(&*to, save(from, &to, writing, entropy))
+}
+
+/// Empties the new directory if saving has failed.
+fn or_empty<T>(to: &dyn Disk, saved: Result<T, Error>) -> Result<T, Error> {
     if saved.is_err() {
         for name in to.list().map_err(Error::io("list", &to.location()))? {
             to.remove(&name).map_err(Error::io("remove", &name))?;
@@ -53,7 +61,7 @@ fn save(from: &dyn Disk, to: &Arc<dyn Disk>, lock: Arc<dyn DiskLock>, entropy: u
     let start = snapshot.as_ref().map_or(Revision(0), Snapshot::revision);
     let headers = headers(from, &names, &mut damaged)?;
     one_store(&from.location(), &headers, snapshot.as_ref())?;
-    let chain = headers.iter().rposition(|header| header.base <= start).map_or(&[][..], |first| &headers[first..]);
+    let chain = chain(&headers, start);
     let Some(epoch) = snapshot.as_ref().map(Snapshot::epoch).or(chain.first().map(|header| header.epoch)) else {
         return Err(Error::NothingWhole { location: from.location() });
     };
@@ -70,7 +78,8 @@ fn save(from: &dyn Disk, to: &Arc<dyn Disk>, lock: Arc<dyn DiskLock>, entropy: u
         Place { epoch, number: 1, previous_end: 0, base: start, entropy, format, has_databases, hard_state: None };
     let mut target = Target { draft: Draft::new(&**to, place, size)?, start, has_begun: false, now_ms: 0 };
     target.now_ms = snapshot.as_ref().map_or(0, Snapshot::now_ms);
-    let (last, is_cut) = journal(from, chain, &mut target, &mut damaged)?;
+    let mut take = |_: &Header, _, head: &Head, body: Bytes, (before, _)| target.take(head, &body, before);
+    let (last, is_cut) = journal(from, chain, start, &mut take, &mut damaged)?;
     if last == Revision(0) && !damaged.is_empty() {
         return Err(Error::NothingWhole { location: from.location() });
     }
@@ -82,6 +91,15 @@ fn save(from: &dyn Disk, to: &Arc<dyn Disk>, lock: Arc<dyn DiskLock>, entropy: u
     draft.finish(&Snapshots::new(Arc::clone(to), lock, epoch, entropy, None, last))?;
     Ok(Salvaged { last, is_cut: is_cut || given > last, damaged })
 }
+
+/// Returns the segments from the one that continues the snapshot at `start`.
+fn chain(headers: &[Header], start: Revision) -> &[Header] {
+    headers.iter().rposition(|header| header.base <= start).map_or(&[], |first| &headers[first..])
+}
+
+/// Receives a record with its segment and offset. The pair is the newest revision before the record, and the last revision of the
+/// segment that a later segment has not replaced.
+type Take<'a> = dyn FnMut(&Header, u64, &Head, Bytes, (Revision, Revision)) -> Result<(), Error> + 'a;
 
 /// The new journal: one segment, with what comes after the snapshot.
 struct Target<'a> {
@@ -112,20 +130,23 @@ impl Target<'_> {
 fn journal(
     disk: &dyn Disk,
     chain: &[Header],
-    target: &mut Target<'_>,
+    start: Revision,
+    take: &mut Take<'_>,
     damaged: &mut Vec<(String, String)>,
 ) -> Result<(Revision, bool), Error> {
-    let start = target.start;
     let (mut last, mut is_cut) = (chain.first().map_or(start, |header| header.base), false);
-    for (index, header) in chain.iter().enumerate() {
+    for ((index, header), stands_to) in chain.iter().enumerate().zip(read::standing(chain.iter())) {
+        if header.base > stands_to {
+            continue;
+        }
         let next = chain.get(index + 1);
         let until = next.filter(|next| next.number == header.number + 1).map(|next| next.previous_end);
         let mut source = Source::open(disk, &header.name())?;
         let (mut at, mut cut_bytes) = (HEADER_BYTES, 0);
         loop {
             let mut before = last;
-            let read = read::segment(&mut source, header, at, until, &mut last, &mut |_, head, body| {
-                target.take(head, &body, before)?;
+            let read = read::segment(&mut source, header, at, until, &mut last, &mut |offset, head, body| {
+                take(header, offset, head, body, (before, stands_to))?;
                 before = before.max(Revision(head.revision.0 + u64::from(head.count.saturating_sub(1))));
                 Ok(ControlFlow::Continue(()))
             });
@@ -138,6 +159,10 @@ fn journal(
                 break;
             };
             damaged.push((file, format!("at byte {offset}: {what}")));
+            if last >= stands_to {
+                // Only replaced entries are damaged.
+                break;
+            }
             // A group behind it may go on from here, or from what the snapshot has.
             let goes_on = |at, head: &Head| {
                 until.is_none_or(|until| at < until)
@@ -150,10 +175,11 @@ fn journal(
             let head = source.head(header.salt(), found)?.expect("it was found");
             (at, last) = (found, Revision(head.revision.0 - 1));
         }
+        last = last.min(stands_to);
         match next {
             // What a start would cut, too, may have been acknowledged and damaged since.
             None => is_cut = cut_bytes > 0,
-            Some(next) if until.is_none() || next.base != last => {
+            Some(next) if until.is_none() || next.base.min(stands_to) != last => {
                 let missing = segment::name(next.number - 1);
                 if until.is_some() {
                     let what = format!("it begins after revision {}, the segment before ends at {last}", next.base);
@@ -166,7 +192,8 @@ fn journal(
             _ => {}
         }
     }
-    let is_behind = last < start || chain.is_empty();
+    // The log of a member may end before a snapshot that it has received.
+    let is_behind = chain.last().is_none_or(|newest| last < start && newest.format < crate::FORMAT_REPLICATED);
     if is_behind {
         damaged.push(("the journal".to_owned(), format!("it does not reach the snapshot of revision {start}")));
     }

@@ -53,7 +53,15 @@ impl Nodes {
     /// # Panics
     /// When a member does not become ready.
     pub fn unpartitioned(members: usize) -> Nodes {
-        Nodes::init(&[], members, &[])
+        Nodes::unpartitioned_with(members, &[])
+    }
+
+    /// Starts a cluster without partitions, with further flags of `kvd serve`.
+    ///
+    /// # Panics
+    /// When a member does not become ready.
+    pub fn unpartitioned_with(members: usize, args: &[&str]) -> Nodes {
+        Nodes::init(&[], members, args)
     }
 
     fn init(init_args: &[&str], nodes: usize, args: &[&str]) -> Nodes {

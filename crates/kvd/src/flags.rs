@@ -136,7 +136,7 @@ Examples:
     /// Check the data of a server that is not running: is it whole, and what is in it
     ///
     /// Only reads, also where nothing can be written. Exits with 0 when a server could start with it, else with 1 and
-    /// what is wrong; a directory without data of kvd is wrong, too.
+    /// what is wrong; a directory without data of kvd is wrong, too. A node's directory is checked with all its replicas.
     #[command(after_help = "\
 Examples:
   kvd check ./data")]
@@ -154,6 +154,9 @@ Examples:
     ///
     /// That is the store as it was before the damage: the newest whole snapshot, and the commits after it up to the first that
     /// can't be read. For when there is no copy and no export to go back to. The damaged directory is only read.
+    ///
+    /// A cluster member or a partition replica is saved as a standalone store. Use that only for the last copy: while the other
+    /// members have a quorum, move the damaged directory away and join again.
     #[command(after_help = "\
 Examples:
   kvd salvage ./data ./saved

@@ -1,6 +1,8 @@
 //! `kvd check`, `kvd dump` and `kvd salvage`: looking at a data directory without serving it. Changes nothing in it, and needs no
 //! right to; what the files mean is the journal's to say, here is how it is told.
 
+mod member;
+
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -9,12 +11,13 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use kvd_files::Unfinished;
 use kvd_journal::{
-    Checked, Commit, Content, Disk, Error, Group, History, Inspected, Load, Past, RealDisk, Salvaged, Share, Snapshot,
-    Version, What, inspect,
+    Checked, Commit, Content, Disk, Error, Group, History, Inspected, Load, Past, RealDisk, Report, Salvaged, Share,
+    Snapshot, Version, What, inspect,
 };
 use kvd_types::{Database, Effect, Epoch, Key, Reason};
 
 use crate::daemon::{Home, quoted};
+use crate::damage::explain;
 use crate::say;
 use crate::server::PARTITIONS_DIR;
 
@@ -23,38 +26,54 @@ const SHOWN_BYTES: usize = 64;
 
 /// Whether a server could start with this directory, and what it would find.
 pub(crate) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
+    if dir.join(PARTITIONS_DIR).is_dir() {
+        return member::check(dir);
+    }
     let disk = open(dir)?;
     // A server would begin a new store there; who asks whether theirs is whole has named another directory.
     data_files(&disk, dir)?;
+    if kvd_journal::is_member(&disk)? {
+        return member::check(dir);
+    }
     let mut found = Found::default();
-    let Checked { epoch, report, older_damaged } = kvd_journal::check(Arc::new(disk), &mut found)?;
+    let checked = kvd_journal::check(Arc::new(disk), &mut found).map_err(|error| explain(error, dir))?;
+    let Checked { epoch, report, .. } = &checked;
     let Found { keys, puts, deletes } = found;
     say(&format!("epoch      {epoch}"))?;
     match report.snapshot {
         Some(revision) => say(&format!("snapshot   revision {revision}, {keys} keys"))?,
         None => say("snapshot   none")?,
     }
+    say_snapshots_damaged(&checked)?;
+    say(&format!("journal    {} segments, {} bytes", report.segments, report.journal_bytes))?;
+    say(&format!("replayed   {} commits: {puts} puts, {deletes} deletes and clears", report.batches))?;
+    say(&format!("revision   {}", report.last))?;
+    say_end(report)?;
+    say("ok")?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn say_snapshots_damaged(Checked { report, older_damaged, .. }: &Checked) -> anyhow::Result<()> {
     for (file, what) in &report.snapshots_damaged {
         say(&format!("damaged    {file}: {what}; an older snapshot and the journal since have it all"))?;
     }
-    for (file, what) in &older_damaged {
+    for (file, what) in older_damaged {
         say(&format!(
             "damaged    {file}: {what}; only needed if the newest is damaged too, and the next two will take its place"
         ))?;
     }
-    say(&format!("journal    {} segments, {} bytes", report.segments, report.journal_bytes))?;
-    say(&format!("replayed   {} commits: {puts} puts, {deletes} deletes and clears", report.batches))?;
-    say(&format!("revision   {}", report.last))?;
+    Ok(())
+}
+
+fn say_end(report: &Report) -> anyhow::Result<()> {
     match &report.cut {
         Some(cut) => say(&format!(
             "end        {} bytes from byte {} of {} on were not on disk, or are damaged since: a start cuts them",
             cut.bytes, cut.offset, cut.file
-        ))?,
-        None if report.clean => say("end        stopped in order")?,
-        None => say("end        not stopped in order, nothing is to be cut")?,
+        )),
+        None if report.clean => say("end        stopped in order"),
+        None => say("end        not stopped in order, nothing is to be cut"),
     }
-    say("ok")?;
-    Ok(ExitCode::SUCCESS)
 }
 
 /// What would be loaded: all of it is read and decoded, and counted.
@@ -127,15 +146,22 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     let entropy = getrandom::u64().context("the system gives no random numbers")?;
     // After an error the journal removes them itself.
     let unfinished = Unfinished::files_in(to).context("can't watch for signals")?;
-    let salvaged = kvd_journal::salvage(&disk, Arc::new(new), entropy);
+    let new: Arc<dyn Disk> = Arc::new(new);
+    let salvaged = match kvd_journal::is_member(&disk)? {
+        true => member::salvage(&disk, &new, entropy).map(|saved| (saved.files, Some((saved.keys, saved.tokens)))),
+        false => kvd_journal::salvage(&disk, new, entropy).map(|saved| (saved, None)).map_err(anyhow::Error::from),
+    };
     // What is saved stays, whatever becomes of the words about it.
     drop(unfinished);
-    let Salvaged { last, is_cut, damaged } = salvaged?;
+    let (Salvaged { last, is_cut, damaged }, of_member) = salvaged?;
     for (file, what) in &damaged {
         say(&format!("damaged    {file}: {what}"))?;
     }
     let later = if is_cut { "; what came later, if anything did, is lost" } else { ": that is all" };
     say(&format!("saved      everything up to revision {last}{later}"))?;
+    if let Some((keys, tokens)) = of_member {
+        member::say_differences(keys, &tokens)?;
+    }
     say(&format!("to go on   kvd start --data-dir {}", quoted(to)))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -10,6 +10,7 @@ mod cluster;
 mod config;
 mod config_command;
 mod daemon;
+mod damage;
 mod flags;
 mod inspect;
 mod logging;

@@ -203,7 +203,7 @@ impl Snapshot {
     }
 
     /// The batches after R0 up to R1, in order; to be applied after all entries are loaded.
-    pub(crate) fn tail(&self) -> impl Iterator<Item = Result<Group, Error>> {
+    pub fn tail(&self) -> impl Iterator<Item = Result<Group, Error>> {
         self.groups.iter().map(|record| {
             let (offset, head) = record;
             Ok(Group::new(&self.name, *offset, head, Revision(0)..=Revision(u64::MAX), self.body(record)?))

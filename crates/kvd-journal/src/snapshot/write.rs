@@ -117,9 +117,7 @@ impl Snapshots {
     /// # Errors
     /// As `begin`.
     pub fn begin_copy(&self, begin: Revision, has_history: bool) -> Result<SnapshotWriter, Error> {
-        let mut writer = self.begin_replicated(begin, has_history)?;
-        writer.is_copy = true;
-        Ok(writer)
+        Ok(self.begin_replicated(begin, has_history)?.without_tail())
     }
 
     pub(super) fn disk(&self) -> &dyn Disk {
@@ -254,6 +252,12 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl SnapshotWriter {
+    /// Makes it the snapshot of another store, for which the journal in this directory has no tail.
+    pub(crate) fn without_tail(mut self) -> SnapshotWriter {
+        self.is_copy = true;
+        self
+    }
+
     /// Adds a key's newest version. Each key at most once, in any order.
     ///
     /// # Errors

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_journal::{
-    Batch, Commit, Encoded, Error, Options, Policy, Purpose, Recovery, Refused, Replayed, SharedState, Writer, between,
-    check,
+    Batch, Commit, Encoded, Error, Options, Policy, Purpose, Recovery, Refused, Replayed, SharedState, What, Writer,
+    between, check, inspect, read_member,
 };
 use kvd_testkit::crash::{self, Ended, workload};
 use kvd_testkit::disk::{Geometry, SimDisk};
@@ -330,4 +330,41 @@ fn what_is_kept_comes_to_the_disk_with_the_next_entry() {
     member.append(&mut writer, &mut Model::default()).unwrap();
     writer.sync().unwrap();
     assert_eq!(vote(disk.after_power_cut(1)), Some("a vote, and 1 is committed".into()));
+}
+
+#[test]
+fn salvage_skips_replaced_entries_even_if_they_are_damaged() {
+    let (disk, mut model) = (SimDisk::new(), Model::default());
+    let mut writer = load(&disk, options(Policy::Off)).unwrap().0.resume(0).unwrap();
+    let mut member = Member { term: 1, ..crash::Workload::new(1) };
+    member.append(&mut writer, &mut model).unwrap();
+    let kept = model.log.len();
+    member.append(&mut writer, &mut model).unwrap();
+    writer.sync().unwrap();
+    let (first_segment, mut replaced_at) = ("00000000000000000001.journal", 0);
+    let mut find = |part: kvd_journal::Inspected| {
+        if matches!(part.what, What::Group { .. }) {
+            replaced_at = part.offset as usize;
+        }
+    };
+    inspect(&disk, first_segment, &mut find).unwrap();
+    writer.truncate_after(Revision(kept as u64)).unwrap();
+    model.log.truncate(kept);
+    member.term = 2;
+    member.append(&mut writer, &mut model).unwrap();
+    writer.close(0).unwrap();
+
+    for is_damaged in [false, true] {
+        let mut bytes = disk.bytes(first_segment);
+        bytes[replaced_at] ^= u8::from(is_damaged);
+        disk.put(first_segment, bytes);
+        let collect = |log: &mut Vec<Entry>, group: kvd_journal::Group| {
+            group.commits(&mut |commit| {
+                log.push((commit.term, commit.effects));
+                Ok(())
+            })
+        };
+        let (log, salvaged) = read_member(&disk, |_| Ok(Vec::new()), collect).unwrap();
+        assert_eq!((log, salvaged.is_cut), (model.log.clone(), false));
+    }
 }

@@ -15,6 +15,7 @@ use super::network_wait;
 use super::partitions::Node;
 use super::store::{Loaded, Opened, engine_config, options};
 use crate::config::{Config, Fsync};
+use crate::damage::explain;
 
 /// Returns where the cluster's secret is kept. The file need not exist.
 pub(crate) fn secret_file(config: &Config) -> PathBuf {
@@ -70,7 +71,7 @@ pub(crate) fn recover(config: &Config, from: &Path, address: &str) -> anyhow::Re
     let durability = config.durability.context("a member keeps its data on disk")?;
     let (options, peer) = (options(&engine, durability)?, Peer { address: address.to_owned() });
     let recovered = kvd_cluster::recover(&old, &new, engine, options, peer, member::wall_ms());
-    recovered.with_context(|| format!("the data in {}", from.display()))
+    recovered.map_err(|error| explain(error, from)).with_context(|| format!("the data in {}", from.display()))
 }
 
 /// What a member is opened with.
@@ -114,6 +115,7 @@ impl Beginning<'_> {
             join()?;
         }
         let opened = Engine::recover_member(engine, Arc::clone(&disk), options, now_ms, config.workers, tell);
+        let opened = opened.map_err(|error| explain(error, &config.data_dir));
         let opened = opened.with_context(|| format!("the data in {}", config.data_dir.display()))?;
         let engine = opened.engine.clone();
         let member = Member::start(opened, disk, links, config, runtime, on_tokens)?;

@@ -66,7 +66,7 @@ pub(crate) use self::door::AUDIT;
 pub(crate) use self::listener::{BACKLOG, CannotListen};
 pub(crate) use self::member::SECRET_FILE;
 pub(crate) use self::member_store::{found, recover, secret_file};
-pub(crate) use self::partitions::{PARTITIONS_DIR, found as found_partitions};
+pub(crate) use self::partitions::{PARTITIONS_DIR, found as found_partitions, replica_epoch, replica_is_whole};
 
 use self::departure::{Departure, REMOVED};
 use self::gate::Gate;

@@ -18,6 +18,7 @@ use super::member_store::{Beginning, refuse_wiped_member};
 use super::partitions::{Node, PARTITIONS_DIR};
 use super::shared::Shared;
 use crate::config::{Config, Durability, Fsync, MemoryPolicy};
+use crate::damage::explain;
 
 /// Bytes of a journal's segment where the disk has plenty: so many that a new one is rare.
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -122,7 +123,7 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
     if is_unused {
         refuse_wiped_member(config)?;
     }
-    if joins {
+    if joins && !matches!(recovered, Err(Error::Damaged { .. } | Error::Missing { .. })) {
         let dir = config.data_dir.display();
         ensure!(is_unused, "{dir} has data of its own, which joining would replace: name an empty --data-dir");
         drop(recovered);
@@ -140,7 +141,7 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
         Err(Error::MemoryFull { .. }) => format!("--max-memory (memory.max) is too small for the data in {dir}"),
         _ => format!("the data in {dir}"),
     };
-    let (engine, report) = recovered.context(what)?;
+    let (engine, report) = recovered.map_err(|error| explain(error, &config.data_dir)).context(what)?;
     let totals = engine.stats().totals;
     let loaded = Loaded { keys: totals.keys, bytes: totals.key_bytes + totals.value_bytes };
     let mut mended = tell(&report, loaded, &engine, begun.elapsed());

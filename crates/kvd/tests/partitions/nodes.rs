@@ -149,8 +149,9 @@ fn what_would_lose_data_is_refused() {
     let mut nodes = Nodes::start(2, 1);
     assert!(refused(kvcli(&nodes[0], &["member", "remove", "1"])).contains("add one first"));
     assert!(nodes[0].stop().success());
-    assert!(refused(kvd(&["check"], &nodes[0])).contains("name one of the directories in"));
+    assert!(said(kvd(&["check"], &nodes[0])).contains("partition  1: ok"));
     let dir = nodes[0].data_dir().join("partitions");
     fs::remove_dir_all(dir.join("0")).and_then(|()| fs::rename(dir.join("1"), dir.join("0"))).unwrap();
+    assert!(refused(kvd(&["check"], &nodes[0])).contains("belongs to another partition"));
     assert!(refused(nodes[0].failing_start()).contains("is not partition 0 of this store"));
 }

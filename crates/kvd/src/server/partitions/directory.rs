@@ -26,7 +26,7 @@ pub(crate) const PARTITIONS_DIR: &str = "partitions";
 const SHARE_BYTES_MIN: u64 = 1 << 20;
 
 /// A partition's epoch follows from the nodes' own, so that an ETag names its partition and a stray directory is noticed.
-pub(super) fn epoch(of_nodes: Epoch, partition: u16) -> Epoch {
+pub(crate) fn epoch(of_nodes: Epoch, partition: u16) -> Epoch {
     Epoch(of_nodes.0.wrapping_add(1 + u32::from(partition)))
 }
 
@@ -61,7 +61,7 @@ pub(super) fn path(config: &Config, partition: u16) -> PathBuf {
 ///
 /// # Errors
 /// The directory can't be read.
-pub(super) fn is_whole(path: &Path) -> io::Result<bool> {
+pub(crate) fn is_whole(path: &Path) -> io::Result<bool> {
     let mut files = match fs::read_dir(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         files => files?,

@@ -31,7 +31,7 @@ mod router;
 mod work;
 
 pub(super) use across::{Access, Ground, Ran, Runnable, Wanted, content_type, each_need, to_value, to_version};
-pub(crate) use directory::{PARTITIONS_DIR, found};
+pub(crate) use directory::{PARTITIONS_DIR, epoch as replica_epoch, found, is_whole as replica_is_whole};
 pub(super) use endpoints::Viewpoint;
 pub(super) use map::Map;
 pub(super) use node::{Node, avoid_huge_pages};

@@ -77,6 +77,7 @@ impl Replica {
         let threads = if pace.is_some() { 1 } else { config.workers };
         let rest = |_| pace.iter().filter(|_| !node.is_stopping()).for_each(Pace::rest);
         let opened = Engine::recover_member(engine, Arc::clone(&disk), options, clock.begin_ms(), threads, &rest);
+        let opened = opened.map_err(|error| crate::damage::explain(error, &path));
         let opened = opened.with_context(|| format!("the replica in {}", path.display()))?;
         let engine = opened.engine.clone();
         ensure!(engine.epoch() == epoch, "{} is not partition {number} of this store: move it away", path.display());

@@ -1,0 +1,153 @@
+//! Reads the directory of a stopped member without changing it: to check it, or to save its data as a standalone store.
+
+use std::io;
+use std::sync::Arc;
+
+use kvd_engine::{Config, Engine, Worker};
+use kvd_journal::{Checked, Disk, EntryCommit, Error, Group, Load, LogEntry, Salvaged, Share, Snapshot};
+use kvd_types::{Effect, Epoch, Revision};
+
+use crate::note::{Known, Note, Remembered, Tokens, from_bytes};
+
+/// What [`check`] found in a member's directory.
+#[non_exhaustive]
+pub struct CheckedMember {
+    /// The state of its files. The revisions in there are indexes of the log.
+    pub files: Checked,
+    /// The member's ID.
+    pub id: u64,
+    /// The newest revision in its log, which may not be committed.
+    pub revision: Revision,
+    /// The number of partitions, if the member is a node of a partitioned store.
+    pub partitions: Option<usize>,
+}
+
+/// What [`salvage`] saved.
+#[non_exhaustive]
+pub struct SalvagedMember {
+    /// The damage, and the last revision that was saved.
+    pub files: Salvaged,
+    /// The number of keys.
+    pub keys: u64,
+    /// The changes to tokens that the cluster had replicated. The new store does not have them.
+    pub tokens: Tokens,
+}
+
+/// Selects the commits of a log that take effect, by the rule of `Helm::round`.
+#[derive(Default)]
+struct Replay {
+    known: Known,
+    /// The newest revision. Unknown without a member's snapshot, until the first batch of commits.
+    revision: Option<Revision>,
+}
+
+impl Replay {
+    fn after(snapshot: Option<&Snapshot>) -> Result<Replay, Error> {
+        let Some(shared) = snapshot.and_then(Snapshot::shared) else { return Ok(Replay::default()) };
+        Ok(Replay { known: Known::from_bytes(&shared.note).map_err(unreadable)?, revision: Some(shared.revision) })
+    }
+
+    fn commits(&mut self, entry: &LogEntry) -> Result<Vec<EntryCommit>, Error> {
+        match Note::of(&entry.encoded).map_err(unreadable)? {
+            Note::Opens(_) => self.known.reign = entry.index.0,
+            Note::Tokens(tokens) => self.known.tokens.extend(tokens),
+            Note::Round(round) | Note::Marked(round, _)
+                if round.reign == self.known.reign && self.revision.is_none_or(|last| round.first == last.0 + 1) =>
+            {
+                self.revision = Some(Revision(round.last));
+                return Ok(entry.encoded.commits());
+            }
+            _ => {}
+        }
+        Ok(Vec::new())
+    }
+}
+
+fn unreadable(error: io::Error) -> Error {
+    Error::Damaged { file: "the log".to_owned(), offset: 0, what: error.to_string() }
+}
+
+/// Decodes everything that a start would read, and passes it on to `target`.
+struct Checking<'a> {
+    target: &'a mut dyn Load,
+    replay: Replay,
+}
+
+impl Load for Checking<'_> {
+    fn begin(&mut self, epoch: Epoch, snapshot: Option<&Snapshot>) -> Result<(), Error> {
+        self.replay = Replay::after(snapshot)?;
+        self.target.begin(epoch, snapshot)
+    }
+
+    fn group(&mut self, group: Group, replayed: Share) -> Result<(), Error> {
+        // The snapshot's own tail has no share of the journal, and is part of the state that the snapshot describes.
+        if replayed.bytes_total > 0 && self.replay.revision.is_some() {
+            group.entries(&mut |entry| self.replay.commits(&entry).map(drop))?;
+        }
+        self.target.group(group, replayed)
+    }
+}
+
+/// Checks that a member could start with its directory. `target` receives the snapshot and the log.
+///
+/// # Errors
+/// The directory is damaged, in use or unreadable. [`Error::NoMember`] if it has no usable snapshot of a member.
+pub fn check(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<CheckedMember, Error> {
+    let (location, mut checking) = (disk.location(), Checking { target, replay: Replay::default() });
+    let files = kvd_journal::check_member(disk, &mut checking)?;
+    let (Some(revision), Some(state)) = (checking.replay.revision, &files.hard_state) else {
+        return Err(Error::NoMember { location });
+    };
+    let id = from_bytes::<Remembered>(state).map_err(unreadable)?.id;
+    let partitions = checking.replay.known.layout.map(|layout| layout.places.len());
+    Ok(CheckedMember { files, id, revision, partitions })
+}
+
+/// A store that is being rebuilt in memory.
+struct Rebuilt {
+    engine: Engine,
+    worker: Worker,
+    replay: Replay,
+}
+
+impl Rebuilt {
+    fn add(&mut self, group: &Group) -> Result<(), Error> {
+        // The first member may still have the commits from its time as a standalone server.
+        if group.term() == 0 {
+            return group.commits(&mut |commit| self.apply(&commit.effects));
+        }
+        group.entries(&mut |entry| {
+            self.replay.commits(&entry)?.iter().try_for_each(|commit| self.apply(&commit.effects))
+        })
+    }
+
+    fn apply(&mut self, effects: &[Effect<'_>]) -> Result<(), Error> {
+        let applied = self.engine.apply(&mut self.worker, Revision(self.engine.last().0 + 1), effects);
+        applied.map_err(|error| unreadable(io::Error::other(error)))
+    }
+}
+
+/// Saves the keys of a member as a standalone store in the empty directory `to`: the newest intact snapshot, and the log after it
+/// up to the first damage. That includes entries that were never committed. The store gets a new `epoch` and no member ID, so it
+/// cannot take part in the old cluster.
+///
+/// # Errors
+/// Nothing is intact, a directory is in use, or `to` has no space. It is then empty.
+pub fn salvage(
+    from: &dyn Disk,
+    to: &Arc<dyn Disk>,
+    config: Config,
+    entropy: u64,
+    now_ms: u64,
+) -> Result<SalvagedMember, Error> {
+    let epoch = config.epoch;
+    let begin = |snapshot: Option<&Snapshot>| {
+        let engine = Engine::from_snapshot(config, snapshot)?;
+        Ok(Rebuilt { worker: engine.worker(), engine, replay: Replay::after(snapshot)? })
+    };
+    let (rebuilt, files) = kvd_journal::read_member(from, begin, |rebuilt, group| rebuilt.add(&group))?;
+    let Rebuilt { engine, mut worker, replay } = rebuilt;
+    let (last, keys) = (engine.last(), engine.stats().totals.keys);
+    kvd_journal::create_store(to, (epoch, entropy), (last, now_ms), |writer| engine.copy_keys(&mut worker, writer))?;
+    Ok(SalvagedMember { files: Salvaged { last, ..files }, keys, tokens: replay.known.tokens })
+}

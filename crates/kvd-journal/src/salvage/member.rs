@@ -1,0 +1,101 @@
+//! Reads what is intact in a cluster member's directory, and writes a standalone store in its place. The log is never copied: a
+//! member that came back with a shorter log would forget entries that it has acknowledged.
+
+use std::sync::Arc;
+
+use kvd_types::{Epoch, Revision};
+
+use super::{Salvaged, chain, headers, journal, newest_whole, or_empty};
+use crate::disk::Disk;
+use crate::error::Error;
+use crate::group::Group;
+use crate::record::{HEAD_BYTES, Head, Kind};
+use crate::recover::{lock, lock_shared, one_store};
+use crate::segment::{Draft, HEADER_BYTES, Header, Place};
+use crate::snapshot::{self, Snapshot, SnapshotWriter, Snapshots};
+
+/// Returns whether a directory belongs to a cluster member. One intact segment header or snapshot is enough to tell.
+///
+/// # Errors
+/// The directory or one of its files cannot be read, or has a newer format.
+pub fn is_member(disk: &dyn Disk) -> Result<bool, Error> {
+    let names = disk.list().map_err(Error::io("list", &disk.location()))?;
+    if headers(disk, &names, &mut Vec::new())?.iter().any(|header| header.format >= crate::FORMAT_REPLICATED) {
+        return Ok(true);
+    }
+    for revision in snapshot::revisions(&names) {
+        match Snapshot::open(disk, revision) {
+            Ok(snapshot) if snapshot.shared().is_some() => return Ok(true),
+            Ok(_) | Err(Error::Damaged { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(false)
+}
+
+/// Passes the newest intact snapshot of a member to `begin`, and then the log after it to `group`, up to the first damage.
+/// Entries that a later leader replaced are left out. [`Salvaged::last`] is an index of the log. The directory is only read.
+///
+/// # Errors
+/// There is neither an intact snapshot nor the start of the log; the directory is in use or has files of two stores; or a
+/// callback failed.
+pub fn read_member<T>(
+    disk: &dyn Disk,
+    begin: impl FnOnce(Option<&Snapshot>) -> Result<T, Error>,
+    mut group: impl FnMut(&mut T, Group) -> Result<(), Error>,
+) -> Result<(T, Salvaged), Error> {
+    let _lock = lock_shared(disk)?;
+    let names = disk.list().map_err(Error::io("list", &disk.location()))?;
+    let mut damaged = Vec::new();
+    let snapshot = newest_whole(disk, &names, &mut damaged)?;
+    let start = snapshot.as_ref().map_or(Revision(0), Snapshot::revision);
+    let headers = headers(disk, &names, &mut damaged)?;
+    one_store(&disk.location(), &headers, snapshot.as_ref())?;
+    let mut target = begin(snapshot.as_ref())?;
+    let mut take = |header: &Header, offset, head: &Head, body, (_, stands_to)| match head.kind {
+        Kind::Group => {
+            let wanted = Revision(start.0 + 1)..=stands_to;
+            group(&mut target, Group::new(&header.name().into(), offset, head, wanted, body))
+        }
+        _ => Ok(()),
+    };
+    let (last, is_cut) = journal(disk, chain(&headers, start), start, &mut take, &mut damaged)?;
+    if last == Revision(0) {
+        return Err(Error::NothingWhole { location: disk.location() });
+    }
+    Ok((target, Salvaged { last, is_cut, damaged }))
+}
+
+/// Creates a standalone store at `revision` in an empty directory. `fill` adds its keys. After an error the directory is empty.
+///
+/// # Errors
+/// The directory is in use or has no space, or `fill` failed.
+pub fn create_store(
+    to: &Arc<dyn Disk>,
+    (epoch, entropy): (Epoch, u64),
+    (revision, now_ms): (Revision, u64),
+    fill: impl FnOnce(&mut SnapshotWriter) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let snapshots = Snapshots::new(Arc::clone(to), lock(&**to)?, epoch, entropy, None, revision);
+    let create = || {
+        let mut writer = snapshots.begin(revision)?.without_tail();
+        fill(&mut writer)?;
+        writer.finish(revision, revision, now_ms)?;
+        // The journal comes last. Without it, an interrupted run leaves a directory that does not start.
+        let (format, has_databases) = (crate::FORMAT_PLAIN, false);
+        let place = Place {
+            epoch,
+            number: 1,
+            previous_end: 0,
+            base: revision,
+            entropy,
+            format,
+            has_databases,
+            hard_state: None,
+        };
+        let mut draft = Draft::new(&**to, place, HEADER_BYTES + HEAD_BYTES as u64)?;
+        draft.fill(Head::bare(Kind::Resume, 0, revision, now_ms), &[])?;
+        draft.finish(&snapshots).map(drop)
+    };
+    or_empty(&**to, create())
+}

@@ -1,0 +1,93 @@
+//! `kvd check` and `kvd salvage` for the directory of a cluster member, of a node with its replicas, or of one replica.
+
+use std::fs;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use kvd_cluster::{CheckedMember, SalvagedMember, Tokens};
+use kvd_journal::{Disk, RealDisk};
+use kvd_types::Epoch;
+
+use super::{Found, say_end, say_snapshots_damaged};
+use crate::damage::explain;
+use crate::server::{PARTITIONS_DIR, replica_epoch, replica_is_whole};
+use crate::{report, say};
+
+fn check_one(dir: &Path) -> anyhow::Result<(CheckedMember, Found)> {
+    let mut found = Found::default();
+    let checked =
+        kvd_cluster::check(Arc::new(RealDisk::open(dir)?), &mut found).map_err(|error| explain(error, dir))?;
+    Ok((checked, found))
+}
+
+/// Checks a member's directory, and all replicas in it.
+pub(super) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
+    let (CheckedMember { files, id, revision, partitions, .. }, found) = check_one(dir)?;
+    say(&format!("epoch      {}", files.epoch))?;
+    say(&format!("member     {id} of a cluster"))?;
+    say(&format!("snapshot   entry {}, {} keys", files.report.snapshot.unwrap_or_default(), found.keys))?;
+    say_snapshots_damaged(&files)?;
+    let log = &files.report;
+    say(&format!("log        {} segments, {} bytes, up to entry {}", log.segments, log.journal_bytes, log.last))?;
+    say(&format!("revision   {revision}"))?;
+    say_end(log)?;
+    let mut damaged = 0;
+    for number in 0..u16::try_from(partitions.unwrap_or(0)).context("the store has too many partitions")? {
+        let path = dir.join(PARTITIONS_DIR).join(number.to_string());
+        if !fs::exists(&path).with_context(|| format!("can't read {}", path.display()))? {
+            continue;
+        }
+        match check_replica(&path, replica_epoch(files.epoch, number)) {
+            Ok((state, checked)) => {
+                say(&format!("partition  {number}: {state}"))?;
+                checked.iter().try_for_each(|checked| say_snapshots_damaged(&checked.files))?;
+            }
+            Err(error) => {
+                say(&format!("partition  {number}: cannot start"))?;
+                report(&error.context(format!("partition {number}")));
+                damaged += 1;
+            }
+        }
+    }
+    ensure!(damaged == 0, "the node cannot start, because {damaged} of its replicas cannot");
+    say("ok")?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn check_replica(path: &Path, epoch: Epoch) -> anyhow::Result<(String, Option<CheckedMember>)> {
+    if !replica_is_whole(path).with_context(|| format!("can't read {}", path.display()))? {
+        return Ok(("it has no snapshot; a start deletes it and copies it from another node".to_owned(), None));
+    }
+    let (checked, _) = check_one(path)?;
+    if checked.files.epoch != epoch {
+        bail!("{} belongs to another partition or store: move it out of the data directory", path.display());
+    }
+    let cut = checked.files.report.cut.as_ref();
+    let cut = cut.map_or(String::new(), |cut| format!("; a start cuts {} incomplete bytes off its log", cut.bytes));
+    Ok((format!("ok, revision {}{cut}", checked.revision), Some(checked)))
+}
+
+/// Saves a member's keys as a standalone store.
+pub(super) fn salvage(from: &dyn Disk, to: &Arc<dyn Disk>, entropy: u64) -> anyhow::Result<SalvagedMember> {
+    let random = || getrandom::u64().map_err(|error| anyhow!("the system gives no random numbers: {error}"));
+    let (epoch, hash_key) = (Epoch(random()? as u32), [random()?, random()?]);
+    let config = kvd_engine::Config { epoch, hash_key, ..kvd_engine::Config::default() };
+    let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
+    Ok(kvd_cluster::salvage(from, to, config, entropy, now_ms)?)
+}
+
+/// Reports how the saved store differs from the member.
+pub(super) fn say_differences(keys: u64, tokens: &Tokens) -> anyhow::Result<()> {
+    say(&format!("store      {keys} keys in a standalone store with new ETags and without older versions"))?;
+    let revoked: Vec<&str> = tokens.iter().filter(|(_, token)| token.is_none()).map(|(name, _)| &**name).collect();
+    if !revoked.is_empty() {
+        say(&format!(
+            "tokens     revoked in the cluster; revoke them here if they still work: {}",
+            revoked.join(", ")
+        ))?;
+    }
+    say("cluster    it cannot rejoin the old cluster; `kvd cluster init` makes it the first member of a new one")
+}
