@@ -288,7 +288,7 @@ pub(super) fn counted(memory: impl AsRef<[u8]> + Send + 'static, buffers: &Buffe
 const PIECE_BYTES_MAX: usize = 256 << 10;
 
 /// From this size on, in bytes, an answer is counted: a shorter one is not worth a store that all workers share.
-const COUNTED_BYTES_MIN: usize = 16 << 10;
+pub(super) const COUNTED_BYTES_MIN: usize = 16 << 10;
 
 impl Pieces {
     pub(super) fn new(whole: Bytes, buffers: &Buffers) -> Pieces {

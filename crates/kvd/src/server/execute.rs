@@ -2,6 +2,7 @@
 //! leaves when readers see what it tells of. Long work is done on a thread that serves no connections. Knows nothing of sockets
 //! or of how a request was read.
 
+mod replies;
 mod waiting;
 
 use std::cell::{OnceCell, RefCell};
@@ -23,9 +24,11 @@ use kvd_wire::rest::request::{Batch, Begin};
 use kvd_wire::rest::response::{Answer, Store};
 use kvd_wire::rest::transaction::TransactionId;
 
+pub(super) use self::replies::{batch_bytes, is_read};
 use super::blocking::{self, Failed};
 use super::delete_prefix::delete_prefix;
 use super::door::{Principal, Request};
+use super::outbound::{self, Claims, encoded_bytes};
 use super::partitions::Router;
 use super::shared::Shared;
 use super::transactions::{Committing, Name, remembered_bytes};
@@ -86,9 +89,8 @@ impl Executor {
             // It looks at every key there is.
             let reads = answer.reads(self.shared.reads);
             let (command, principal) = (command.into_owned(), principal.clone());
-            let run = move |shared: &Shared, awaited| {
-                run_here(shared, &principal, awaited, transaction, &command, &answer, 0)
-            };
+            let run =
+                move |shared: &Shared, thread| run_here(shared, &principal, thread, transaction, &command, &answer, 0);
             return self.run_elsewhere(reads, run).await;
         }
         let reads = answer.reads(self.shared.reads);
@@ -107,11 +109,23 @@ impl Executor {
         self.reach(position, reads, since).await?;
         let reply = result.map_err(|error| answer.refuse(&command, error))?;
         let store = store(engine, &self.shared, &command);
-        if batch_bytes(&reply) < LONG_WORK_BYTES {
+        let bytes = batch_bytes(&reply);
+        if bytes < LONG_WORK_BYTES {
             return answer.respond(store, &command, reply);
         }
+        let reserved = match is_read(&command) {
+            true if outbound::claim(encoded_bytes(bytes)) => None,
+            true => return Err(Problem::busy()),
+            // A replica holds the locks of the request here.
+            false if self.shared.partition.is_some() => None,
+            false => Box::pin(outbound::wait_for(encoded_bytes(bytes))).await,
+        };
         let command = command.into_owned();
-        blocking::run(move |_| answer.respond(store, &command, reply)).await?
+        let response = blocking::run(move |_| answer.respond(store, &command, reply)).await??;
+        Ok(match reserved {
+            Some(reserved) => response.map(|body| reserved.attach(body)),
+            None => response,
+        })
     }
 
     /// Reads and runs a batch.
@@ -132,9 +146,9 @@ impl Executor {
         }
         self.has_time().await;
         let (principal, reads) = (principal.clone(), answer.reads(self.shared.reads));
-        self.run_elsewhere(reads, move |shared, awaited| {
+        self.run_elsewhere(reads, move |shared, thread| {
             let command = read_batch(&batch, &body, &mut answer, transaction)?;
-            run_here(shared, &principal, awaited, transaction, &command, &answer, body.len())
+            run_here(shared, &principal, thread, transaction, &command, &answer, body.len())
         })
         .await
     }
@@ -243,11 +257,11 @@ impl Executor {
     async fn run_elsewhere(
         &self,
         reads: Reads,
-        work: impl FnOnce(&Shared, Awaited) -> Result<Done, Problem> + Send + 'static,
+        work: impl FnOnce(&Shared, OnThread) -> Result<Done, Problem> + Send + 'static,
     ) -> Result<Response<Bytes>, Problem> {
         self.has(reads).await?;
-        let (shared, since) = (Arc::clone(&self.shared), self.reign());
-        let Done { answer, position } = blocking::run(move |awaited| work(&shared, awaited)).await??;
+        let (shared, since, claims) = (Arc::clone(&self.shared), self.reign(), Claims::current());
+        let Done { answer, position } = blocking::run(move |awaited| work(&shared, (awaited, claims))).await??;
         self.reach(position, reads, since).await?;
         answer
     }
@@ -375,6 +389,9 @@ fn enter<'s>(
     }
 }
 
+/// What a blocking thread needs of the task of its request.
+type OnThread = (Awaited, Option<Arc<Claims>>);
+
 /// What a request came to, and what its answer waits for.
 struct Done {
     answer: Result<Response<Bytes>, Problem>,
@@ -385,7 +402,7 @@ struct Done {
 fn run_here(
     shared: &Shared,
     principal: &Principal,
-    awaited: Awaited,
+    (awaited, claims): OnThread,
     transaction: Option<TransactionId>,
     command: &Command<'_>,
     answer: &Answer,
@@ -398,6 +415,10 @@ fn run_here(
     worker.walk_while(awaited);
     let result = carry_out(engine, shared, &mut worker, transaction, command)?;
     let result = result.map_err(|error| answer.refuse(command, error));
+    let bytes = encoded_bytes(result.as_ref().map_or(0, batch_bytes));
+    if is_read(command) && claims.is_some_and(|claims| !claims.claim(bytes)) {
+        return Err(Problem::busy());
+    }
     let answer = result.and_then(|reply| answer.respond(store(engine, shared, command), command, reply));
     Ok(Done { answer, position: worker.position() })
 }
@@ -447,22 +468,4 @@ fn store(engine: &Engine, shared: &Shared, command: &Command<'_>) -> Store {
     let is_given = goes_by_time(command, shared.default_ttl_ms.is_some());
     let now = if is_given { engine.now() } else { shared.inside.opened().now() };
     Store { epoch: engine.epoch(), now }
-}
-
-/// Bytes of values that have to be written into a batch's answer. A single value is sent as it lies in the store.
-pub(super) fn batch_bytes(reply: &Reply) -> usize {
-    match reply {
-        Reply::MultiGot { entries, .. } => entries.iter().flatten().map(|entry| entry.value.len()).sum(),
-        Reply::Page(page) => page.items.iter().map(|item| item.key.len() + item.entry.value.len()).sum(),
-        Reply::Transaction { replies, .. } => replies.iter().flatten().map(value_bytes).sum(),
-        _ => 0,
-    }
-}
-
-/// Bytes of a value that a part of a transaction's answer shows.
-fn value_bytes(reply: &Reply) -> usize {
-    match reply {
-        Reply::Got { entry: Some(entry), .. } => entry.value.len(),
-        _ => 0,
-    }
 }

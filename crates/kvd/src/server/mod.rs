@@ -23,6 +23,7 @@ mod listener;
 mod member;
 mod member_store;
 mod network_wait;
+mod outbound;
 mod pace;
 mod partitions;
 mod peers;

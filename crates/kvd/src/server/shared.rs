@@ -20,6 +20,7 @@ use super::failures::Failures;
 use super::gate::Gate;
 use super::inside::Inside;
 use super::member::Member;
+use super::outbound::Outbound;
 use super::pace::Turn;
 use super::partitions::{Node, Partition};
 use super::reloading::Asker;
@@ -69,6 +70,8 @@ pub(super) struct Shared {
     pub(super) buffers: Buffers,
     /// Memory for request bodies.
     pub(super) inbound: Arc<Budget>,
+    /// Memory for large responses.
+    pub(super) outbound: Arc<Outbound>,
     /// Memory in which values are compared (LCS), in bytes: who needs more than there is waits.
     pub(super) comparisons: Arc<Semaphore>,
     /// Time to live of what is set without one, in milliseconds.
@@ -138,6 +141,7 @@ impl Shared {
             failures: Failures::default(),
             own_hosts,
             inbound: Arc::new(Budget::new(config.limits.inbound_bytes_max, config.workers, buffers.clone())),
+            outbound: Outbound::new(config.memory.max, buffers.clone()),
             comparisons: Arc::new(Semaphore::new(TABLE_BYTES_MAX)),
             buffers,
             default_ttl_ms: config.default_ttl_ms,
@@ -178,6 +182,7 @@ impl Shared {
             failures: Failures::default(),
             own_hosts: Vec::new(),
             inbound: Arc::clone(&self.inbound),
+            outbound: Arc::clone(&self.outbound),
             comparisons: Arc::clone(&self.comparisons),
             buffers,
             default_ttl_ms: self.default_ttl_ms,
@@ -202,6 +207,7 @@ impl Shared {
         drop(agreed);
         self.tls.set(tls);
         self.inbound.set_bytes_max(config.limits.inbound_bytes_max);
+        self.outbound.set_memory_max(config.memory.max);
         self.channels.set_memory_bytes_max(config.memory.bytes_max());
         self.inside.transactions.set_memory_bytes_max(config.memory.max);
         let engine = &self.inside.opened().engine;

@@ -5,6 +5,7 @@
 use std::cell::{Cell, OnceCell};
 use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -13,8 +14,13 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use tracing::debug;
 
+use super::outbound::{Account, Outbound};
+
 /// How often long work looks whether its client is still there.
 pub(super) const LOOK_PERIOD: Duration = Duration::from_millis(500);
+
+/// How long a client may stop reading while its response holds memory that other clients need.
+const STALLED_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// How long a client may take to say who it is, where it has to.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,6 +63,8 @@ pub(super) struct ConnectionTimer {
     ending: OnceCell<AbortHandle>,
     /// Since when the client could have said who it is; none for one that has, or need not.
     stranger_since: Cell<Option<Instant>>,
+    /// The memory that its responses hold. Created by the first request that may need some.
+    account: OnceCell<Arc<Account>>,
 }
 
 /// Held for as long as an answer without an end goes on.
@@ -66,13 +74,28 @@ impl ConnectionTimer {
     fn new(clock: Rc<Cell<Instant>>) -> Rc<ConnectionTimer> {
         let (phase, since) = (Cell::new(Phase::Idle), Cell::new(clock.get()));
         let (is_streaming, is_endless, unblocked) = (Cell::new(false), Cell::new(false), Cell::new(None));
-        let (ending, stranger_since) = (OnceCell::new(), Cell::new(None));
-        Rc::new(ConnectionTimer { phase, since, clock, is_streaming, is_endless, unblocked, ending, stranger_since })
+        let (ending, stranger_since, account) = (OnceCell::new(), Cell::new(None), OnceCell::new());
+        Rc::new(ConnectionTimer {
+            phase,
+            since,
+            clock,
+            is_streaming,
+            is_endless,
+            unblocked,
+            ending,
+            stranger_since,
+            account,
+        })
     }
 
     /// For work without a socket: no sweep looks at it, and its time stands still.
     pub(super) fn unwatched() -> Rc<ConnectionTimer> {
         ConnectionTimer::new(Rc::new(Cell::new(Instant::now())))
+    }
+
+    /// Returns the connection's account in the response budget.
+    pub(super) fn account(&self, outbound: &Arc<Outbound>) -> &Arc<Account> {
+        self.account.get_or_init(|| outbound.account())
     }
 
     fn enter(&self, phase: Phase) {
@@ -259,6 +282,9 @@ impl Timeouts {
             let limit = match timer.phase.get() {
                 Phase::Idle => idle,
                 Phase::Head => head,
+                Phase::Unread if timer.account.get().is_some_and(|account| account.blocks_others()) => {
+                    unread.min(STALLED_TIMEOUT)
+                }
                 Phase::Unread | Phase::Rest => unread,
                 Phase::Request | Phase::Stream => return true,
             };

@@ -165,6 +165,6 @@ async fn next_report(calls: &Calls, address: &str, seen: Option<u64>) -> Option<
     let answer = line.call(question(Group::Nodes, &NextReport(seen)))?.await.ok()?;
     match minicbor::decode(&answer).ok()? {
         Outcome::Done(report) => Some(report),
-        Outcome::Elsewhere(_) => None,
+        Outcome::Elsewhere(_) | Outcome::TooLarge(_) => None,
     }
 }

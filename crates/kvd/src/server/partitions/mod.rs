@@ -17,6 +17,7 @@
 
 mod across;
 mod calls;
+mod capped;
 mod directory;
 mod endpoints;
 mod figures;

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::warn;
 
 use super::calls::{self, Calls};
+use super::capped;
 use super::map::Map;
 use super::node::Node;
 use super::replica::Replica;
@@ -25,7 +26,7 @@ use crate::server::execute::Executor;
 use crate::server::gate::Gate;
 use crate::server::member::LEADER_TIMEOUT;
 use crate::server::shared::Shared;
-use crate::server::{blocking, resp, rest};
+use crate::server::{blocking, outbound, resp, rest};
 
 /// Between two tries, unless another member leads sooner.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -69,6 +70,9 @@ pub(super) enum Outcome<Done> {
     /// Nothing was done. The leader may be at this address.
     #[n(1)]
     Elsewhere(#[n(0)] Option<String>),
+    /// The response to a read needs this many bytes, which is more than the caller allowed.
+    #[n(2)]
+    TooLarge(#[n(0)] usize),
 }
 
 /// One worker's way to all groups.
@@ -137,7 +141,11 @@ impl Router {
         loop {
             let mut leader = match self.here(group, work).await {
                 Outcome::Done(done) => return Ok(done),
-                Outcome::Elsewhere(leader) => leader.or_else(|| self.next_node(group, work.needs())),
+                Outcome::Elsewhere(leader) if !outbound::is_refused() => {
+                    leader.or_else(|| self.next_node(group, work.needs()))
+                }
+                // The read runs again when there is memory for its response.
+                Outcome::Elsewhere(_) | Outcome::TooLarge(_) => return Err(Failed::NoLeader),
             };
             // The member that has just handed over knows the next one before any report does.
             for _ in 0..2 {
@@ -145,6 +153,7 @@ impl Router {
                 match call(self.node(), &self.ways().0, &address, group, work).await {
                     Ok(Outcome::Done(done)) => return Ok(done),
                     Ok(Outcome::Elsewhere(next)) => leader = next,
+                    Ok(Outcome::TooLarge(_)) => return Err(Failed::NoLeader),
                     Err(Failed::OutcomeUnknown) if !work.is_repeatable() => return Err(Failed::OutcomeUnknown),
                     Err(_) => {}
                 }
@@ -178,7 +187,7 @@ impl Router {
         };
         match outcome {
             Outcome::Done(done) => Ok(done),
-            Outcome::Elsewhere(_) => Err(Failed::NoLeader),
+            Outcome::Elsewhere(_) | Outcome::TooLarge(_) => Err(Failed::NoLeader),
         }
     }
 
@@ -253,7 +262,14 @@ impl Then for Arrived<'_> {
     async fn with<W: Work>(mut self) -> io::Result<Vec<u8>> {
         let work: W = self.rest.decode().map_err(io::Error::other)?;
         // Otherwise each call would take the memory of the largest kind.
-        Ok(encode(&Box::pin(self.router.here(self.group, &work)).await))
+        let running = Box::pin(self.router.here(self.group, &work));
+        if self.rest.position() == self.rest.input().len() {
+            return Ok(encode(&running.await));
+        }
+        let bytes_max = self.rest.decode().map_err(io::Error::other)?;
+        let encoded =
+            outbound::within(bytes_max, running).await.and_then(|outcome| capped::encode(&outcome, bytes_max));
+        Ok(encoded.unwrap_or_else(|needed| encode(&Outcome::<()>::TooLarge(needed))))
     }
 }
 
@@ -290,7 +306,8 @@ async fn run<W: Work>(sessions: &Sessions, replica: Option<&Replica>, work: &W) 
         .map_or(Outcome::Elsewhere(None), Outcome::Done)
 }
 
-/// Sends work to a node once. Waits for the answer as long as that node reports.
+/// Has a node execute work, and waits for the response as long as that node reports. Returns [`Outcome::TooLarge`] only if the
+/// response budget has refused the memory for a read.
 ///
 /// # Errors
 /// [`Failed`].
@@ -301,16 +318,36 @@ pub(super) async fn call<W: Work>(
     group: Group,
     work: &W,
 ) -> Result<Outcome<W::Done>, Failed> {
+    let (is_capped, mut claimed) = (work.is_read() && outbound::Claims::current().is_some(), 0);
+    loop {
+        let mut request = question(group, work);
+        if is_capped {
+            request.extend(encode(&(claimed + capped::FIRST_BYTES_MAX)));
+        }
+        let response = exchange(node, calls, address, request).await?;
+        let outcome = minicbor::decode(&response).map_err(|_| Failed::OutcomeUnknown)?;
+        let needed = if let Outcome::TooLarge(needed) = outcome { needed } else { response.len() };
+        if is_capped && !outbound::claim(needed.saturating_sub(claimed)) {
+            return Ok(Outcome::TooLarge(needed));
+        }
+        if !matches!(outcome, Outcome::TooLarge(_)) {
+            return Ok(outcome);
+        }
+        claimed = needed;
+    }
+}
+
+async fn exchange(node: &Node, calls: &Calls, address: &str, request: Vec<u8>) -> Result<Vec<u8>, Failed> {
     let mut lost = std::pin::pin!(node.is_lost(address));
     let line = tokio::select! {
         biased;
         () = &mut lost => return Err(Failed::NoLeader),
         line = calls.line(address) => line.map_err(|_| Failed::NoLeader)?,
     };
-    let answered = line.call(question(group, work)).ok_or(Failed::NoLeader)?;
+    let answered = line.call(request).ok_or(Failed::NoLeader)?;
     tokio::select! {
         biased;
-        answer = answered => answer.ok().and_then(|answer| minicbor::decode(&answer).ok()).ok_or(Failed::OutcomeUnknown),
+        answer = answered => answer.map_err(|_| Failed::OutcomeUnknown),
         () = lost => {
             line.cut();
             Err(Failed::OutcomeUnknown)

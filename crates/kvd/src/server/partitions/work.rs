@@ -132,6 +132,11 @@ pub(in crate::server) trait Work: Encode<()> + for<'b> Decode<'b, ()> + 'static 
         true
     }
 
+    /// Whether it changes nothing and may have a large response. It then runs again if there is no memory for that response.
+    fn is_read(&self) -> bool {
+        false
+    }
+
     /// Does it with the sessions of a replica, or of the node itself. None if this member has lost the lead and nothing was done:
     /// then the next leader is asked.
     async fn run(&self, sessions: &Sessions) -> Option<Self::Done>;

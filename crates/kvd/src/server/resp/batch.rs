@@ -7,7 +7,7 @@ use kvd_engine::Position;
 use kvd_types::{Command, Error, Key, Modify, Now, OnFailure, Reply, Rule, Transaction};
 use kvd_wire::resp::commands::{self, Action, Commands, Flags, Plan};
 use kvd_wire::resp::error::{LOADING, NO_AUTH, Refusal, refusal};
-use kvd_wire::resp::parse::{Request, Requests};
+use kvd_wire::resp::parse::{LARGE_BYTES, Request, Requests};
 use kvd_wire::resp::reply::{self, Shape};
 
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
@@ -113,6 +113,9 @@ impl Connection<'_> {
                     continue;
                 }
             }
+            if request.len() > CHUNK && self.session.shared.outbound.is_full() {
+                Box::pin(self.wait_for_memory(&mut chunk, &request)).await;
+            }
             match self.step(&mut chunk, request) {
                 Rest::Nothing => {}
                 // Boxed, both: otherwise each connection would keep room for them.
@@ -134,6 +137,16 @@ impl Connection<'_> {
         self.run_chunk(&mut chunk);
         self.note();
         Ok(())
+    }
+
+    /// Delays an MGET of many keys until the response budget has capacity. Its small values are copied, and they add up.
+    async fn wait_for_memory(&mut self, chunk: &mut Chunk<'_>, request: &Request<'_>) {
+        if request.get(0).eq_ignore_ascii_case(b"mget") && !self.login.is_stranger() {
+            self.run_chunk(chunk);
+            // `send` charges the real size if the client does not read.
+            drop(self.account().reserve(request.len() * LARGE_BYTES).await);
+            self.look_again();
+        }
     }
 
     /// Whether a request may go by the time, while the store's time stands.

@@ -32,6 +32,7 @@ use crate::server::body::Reserved;
 use crate::server::caller::Caller;
 use crate::server::door;
 use crate::server::inside::Inside;
+use crate::server::outbound::Account;
 use crate::server::shared::State;
 use crate::server::stopping::told_to_stop;
 use crate::server::stream::Stream;
@@ -279,6 +280,11 @@ impl<'s> Connection<'s> {
     pub(super) fn enter(&self, request: &door::Request<'_>) -> Result<&'s Inside, Refusal> {
         let entered = self.session.shared.enter(&self.login.principal, request);
         entered.map_err(|denied| rights::refusal(&denied, request, self.newest.map_or("", |record| record.name)))
+    }
+
+    /// Returns the connection's account in the response budget.
+    pub(super) fn account(&self) -> &'s Arc<Account> {
+        self.timer.account(&self.session.shared.outbound)
     }
 
     /// The time of connections: as coarse as their limits allow.

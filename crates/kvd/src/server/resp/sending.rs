@@ -10,6 +10,7 @@ use super::connection::{Connection, socket_of};
 use super::hand_on::NO_LEADER;
 use crate::server::body::Counted;
 use crate::server::execute::Withheld;
+use crate::server::outbound::FREE_BYTES;
 use crate::server::write_output;
 
 /// Answers that must not leave before readers see what they tell of.
@@ -43,7 +44,7 @@ impl Connection<'_> {
             self.reach().await;
         }
         // What a slow reader leaves with us is counted; what leaves at once is not worth a store that all workers share.
-        let mut _counted = None;
+        let (mut _counted, mut charged) = (None, None);
         let socket = socket_of(&mut self.socket);
         while write_output::is_left(socket, &self.output) {
             if let Some(bytes) = write_output::write(socket, &mut self.output)? {
@@ -51,8 +52,13 @@ impl Connection<'_> {
                 self.timer.request_begins();
             } else {
                 self.timer.reading_is_due();
-                let buffers = &self.session.shared.buffers;
-                _counted = Some(Counted::new(buffers, self.output.own_len()));
+                let shared = &self.session.shared;
+                match self.output.own_len() {
+                    // The buffer keeps its size until all of it is sent.
+                    _ if charged.is_some() => {}
+                    bytes if bytes < FREE_BYTES => _counted = Some(Counted::new(&shared.buffers, bytes)),
+                    bytes => charged = Some(self.timer.account(&shared.outbound).charge(bytes)),
+                }
                 socket.writable().await?;
             }
         }

@@ -336,7 +336,10 @@ impl Session {
             }
             Operation::Batch(batch) => {
                 let (items, _reserved) = self.read_body(body, Limit::BatchBytes, &mut principal, changes).await?;
-                self.executor.run_batch(&principal, batch, items, answer, transaction).await
+                let run = async || {
+                    self.executor.run_batch(&principal, batch.clone(), items.clone(), answer.clone(), transaction).await
+                };
+                Box::pin(self.bounded(connection, run)).await
             }
             Operation::Rollback(rollback) => {
                 let (to, _reserved) = self.read_body(body, Limit::BatchBytes, &mut principal, changes).await?;
@@ -346,8 +349,9 @@ impl Session {
                 let (mode, _reserved) = self.read_body(body, Limit::BatchBytes, &mut principal, changes).await?;
                 self.executor.begin(&principal, begin, mode, answer).await
             }
-            Operation::Run(command @ Command::ListSorted(_)) => {
-                let list = self.executor.run(&principal, command, answer, transaction);
+            Operation::Run(command @ (Command::List(_) | Command::ListSorted(_))) => {
+                let run = async || self.executor.run(&principal, command.clone(), answer.clone(), transaction).await;
+                let list = Box::pin(self.bounded(connection, run));
                 socket.while_there(head.version == Version::HTTP_11, list).await
             }
             Operation::Run(command) => self.executor.run(&principal, command, answer, transaction).await,
@@ -357,6 +361,17 @@ impl Session {
             other => Box::pin(self.about(other, &answer, body, principal, changes)).await,
         };
         response.map(|response| self.whole(response))
+    }
+
+    /// Runs a request whose response may be a large copy, within the response budget. A read may run more than once.
+    pub(super) async fn bounded(
+        &self,
+        connection: &ConnectionTimer,
+        run: impl AsyncFnMut() -> Result<Response<Bytes>, Problem>,
+    ) -> Result<Response<Bytes>, Problem> {
+        let account = connection.account(&self.shared.outbound);
+        let (response, _claims) = account.bounded(run).await;
+        Ok(response?.map(|body| account.track(body)))
     }
 
     /// Reads a body, which may take long: the client's rights may be others behind it than before, when the gate had seen so many

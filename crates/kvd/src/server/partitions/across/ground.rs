@@ -15,6 +15,7 @@ use super::Ran;
 use crate::server::member::wall_ms;
 
 /// The keys of a request, by partition.
+#[derive(Clone)]
 pub(in crate::server) struct Wanted {
     partitions: Partitions,
     pub(in crate::server) parts: Parts<Want>,

@@ -29,6 +29,7 @@ pub(super) use self::steps::Step;
 use self::steps::Way;
 use super::router::Router;
 use super::work::Who;
+use crate::server::outbound;
 
 /// What a request may do with its keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,7 +79,13 @@ impl Router {
         };
         let ages = &self.node().ages;
         let ((mut ran, draft), applied) = match access {
-            Access::LocalRead | Access::Read => (work(kvd_atomic::read(&way, ages, plan).await?).await.0, Parts::new()),
+            Access::LocalRead | Access::Read => {
+                let found = kvd_atomic::read(&way, ages, plan).await?;
+                if !outbound::claim(outbound::encoded_bytes(found.values().map(Found::bytes).sum())) {
+                    return Err(Failure::Busy);
+                }
+                (work(found).await.0, Parts::new())
+            }
             Access::Write | Access::WriteWithRevisions => kvd_atomic::write(&way, ages, plan, work).await?,
         };
         ran.written.0.extend(applied.into_iter().map(|(partition, applied)| (partition, Revision(applied.revision))));

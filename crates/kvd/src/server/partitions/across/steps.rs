@@ -60,6 +60,10 @@ impl Work for Step {
         self.message.is_repeatable()
     }
 
+    fn is_read(&self) -> bool {
+        matches!(self.message, Message::Look(_))
+    }
+
     async fn run(&self, sessions: &Sessions) -> Option<Answer> {
         if let Err(problem) = self.who.iter().try_for_each(|who| who.check(sessions)) {
             return Some(Answer::Refused(refusal(&problem, NO_AUTH.to_owned())));

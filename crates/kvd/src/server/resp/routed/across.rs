@@ -92,12 +92,18 @@ impl Connection<'_> {
         };
         let (who, requests) =
             (Who::of(&self.login.principal), Vec::from_iter(requests.iter().map(|(_, request)| *request)));
-        let run = async |given| match Box::pin(self.draft(&requests, checks, given)).await {
-            Ok((drafted, draft)) => (Ok(drafted), Some(draft)),
-            Err(refusal) => (Err(refusal), None),
+        let account = self.account();
+        let across = async || {
+            let run = async |given| match Box::pin(self.draft(&requests, checks, given)).await {
+                Ok((drafted, draft)) => (Ok(drafted), Some(draft)),
+                Err(refusal) => (Err(refusal), None),
+            };
+            Box::pin(router.across(who.clone(), wanted.clone(), access, run)).await
         };
-        let ran = Box::pin(router.across(who, wanted, access, run)).await;
-        ran.map_err(|failure| self.failed(failure))?.outcome
+        // A write claims no memory, so it runs once.
+        let (ran, _claims) = account.bounded(across).await;
+        let drafted = ran.map_err(|failure| self.failed(failure))?.outcome?;
+        Ok(Drafted { answers: account.track(drafted.answers), ..drafted })
     }
 
     async fn publish_after(&self, messages: Vec<Message>) {

@@ -14,7 +14,6 @@ use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::events::Relay;
-use super::parts::Part;
 use super::unit::Message;
 use crate::server::door;
 use crate::server::partitions::Group;
@@ -44,7 +43,7 @@ impl Connection<'_> {
 
     /// Publishes the messages of a commit. Returns what PUBLISH answers for each channel.
     pub(super) async fn publish_all(&self, messages: &[Message]) -> HashMap<Bytes, Bytes> {
-        let (mut part, mut published) = (Part::new(Group::Nodes, self.unit()), HashMap::new());
+        let (mut part, mut published) = (self.empty_part(Group::Nodes), HashMap::new());
         let record = commands::lookup(b"publish", None).expect("the table has it");
         for Message { channel, text } in messages {
             part.unit.push(record, &Requests::default().only(&[b"publish", channel, text]));

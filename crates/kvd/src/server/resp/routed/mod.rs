@@ -74,7 +74,7 @@ impl<'s> Connection<'s> {
                 Box::pin(self.answer_pending(&mut pending)).await?;
             }
             match (screened, way) {
-                (_, Ok(Some((group, record)))) => pending.push(group, record, &request, || self.unit()),
+                (_, Ok(Some((group, record)))) => pending.push(group, record, &request, || self.empty_part(group)),
                 (_, Err(refusal)) => self.refuse(&refusal),
                 (Screened::Run, Ok(None)) => {
                     Box::pin(self.run_alone(request)).await?;

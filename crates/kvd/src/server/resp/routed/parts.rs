@@ -2,6 +2,7 @@
 //! A unit stops when its answers are long; its rest is asked for when the client has taken those.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -13,7 +14,7 @@ use kvd_wire::resp::parse::{LARGE_BYTES, Request};
 
 use super::scripts;
 use super::unit::{Done, Unit};
-use crate::server::body::counted;
+use crate::server::outbound::{self, Account, FREE_BYTES};
 use crate::server::partitions::{Failed, Group};
 use crate::server::resp::Session;
 use crate::server::resp::connection::{Connection, OUTPUT_BYTES_MAX};
@@ -26,6 +27,8 @@ pub(super) struct Part {
     pub(super) unit: Unit,
     /// What the client has not got yet.
     pub(super) done: Done,
+    /// The client's account in the response budget.
+    account: Arc<Account>,
 }
 
 /// Requests that were not sent yet.
@@ -45,21 +48,33 @@ pub(super) fn failure(failed: Failed) -> Refusal {
 }
 
 impl Part {
-    pub(super) fn new(group: Group, unit: Unit) -> Part {
-        Part { group, unit, done: Done::default() }
+    /// Runs the remaining requests once.
+    async fn run(&self, session: &Session) -> Done {
+        let done = session.executor.router().ask(self.group, &self.unit).await;
+        done.unwrap_or_else(|failed| self.unit.refused(self.unit.requests.len(), &failure(failed)))
+    }
+
+    fn accept(&mut self, done: Done, session: &Session) {
+        self.done = Done { answers: self.account.track(done.answers), ..done };
+        self.unit.requests.remove_first(self.done.count);
+        if self.done.answers.is_empty() {
+            self.unit.scripts = Some(scripts::texts(&session.shared.scripts, &self.unit.requests));
+        }
+    }
+
+    /// Runs the requests before it is their turn. A large response to reads is left for [`Part::ask`], so that a pipeline does
+    /// not hold one for each partition.
+    async fn prefetch(&mut self, session: &Session) {
+        if let Ok(done) = outbound::within(OUTPUT_BYTES_MAX + FREE_BYTES, self.run(session)).await {
+            self.accept(done, session);
+        }
     }
 
     /// Asks until there is an answer to the next request.
     pub(super) async fn ask(&mut self, session: &Session) {
         while self.done.answers.is_empty() {
-            self.done = match session.executor.router().ask(self.group, &self.unit).await {
-                Ok(done) => done,
-                Err(failed) => self.unit.refused(self.unit.requests.len(), &failure(failed)),
-            };
-            self.unit.requests.remove_first(self.done.count);
-            if self.done.answers.is_empty() {
-                self.unit.scripts = Some(scripts::texts(&session.shared.scripts, &self.unit.requests));
-            }
+            let (done, _claims) = self.account.bounded(async || self.run(session).await).await;
+            self.accept(done, session);
         }
     }
 
@@ -81,9 +96,9 @@ impl Pending {
         self.parts.first().is_none_or(|part| (part.group == Group::Nodes) == (group == Group::Nodes))
     }
 
-    pub(super) fn push(&mut self, group: Group, record: &Record, request: &Request<'_>, unit: impl FnOnce() -> Unit) {
+    pub(super) fn push(&mut self, group: Group, record: &Record, request: &Request<'_>, part: impl FnOnce() -> Part) {
         let index = self.parts.iter().position(|part| part.group == group).unwrap_or_else(|| {
-            self.parts.push(Part::new(group, unit()));
+            self.parts.push(part());
             self.parts.len() - 1
         });
         self.parts[index].unit.push(record, request);
@@ -95,9 +110,14 @@ impl Pending {
 }
 
 impl Connection<'_> {
+    /// Returns a part of this client without requests.
+    pub(super) fn empty_part(&self, group: Group) -> Part {
+        Part { group, unit: self.unit(), done: Done::default(), account: Arc::clone(self.account()) }
+    }
+
     /// A part with one request of this client.
     pub(super) fn part(&self, group: Group, record: &Record, request: &Request<'_>) -> Part {
-        let mut part = Part::new(group, self.unit());
+        let mut part = self.empty_part(group);
         part.unit.push(record, request);
         part
     }
@@ -107,7 +127,8 @@ impl Connection<'_> {
         if answers.len() < LARGE_BYTES {
             self.output.extend(&answers)
         } else {
-            self.output.share(counted(answers, &self.session.shared.buffers))
+            let answers = self.account().track(answers);
+            self.output.share(answers)
         }
     }
 
@@ -115,7 +136,7 @@ impl Connection<'_> {
     pub(super) async fn answer_pending(&mut self, pending: &mut Pending) -> io::Result<()> {
         let (session, Pending { parts, order }) = (self.session, pending);
         if parts.len() > 1 {
-            join_all(parts.iter_mut().map(|part| part.ask(session))).await;
+            join_all(parts.iter_mut().map(|part| part.prefetch(session))).await;
         }
         for (index, mut missing) in order.drain(..) {
             let part = &mut parts[index];

@@ -8,7 +8,6 @@ use kvd_wire::resp::commands::{Action, Flags, Plan, Record};
 use kvd_wire::resp::error::Refusal;
 use kvd_wire::resp::parse::Request;
 
-use super::parts::Part;
 use super::places::{self, Place};
 use crate::server::partitions::Group;
 use crate::server::resp::attempt::Drafted;
@@ -98,7 +97,7 @@ impl Connection<'_> {
         requests: &[(&'static Record, Request<'_>)],
         checks: Vec<Check<'static>>,
     ) -> Result<Drafted, Refusal> {
-        let mut part = Part::new(Group::Partition(partition), self.unit());
+        let mut part = self.empty_part(Group::Partition(partition));
         requests.iter().for_each(|(record, request)| part.unit.push(record, request));
         part.unit.set_watched(checks);
         let mut answers = part.answer(self.session).await?;

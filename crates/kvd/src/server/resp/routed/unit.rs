@@ -18,6 +18,7 @@ use minicbor::{Decode, Encode};
 
 use super::scripts;
 use crate::server::execute::Withheld;
+use crate::server::outbound;
 use crate::server::partitions::{Kind, Needs, Sessions, Who, Work};
 use crate::server::resp::clients::{Client, Registered};
 use crate::server::resp::connection::Connection;
@@ -210,6 +211,10 @@ impl Work for Unit {
         !self.may_write
     }
 
+    fn is_read(&self) -> bool {
+        !self.may_write
+    }
+
     async fn run(&self, sessions: &Sessions) -> Option<Done> {
         let (session, since) = (&*sessions.resp, sessions.executor.reign());
         if self.needs() != Needs::Any && (since.is_none() || !session.executor.decides()) {
@@ -230,6 +235,9 @@ impl Work for Unit {
         let buffers = connection.lend();
         let count = self.run_on(&mut connection).await;
         let len = connection.output.len();
+        if self.is_read() && !outbound::claim(len) {
+            return None;
+        }
         let answers = connection.output.copy_to_bytes(len);
         connection.give_back(buffers);
         let reads = match self.freshness {

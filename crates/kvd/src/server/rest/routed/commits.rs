@@ -21,6 +21,7 @@ use super::sent::{Done, unless_moved};
 use crate::server::blocking;
 use crate::server::door::Request;
 use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::outbound;
 use crate::server::partitions::{Kind, Needs, Sessions, Work};
 
 /// How long a question waits for commits. A node that stops waits as long for its answer.
@@ -83,6 +84,10 @@ impl Work for Commits {
     const KIND: Kind = Kind::Commits;
     type Done = Polled;
 
+    fn is_read(&self) -> bool {
+        true
+    }
+
     fn needs(&self) -> Needs {
         Needs::Any
     }
@@ -121,7 +126,11 @@ impl Work for Commits {
                 let event = if commit.bytes() < LONG_WORK_BYTES as u64 {
                     self.event(&commit, epoch)
                 } else {
-                    let asked = self.clone();
+                    let (asked, filter) = (self.clone(), self.filter());
+                    let is_shown = commit.next_effect(&mut Place::default(), |key| filter.matches(key)).is_some();
+                    if is_shown && !outbound::claim(outbound::encoded_bytes(commit.bytes() as usize)) {
+                        return None;
+                    }
                     blocking::run(move |_| asked.event(&commit, epoch)).await.ok()?
                 };
                 watch.saw(revision);

@@ -19,6 +19,7 @@ use tracing::error;
 
 use super::sent::{has_moved, text, unanswered};
 use crate::server::door::Principal;
+use crate::server::execute::is_read;
 use crate::server::partitions::{Group, Kind, Needs, Router, Sessions, Who, Work};
 
 const CBOR: HeaderValue = HeaderValue::from_static(Format::Cbor.content_type());
@@ -79,15 +80,15 @@ pub(super) struct Headers(pub(super) HeaderMap);
 impl Manner {
     pub(super) fn of(command: &Command<'_>, reads: Reads) -> Manner {
         match command {
-            Command::Get { .. }
-            | Command::Peek { .. }
-            | Command::GetAt { .. }
-            | Command::History { .. }
-            | Command::MultiGet { .. }
-            | Command::List(_)
-            | Command::ListSorted(_) => Manner::of_read(reads),
-            _ => Manner::Write,
+            _ if !is_read(command) => Manner::Write,
+            // Only the leader evaluates the checks of a transaction.
+            Command::Transaction(_) => Manner::Read,
+            _ => Manner::of_read(reads),
         }
+    }
+
+    pub(super) fn is_read(self) -> bool {
+        matches!(self, Manner::Read | Manner::LocalRead)
     }
 
     pub(super) fn of_read(reads: Reads) -> Manner {
@@ -208,6 +209,10 @@ impl Work for Forwarded {
     fn is_repeatable(&self) -> bool {
         // A transaction that nobody uses ends by itself.
         !matches!(self.manner, Manner::Write)
+    }
+
+    fn is_read(&self) -> bool {
+        self.manner.is_read()
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Answered> {

@@ -20,6 +20,7 @@ use super::sent::{Sent, ask};
 use super::{Asker, spanned};
 use crate::server::blocking;
 use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::outbound;
 use crate::server::partitions::Who;
 use crate::server::rest::Session;
 
@@ -93,6 +94,9 @@ impl Session {
         let Filling { asked, items, prefixes, bytes, revisions, .. } = page;
         let (prefixes, cursor) = (asked.delimiter.map(|_| prefixes), cursor.map(|cursor| cursor.to_string()));
         let page = ListAnswer { revision: revisions.highest(), items, prefixes, cursor };
+        if !outbound::claim(outbound::encoded_bytes(bytes)) {
+            return Err(Problem::busy());
+        }
         let respond = move || answer.merged(&revisions, &page);
         Ok(if bytes < LONG_WORK_BYTES { respond() } else { blocking::run(move |_| respond()).await? })
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::Response;
 use kvd_atomic::{Change, Failure};
 use kvd_engine::fill_in;
-use kvd_types::{Command, Error, Key, Reply, Revision, Transaction};
+use kvd_types::{Command, Error, Key, Reply, Revision};
 use kvd_wire::rest::body::{DeletePrefixAnswer, Format};
 use kvd_wire::rest::partitions::{Across, Revisions};
 use kvd_wire::rest::problem::Problem;
@@ -17,7 +17,7 @@ use super::Asker;
 use super::forwarded::read_as;
 use super::sent::unanswered;
 use crate::server::blocking;
-use crate::server::execute::{LONG_WORK_BYTES, batch_bytes};
+use crate::server::execute::{LONG_WORK_BYTES, batch_bytes, is_read};
 use crate::server::partitions::{Access, Failed, Ran, Runnable, Who};
 use crate::server::rest::Session;
 
@@ -32,7 +32,7 @@ impl Session {
         let access = match &command {
             Command::MultiGet { .. } if self.reads_of(&answer, 2)?.is_local() => Access::LocalRead,
             Command::MultiGet { .. } => Access::Read,
-            Command::Transaction(transaction) if only_reads(transaction) => Access::Read,
+            Command::Transaction(_) if is_read(&command) => Access::Read,
             _ => Access::WriteWithRevisions,
         };
         let (runnable, wanted) = Runnable::new(self.router().node(), command);
@@ -104,8 +104,4 @@ impl Session {
             Failure::OutcomeUnknown => Problem::decision_unknown(),
         }
     }
-}
-
-fn only_reads(Transaction { commands, otherwise, .. }: &Transaction<'_>) -> bool {
-    commands.iter().chain(otherwise.iter().flatten()).all(|command| matches!(command, Command::Get { .. }))
 }

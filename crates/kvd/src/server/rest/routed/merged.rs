@@ -1,6 +1,7 @@
 //! The body of an answer that a task makes from several partitions, no faster than the client reads.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -16,8 +17,12 @@ use tracing::warn;
 
 use super::Asker;
 use crate::server::body::counted;
+use crate::server::outbound::Account;
 use crate::server::rest::session::{Outgoing, Session};
 use crate::server::timeouts::Streaming;
+
+/// Only larger frames use the response budget, so that an export of small values may pause while that budget is used up.
+const USUAL_FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// Such a body. It ends when its writer is dropped.
 pub(in crate::server::rest) struct Merged {
@@ -30,6 +35,7 @@ pub(in crate::server::rest) struct Merged {
 pub(super) struct Writer {
     frames: Sender<Result<Bytes, BrokenOff>>,
     buffers: Buffers,
+    pub(super) account: Arc<Account>,
 }
 
 /// Why an answer ends early. The connection is cut, so that nobody takes the answer for whole.
@@ -52,15 +58,21 @@ impl Session {
         };
         let (sender, frames) = channel(1);
         let body = Either::Right(Box::pin(Either::Right(Either::Right(Merged { frames, _streaming }))));
-        (head.map(|()| body), Writer { frames: sender, buffers: self.shared.buffers.clone() })
+        let account = Arc::clone(asker.connection.account(&self.shared.outbound));
+        (head.map(|()| body), Writer { frames: sender, buffers: self.shared.buffers.clone(), account })
     }
 }
 
 impl Writer {
     /// Waits until the client has taken what came before. If it has left, the text is dropped: see `is_left`.
     pub(super) async fn write(&self, text: Vec<u8>) {
+        let text = if text.len() < USUAL_FRAME_BYTES_MAX {
+            counted(text, &self.buffers)
+        } else {
+            self.account.track(text.into())
+        };
         if let Ok(room) = self.frames.reserve().await {
-            room.send(Ok(counted(text, &self.buffers)));
+            room.send(Ok(text));
         }
     }
 

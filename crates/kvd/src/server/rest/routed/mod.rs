@@ -64,7 +64,7 @@ use super::session::{Outgoing, Session};
 use super::socket::Socket;
 use crate::server::blocking;
 use crate::server::door::{self, Principal};
-use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::execute::{LONG_WORK_BYTES, is_read};
 use crate::server::inside::Inside;
 use crate::server::partitions::{Router, Who};
 use crate::server::shared::Shared;
@@ -81,6 +81,7 @@ pub(super) struct Asker<'a> {
 }
 
 /// Where a command is carried out.
+#[derive(Clone)]
 enum Plan {
     /// In the partition of this key; in any if the command names none.
     One(Option<Placed>, Manner, Footprint),
@@ -138,7 +139,18 @@ impl Session {
                 return response.map(|response| self.whole(response));
             }
         };
-        self.carry_out(planned, body, answer, transaction, &asker).await.map(|response| self.whole(response))
+        let is_read = match &planned {
+            Plan::One(_, manner, _) => manner.is_read(),
+            Plan::Several(command) => is_read(command),
+        };
+        let response = if is_read {
+            let run = async || self.carry_out(planned.clone(), body.clone(), answer.clone(), transaction, &asker).await;
+            Box::pin(self.bounded(asker.connection, run)).await?
+        } else {
+            let response = self.carry_out(planned, body, answer, transaction, &asker).await?;
+            response.map(|body| asker.connection.account(&self.shared.outbound).track(body))
+        };
+        Ok(self.whole(response))
     }
 
     async fn plan_batch(

@@ -62,6 +62,10 @@ impl Work for Page {
         if self.reads.is_local() { Needs::Any } else { Needs::LeaderAfterHolds }
     }
 
+    fn is_read(&self) -> bool {
+        true
+    }
+
     async fn run(&self, sessions: &Sessions) -> Option<Done<Part>> {
         let (executor, SentKey(prefix)) = (&sessions.executor, &self.prefix);
         let reading = async {

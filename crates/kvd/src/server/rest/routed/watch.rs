@@ -27,6 +27,7 @@ use super::sent::{ask, unanswered};
 use super::{Asker, only, spanned};
 use crate::server::door::Request;
 use crate::server::execute::Executor;
+use crate::server::outbound::Claims;
 use crate::server::partitions::{Failed, Group, Router};
 use crate::server::rest::session::{Outgoing, Session};
 use crate::server::watch::QUIET_MAX;
@@ -39,6 +40,9 @@ const INTERNAL_ERROR: &str = "the watch has ended: internal error, see the serve
 
 /// The commit that a partition begins with. It has no key, and no replica keeps it for watches.
 const FOUNDED: Revision = Revision(1);
+
+/// The index of a partition, its next commits, and the memory that is reserved for them.
+type Poll = (usize, Result<Polled, Failed>, Arc<Claims>);
 
 /// A watch that has begun.
 struct Watching {
@@ -154,9 +158,10 @@ impl Watching {
             if let Some(reason) = self.guard.reason_to_end() {
                 return self.comment(reason).await;
             }
-            let mut frame = Vec::new();
+            let (mut frame, mut _reserved) = (Vec::new(), None);
             match polled {
-                Ok(Some(Ok((at, Ok(Polled::Events(events, place)))))) => {
+                Ok(Some(Ok((at, Ok(Polled::Events(events, place)), claims)))) => {
+                    _reserved = Some(claims);
                     for (revision, event) in events {
                         self.place.0[at] = Revision(revision);
                         write_event(&self.place, &event, &mut frame);
@@ -165,9 +170,9 @@ impl Watching {
                     self.place.0[at] = Revision(place);
                     self.poll(at, &mut polls);
                 }
-                Ok(Some(Ok((at, Ok(Polled::Gone(oldest)))))) => return self.lagged(at, Revision(oldest)).await,
+                Ok(Some(Ok((at, Ok(Polled::Gone(oldest)), _)))) => return self.lagged(at, Revision(oldest)).await,
                 // The partition has no leader. The others go on meanwhile.
-                Ok(Some(Ok((at, Err(_))))) => self.poll(at, &mut polls),
+                Ok(Some(Ok((at, Err(_), _)))) => self.poll(at, &mut polls),
                 Ok(failed) => {
                     error!("a watch has lost a partition: {:?}", failed.and_then(Result::err));
                     return self.comment(INTERNAL_ERROR).await;
@@ -186,17 +191,18 @@ impl Watching {
     }
 
     /// Asks one of its partitions for what follows.
-    fn poll(&self, at: usize, polls: &mut JoinSet<(usize, Result<Polled, Failed>)>) {
+    fn poll(&self, at: usize, polls: &mut JoinSet<Poll>) {
         let asked = Commits { partition: self.partition(at), after: self.place.0[at].0, ..self.asked.clone() };
         let (router, executor, has_token) =
             (Rc::clone(&self.router), Rc::clone(&self.executor), self.guard.has_token());
+        let account = Arc::clone(&self.writer.account);
         polls.spawn_local(async move {
-            let polled = next(&router, &asked).await;
+            let (polled, claims) = account.bounded(async || next(&router, &asked).await).await;
             if has_token && matches!(&polled, Ok(Polled::Events(events, _)) if !events.is_empty()) {
                 // The guard must know of every revocation that precedes these events.
                 executor.sync().await;
             }
-            (at, polled)
+            (at, polled, claims)
         });
     }
 

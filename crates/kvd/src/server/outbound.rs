@@ -1,0 +1,373 @@
+//! The memory budget for large responses that are copies of stored data, such as encoded batches and values from other nodes.
+//!
+//! A read reserves memory before it makes such a copy. If the budget is used up, the read drops its partial result, waits
+//! without holding a lock, and runs again. A write cannot run again, so its response is charged even if that exceeds the budget.
+//! While memory is short, `timeouts` closes the connections that hold some of it and have stopped reading.
+//!
+//! A reservation of any size is granted while the total is below the limit. The total can therefore exceed the limit by one
+//! response, and no response is too large to be sent.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use kvd_engine::Buffers;
+use tokio::sync::oneshot;
+
+use super::body::{COUNTED_BYTES_MIN, counted};
+
+/// Smaller responses do not use the budget: the socket buffer of a connection holds about as much.
+pub(super) const FREE_BYTES: usize = 256 << 10;
+
+/// The budget is `memory.max` divided by this, within the two bounds below.
+const MEMORY_SHARE: usize = 4;
+const LIMIT_BYTES_MIN: usize = 4 << 20;
+const LIMIT_BYTES_MAX: usize = 1 << 30;
+
+/// The budget of one server, shared by all its workers.
+pub(super) struct Outbound {
+    state: Mutex<State>,
+    /// Whether the budget is used up. A copy of the state that can be read without the lock.
+    is_full: AtomicBool,
+    /// Reserved bytes also count as `memory.buffers`.
+    buffers: Buffers,
+}
+
+struct State {
+    limit: usize,
+    used: usize,
+    waiters: VecDeque<Waiter>,
+    /// Grants alternate between the oldest and the newest waiter. No waiter starves, and a new client does not wait until a
+    /// long queue of stalled clients has been closed.
+    is_turn_of_newest: bool,
+}
+
+struct Waiter {
+    account: Arc<Account>,
+    bytes: usize,
+    granted: oneshot::Sender<Reservation>,
+}
+
+/// The part of the budget that one connection holds.
+pub(super) struct Account {
+    outbound: Arc<Outbound>,
+    /// Changed only while the state is locked.
+    bytes: AtomicUsize,
+}
+
+/// Reserved bytes, which are released on drop.
+pub(super) struct Reservation {
+    account: Arc<Account>,
+    bytes: usize,
+}
+
+/// The copies that one run of a read makes.
+pub(super) struct Claims(Mutex<Claimed>);
+
+struct Claimed {
+    bytes: usize,
+    source: Source,
+    is_refused: bool,
+}
+
+enum Source {
+    /// A reservation that grows while the budget allows it.
+    Budget(Reservation),
+    /// A fixed number of bytes.
+    Fixed(usize),
+}
+
+tokio::task_local! {
+    static CLAIMS: Arc<Claims>;
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn limit_for(memory_max: Option<usize>) -> usize {
+    (memory_max.unwrap_or(usize::MAX) / MEMORY_SHARE).clamp(LIMIT_BYTES_MIN, LIMIT_BYTES_MAX)
+}
+
+impl Outbound {
+    pub(super) fn new(memory_max: Option<usize>, buffers: Buffers) -> Arc<Outbound> {
+        let state = State { limit: limit_for(memory_max), used: 0, waiters: VecDeque::new(), is_turn_of_newest: false };
+        Arc::new(Outbound { state: Mutex::new(state), is_full: AtomicBool::new(false), buffers })
+    }
+
+    /// Applies a reloaded `memory.max`.
+    pub(super) fn set_memory_max(&self, memory_max: Option<usize>) {
+        self.change(|state| state.limit = limit_for(memory_max));
+    }
+
+    /// Returns an empty account for a connection.
+    pub(super) fn account(self: &Arc<Self>) -> Arc<Account> {
+        Arc::new(Account { outbound: Arc::clone(self), bytes: AtomicUsize::new(0) })
+    }
+
+    /// Returns whether a reservation would have to wait.
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed) // no partner: a hint, and reserving takes the lock
+    }
+
+    /// Changes the state, and then grants memory to the waiters that can have it.
+    fn change<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
+        let mut state = lock(&self.state);
+        let result = change(&mut state);
+        while let Some(Waiter { account, bytes, granted }) = state.next_waiter() {
+            let mut reservation = Reservation { account, bytes: 0 };
+            reservation.resize(&mut state, bytes);
+            if let Err(mut unwanted) = granted.send(reservation) {
+                // Dropping it at its full size would take the lock again.
+                unwanted.resize(&mut state, 0);
+            }
+        }
+        self.is_full.store(state.used >= state.limit, Ordering::Relaxed); // no partner, see `is_full`
+        result
+    }
+}
+
+impl State {
+    fn next_waiter(&mut self) -> Option<Waiter> {
+        self.waiters.retain(|waiter| !waiter.granted.is_closed());
+        if self.used < self.limit {
+            let waiter = if self.is_turn_of_newest { self.waiters.pop_back() } else { self.waiters.pop_front() }?;
+            self.is_turn_of_newest = !self.is_turn_of_newest;
+            return Some(waiter);
+        }
+        // A pipeline can wait while it holds later responses. If waiters hold all the memory, none of it would be released.
+        let holders = self.waiters.iter().map(|waiter| &waiter.account).filter(|account| account.bytes() > 0);
+        let mut holders: Vec<_> = holders.collect();
+        holders.sort_unstable_by_key(|account| Arc::as_ptr(account));
+        holders.dedup_by_key(|account| Arc::as_ptr(account));
+        if holders.iter().map(|account| account.bytes()).sum::<usize>() < self.used {
+            return None;
+        }
+        let (largest, _) = self.waiters.iter().enumerate().max_by_key(|(_, waiter)| waiter.account.bytes())?;
+        self.waiters.remove(largest)
+    }
+}
+
+impl Account {
+    fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed) // no partner: the lock of the state orders the changes
+    }
+
+    /// Returns whether this connection holds memory that other connections need.
+    pub(super) fn blocks_others(&self) -> bool {
+        self.bytes() > 0 && {
+            let state = lock(&self.outbound.state);
+            !state.waiters.is_empty() || state.used - self.bytes() >= state.limit
+        }
+    }
+
+    /// Waits until the budget has capacity, and reserves `bytes`.
+    pub(super) async fn reserve(self: &Arc<Self>, bytes: usize) -> Reservation {
+        let (granted, grant) = oneshot::channel();
+        self.outbound.change(|state| state.waiters.push_back(Waiter { account: Arc::clone(self), bytes, granted }));
+        grant.await.expect("a waiter stays queued until it is granted or cancelled")
+    }
+
+    /// Reserves memory that is already allocated, even if that exceeds the budget.
+    pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> Reservation {
+        let mut reservation = Reservation { account: Arc::clone(self), bytes: 0 };
+        if bytes > 0 {
+            self.outbound.change(|state| reservation.resize(state, bytes));
+        }
+        reservation
+    }
+
+    /// Counts a response until its last slice is dropped. Shared bytes are skipped: they belong to the store, or are counted.
+    pub(super) fn track(self: &Arc<Self>, response: Bytes) -> Bytes {
+        match response.len() {
+            len if len < COUNTED_BYTES_MIN || !response.is_unique() => response,
+            len if len < FREE_BYTES => counted(response, &self.outbound.buffers),
+            len => Bytes::from_owner(Tracked { response, _reservation: self.charge(len) }),
+        }
+    }
+
+    /// Runs `read` until none of its [claims](claim) is refused, and waits for memory between the runs. Keep the returned guard
+    /// until the response is [tracked](Account::track).
+    pub(super) async fn bounded<T>(self: &Arc<Self>, mut read: impl AsyncFnMut() -> T) -> (T, Arc<Claims>) {
+        let mut reservation = self.charge(0);
+        loop {
+            let claims = Claims::new(Source::Budget(reservation));
+            let result = CLAIMS.scope(Arc::clone(&claims), read()).await;
+            let Some(needed) = claims.refused_bytes() else { return (result, claims) };
+            drop((result, claims));
+            reservation = self.reserve(needed).await;
+        }
+    }
+}
+
+struct Tracked {
+    response: Bytes,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for Tracked {
+    fn as_ref(&self) -> &[u8] {
+        &self.response
+    }
+}
+
+impl Reservation {
+    fn resize(&mut self, state: &mut State, bytes: usize) {
+        let Account { outbound, bytes: held } = &*self.account;
+        state.used = state.used - self.bytes + bytes;
+        held.store(self.account.bytes() - self.bytes + bytes, Ordering::Relaxed); // no partner, see `Account::bytes`
+        outbound.buffers.add(bytes as u64);
+        outbound.buffers.remove(self.bytes as u64);
+        self.bytes = bytes;
+    }
+
+    /// Keeps memory for a response, in place of this estimate, until its last slice is dropped.
+    pub(super) fn attach(self, response: Bytes) -> Bytes {
+        self.account.track(response)
+    }
+
+    /// Grows to `bytes`, unless the other reservations use up the budget.
+    fn try_grow(&mut self, bytes: usize) -> bool {
+        bytes <= self.bytes.max(FREE_BYTES)
+            || Arc::clone(&self.account.outbound).change(|state| {
+                let has_capacity = state.used - self.bytes < state.limit;
+                if has_capacity {
+                    self.resize(state, bytes);
+                }
+                has_capacity
+            })
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        if self.bytes > 0 {
+            Arc::clone(&self.account.outbound).change(|state| self.resize(state, 0));
+        }
+    }
+}
+
+impl Claims {
+    fn new(source: Source) -> Arc<Claims> {
+        Arc::new(Claims(Mutex::new(Claimed { bytes: 0, source, is_refused: false })))
+    }
+
+    /// Returns the claims of the read that this task runs, for work on another thread.
+    pub(super) fn current() -> Option<Arc<Claims>> {
+        CLAIMS.try_with(Arc::clone).ok()
+    }
+
+    /// See [`claim`].
+    pub(super) fn claim(&self, bytes: usize) -> bool {
+        let claimed = &mut *lock(&self.0);
+        claimed.bytes += bytes;
+        claimed.is_refused = claimed.is_refused
+            || match &mut claimed.source {
+                Source::Budget(reservation) => !reservation.try_grow(claimed.bytes),
+                Source::Fixed(max) => claimed.bytes > *max,
+            };
+        !claimed.is_refused
+    }
+
+    /// Returns the total that was claimed, if a claim was refused.
+    fn refused_bytes(&self) -> Option<usize> {
+        let claimed = lock(&self.0);
+        claimed.is_refused.then_some(claimed.bytes)
+    }
+}
+
+/// Asks for memory for a copy that a read is about to make. If this returns false, the caller must not make the copy. It may
+/// return any error instead, because the result is discarded and the read runs again. Never call this for a write.
+pub(super) fn claim(bytes: usize) -> bool {
+    CLAIMS.try_with(|claims| claims.claim(bytes)).unwrap_or(true)
+}
+
+/// Returns whether a claim of the read that this task runs was refused.
+pub(super) fn is_refused() -> bool {
+    CLAIMS.try_with(|claims| claims.refused_bytes().is_some()).unwrap_or(false)
+}
+
+/// Waits for memory for the response of a committed write. The caller must hold no lock. Outside of [`Account::bounded`] it
+/// returns at once.
+pub(super) async fn wait_for(bytes: usize) -> Option<Reservation> {
+    let account = match &lock(&Claims::current()?.0).source {
+        Source::Budget(reservation) => Arc::clone(&reservation.account),
+        Source::Fixed(_) => return None,
+    };
+    Some(account.reserve(bytes).await)
+}
+
+/// Runs a read once, and lets it claim up to `bytes_max` without using the budget.
+///
+/// # Errors
+/// The number of bytes that it needs, if that is more.
+pub(super) async fn within<T>(bytes_max: usize, read: impl Future<Output = T>) -> Result<T, usize> {
+    let claims = Claims::new(Source::Fixed(bytes_max));
+    let result = CLAIMS.scope(Arc::clone(&claims), read).await;
+    claims.refused_bytes().map_or(Ok(result), Err)
+}
+
+/// Estimates the size of a REST response with `bytes` of values, which JSON may encode as base64.
+pub(super) fn encoded_bytes(bytes: usize) -> usize {
+    bytes + bytes / 3
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    const LIMIT: usize = LIMIT_BYTES_MIN;
+
+    fn budget() -> (Arc<Outbound>, Buffers) {
+        let buffers = Buffers::default();
+        (Outbound::new(Some(0), buffers.clone()), buffers)
+    }
+
+    #[test]
+    fn a_refused_read_runs_again_when_the_blocking_response_is_dropped() {
+        let (outbound, buffers) = budget();
+        let (stalled, reader) = (outbound.account(), outbound.account());
+        let response = stalled.track(vec![0; 2 * LIMIT].into());
+        assert!(!stalled.blocks_others(), "a single slow client may keep a response of any size");
+        assert!(reader.bounded(async || claim(FREE_BYTES)).now_or_never().is_some(), "small reads never wait");
+
+        let mut read = pin!(reader.bounded(async || claim(3 * LIMIT)));
+        assert!(read.as_mut().now_or_never().is_none());
+        assert!(stalled.blocks_others() && !reader.blocks_others());
+        drop(response);
+        let (is_granted, guard) = read.now_or_never().unwrap();
+        assert_eq!((is_granted, buffers.bytes()), (true, 3 * LIMIT as u64));
+        drop(guard);
+        assert_eq!(buffers.bytes(), 0);
+    }
+
+    #[test]
+    fn grants_alternate_between_the_oldest_and_the_newest_waiter_and_skip_cancelled_ones() {
+        let (outbound, _) = budget();
+        let accounts = [(); 5].map(|()| outbound.account());
+        let mut held = outbound.account().charge(LIMIT);
+        let mut waiting = accounts.each_ref().map(|account| Some(Box::pin(account.reserve(LIMIT))));
+        assert!(waiting.iter_mut().flatten().all(|waiter| waiter.now_or_never().is_none()));
+        waiting[0] = None;
+        for next in [1, 4, 2, 3] {
+            drop(held);
+            held = waiting[next].take().unwrap().now_or_never().unwrap();
+        }
+    }
+
+    #[test]
+    fn connections_that_wait_while_holding_the_whole_budget_do_not_deadlock() {
+        let (outbound, _) = budget();
+        let (small, large) = (outbound.account(), outbound.account());
+        let _held = (small.charge(LIMIT / 2), large.charge(LIMIT));
+        let mut first = pin!(small.reserve(LIMIT));
+        assert!(first.as_mut().now_or_never().is_none());
+        let granted = large.reserve(LIMIT).now_or_never();
+        assert!(granted.is_some() && first.now_or_never().is_none());
+    }
+}

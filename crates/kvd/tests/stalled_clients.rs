@@ -1,0 +1,161 @@
+//! Clients that request large values and do not read the responses. Their memory is counted and bounded, and a client that does
+//! read is still served: on a standalone server, through a follower, and on partitions with a local and a remote leader.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use kvd_client::blocking::Client;
+use kvd_testkit::{Answer, Nodes, RawConnection, RespConnection, Server, resp_request};
+
+/// More than the socket buffers of a connection hold.
+const VALUE_BYTES: usize = 8 << 20;
+const STALLED_CLIENTS: usize = 40;
+const FLAGS: &[&str] = &["--max-memory", "96MiB"];
+
+/// A quarter of the limit above, and the one response that may exceed it.
+const BUFFER_BYTES_MAX: u64 = (24 << 20) + 3 * VALUE_BYTES as u64;
+
+/// Half of what one copy for each stalled client would take.
+const GROWTH_BYTES_MAX: u64 = (STALLED_CLIENTS * VALUE_BYTES / 2) as u64;
+
+/// With two partitions, these keys are in different ones.
+const KEYS: [&str; 2] = ["a", "b"];
+
+fn client(server: &Server) -> Client {
+    Client::new(kvd_client::Client::new(&server.url()).unwrap()).unwrap()
+}
+
+fn fill(server: &Server) {
+    for key in KEYS {
+        client(server).set(key, vec![b'v'; VALUE_BYTES]).unwrap();
+    }
+}
+
+/// A request whose response has at least `VALUE_BYTES` of values.
+enum Request {
+    Rest(Vec<u8>),
+    Resp(Vec<u8>),
+}
+
+fn rest(line: &str, body: &str) -> Request {
+    let head = format!("Host: localhost\r\nAccept: application/cbor\r\nContent-Length: {}", body.len());
+    Request::Rest(format!("{line} HTTP/1.1\r\n{head}\r\n\r\n{body}").into())
+}
+
+fn resp(line: &str) -> Request {
+    Request::Resp(resp_request(&line.split(' ').collect::<Vec<_>>()))
+}
+
+fn value_bytes(answer: &Answer) -> usize {
+    match answer {
+        Answer::Bulk(value) => value.len(),
+        Answer::Array(items) => items.iter().map(value_bytes).sum(),
+        Answer::Null => 0,
+        other => panic!("expected values, found {other}"),
+    }
+}
+
+impl Request {
+    fn send(&self, server: &Server) -> RawConnection {
+        let (address, bytes) = match self {
+            Request::Rest(bytes) => (server.address(), bytes),
+            Request::Resp(bytes) => (server.resp_address(), bytes),
+        };
+        let mut connection = RawConnection::open(address);
+        connection.send(bytes);
+        connection
+    }
+
+    fn read(&self, server: &Server) -> usize {
+        if let Request::Resp(bytes) = self {
+            let mut connection = RespConnection::open(server.resp_address());
+            connection.send(bytes);
+            return value_bytes(&connection.read());
+        }
+        let response = self.send(server).read_response();
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.body.len()
+    }
+}
+
+fn process_bytes(server: &Server, field: &str) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+    line.split_whitespace().next().unwrap().parse::<u64>().unwrap() << 10
+}
+
+/// Sends `requests` in turn from clients that never read, and then each from a client that does.
+fn assert_bounded(server: &Server, requests: &[Request]) {
+    let client = client(server);
+    let buffers = || client.stats().map(|stats| stats.memory.buffers - stats.watch.retained_bytes).unwrap();
+    let wait_until = |what: &str, is_so: &dyn Fn(u64) -> bool| {
+        let deadline = Instant::now() + Duration::from_secs(120);
+        while !is_so(buffers()) {
+            assert!(Instant::now() < deadline, "{what}: {} bytes are counted", buffers());
+        }
+    };
+    // Resets the peak.
+    fs::write(format!("/proc/{}/clear_refs", server.pid()), "5").unwrap();
+    let before = process_bytes(server, "VmRSS:");
+    let stalled: Vec<_> = requests.iter().cycle().take(STALLED_CLIENTS).map(|request| request.send(server)).collect();
+    wait_until("unread responses are counted", &|bytes| bytes >= VALUE_BYTES as u64);
+    for request in requests {
+        assert!(request.read(server) >= VALUE_BYTES);
+    }
+    let growth = process_bytes(server, "VmHWM:").saturating_sub(before);
+    assert!(growth < GROWTH_BYTES_MAX, "the process grew by {} MiB", growth >> 20);
+    wait_until("responses stay within the budget", &|bytes| bytes <= BUFFER_BYTES_MAX);
+    drop(stalled);
+    wait_until("closed connections release their memory", &|bytes| bytes < 1 << 20);
+}
+
+fn batches() -> [Request; 3] {
+    [
+        rest("POST /v1/mget", r#"{"keys":["a"]}"#),
+        rest("POST /v1/txn", r#"{"ops":[{"op":"get","key":"b"}]}"#),
+        rest("GET /v1/keys?prefix=a&values=full", ""),
+    ]
+}
+
+#[test]
+fn a_standalone_server_bounds_unread_rest_batches() {
+    let server = Server::start_with(FLAGS);
+    fill(&server);
+    assert_bounded(&server, &batches());
+}
+
+#[test]
+fn a_standalone_server_bounds_unread_mgets_of_small_values() {
+    let server = Server::start_with(FLAGS);
+    client(&server).set("s", vec![b'v'; 8 << 10]).unwrap();
+    assert_bounded(&server, &[resp(&format!("MGET{}", " s".repeat(VALUE_BYTES / (8 << 10))))]);
+}
+
+#[test]
+fn a_follower_bounds_unread_responses() {
+    let members = Nodes::unpartitioned_with(2, FLAGS);
+    fill(&members[0]);
+    let before = process_bytes(&members[0], "VmHWM:");
+    assert_bounded(&members[1], &batches());
+    assert!(process_bytes(&members[0], "VmHWM:") < before + GROWTH_BYTES_MAX, "forwarded requests grew the leader");
+}
+
+#[test]
+fn a_node_bounds_unread_rest_responses_of_local_and_remote_partitions() {
+    let nodes = Nodes::start_with(2, 2, FLAGS);
+    fill(&nodes[0]);
+    assert_bounded(&nodes[0], &KEYS.map(|key| rest(&format!("GET /v1/keys/{key}"), "")));
+    assert_bounded(&nodes[0], &batches());
+    assert_bounded(&nodes[0], &[rest("POST /v1/mget", r#"{"keys":["a","missing","d","f"]}"#)]);
+}
+
+#[test]
+fn a_node_bounds_unread_resp_responses_of_local_and_remote_partitions() {
+    let nodes = Nodes::start_with(2, 2, FLAGS);
+    fill(&nodes[0]);
+    assert_bounded(&nodes[0], &[resp("GET a"), resp("GET b"), resp("MGET a missing d f")]);
+
+    let mut pipeline = RespConnection::open(nodes[0].resp_address());
+    pipeline.send(&["a", "b", "missing", "a"].map(|key| resp_request(&["GET", key])).concat());
+    assert_eq!([(); 4].map(|()| value_bytes(&pipeline.read())), [VALUE_BYTES, VALUE_BYTES, 0, VALUE_BYTES]);
+}
