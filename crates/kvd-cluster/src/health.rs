@@ -10,6 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 
 use crate::cluster::{About, Cluster, sent_to};
 use crate::halt::Halt;
+use crate::helm::Reign;
 use crate::wire::{Problem, Status};
 
 /// The state of a Raft group, as its leader sees it. It changes only when a member's condition does.
@@ -113,7 +114,7 @@ impl Cluster {
 
     /// Returns the group's health, or `None` if this member is not the leader.
     pub fn health(&self) -> Option<Health> {
-        let (reign, members, own) = (self.reign()?, self.members(), self.status());
+        let (reign, members, own) = (self.helm.own_reign()?, self.members(), self.status());
         let status = |id| if id == self.id() { Some(own.clone()) } else { self.status_of(id) };
         let statuses: BTreeMap<_, _> = members.iter().filter_map(|about| Some((about.id, status(about.id)?))).collect();
         let (mut health, diverged) = (Health::default(), self.diverged_members(&statuses));
@@ -138,12 +139,12 @@ impl Cluster {
         Some(health)
     }
 
-    fn replication_problem(&self, member: &About, reign: u64) -> Option<Problem> {
+    fn replication_problem(&self, member: &About, reign: Reign) -> Option<Problem> {
         if member.id == self.id() {
             return None;
         }
         // Relaxed: no partner, the index stands for nothing else.
-        let expected = self.expected_index.load(Ordering::Relaxed).max(reign);
+        let expected = self.expected_index.load(Ordering::Relaxed).max(reign.number);
         let is_behind = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -151,7 +152,7 @@ impl Cluster {
         };
         Some(if self.peers.followers.has_lost_log(member.id) {
             lost_log()
-        } else if member.heard.is_none_or(|heard| heard >= self.silence()) {
+        } else if member.heard.unwrap_or_else(|| reign.began.elapsed()) >= self.silence() {
             problem("unreachable", "the member does not respond to the leader. Check its process and the network")
         } else if !member.votes {
             problem("joining", "the member is catching up, and does not vote yet")

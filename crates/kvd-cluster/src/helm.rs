@@ -12,7 +12,7 @@
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvd_engine::{Batch, Engine, NotApplied, Worker};
 use kvd_journal::SharedState;
@@ -42,6 +42,7 @@ pub(crate) struct Reign {
     pub(crate) number: u64,
     /// In which this member was elected.
     pub(crate) term: u64,
+    pub(crate) began: Instant,
 }
 
 /// What is decided and applied.
@@ -232,7 +233,7 @@ impl Helm {
             self.time.lead();
             state.own = Some(Own { reign, sealed: Vec::new() });
             self.engine.lead();
-            self.reign.send_replace(Some(Reign { number: reign, term: at.term }));
+            self.reign.send_replace(Some(Reign { number: reign, term: at.term, began: Instant::now() }));
             info!(parent: &self.span, reign, revision = state.revision, "this member leads");
         }
         Ok(Outcome::Done)
