@@ -194,7 +194,13 @@ impl Member {
             Leader::Here => true,
             Leader::There(_) => !is_forwarded,
         };
-        match tokio::time::timeout(LEADER_TIMEOUT, leader.wait_for(is_known)).await {
+        let known = tokio::select! {
+            biased;
+            known = tokio::time::timeout(LEADER_TIMEOUT, leader.wait_for(is_known)) => known,
+            // A stopping member no longer hears the leader, and waiting would only delay its exit.
+            () = self.watches_end() => return Err(NoLeader),
+        };
+        match known {
             Ok(Ok(leader)) => match &*leader {
                 Leader::Here => Ok(Way::Here),
                 Leader::There(peer) => Ok(Way::There(peer.clone())),
@@ -351,7 +357,9 @@ impl Member {
         let handed_over = self.handle.spawn(async move { cluster.hand_over().await });
         if matches!(handed_over.await, Ok(true)) {
             // Without a word from it the others choose one by themselves.
-            let _ = tokio::time::timeout(self.cluster.election_timeout(), self.is_over(None)).await;
+            let mut leader = self.leader.clone();
+            let has_successor = leader.wait_for(|leader| matches!(leader, Leader::There(_)));
+            let _ = tokio::time::timeout(self.cluster.election_timeout(), has_successor).await;
         }
     }
 
