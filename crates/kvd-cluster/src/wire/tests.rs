@@ -3,6 +3,7 @@
 use super::*;
 use crate::halt::Halt;
 use crate::health::Alarm;
+use crate::link::{Client, Purpose};
 use crate::note::{Members, Note, Remembered, Round, from_bytes, to_bytes};
 
 const AT: At = At { term: 2, index: 3 };
@@ -116,4 +117,17 @@ fn messages_of_level_5_keep_their_bytes() {
     });
     let answer = Answer { member: 5, wall_ms: 9, what: Answered::Done, level: 5, status };
     check([(answer, "85 05 09 820080 05 83 8261636164 a1616b6176 820308")]);
+}
+
+#[test]
+fn the_purposes_of_connections_keep_their_bytes() {
+    let client = |is_tls| Client { address: "a:1".to_owned(), names: vec!["n".to_owned()], is_tls };
+    check([
+        (Purpose::Members, "8200 80"),
+        (Purpose::Rest(client(None)), "8201 81 82 63613a31 81616e"),
+        (Purpose::Resp(client(None)), "8202 81 82 63613a31 81616e"),
+        (Purpose::Resp(client(Some(true))), "8202 81 83 63613a31 81616e f5"),
+        (Purpose::Replicas(7), "8203 81 07"),
+        (Purpose::Calls, "8204 80"),
+    ]);
 }

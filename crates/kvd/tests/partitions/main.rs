@@ -2,6 +2,7 @@
 
 mod health;
 mod nodes;
+mod recovery;
 mod resp;
 mod rest;
 mod starting;
