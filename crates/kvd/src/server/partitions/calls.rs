@@ -206,6 +206,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn frames_keep_their_bytes() {
+        let (near, mut far) = tokio::io::duplex(64);
+        let line = Line::start(near);
+        let response = line.call(b"ab".into()).unwrap();
+        let mut request = [0; 14];
+        let reading = tokio::time::timeout(Duration::from_secs(30), far.read_exact(&mut request));
+        reading.await.expect("the frame is shorter than 14 bytes").unwrap();
+        assert_eq!(request, [2, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, b'a', b'b']);
+        far.write_all(&[1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, b'c']).await.unwrap();
+        drop(far);
+        assert_eq!(response.await.unwrap(), b"c");
+    }
+
+    #[tokio::test]
     async fn a_slow_call_keeps_no_other_waiting_and_is_answered_before_a_stop() {
         let ((near, far), (stop, stopped)) = (tokio::io::duplex(64), oneshot::channel());
         let (line, go) = (Line::start(near), Rc::new(Notify::new()));

@@ -21,6 +21,8 @@ mod capped;
 mod directory;
 mod endpoints;
 mod figures;
+#[cfg(test)]
+mod golden;
 mod health;
 mod keeper;
 mod map;

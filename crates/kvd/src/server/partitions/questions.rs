@@ -14,6 +14,7 @@ use crate::server::status;
 
 /// A node's report, once it has another version than this one or is due.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(super) struct NextReport(#[n(0)] pub(super) Option<u64>);
 
 impl Work for NextReport {
@@ -33,6 +34,7 @@ impl Work for NextReport {
 
 /// Whether a replica with this number is a member of its group.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(super) struct IsMember(#[n(0)] pub(super) u64);
 
 impl Work for IsMember {
@@ -46,6 +48,7 @@ impl Work for IsMember {
 
 /// Has a replica make a snapshot, if its newest is old. A copy is paced, and the log that follows it is not.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(super) struct NewSnapshot;
 
 /// So many bytes of the log may follow a copy.
@@ -71,6 +74,7 @@ impl Work for NewSnapshot {
 
 /// Answered when a node goes by all that the nodes have agreed on so far.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(super) struct CatchUp;
 
 /// A node that cannot reach the leader gives up after this time, before `kvd token` stops waiting for its response.
@@ -91,6 +95,7 @@ impl Work for CatchUp {
 
 /// The stats of each replica on a node.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(super) struct Figures;
 
 /// Stands for the node itself, which counts the operations of requests across partitions.
@@ -98,6 +103,7 @@ const OF_NODE: u16 = u16::MAX;
 
 /// Of one replica.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(super) struct Figured {
     #[n(0)]
     pub(super) partition: u16,

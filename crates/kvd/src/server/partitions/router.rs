@@ -64,6 +64,7 @@ pub(in crate::server) enum Failed {
 
 /// What a member makes of work.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(super) enum Outcome<Done> {
     #[n(0)]
     Done(#[n(0)] Done),

@@ -12,6 +12,7 @@ use crate::server::partitions::{Failed, Group, Kind, Needs, Router, Sessions, Wh
 
 /// One message.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server::partitions) struct Step {
     /// None between leaders.
     #[n(0)]

@@ -35,10 +35,12 @@ const MISSED: &str = "notifications fell behind the writes of a partition by mor
 
 /// The commits of a partition behind this revision. Without one, the answer only says where the next ones begin.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct NextChanges(#[n(0)] Option<u64>);
 
 /// What those commits have done.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Changes {
     /// The revision to go on behind.
     #[n(0)]
@@ -49,6 +51,7 @@ pub(in crate::server) struct Changes {
 }
 
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 struct Change {
     #[n(0)]
     key: SentKey,
@@ -57,6 +60,7 @@ struct Change {
 }
 
 #[derive(Clone, Copy, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 #[cbor(index_only)]
 enum Event {
     #[n(0)]

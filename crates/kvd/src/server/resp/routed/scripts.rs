@@ -18,6 +18,7 @@ use crate::server::resp::connection::Connection;
 
 /// What all nodes do with their scripts. The client's node has asked the door.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 #[cbor(index_only)]
 pub(in crate::server) enum ScriptOrder {
     #[n(0)]

@@ -28,6 +28,7 @@ use crate::server::timeouts::ConnectionTimer;
 
 /// Requests that run in order.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Unit {
     #[n(0)]
     who: Who,
@@ -55,6 +56,7 @@ pub(in crate::server) struct Unit {
 
 /// As [`Reads`], without a revision.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 #[cbor(index_only)]
 enum Freshness {
     #[n(0)]
@@ -67,6 +69,7 @@ enum Freshness {
 
 /// A watched key.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(super) struct Version {
     #[n(0)]
     key: SentKey,
@@ -77,6 +80,7 @@ pub(super) struct Version {
 
 /// What is published after a commit.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server::resp) struct Message {
     #[cbor(n(0), with = "bytes")]
     pub(in crate::server::resp) channel: Bytes,
@@ -86,6 +90,7 @@ pub(in crate::server::resp) struct Message {
 
 /// What a unit has come to.
 #[derive(Default, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Done {
     /// How many requests have run, from the first one on.
     #[n(0)]

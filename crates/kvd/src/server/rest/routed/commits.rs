@@ -35,10 +35,12 @@ const COMMITS_AT_ONCE: usize = 64;
 
 /// Asks the leader for the newest revision.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Newest;
 
 /// Asks a replica, or the node that has one, for the commits after a revision.
 #[derive(Clone, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Commits {
     #[n(0)]
     pub(super) partition: u16,
@@ -59,6 +61,7 @@ pub(in crate::server) struct Commits {
 
 /// What a replica has.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) enum Polled {
     /// The events without their ids, each with its revision; and the newest commit that was looked at.
     #[n(0)]

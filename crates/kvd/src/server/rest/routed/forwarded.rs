@@ -26,6 +26,7 @@ const CBOR: HeaderValue = HeaderValue::from_static(Format::Cbor.content_type());
 
 /// A request for a replica.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Forwarded {
     /// None in a transaction: the node that sends it has judged the rights.
     #[n(0)]
@@ -50,6 +51,7 @@ pub(in crate::server) struct Forwarded {
 
 /// What the router has to know of a request.
 #[derive(Clone, Copy, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 #[cbor(index_only)]
 pub(super) enum Manner {
     #[n(0)]
@@ -65,6 +67,7 @@ pub(super) enum Manner {
 
 /// The answer of a replica.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Answered {
     #[cbor(n(0), with = "status")]
     status: StatusCode,
@@ -75,6 +78,7 @@ pub(in crate::server) struct Answered {
 }
 
 /// Names and values in turn.
+#[cfg_attr(test, derive(Debug))]
 pub(super) struct Headers(pub(super) HeaderMap);
 
 impl Manner {

@@ -34,9 +34,11 @@ const ROUND_ITEMS: usize = 10_000;
 
 /// The items of one partition in a round. They become one commit.
 #[derive(Clone, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<Who>);
 
 #[derive(Clone, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 #[cbor(transparent)]
 struct Packed(#[cbor(n(0), with = "as_bytes")] Bytes);
 

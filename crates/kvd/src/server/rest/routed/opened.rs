@@ -29,6 +29,7 @@ use crate::server::transactions::remembered_bytes;
 
 /// For one part.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct InPart {
     #[n(0)]
     id: SentId,
@@ -39,6 +40,7 @@ pub(in crate::server) struct InPart {
 }
 
 #[derive(Clone, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 enum Order {
     #[n(0)]
     Read(#[n(0)] Want),
@@ -51,6 +53,7 @@ enum Order {
 
 /// What a part tells; empty but for what its order asks.
 #[derive(Default, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Told {
     #[n(0)]
     found: Found,
@@ -63,10 +66,12 @@ pub(in crate::server) struct Told {
 
 /// A set, or without a value a delete.
 #[derive(Clone, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 struct Written(#[n(0)] SentKey, #[n(1)] Option<(Value, Lives)>);
 
 /// As [`Ttl`]: it counts from the commit.
 #[derive(Clone, Copy, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 enum Lives {
     #[n(0)]
     AsConfigured,

@@ -18,6 +18,7 @@ use crate::server::partitions::{Kind, Needs, Sessions, Who, Work};
 
 /// Asks for such a part. The fields are those of a sorted list.
 #[derive(Clone, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Page {
     #[n(0)]
     pub(super) prefix: SentKey,
@@ -44,6 +45,7 @@ pub(in crate::server) struct Page {
 
 /// Such a part.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Part {
     #[n(0)]
     pub(super) page: Sent<ListAnswer>,

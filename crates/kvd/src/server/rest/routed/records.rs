@@ -24,6 +24,7 @@ use crate::server::{blocking, status};
 
 /// Begins such a part. The fields are those of an export.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct OpenExport {
     #[n(0)]
     pub(super) prefix: SentKey,
@@ -45,6 +46,7 @@ pub(in crate::server) struct OpenExport {
 
 /// A part that has begun.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Opened {
     #[n(0)]
     pub(super) id: SentId,
@@ -58,6 +60,7 @@ pub(in crate::server) struct Opened {
 
 /// Asks for the next records of a part, of about so many bytes. The part ends with its last one.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Records(#[n(0)] pub(super) SentId, #[n(1)] pub(super) usize);
 
 /// A key and its record.
@@ -65,6 +68,7 @@ pub(super) type Record = (SentKey, ByteVec);
 
 /// Says whether a part is still needed.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct HoldExport {
     #[n(0)]
     pub(super) id: SentId,

@@ -18,10 +18,12 @@ pub(in crate::server) type Done<T> = Result<T, Sent<Problem>>;
 
 /// A message, in the CBOR that clients get. Of a problem the headers are lost.
 #[derive(Clone)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Sent<M>(pub(super) M);
 
 /// The name of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct SentId(#[cbor(n(0), with = "text")] pub(super) TransactionId);
 
 /// Has work done in a partition.

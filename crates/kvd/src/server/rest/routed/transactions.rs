@@ -34,6 +34,7 @@ const RANDOM_BITS: u32 = 96;
 
 /// Asks the node that keeps a transaction where a request with this key is to be carried out.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Bind {
     #[n(0)]
     who: Who,
@@ -49,6 +50,7 @@ pub(in crate::server) struct Bind {
 
 /// Has that node commit it, or give it up.
 #[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct End {
     #[n(0)]
     who: Who,

@@ -1,0 +1,159 @@
+//! Fixes the bytes of the calls between nodes, because a rolling upgrade depends on them. `golden.txt` lists the messages.
+//!
+//! Each message must decode to the listed value and encode to the same bytes again. Comparing the value detects two fields or
+//! variants that have exchanged their numbers. It uses `Debug`, so the fields can stay private.
+
+use std::any::type_name;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::io;
+
+use minicbor::{Decode, Encode};
+
+use super::map::{Lead, Listed};
+use super::router::{Group, Outcome, question};
+use super::work::{Kind, Then, Who, Work};
+use super::{across, questions};
+use crate::server::resp;
+use crate::server::rest::routed;
+
+/// One message of `golden.txt`.
+struct Case {
+    label: &'static str,
+    bytes: Vec<u8>,
+    value: &'static str,
+}
+
+/// Checks a message as one particular type.
+type Check = fn(&Case) -> Result<(), String>;
+
+/// The types that belong to a [`Kind`].
+struct Types {
+    kind: Kind,
+    name: &'static str,
+    request: Check,
+    response: Check,
+}
+
+fn types(kind: Kind) -> Types {
+    fn of<W: Work<Done: Debug> + Debug>() -> Types {
+        Types { kind: W::KIND, name: type_name::<W>(), request: check::<W>, response: check::<W::Done> }
+    }
+    match kind {
+        Kind::Report => of::<questions::NextReport>(),
+        Kind::IsMember => of::<questions::IsMember>(),
+        Kind::CatchUp => of::<questions::CatchUp>(),
+        Kind::Figures => of::<questions::Figures>(),
+        Kind::NewSnapshot => of::<questions::NewSnapshot>(),
+        Kind::Step => of::<across::Step>(),
+        Kind::InPart => of::<routed::InPart>(),
+        Kind::RespUnit => of::<resp::Unit>(),
+        Kind::RespScripts => of::<resp::ScriptOrder>(),
+        Kind::RespChanges => of::<resp::NextChanges>(),
+        Kind::Forwarded => of::<routed::Forwarded>(),
+        Kind::Page => of::<routed::Page>(),
+        Kind::Bind => of::<routed::Bind>(),
+        Kind::End => of::<routed::End>(),
+        Kind::Sets => of::<routed::Sets>(),
+        Kind::OpenExport => of::<routed::OpenExport>(),
+        Kind::Records => of::<routed::Records>(),
+        Kind::HoldExport => of::<routed::HoldExport>(),
+        Kind::Newest => of::<routed::Newest>(),
+        Kind::Commits => of::<routed::Commits>(),
+    }
+}
+
+/// Finds every kind by its number, so that a new kind cannot be left out.
+fn kinds() -> impl Iterator<Item = Kind> {
+    (0..=u16::MAX).filter_map(|number| minicbor::decode(&minicbor::to_vec(number).unwrap()).ok())
+}
+
+fn from_hex(text: &str) -> Vec<u8> {
+    let digits = text.replace(' ', "");
+    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
+}
+
+fn cases() -> Vec<Case> {
+    let lines = include_str!("golden.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines: Vec<_> = lines.collect();
+    let case = |pair: &[&'static str]| {
+        let (label, hex) = pair[0].split_once(": ").unwrap();
+        Case { label, bytes: from_hex(hex), value: pair[1].trim_start() }
+    };
+    lines.chunks(2).map(case).collect()
+}
+
+/// Compares a text with a pattern in which one `*` may stand for any text.
+fn is_match(pattern: &str, text: &str) -> bool {
+    match pattern.split_once('*') {
+        Some((start, end)) => text.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
+        None => pattern == text,
+    }
+}
+
+fn check<T: Encode<()> + for<'b> Decode<'b, ()> + Debug>(case: &Case) -> Result<(), String> {
+    let value: T = minicbor::decode(&case.bytes).map_err(|error| format!("does not decode: {error}"))?;
+    let bytes = minicbor::to_vec(&value).unwrap();
+    if bytes == case.bytes && is_match(case.value, &format!("{value:?}")) {
+        return Ok(());
+    }
+    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    Err(format!("decodes to {value:?}\n  encodes to {hex}"))
+}
+
+#[test]
+fn every_message_keeps_its_bytes_and_its_meaning() {
+    let mut checks = BTreeMap::from([
+        ("Group".to_owned(), check::<Group> as Check),
+        ("Outcome".to_owned(), check::<Outcome<u64>> as Check),
+        ("Who".to_owned(), check::<Who> as Check),
+    ]);
+    for kind in kinds() {
+        let Types { request, response, .. } = types(kind);
+        checks.insert(format!("{kind:?} kind"), check::<Kind>);
+        checks.insert(format!("{kind:?} request"), request);
+        checks.insert(format!("{kind:?} response"), response);
+    }
+    let (cases, mut failures) = (cases(), Vec::new());
+    for label in checks.keys().filter(|label| cases.iter().all(|case| case.label != label.as_str())) {
+        failures.push(format!("{label}: add a message with this label to golden.txt"));
+    }
+    for case in &cases {
+        let result = checks.get(case.label).map_or_else(|| Err("has no type".to_owned()), |check| check(case));
+        failures.extend(result.err().map(|error| format!("{}: {}\n  {error}", case.label, case.value)));
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[tokio::test]
+async fn every_kind_is_dispatched_to_the_type_that_sends_it() {
+    struct TypeName;
+
+    impl Then for TypeName {
+        async fn with<W: Work>(self) -> io::Result<Vec<u8>> {
+            Ok(type_name::<W>().into())
+        }
+    }
+
+    for kind in kinds() {
+        let expected = types(kind);
+        assert_eq!(String::from_utf8(kind.dispatch(TypeName).await.unwrap()).unwrap(), expected.name);
+        assert_eq!(expected.kind as usize, kind as usize, "{kind:?} is sent as {:?}", expected.kind);
+    }
+}
+
+#[test]
+fn a_request_follows_its_kind_and_its_group() {
+    assert_eq!(question(Group::Partition(9), &questions::IsMember(7)), from_hex("82 01 82018109 8107"));
+}
+
+#[test]
+fn a_node_that_does_not_know_health_reads_a_lead_that_has_it() {
+    #[derive(Decode)]
+    struct OlderLead(#[n(0)] u64, #[n(1)] Vec<Listed>);
+
+    let bytes = from_hex("83 05 81 8306 63613a31 f5 83 03 02 81 84 01 6161 6163 6164");
+    let (newer, older): (Lead, OlderLead) = (minicbor::decode(&bytes).unwrap(), minicbor::decode(&bytes).unwrap());
+    assert!(newer.health.is_some());
+    assert_eq!((older.0, older.1), (newer.term, newer.members));
+}
