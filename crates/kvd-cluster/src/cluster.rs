@@ -153,7 +153,8 @@ impl Cluster {
         let newest = Newest::new(log.clone());
         let machine = Machine { helm: Arc::clone(&helm), log: log.clone(), is_replaced: replaced, newest };
         let config = Arc::new(raft_config(settings).validate().map_err(io::Error::other)?);
-        let network = Network { peers: peers.clone(), helm: Arc::clone(&helm), election_timeout };
+        let campaigns_from = Instant::now() + settings.lease();
+        let network = Network { peers: peers.clone(), helm: Arc::clone(&helm), election_timeout, campaigns_from };
         let raft = Raft::new(log.id(), config, network, log.clone(), machine).await.map_err(io::Error::other)?;
         let about_reads = Arc::new(reads::Member {
             engine: engine.clone(),

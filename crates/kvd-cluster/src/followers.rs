@@ -51,6 +51,11 @@ impl Followers {
         visit(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default())
     }
 
+    /// Forgets all lost logs, because another leader now judges the followers. It may have caught them up.
+    pub(crate) fn defer_to_leader(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).values_mut().for_each(|one| one.has_lost_log = false);
+    }
+
     /// Whether a follower has lost entries, or has reported a problem within the last `recent`.
     pub(crate) fn has_problem(&self, id: u64, recent: Duration) -> bool {
         let reports = |(received, status): &(Instant, Status)| received.elapsed() < recent && status.problem.is_some();

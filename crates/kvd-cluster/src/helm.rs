@@ -422,5 +422,6 @@ impl Helm {
 
 fn diverged(revision: Revision, error: &NotApplied) -> io::Error {
     let reason = format!("commit {revision} of the log cannot be applied: {error}");
-    if matches!(error, NotApplied::Refused(_)) { io::Error::other(reason) } else { Halt::diverged(reason) }
+    // The other errors also occur in a store that is closing, and a restart cures them.
+    if *error == NotApplied::Diverged { Halt::diverged(reason) } else { io::Error::other(reason) }
 }

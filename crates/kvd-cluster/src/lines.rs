@@ -85,6 +85,10 @@ impl Carrier for Lines {
         };
         Box::pin(async move { timeout(within, exchange).await.map_err(|_| ErrorKind::TimedOut)? })
     }
+
+    fn reconnect(&self, peer: &Peer) {
+        self.lines.lock().unwrap_or_else(PoisonError::into_inner).retain(|(address, _), _| *address != peer.address);
+    }
 }
 
 struct Connection {

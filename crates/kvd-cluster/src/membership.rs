@@ -100,11 +100,14 @@ impl Cluster {
         }
     }
 
-    /// Returns the members that ran on `successor`'s machine before it. Their addresses may be spelled differently.
+    /// Returns the members that ran on `successor`'s machine before it. A learner also succeeds a member whose address is spelled
+    /// differently but reaches it. That does not hold for a voter, which stale DNS can put at any member's address.
     pub(crate) fn predecessors<'a>(&self, members: &'a [About], successor: &About) -> Vec<&'a About> {
         let is_displaced = |id| self.peers.followers.with(id, |follower| follower.displaced_by == Some(successor.id));
         let older = members.iter().filter(|member| member.id < successor.id && member.id != self.id());
-        older.filter(|member| member.address == successor.address || is_displaced(member.id)).collect()
+        older
+            .filter(|member| member.address == successor.address || !successor.votes && is_displaced(member.id))
+            .collect()
     }
 
     /// Makes `id` a voter, and removes its predecessors in the same change.

@@ -2,7 +2,8 @@
 //! response is still useful.
 //!
 //! openraft abandons a heartbeat after one interval, which a long round trip exceeds. So the exchange continues in a task, and
-//! its result answers the next heartbeat. openraft then overestimates its lease, and lease reads also check `followers`.
+//! its result answers the next heartbeat. openraft then overestimates how recently it heard from a follower. So no read may rely
+//! on its ReadIndex, and lease reads also check `followers`.
 
 use std::future::Future;
 use std::io;
@@ -38,6 +39,8 @@ pub(crate) struct Network {
     pub(crate) peers: Peers,
     pub(crate) helm: Arc<Helm>,
     pub(crate) election_timeout: Duration,
+    /// Until then the leader may hold a lease that this member granted before it restarted.
+    pub(crate) campaigns_from: Instant,
 }
 
 /// openraft's client for one member.
@@ -85,11 +88,21 @@ impl Link {
         })
     }
 
+    /// Drops the connections to an address that has led to another voter. The name may resolve correctly by now.
+    fn reconnect_if_misdirected(&self) {
+        let (members, peers) = (self.network.helm.members(), &self.network.peers);
+        let is_elsewhere = |id: &mut u64| members.votes(*id) && members.peer(*id) != Some(&self.peer);
+        if peers.followers.with(self.to, |follower| follower.displaced_by.take_if(is_elsewhere)).is_some() {
+            peers.carrier.reconnect(&self.peer);
+        }
+    }
+
     async fn append(self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
-        let Network { peers, helm, election_timeout } = &self.network;
+        let Network { peers, helm, election_timeout, .. } = &self.network;
         if let Some(id) = self.outdated_id() {
             return Err(self.talk(Question::Rejoin(id)).await?.refused());
         }
+        self.reconnect_if_misdirected();
         // No member shows a commit before this one does: `reads` counts on it.
         let committed = rpc.leader_commit.as_ref().map(|committed| committed.index());
         let shown = helm.applies(committed, self.network.pause()).await;
@@ -182,6 +195,11 @@ impl RaftNetworkV2<Types> for Client {
         rpc: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        if Instant::now() < self.link.network.campaigns_from {
+            return Err(
+                unreachable(&io::Error::other("this member has just started, and does not campaign yet")).into()
+            );
+        }
         let asked = self.link.talk(Question::WouldVote(Candidate::new(&rpc))).await;
         asked.and_then(Answered::into_voted).map_err(|error| unreachable(&error).into())
     }

@@ -43,11 +43,14 @@ pub enum Kind {
 pub trait Carrier: Send + Sync + 'static {
     /// Sends a request to a member, which responds with [`Cluster::answer`](crate::Cluster::answer). It is sent at most once.
     fn ask(&self, to: u64, peer: &Peer, kind: Kind, question: Bytes, within: Duration) -> Asked;
+
+    /// Makes the next requests to a member resolve its address and connect again.
+    fn reconnect(&self, _peer: &Peer) {}
 }
 
 #[derive(Clone)]
 pub(crate) struct Peers {
-    carrier: Arc<dyn Carrier>,
+    pub(crate) carrier: Arc<dyn Carrier>,
     pub(crate) clocks: Arc<Clocks>,
     /// Set when the leader reports that this member was removed.
     pub(crate) is_removed: Arc<watch::Sender<bool>>,

@@ -116,7 +116,7 @@ impl Reads {
         if !members.is_majority(&members.ids().filter(holds).collect()) {
             return self.confirm().await;
         }
-        ensure(raft, ReadPolicy::LeaseRead).await
+        check_lease(raft).await
     }
 
     /// Waits until readers see here whatever was answered before, by any member. For one that does not lead.
@@ -165,7 +165,7 @@ impl Asker {
     }
 
     async fn confirm(self: Arc<Asker>) -> Outcome {
-        let Member { helm, log, raft, .. } = &*self.member;
+        let Member { helm, log, .. } = &*self.member;
         let reign = helm.own_reign().ok_or(Refused::NotLeading)?;
         let (members, own) = (helm.members(), log.id());
         let mut others: Vec<u64> = members.ids().filter(|id| *id != own && members.votes(*id)).collect();
@@ -186,7 +186,6 @@ impl Asker {
                     said.insert(id);
                     first.push(id);
                 }
-                Some((_, Err(Refused::Members(_)))) => return ensure(raft, ReadPolicy::ReadIndex).await,
                 Some((_, Err(Refused::NotLeading))) => return Err(Refused::NotLeading),
                 _ if !later.is_empty() => asked.extend(later.drain(..).map(ask)),
                 Some(_) => {}
@@ -236,9 +235,7 @@ impl Asker {
         match peers.ask((id, peer), self.kind, &Question::Word, *patience).await {
             Ok(Answered::Word(term)) if term <= reign.term => Ok(()),
             Ok(Answered::Word(_)) => Err(Refused::NotLeading),
-            // One of an older version, which openraft's question reaches.
-            Ok(other) => Err(Refused::Members(other.refused().to_string())),
-            Err(_) => Err(Refused::NoMajority),
+            Ok(_) | Err(_) => Err(Refused::NoMajority),
         }
     }
 
@@ -268,9 +265,8 @@ impl Asker {
     }
 }
 
-/// Makes sure that this member leads, by openraft's own questions.
-async fn ensure(raft: &Raft, policy: ReadPolicy) -> Outcome {
-    match raft.ensure_linearizable(policy).await {
+async fn check_lease(raft: &Raft) -> Outcome {
+    match raft.ensure_linearizable(ReadPolicy::LeaseRead).await {
         Ok(_) => Ok(()),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(Refused::NotLeading),
         Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(Refused::NoMajority),

@@ -123,6 +123,7 @@ impl Cluster {
         let response = if is_heartbeat { self.heartbeat(request).await? } else { self.append_entries(request).await? };
         if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
             self.heard.note();
+            self.peers.followers.defer_to_leader();
             self.is_counted_on.send_replace(true);
             self.download().failure.take_if(|_| has_entries);
         }

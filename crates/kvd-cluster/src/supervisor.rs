@@ -11,7 +11,7 @@ use tracing::{debug, info, warn};
 
 use crate::cluster::{Cluster, Refused};
 use crate::health::{Alarm, TRANSIENT};
-use crate::note::{CHECKPOINTS_LEVEL, Note};
+use crate::note::{CHECKPOINTS_LEVEL, Note, Peer};
 use crate::peers::Kind;
 use crate::wire::Question;
 
@@ -25,7 +25,7 @@ const CHECKPOINT_TIMEOUTS: [u32; 2] = [5, 60];
 /// Checkpoints are so far apart that a member scans at most this many bytes a second, on average.
 const SCAN_BYTES_PER_SECOND: u64 = 2 << 20;
 
-/// How often a follower reads the leader's clock, so that it agrees on the same time if it takes over.
+/// How often a follower reads the other voters' clocks, so that it agrees on the leader's time if it takes over.
 const CLOCK_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -70,12 +70,16 @@ pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
 impl Supervisor {
     fn follow(&mut self, cluster: &Cluster) {
         *self = Supervisor { clock_read: self.clock_read, ..Supervisor::default() };
-        let is_due = self.clock_read.is_none_or(|read| read.elapsed() >= CLOCK_PERIOD);
-        if let Some((id, peer)) = cluster.leader().filter(|(id, _)| is_due && *id != cluster.id()) {
-            self.clock_read = Some(Instant::now());
-            let (peers, within) = (cluster.peers.clone(), cluster.election_timeout);
+        if self.clock_read.is_some_and(|read| read.elapsed() < CLOCK_PERIOD) || cluster.leader().is_none() {
+            return;
+        }
+        self.clock_read = Some(Instant::now());
+        for other in cluster.members().into_iter().filter(|member| member.votes && member.id != cluster.id()) {
+            let (peers, peer, within) = (cluster.peers.clone(), Peer { address: other.address }, cluster.silence());
             // Every response carries the clock. Without a response, the previous reading remains.
-            tokio::spawn(async move { peers.ask((id, &peer), Kind::Talk, &Question::Word, within).await.is_ok() });
+            tokio::spawn(
+                async move { peers.ask((other.id, &peer), Kind::Talk, &Question::Word, within).await.is_ok() },
+            );
         }
     }
 

@@ -55,6 +55,13 @@ impl Network {
         self.state().members.values().filter_map(Weak::upgrade).collect()
     }
 
+    /// Lets the address of the machine `id` reach another machine's member, as a stale DNS record does.
+    pub(crate) fn misdirect(&self, id: u64, to: u64) {
+        let mut state = self.state();
+        let member = state.members[&to].clone();
+        state.members.insert(id, member);
+    }
+
     pub(crate) fn leave(&self, id: u64) {
         self.state().members.remove(&id);
     }

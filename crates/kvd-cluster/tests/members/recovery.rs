@@ -194,6 +194,18 @@ async fn the_next_leader_completes_an_interrupted_membership_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_is_not_replaced_because_its_address_reaches_another_voter() {
+    let _alone = PLANTING.read().await;
+    let mut group = group_of(3).await;
+    let (_, followers) = group.roles().await;
+    group.stop(followers[0]).await;
+    group.network.misdirect(followers[0], followers[1]);
+    group.alarm(followers[0], "unreachable").await;
+    group.start(followers[0]).await;
+    group.become_healthy(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_data_differs_raises_an_alarm() {
     let _alone = PLANTING.read().await;
     let mut group = group_of(3).await;
