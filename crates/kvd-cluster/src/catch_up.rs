@@ -38,6 +38,7 @@ impl Cluster {
         needed: Option<At>,
         leader: Option<Peer>,
     ) -> io::Result<Answered> {
+        self.check_leader(vote, false)?;
         if let Some(needed) = needed.filter(|needed| needed.index <= self.applied()) {
             self.check_log(vote, [needed])?;
             return self.install(vote, needed, Carried::Own).await;

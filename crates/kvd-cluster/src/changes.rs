@@ -92,6 +92,9 @@ impl Cluster {
     /// # Errors
     /// [`Refused`].
     pub async fn transfer(&self, to: u64) -> Result<(), Refused> {
+        if self.has_other_data(to) {
+            return Err(Refused::Members(format!("the data of member {to} differs from the other members'")));
+        }
         self.transfer_to_any(&[to]).await
     }
 

@@ -359,7 +359,7 @@ impl Cluster {
             behind: metrics.replication.as_ref().map(|_| last.saturating_sub(sent_to(&metrics, *id).unwrap_or(0))),
             heard: heard_of(&metrics, *id),
             clock_ahead_ms: self.peers.clocks.ahead_ms(*id),
-            has_problem: self.peers.followers.has_problem(*id, self.silence()),
+            has_problem: self.peers.followers.has_problem(*id, self.silence()) || self.has_other_data(*id),
         };
         membership.nodes().map(about).collect()
     }

@@ -1,13 +1,13 @@
 //! The reasons for which a member leaves Raft for good, and the check for a log that contradicts the leader's.
 //!
 //! Raft assumes that a member never forgets what it has synced. A directory that was restored from a copy breaks that assumption:
-//! it can help to elect a leader that lacks committed entries. openraft does not check for that.
+//! it can help to elect a leader that lacks committed entries, or a second leader for a term. openraft checks for neither.
 
 use std::io;
 
 use minicbor::{Decode, Encode};
 
-use crate::note::At;
+use crate::note::{At, Opening};
 
 /// Why a member has left Raft. It is stored with the member's vote, so a restart does not undo it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
@@ -49,6 +49,18 @@ pub(crate) fn check_term_end(committed: At, end: At) -> Result<(), Halt> {
         return Err(contradiction(committed, end));
     }
     check_entry(committed, end)
+}
+
+/// Checks this member's newest reign against the newest one that a new leader knew of. The leader may not have applied all
+/// entries yet, so an older reign proves nothing.
+pub(crate) fn check_opening(own: Option<Opening>, leaders: Option<Opening>) -> Result<(), Halt> {
+    match own.zip(leaders) {
+        Some((own, leaders)) if leaders.index >= own.index && leaders != own => Err(Halt::Diverged(format!(
+            "its entries from {} on were written by another leader than the cluster's",
+            own.index
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn contradiction(committed: At, entry: At) -> Halt {

@@ -59,7 +59,7 @@ fn alarm(member: &About, Problem { code, detail }: Problem) -> Alarm {
 
 fn lost_log() -> Problem {
     let detail = "the member has lost entries that it had acknowledged, and does not count until it has rejoined under a new \
-                  ID. If it does not rejoin by itself, start it with an empty data directory and --join";
+                  ID. It does that by itself, unless it runs an older version or the other members have no quorum";
     problem("lost-log", detail)
 }
 
@@ -106,10 +106,11 @@ impl Cluster {
         2 * self.election_timeout
     }
 
-    /// Returns a follower's status, if it has sent one recently.
+    /// Returns a follower's status, if it has sent one recently. A member exits when it has diverged, so that status stays.
     pub(crate) fn status_of(&self, id: u64) -> Option<Status> {
         let (received, status) = self.peers.followers.with(id, |follower| follower.status.clone())?;
-        (received.elapsed() < self.silence()).then_some(status)
+        let has_diverged = status.problem.as_ref().is_some_and(|problem| problem.code == "diverged");
+        (has_diverged || received.elapsed() < self.silence()).then_some(status)
     }
 
     /// Returns the group's health, or `None` if this member is not the leader.
@@ -157,10 +158,15 @@ impl Cluster {
         } else if !member.votes {
             problem("joining", "the member is catching up, and does not vote yet")
         } else if is_behind {
-            problem("behind", "the member lacks entries that are several seconds old, or needs a snapshot")
+            problem("behind", "the member is catching up. If this lasts, check its disk and the network")
         } else {
             return None;
         })
+    }
+
+    /// Whether a member's checksum differed from the majority's when this member last compared them.
+    pub(crate) fn has_other_data(&self, id: u64) -> bool {
+        self.diverged.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
     }
 
     /// Updates and returns the members whose last comparable checksum was not that of the majority. The leader wins a tie.

@@ -23,9 +23,9 @@ use tokio::sync::watch;
 use tracing::{Span, error, info};
 
 use crate::checksums::Checksums;
-use crate::halt::Halt;
+use crate::halt::{Halt, check_opening};
 use crate::layout::Layout;
-use crate::note::{At, DATABASES_LEVEL, Known, Members, Note, Round, Tokens};
+use crate::note::{At, DATABASES_LEVEL, Known, Members, Note, Opening, Round, Tokens};
 use crate::peer_clocks::Clocks;
 use crate::planted::{self, Bug};
 use crate::records;
@@ -173,7 +173,10 @@ impl Helm {
                 Outcome::Done
             }
             EntryPayload::Normal(proposal) => match Note::of(&proposal.encoded)? {
-                Note::Opens(awaited) => self.open(&mut state, at, awaited)?,
+                Note::Opens(awaited, previous) => {
+                    check_opening(state.known.opening, previous).map_err(io::Error::other)?;
+                    self.open(&mut state, at, awaited)?
+                }
                 Note::Round(round) => self.round(&mut state, round, &[], proposal)?,
                 Note::Marked(round, marks) => self.round(&mut state, round, &marks, proposal)?,
                 Note::Named => Outcome::Done,
@@ -227,7 +230,7 @@ impl Helm {
     fn open(&self, state: &mut State, at: At, awaited: u64) -> io::Result<Outcome> {
         self.close(state)?;
         let reign = at.index;
-        state.known.reign = reign;
+        (state.known.reign, state.known.opening) = (reign, Some(Opening { index: reign, random: awaited }));
         // The previous leader's last grant may have been applied only just now. Then `rounds` waits, and opens another reign.
         if state.awaited.take_if(|own| *own == awaited).is_some() && !state.is_ending && self.time.may_lead() {
             self.time.lead();
@@ -291,9 +294,11 @@ impl Helm {
         Ok(())
     }
 
-    /// A reign of this member begins with the entry that has this number.
-    pub(crate) fn await_reign(&self, awaited: u64) {
-        self.state().awaited = Some(awaited);
+    /// A reign of this member begins with the entry that has this number. Returns that entry's note.
+    pub(crate) fn await_reign(&self, awaited: u64) -> Note {
+        let mut state = self.state();
+        state.awaited = Some(awaited);
+        Note::Opens(awaited, state.known.opening)
     }
 
     /// The reign of this member, if it has one.

@@ -119,6 +119,13 @@ impl Log {
         self.state().remembered.vote.map_or(0, |vote| vote.term)
     }
 
+    /// Returns the member from which this member has its newest entries, if they are of `term`, and that term is the newest.
+    pub(crate) fn leader_of(&self, term: u64) -> Option<u64> {
+        let state = self.state();
+        state.last.filter(|last| last.term == term)?;
+        state.remembered.vote.filter(|vote| vote.term == term).map(|vote| vote.member)
+    }
+
     /// The newest entry that this member knows to be committed.
     pub(crate) fn committed(&self) -> Option<At> {
         self.state().remembered.committed

@@ -147,6 +147,10 @@ impl Cluster {
 
     /// Commits a change, one at a time, and returns the index of its last entry.
     async fn change(&self, change: ChangeMembers<u64, Peer>) -> Result<u64, Refused> {
+        // openraft would log an error.
+        if !self.raft.is_leader() {
+            return Err(Refused::NotLeading);
+        }
         let changed = timeout(CHANGE_TIMEOUT, async {
             let _turn = self.changing.lock().await;
             self.raft.change_membership(change, false).await

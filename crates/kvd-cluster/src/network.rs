@@ -110,6 +110,7 @@ impl Link {
         let (mut append, is_heartbeat) =
             (offload_if_large(bytes, || Append::new(&rpc, shown)), self.kind == Kind::Talk);
         append.is_heartbeat = is_heartbeat.then_some(true);
+        append.has_quorum = helm.own_reign().map(|_| true);
         let (term, previous) = (Ballot::from(&rpc.vote).term, rpc.prev_log_id);
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous).map_or(0, |id| id.index());
         // A heartbeat names the follower's last acknowledged entry. For other requests this is sampled beforehand, because an

@@ -23,9 +23,10 @@ pub(crate) enum Note {
     Blank,
     #[n(1)]
     Members(#[n(0)] Members),
-    /// A reign begins: the entry's index is its name from here on. The number tells the member that has asked for it.
+    /// A reign begins: the entry's index is its name from here on. The random number tells the member that has asked
+    /// for it. The second field is the newest earlier reign that this member knew of, which older versions omit.
     #[n(2)]
-    Opens(#[n(0)] u64),
+    Opens(#[n(0)] u64, #[n(1)] Option<Opening>),
     #[n(3)]
     Round(#[n(0)] Round),
     /// A number for a new member: the entry's index, so that none is given twice.
@@ -76,6 +77,15 @@ const TERM_ENDS_MAX: usize = 256;
 
 /// Clients that are let in, or not any more: by a token's name what it is, or nothing once it is revoked.
 pub type Tokens = BTreeMap<String, Option<String>>;
+
+/// The entry with which a reign began. Its random number tells apart two logs whose terms and indexes are equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Opening {
+    #[n(0)]
+    pub(crate) index: u64,
+    #[n(1)]
+    pub(crate) random: u64,
+}
 
 /// Commits that are decided together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -160,6 +170,9 @@ pub(crate) struct Known {
     /// drop the list, so it may have gaps.
     #[n(10)]
     pub(crate) term_ends: Option<Vec<At>>,
+    /// How `reign` began. Older versions drop it.
+    #[n(11)]
+    pub(crate) opening: Option<Opening>,
 }
 
 /// A CBOR tag before a `Known` with a layout. An older version can't read past it, and so does not serve an empty store.

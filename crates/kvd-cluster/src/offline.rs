@@ -7,6 +7,7 @@ use kvd_engine::{Config, Engine, Worker};
 use kvd_journal::{Checked, Disk, EntryCommit, Error, Group, Load, LogEntry, Salvaged, Share, Snapshot};
 use kvd_types::{Effect, Epoch, Revision};
 
+use crate::halt::Halt;
 use crate::note::{Known, Note, Remembered, Tokens, from_bytes};
 
 /// What [`check`] found in a member's directory.
@@ -20,6 +21,8 @@ pub struct CheckedMember {
     pub revision: Revision,
     /// The number of partitions, if the member is a node of a partitioned store.
     pub partitions: Option<usize>,
+    /// Why the member has left Raft, if it has.
+    pub halt: Option<Halt>,
 }
 
 /// What [`salvage`] saved.
@@ -33,7 +36,7 @@ pub struct SalvagedMember {
     pub tokens: Tokens,
 }
 
-/// Selects the commits of a log that take effect, by the rule of `Helm::round`.
+/// Selects the commits of a log that take effect, like `Helm::round`. A round that does not fit is skipped.
 #[derive(Default)]
 struct Replay {
     known: Known,
@@ -49,7 +52,7 @@ impl Replay {
 
     fn commits(&mut self, entry: &LogEntry) -> Result<Vec<EntryCommit>, Error> {
         match Note::of(&entry.encoded).map_err(unreadable)? {
-            Note::Opens(_) => self.known.reign = entry.index.0,
+            Note::Opens(..) => self.known.reign = entry.index.0,
             Note::Tokens(tokens) => self.known.tokens.extend(tokens),
             Note::Round(round) | Note::Marked(round, _)
                 if round.reign == self.known.reign && self.revision.is_none_or(|last| round.first == last.0 + 1) =>
@@ -98,9 +101,9 @@ pub fn check(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<CheckedMember
     let (Some(revision), Some(state)) = (checking.replay.revision, &files.hard_state) else {
         return Err(Error::NoMember { location });
     };
-    let id = from_bytes::<Remembered>(state).map_err(unreadable)?.id;
+    let Remembered { id, halt, .. } = from_bytes(state).map_err(unreadable)?;
     let partitions = checking.replay.known.layout.map(|layout| layout.places.len());
-    Ok(CheckedMember { files, id, revision, partitions })
+    Ok(CheckedMember { files, id, revision, partitions, halt })
 }
 
 /// A store that is being rebuilt in memory.

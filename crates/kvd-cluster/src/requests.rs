@@ -114,8 +114,9 @@ impl Cluster {
     }
 
     async fn append(&self, append: Append) -> io::Result<Answered> {
-        let is_heartbeat = append.is_heartbeat == Some(true);
+        let (is_heartbeat, has_quorum) = (append.is_heartbeat == Some(true), append.has_quorum == Some(true));
         let mut request = offload_if_large(append.bytes(), || append.into_request())?;
+        self.check_leader(Ballot::from(&request.vote), has_quorum)?;
         let ids = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
         self.check_log(Ballot::from(&request.vote), ids.map(At::from))?;
         self.reserve(&mut request).await?;
@@ -149,6 +150,20 @@ impl Cluster {
             response = response => response,
             Ok(true) = is_accepted => Ok(AppendEntriesResponse::Success),
         }
+    }
+
+    /// Refuses a second leader of the term of this member's newest entries, whose entries would have the same IDs. This member
+    /// halts if the cluster follows that leader.
+    pub(crate) fn check_leader(&self, leader: Ballot, has_quorum: bool) -> io::Result<()> {
+        let Some(own) = self.log.leader_of(leader.term).filter(|own| *own != leader.member) else { return Ok(()) };
+        let Ballot { term, member, .. } = leader;
+        let halt = Halt::Diverged(format!(
+            "it has entries that member {own} wrote in term {term}, which member {member} leads"
+        ));
+        if has_quorum {
+            self.log.set_halt(halt.clone());
+        }
+        Err(io::Error::other(halt))
     }
 
     /// Halts this member if one of the leader's `entries` contradicts what this member has committed.

@@ -14,7 +14,6 @@ use tokio::runtime::Handle;
 use tracing::{debug, error, warn};
 
 use crate::helm::Helm;
-use crate::note::Note;
 use crate::types::{Outcome, Proposal, Raft};
 
 /// How often an elected member moves the store's time, and looks whether it leads.
@@ -137,8 +136,8 @@ impl Leader {
             return; // the system has none: the next look tries again
         }
         let awaited = u64::from_le_bytes(awaited);
-        self.helm.await_reign(awaited);
-        if !self.decide(vec![Proposal::new(Note::Opens(awaited).entry([]), None)]).await {
+        let note = self.helm.await_reign(awaited);
+        if !self.decide(vec![Proposal::new(note.entry([]), None)]).await {
             self.helm.give_up();
         }
     }

@@ -52,8 +52,11 @@ pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
             return cluster.leave_raft().await;
         }
         cluster.purge_if_due().await;
-        if cluster.log.is_full() && cluster.raft.is_leader() && cluster.hand_over_to_healthy().await {
-            warn!("transferring the leadership, because this member's disk is full");
+        let is_unfit = cluster.log.is_full() || cluster.has_other_data(cluster.id());
+        if is_unfit && cluster.raft.is_leader() && cluster.hand_over_to_healthy().await {
+            warn!(
+                "transferring the leadership, because this member's disk is full or its data differs from the majority's"
+            );
             continue;
         }
         match cluster.reign() {

@@ -134,6 +134,9 @@ pub(crate) struct Append {
     /// True if the leader does not take the response as proof that entries are on disk. Older versions omit it.
     #[n(4)]
     pub(crate) is_heartbeat: Option<bool>,
+    /// True if a quorum follows the sender. Older versions omit it.
+    #[n(5)]
+    pub(crate) has_quorum: Option<bool>,
 }
 
 #[derive(Encode, Decode)]
@@ -293,6 +296,7 @@ impl Append {
                 .map(|committed| if committed.index < shown.index { committed } else { shown }),
             entries: request.entries.iter().map(sent).collect(),
             is_heartbeat: None,
+            has_quorum: None,
         }
     }
 

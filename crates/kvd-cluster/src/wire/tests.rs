@@ -4,7 +4,7 @@ use super::*;
 use crate::halt::Halt;
 use crate::health::Alarm;
 use crate::link::{Client, Purpose};
-use crate::note::{Members, Note, Remembered, Round, from_bytes, to_bytes};
+use crate::note::{Members, Note, Opening, Remembered, Round, from_bytes, to_bytes};
 
 const AT: At = At { term: 2, index: 3 };
 const VOTE: Ballot = Ballot { term: 4, member: 5, is_committed: true };
@@ -28,7 +28,14 @@ fn check<T: Encode<()> + for<'b> Decode<'b, ()>>(cases: impl IntoIterator<Item =
 }
 
 fn append(entries: Vec<Sent>, is_heartbeat: Option<bool>) -> Question {
-    Question::Append(Append { vote: VOTE, before: Some(AT), committed: None, entries, is_heartbeat })
+    Question::Append(Append {
+        vote: VOTE,
+        before: Some(AT),
+        committed: None,
+        entries,
+        is_heartbeat,
+        has_quorum: is_heartbeat,
+    })
 }
 
 #[test]
@@ -77,7 +84,8 @@ fn log_entries_and_the_stored_vote_keep_their_bytes() {
     check([
         (Note::Blank, "8200 80"),
         (Note::Members(Members::first(1, peer())), "8201 81 82 818101 a1 01 8163613a31"),
-        (Note::Opens(7), "8202 81 07"),
+        (Note::Opens(7, None), "8202 81 07"),
+        (Note::Opens(7, Some(Opening { index: 1, random: 2 })), "8202 82 07 820102"),
         (Note::Round(round), "8203 81 850102030405"),
         (Note::Named, "8204 80"),
         (Note::Tokens([("t".to_owned(), None)].into()), "8205 81 a1 6174 f6"),
@@ -97,7 +105,7 @@ fn log_entries_and_the_stored_vote_keep_their_bytes() {
 #[test]
 fn messages_of_level_5_keep_their_bytes() {
     check([
-        (append(Vec::new(), Some(true)), "8200 81 85 830405f5 820203 f6 80 f5"),
+        (append(Vec::new(), Some(true)), "8200 81 86 830405f5 820203 f6 80 f5 f5"),
         (Question::Fetch(VOTE, Some(AT), Some(peer())), "8204 83 830405f5 820203 8163613a31"),
         (Question::Part(Part { index: 3, offset: 7, bytes: Some(8) }), "8205 81 83030708"),
         (Question::Rejoin(6), "820b 81 06"),

@@ -258,3 +258,49 @@ async fn a_snapshot_does_not_replace_committed_entries_that_the_cluster_has_lost
         group.stop(first).await;
     }
 }
+
+/// Gives one term two leaders: `first` with the real follower, and `second` with an older copy of that follower. Both write the
+/// same number of keys, so their entries have the same IDs and revisions. Returns with `first` stopped.
+async fn two_leaders_of_one_term() -> (Group, u64) {
+    loop {
+        let mut group = group_of(3).await;
+        let (second, followers) = group.roles().await;
+        group.settle().await;
+        let mut copies = [&followers[0], &followers[1]].map(|machine| Some(group.disks[machine].copy()));
+        group.stop(second).await;
+        group.put("key", "first").await;
+        let first = group.leader().await;
+        let (term, at) = (group.running[&first].cluster.term(), usize::from(first == followers[0]));
+        group.stop(followers[at]).await;
+        group.stop(first).await;
+        group.disks.insert(followers[at], copies[at].take().unwrap());
+        group.start(second).await;
+        group.start(followers[at]).await;
+        group.put("key", "second").await;
+        // A split vote uses up a term.
+        if group.running[&second].cluster.term() == term {
+            return (group, first);
+        }
+        group.stop(second).await;
+        group.stop(followers[at]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_halts_if_its_entries_are_from_another_leader_of_the_same_term() {
+    let _alone = PLANTING.read().await;
+    for moves_on in [false, true] {
+        let (mut group, first) = two_leaders_of_one_term().await;
+        if moves_on {
+            let leader = group.leader().await;
+            assert!(group.running[&leader].cluster.hand_over().await);
+            until("the transfer", async || (group.leader().await != leader).then_some(())).await;
+        }
+        group.start(first).await;
+        until("a halt", async || group.running[&first].cluster.halt()).await;
+        group.alarm(first, "diverged").await;
+        group.stop(first).await;
+        group.put("afterwards", "1").await;
+        assert!(group.running.values().all(|member| member.cluster.halt().is_none()));
+    }
+}

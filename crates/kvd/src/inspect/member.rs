@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use kvd_cluster::{CheckedMember, SalvagedMember, Tokens};
+use kvd_cluster::{CheckedMember, Halt, SalvagedMember, Tokens};
 use kvd_journal::{Disk, RealDisk};
 use kvd_types::Epoch;
 
@@ -20,6 +20,9 @@ fn check_one(dir: &Path) -> anyhow::Result<(CheckedMember, Found)> {
     let mut found = Found::default();
     let checked =
         kvd_cluster::check(Arc::new(RealDisk::open(dir)?), &mut found).map_err(|error| explain(error, dir))?;
+    if let Some(halt @ Halt::Diverged(_)) = &checked.halt {
+        bail!("{}: {halt}. See \"A member has diverged\" in docs/cluster.md to export and replace it", dir.display());
+    }
     Ok((checked, found))
 }
 
@@ -52,7 +55,7 @@ pub(super) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
             }
         }
     }
-    ensure!(damaged == 0, "the node cannot start, because {damaged} of its replicas cannot");
+    ensure!(damaged == 0, "{damaged} of the node's replicas cannot start");
     say("ok")?;
     Ok(ExitCode::SUCCESS)
 }

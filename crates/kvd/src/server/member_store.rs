@@ -29,8 +29,8 @@ pub(super) fn refuse_wiped_member(config: &Config) -> anyhow::Result<()> {
     ensure!(
         !config.cluster.join.is_empty() || !secret.exists(),
         "expected the data of a cluster member in {}, because the cluster secret {} exists, but found no data. To join or rejoin \
-         the cluster, start with --join HOST:PORT of a running member (or set cluster.join). To create a new cluster, run `kvd \
-         cluster init` first. To run a standalone server, {}",
+         the cluster, start with --join HOST:PORT of a running member (or set cluster.join), and with --cluster if this \
+         member had that flag. To create a new cluster, run `kvd cluster init` first. To run a standalone server, {}",
         config.data_dir.display(),
         secret.display(),
         if config.cluster.secret_file.is_some() {

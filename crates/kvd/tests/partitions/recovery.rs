@@ -154,6 +154,9 @@ fn a_member_with_writes_that_the_cluster_has_lost_stops_and_its_data_can_be_expo
         assert!(log.contains(&format!("kvd salvage {} {}", dir.display(), saved.display())), "{log}");
     }
     write_keys(&nodes, 2, "still");
+    nodes.until_health(2, |health| health["alarms"][0]["code"] == "diverged");
+    let check = nodes[0].launch().command("kvd").arg("check").arg(&dir).output().unwrap();
+    assert!(!check.status.success() && String::from_utf8_lossy(&check.stderr).contains("has diverged"));
 
     let salvage = nodes[0].launch().command("kvd").arg("salvage").args([&dir, &saved]).output().unwrap();
     assert!(salvage.status.success(), "{}", String::from_utf8_lossy(&salvage.stderr));
