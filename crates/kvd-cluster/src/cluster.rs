@@ -307,12 +307,12 @@ impl Cluster {
         }
     }
 
-    /// Returns why this member has left Raft for good, if it has.
+    /// Returns why this member has left Raft permanently, if it has.
     pub fn halt(&self) -> Option<Halt> {
         self.log.halt()
     }
 
-    /// Waits until this member has left Raft for good.
+    /// Waits until this member has left Raft permanently.
     pub async fn halted(&self) -> Halt {
         self.has_left().await;
         match self.halt() {

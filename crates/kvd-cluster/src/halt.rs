@@ -1,4 +1,4 @@
-//! The reasons for which a member leaves Raft for good, and the check for a log that contradicts the leader's.
+//! The reasons for which a member leaves Raft permanently, and the check for a log that contradicts the leader's.
 //!
 //! Raft assumes that a member never forgets what it has synced. A directory that was restored from a copy breaks that assumption:
 //! it can help to elect a leader that lacks committed entries, or a second leader for a term. openraft checks for neither.
@@ -51,8 +51,8 @@ pub(crate) fn check_term_end(committed: At, end: At) -> Result<(), Halt> {
     check_entry(committed, end)
 }
 
-/// Checks this member's newest reign against the newest one that a new leader knew of. The leader may not have applied all
-/// entries yet, so an older reign proves nothing.
+/// Checks this member's newest leadership against the newest one that a new leader knew of. The leader may not have applied all
+/// entries yet, so an older one proves nothing.
 pub(crate) fn check_opening(own: Option<Opening>, leaders: Option<Opening>) -> Result<(), Halt> {
     match own.zip(leaders) {
         Some((own, leaders)) if leaders.index >= own.index && leaders != own => Err(Halt::Diverged(format!(

@@ -231,7 +231,7 @@ impl Helm {
         self.close(state)?;
         let reign = at.index;
         (state.known.reign, state.known.opening) = (reign, Some(Opening { index: reign, random: awaited }));
-        // The previous leader's last grant may have been applied only just now. Then `rounds` waits, and opens another reign.
+        // The previous leader's last grant may have been applied only just now. Then `rounds` waits, and tries again.
         if state.awaited.take_if(|own| *own == awaited).is_some() && !state.is_ending && self.time.may_lead() {
             self.time.lead();
             state.own = Some(Own { reign, sealed: Vec::new() });
@@ -243,7 +243,7 @@ impl Helm {
     }
 
     fn round(&self, state: &mut State, round: Round, marks: &[ByteVec], proposal: &Proposal) -> io::Result<Outcome> {
-        // A later reign than the known one cannot be in the same log.
+        // The round of a deposed leader may arrive after its successor's first entry.
         if round.reign < state.known.reign {
             return Ok(Outcome::Void);
         }

@@ -178,7 +178,7 @@ impl End {
         self.log.is_full() && self.log.failure().is_none()
     }
 
-    /// Repeats `attempt` while it fails for lack of space, files or memory. openraft would stop for good at such an error.
+    /// Repeats `attempt` while it fails for lack of space, files or memory. openraft would stop permanently at such an error.
     fn retry_while_full<T>(&mut self, attempt: impl Fn(&mut Writer) -> Result<T, Error>) -> Result<T, Error> {
         let mut result = attempt(&mut self.writer);
         for round in 0.. {

@@ -23,8 +23,8 @@ pub(crate) enum Note {
     Blank,
     #[n(1)]
     Members(#[n(0)] Members),
-    /// A reign begins: the entry's index is its name from here on. The random number tells the member that has asked
-    /// for it. The second field is the newest earlier reign that this member knew of, which older versions omit.
+    /// Starts a leadership, which this entry's index identifies. The leader recognizes its own entry by the random number. The
+    /// second field is the newest earlier leadership that the leader knew of; older versions omit it.
     #[n(2)]
     Opens(#[n(0)] u64, #[n(1)] Option<Opening>),
     #[n(3)]
@@ -78,7 +78,7 @@ const TERM_ENDS_MAX: usize = 256;
 /// Clients that are let in, or not any more: by a token's name what it is, or nothing once it is revoked.
 pub type Tokens = BTreeMap<String, Option<String>>;
 
-/// The entry with which a reign began. Its random number tells apart two logs whose terms and indexes are equal.
+/// The first entry of a leadership. Its random number distinguishes two logs whose terms and indexes are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Opening {
     #[n(0)]

@@ -57,7 +57,7 @@ impl Engine {
             store.history.begin_at(shared.revision);
         }
         store.history.resume(jumps);
-        // The log tells the cluster's time. This machine's clock may be ahead, and the store's time never goes back.
+        // The cluster's time comes from the log. This machine's clock may be ahead, and the store's time never goes back.
         store.sequence.resume(shared.revision, Now::at(0));
         store.sequence.follow();
         let journal = Journal::of_member(&writer, report.journal_bytes, applied);

@@ -300,7 +300,7 @@ async fn enter(
     let entering = async {
         if !config.cluster.join.is_empty() {
             let entered = member.enter(&member.address(config)?, &config.cluster.join).await;
-            entered.context("this server has the cluster's data, but is no member yet")?;
+            entered.context("this server has the cluster's data, but is not a member yet")?;
             rejoin::finish(config)?;
         }
         member.is_counted().await;
