@@ -25,14 +25,14 @@ fn peak_resident_bytes(server: &Server) -> usize {
 fn a_value_of_the_largest_size_goes_in_and_out_with_bounded_buffers() {
     let server = Server::start();
     let client = client(&server);
-    let value = pattern(64 * MIB);
+    let (value, idle) = (pattern(64 * MIB), peak_resident_bytes(&server));
     client.set("big", value.clone()).unwrap();
     for _ in 0..3 {
         assert!(client.get("big").unwrap().unwrap().bytes == value, "not the same bytes");
     }
     // The value itself, and far less than a second one. The allocator gives memory back some time after it was freed.
-    let peak = peak_resident_bytes(&server);
-    assert!(peak < 64 * MIB + 48 * MIB, "{} MiB for one value of 64 MiB", peak / MIB);
+    let growth = peak_resident_bytes(&server) - idle;
+    assert!(growth < 64 * MIB + 24 * MIB, "{} MiB for one value of 64 MiB", growth / MIB);
     let part = ask(server.address(), "GET /v1/keys/big\nRange: bytes=33554430-33554433\n", b"");
     assert_eq!((part.status, &part.body[..]), (206, &value[33_554_430..33_554_434]));
 }
