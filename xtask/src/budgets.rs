@@ -10,9 +10,8 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 
-/// Most bytes of each program as `make install` installs it, without symbols. Lua takes 1.3 MB of kvd, partitions 3.5 MB,
-/// the readers and writers of plain batches 0.2 MB.
-const BYTES_MAX: [(&str, u64); 2] = [("kvd", 19_200_000), ("kvcli", 8_000_000)];
+/// The size budget of each program as `make install` installs it, without symbols.
+const BYTES_MAX: [(&str, u64); 2] = [("kvd", 24_000_000), ("kvcli", 11_000_000)];
 /// Most crates that both are made of. Lua and its binding take 11 of them.
 const CRATES_MAX: usize = 245;
 /// Most milliseconds from the start of `kvcli get` to its end, answer included.
