@@ -177,8 +177,7 @@ async fn the_next_leader_completes_an_interrupted_membership_change() {
     let mut group = group_of(4).await;
     let (leader, followers) = group.roles().await;
     // One follower gets the joint configuration. It cannot commit, and only that follower can win the next election.
-    group.stop(followers[0]).await;
-    group.stop(followers[1]).await;
+    followers[..2].iter().for_each(|follower| group.network.cut(leader, *follower));
     let (cluster, keeper) = (group.running[&leader].cluster.clone(), group.running[&followers[2]].cluster.clone());
     let (removed, calls) = (cluster.id(), group.disks[&followers[2]].calls());
     let removal = tokio::spawn(async move { cluster.remove(removed).await });
@@ -186,8 +185,6 @@ async fn the_next_leader_completes_an_interrupted_membership_change() {
     until("the joint configuration", has_it).await;
     removal.abort();
     group.stop(leader).await;
-    group.start(followers[0]).await;
-    group.start(followers[1]).await;
     group.put("afterwards", "1").await;
     until("three members", async || (keeper.members().len() == 3).then_some(())).await;
     group.become_healthy(3).await;
