@@ -18,6 +18,11 @@ const AGREED_MS: u64 = 1_000;
 /// A cluster time that is behind gains one part in this many, as NTP slews a clock. A faster rate would shorten times to live.
 const SLEW: u32 = 2_000;
 
+/// A jump to clocks that were set forward shortens every time to live. So they must stay ahead for this long, unless they are
+/// ahead by more than `FAR_AHEAD`, as after a suspended machine.
+const AHEAD_FOR: Duration = Duration::from_secs(30);
+const FAR_AHEAD: Duration = Duration::from_secs(60);
+
 /// Returns the time on which a quorum of `voters` agrees, given the clocks of some of them.
 pub(crate) fn agreed(mut clocks: Vec<u64>, voters: usize) -> Option<u64> {
     let quorum = voters / 2 + 1;
@@ -60,19 +65,27 @@ pub(crate) struct LeaderClock {
     limit_ms: u64,
     /// During a leadership transfer, the monotonic time until which the limit must not rise.
     frozen_until: Option<Duration>,
+    /// The monotonic time since which the agreed time has been ahead by more than `AGREED_MS`.
+    behind_since: Option<Duration>,
 }
 
 impl LeaderClock {
     pub(crate) fn start(grant: Grant, at: Duration, agreed_ms: Option<u64>) -> LeaderClock {
         let start_ms = grant.start_ms(at, agreed_ms);
         let (wanted, limit_ms) = (Duration::from_millis(start_ms), start_ms.max(grant.until_ms));
-        LeaderClock { read: at, wanted, limit_ms, frozen_until: None }
+        LeaderClock { read: at, wanted, limit_ms, frozen_until: None, behind_since: None }
     }
 
     /// Moves the time to the monotonic time `at`.
     pub(crate) fn advance(&mut self, at: Duration, agreed_ms: Option<u64>) {
         let elapsed = at.saturating_sub(std::mem::replace(&mut self.read, at));
-        self.wanted = advanced(self.wanted, elapsed, agreed_ms.map(Duration::from_millis));
+        let agreed = agreed_ms.map(Duration::from_millis);
+        self.wanted = advanced(self.wanted, elapsed, agreed);
+        let lag = agreed.unwrap_or_default().saturating_sub(self.wanted);
+        self.behind_since = (lag > Duration::from_millis(AGREED_MS)).then(|| self.behind_since.unwrap_or(at));
+        if self.behind_since.take_if(|since| at - *since >= AHEAD_FOR || lag > FAR_AHEAD).is_some() {
+            self.wanted += lag;
+        }
         self.frozen_until.take_if(|until| *until <= at);
     }
 
@@ -120,13 +133,12 @@ impl LeaderClock {
     }
 }
 
-/// Returns the time after `elapsed`, steered towards `agreed`. It never goes back, and jumps only if a quorum of clocks was set.
+/// Returns the time after `elapsed`, adjusted slightly towards `agreed`. It never goes back.
 fn advanced(now: Duration, elapsed: Duration, agreed: Option<Duration>) -> Duration {
     let next = now + elapsed;
     // `agreed` is rounded down to whole milliseconds.
     let rounding = Duration::from_millis(1);
     match agreed {
-        Some(agreed) if agreed > next + Duration::from_millis(AGREED_MS) => agreed,
         Some(agreed) if agreed > next => (next + elapsed / SLEW).min(agreed),
         Some(agreed) if agreed + rounding < next => (next - elapsed / 10).max(agreed + rounding),
         _ => next,

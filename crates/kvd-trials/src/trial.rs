@@ -25,9 +25,6 @@ use crate::time::pass;
 /// Up to this many partitions, a store gets five nodes and requests that lock all partitions.
 const FEW_PARTITIONS: u16 = 8;
 
-/// How early a key may expire while the clocks of a majority are being changed. The cluster's time follows that majority.
-const DRIFT_TOLERANCE: Duration = Duration::from_millis(1_500);
-
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// The directory of the binaries under test
@@ -205,10 +202,7 @@ fn round(group: &Group, options: &Options, fault: Fault, random: &mut SmallRng) 
         // A removed node exits, so its operator first sends the clients to the other nodes.
         addresses.remove(target);
     }
-    let mut ground = Ground::new(group.which, group.setup.partitions, addresses, random.random::<u32>().into());
-    if fault == Fault::ClockDrift {
-        ground.expiry_tolerance = DRIFT_TOLERANCE;
-    }
+    let ground = Ground::new(group.which, group.setup.partitions, addresses, random.random::<u32>().into());
     // Where locking every partition takes long, those requests would block all other clients for most of the round.
     let is_quick = options.has_few_partitions() && options.rtt_ms.is_none() && options.store_mb < LARGE_STORE_MB;
     let (ground, besides) =

@@ -167,5 +167,16 @@ fn time_follows_the_agreed_time_without_shortening_times_to_live() {
     assert_eq!(advanced(ms(1_000), ms(100), None), ms(1_100));
     assert_eq!(advanced(ms(1_000), ms(2_000), Some(ms(3_500))), ms(3_001));
     assert_eq!(advanced(ms(1_000), ms(100), Some(ms(500))), ms(1_090));
-    assert_eq!(advanced(ms(1_000), ms(100), Some(ms(90_000))), ms(90_000));
+}
+
+#[test]
+fn time_jumps_only_to_clocks_that_stay_ahead_or_are_far_ahead() {
+    let mut clock = LeaderClock::start(Grant { now_ms: 0, until_ms: 0, applied: Duration::ZERO }, Duration::ZERO, None);
+    // The elapsed seconds, by how many seconds the agreed time is ahead of them, and the leader's resulting time.
+    for (at, ahead, expected) in
+        [(1, 5, 1), (20, 5, 20), (21, 0, 21), (22, 5, 22), (51, 5, 51), (52, 5, 57), (53, 99, 152)]
+    {
+        clock.advance(Duration::from_secs(at), Some((at + ahead) * 1_000));
+        assert_eq!(clock.wanted.as_secs(), expected, "after {at} s");
+    }
 }
