@@ -22,6 +22,8 @@ pub(crate) struct Follower {
     pub(crate) has_lost_log: bool,
     /// The ID of another member that now responds at the follower's address.
     pub(crate) displaced_by: Option<u64>,
+    /// The last request proved that the follower is not running at its address.
+    pub(crate) is_absent: bool,
     /// Its newest status, and when that arrived. Older versions send none.
     pub(crate) status: Option<(Instant, Status)>,
 }

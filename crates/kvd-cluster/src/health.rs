@@ -151,9 +151,10 @@ impl Cluster {
             let metrics = metrics.borrow_watched();
             sent_to(&metrics, member.id) < Some(expected).max(metrics.purged.map(|purged| purged.index()))
         };
+        let is_absent = self.peers.followers.with(member.id, |follower| follower.is_absent);
         Some(if self.peers.followers.has_lost_log(member.id) {
             lost_log()
-        } else if member.heard.unwrap_or_else(|| reign.began.elapsed()) >= self.silence() {
+        } else if is_absent || member.heard.unwrap_or_else(|| reign.began.elapsed()) >= self.silence() {
             problem("unreachable", "the member does not respond to the leader. Check its process and the network")
         } else if !member.votes {
             problem("joining", "the member is catching up, and does not vote yet")

@@ -80,8 +80,12 @@ impl Peers {
     ) -> io::Result<Answered> {
         let request = offload_if_large(question.payload_bytes(), || to_bytes(question));
         let sent = Instant::now();
-        let response = self.carrier.ask(to, peer, kind, request.into(), within).await?;
-        let Answer { member, wall_ms, what, level, status } = from_bytes(&response)?;
+        let response = self.carrier.ask(to, peer, kind, request.into(), within).await;
+        if response.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+            self.followers.with(to, |follower| follower.is_absent = true);
+        }
+        let Answer { member, wall_ms, what, level, status } = from_bytes(&response?)?;
+        self.followers.with(to, |follower| follower.is_absent = member != to);
         if member == ANY_MEMBER {
             return Err(what.refused());
         }

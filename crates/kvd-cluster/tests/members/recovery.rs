@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_cluster::Halt;
+use kvd_cluster::{About, Halt};
 use kvd_engine::{Engine, Member};
 use kvd_journal::Disk;
 use kvd_testkit::disk::{Call, SimDisk};
@@ -197,7 +197,9 @@ async fn a_voter_is_not_replaced_because_its_address_reaches_another_voter() {
     let (_, followers) = group.roles().await;
     group.stop(followers[0]).await;
     group.network.misdirect(followers[0], followers[1]);
-    group.alarm(followers[0], "unreachable").await;
+    let leader = group.running[&group.leader().await].cluster.clone();
+    let is_long_silent = |member: &About| member.heard.is_some_and(|heard| heard > Duration::from_secs(2));
+    until("several turns of the supervisor", async || leader.members().iter().any(is_long_silent).then_some(())).await;
     group.start(followers[0]).await;
     group.become_healthy(3).await;
 }

@@ -26,8 +26,11 @@ impl Node {
             let own = self.replica(partition).and_then(|replica| replica.member().cluster().own_alarm());
             let mut group = GroupHealth::new(reported, own.as_ref());
             for address in wanted.iter().filter_map(|id| addresses.get(id)) {
-                let is_missing =
-                    lead.is_some_and(|lead| !lead.members.iter().any(|one| one.votes && one.address == *address));
+                // The leader of a partition still lists the replica of a node that was wiped.
+                let is_gone = map.report(address).is_some_and(|report| !report.replicas.contains_key(&partition));
+                let is_missing = lead.is_some_and(|lead| {
+                    is_gone || !lead.members.iter().any(|one| one.votes && one.address == *address)
+                });
                 if is_missing && group.alarms.iter().all(|alarm| alarm.address.as_ref() != Some(address)) {
                     let mut alarm = HealthAlarm::new("replica-missing", REPLICA_MISSING);
                     alarm.address = Some(address.clone());

@@ -224,7 +224,7 @@ impl Keeper {
         let (member, peer, leader) =
             (replica.member(), Peer { address: self.node.address.clone() }, [leader.to_owned()]);
         tokio::select! {
-            entered = member.cluster().enter(peer, &leader) => entered.context("the replica is no member yet")?,
+            entered = member.cluster().enter(peer, &leader) => entered.context("the replica is not a member yet")?,
             // The leader's log no longer reaches back to the copy.
             () = member.is_replaced() => return Ok(()),
         }
