@@ -46,6 +46,12 @@ fn id_and_leader(nodes: &Nodes, node: usize) -> (u64, usize) {
     (own.id, at(&leader.address))
 }
 
+/// Transfers the leadership to a node. Another member can win the election, and the error then says to try again.
+fn lead(nodes: &Nodes, node: usize) {
+    let (id, _) = id_and_leader(nodes, node);
+    nodes.until_health(node, |_| client(&nodes[node]).lead(id).is_ok());
+}
+
 /// Copies the directory of a node, which is stopped meanwhile.
 fn back_up(nodes: &mut Nodes, node: usize) -> PathBuf {
     let copy = nodes[node].data_dir().with_extension("copy");
@@ -99,7 +105,7 @@ fn restores_a_follower(nodes: &mut Nodes) -> usize {
     become_redundant(nodes);
     // The first node has no --join, so it must find the others by itself.
     if id_and_leader(nodes, 0).1 == 0 {
-        client(&nodes[0]).lead(id_and_leader(nodes, 1).0).unwrap();
+        lead(nodes, 1);
     }
     let copy = back_up(nodes, 0);
     write_keys(nodes, 1, "before");
@@ -196,11 +202,11 @@ fn a_lock_does_not_expire_early_when_the_leadership_moves() {
         become_redundant(&nodes);
         let (_, leader) = id_and_leader(&nodes, 0);
         let (next, key) = ((leader + 1) % 3, format!("lock{round}"));
-        let (next_id, sent) = (id_and_leader(&nodes, next).0, Instant::now());
+        let sent = Instant::now();
         let set = ["SET", &key, "1", "NX", "PX", &LEASE.as_millis().to_string()];
         assert_eq!(RespConnection::open(nodes[leader].resp_address()).ask(&set), Answer::Simple("OK".to_owned()));
         if round % 2 == 0 {
-            client(&nodes[leader]).lead(next_id).unwrap();
+            lead(&nodes, next);
         } else {
             nodes[leader].stop();
         }
