@@ -288,7 +288,7 @@ impl Cluster {
         self.helm.shows(revision).await;
     }
 
-    /// Tells the member that the store has taken a snapshot, so that the log can be purged.
+    /// Records that the store has taken a snapshot, and purges the log if that is due.
     pub async fn snapshot_made(&self) {
         self.unpurged_snapshots.fetch_add(1, Ordering::Relaxed); // no partner: the count stands for nothing else
         self.purge_if_due().await;

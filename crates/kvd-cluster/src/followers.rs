@@ -1,7 +1,7 @@
-//! What this member has learned from the responses of the other members, beyond what openraft tracks.
+//! The state of each other member that openraft does not track, taken from that member's responses.
 //!
 //! A follower that reports a conflict at an entry that it has acknowledged has lost part of its log, and may have lost votes too.
-//! From then on none of its responses count, and it is told to rejoin under a new ID. `tests/replacement.rs` models this rule.
+//! From then on none of its responses count, and it must rejoin under a new ID. `tests/replacement.rs` models this rule.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! The redundancy of one Raft group, and the alarms that tell an operator what reduces it.
+//! The redundancy of one Raft group, and the alarms for the problems that reduce it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
@@ -39,7 +39,7 @@ pub struct Alarm {
     /// A stable name for the kind of problem, such as `unreachable`.
     #[n(2)]
     pub code: String,
-    /// What is wrong, and the remedy.
+    /// A description of the problem and its remedy.
     #[n(3)]
     pub detail: String,
 }

@@ -294,7 +294,7 @@ impl Helm {
         Ok(())
     }
 
-    /// A reign of this member begins with the entry that has this number. Returns that entry's note.
+    /// Returns the note that starts a leadership, and remembers its random number to recognize the entry later.
     pub(crate) fn await_reign(&self, awaited: u64) -> Note {
         let mut state = self.state();
         state.awaited = Some(awaited);

@@ -231,7 +231,7 @@ impl Links {
         let greeting: Greeting = from_bytes(&receive(&mut stream, GREETING_BYTES_MAX).await?)?;
         if let Err(error) = check(&asks, &greeting.proof) {
             self.warn_of_secret("from", &address);
-            // An empty proof tells the caller that the secrets differ, and nothing about this one.
+            // An empty proof shows the caller that the secrets differ, without revealing anything about this secret.
             send(&mut stream, &to_bytes(&Welcome { proof: Vec::new(), refused: None })).await?;
             return Err(error);
         }

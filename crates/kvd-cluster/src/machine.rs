@@ -41,7 +41,7 @@ pub(crate) enum Carried {
     Arriving(Box<Arriving>),
 }
 
-/// The newest snapshot that openraft was told of. The store may have a newer one, but the log reaches back to this one. So a
+/// The newest snapshot that openraft knows of. The store may have a newer one, but the log reaches back to this one. So a
 /// follower that has downloaded this snapshot needs no other.
 #[derive(Clone)]
 pub(crate) struct Newest {

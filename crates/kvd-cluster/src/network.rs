@@ -140,7 +140,7 @@ impl Client {
             Some(task) => task.await.ok().and_then(Result::ok),
             None => None,
         };
-        // The follower needs this heartbeat even if the previous one's response stands in for its own.
+        // The follower needs this heartbeat even if openraft gets the previous response instead.
         let task = self.heartbeat.insert(tokio::spawn(self.link.clone().append(rpc)));
         if let Some(response) = previous {
             return Ok(response);
@@ -205,7 +205,7 @@ impl RaftNetworkV2<Types> for Client {
         asked.and_then(Answered::into_voted).map_err(|error| unreachable(&error).into())
     }
 
-    /// Tells the follower to download a snapshot. openraft repeats the request until the follower has restarted with it.
+    /// Asks the follower to download a snapshot. openraft repeats the request until the follower has restarted with it.
     async fn full_snapshot(
         &mut self,
         vote: Vote,

@@ -10,7 +10,7 @@ use kvd_types::{Effect, Epoch, Revision};
 use crate::halt::Halt;
 use crate::note::{Known, Note, Remembered, Tokens, from_bytes};
 
-/// What [`check`] found in a member's directory.
+/// The result of [`check`] for a member's directory.
 #[non_exhaustive]
 pub struct CheckedMember {
     /// The state of its files. The revisions in there are indexes of the log.
@@ -25,7 +25,7 @@ pub struct CheckedMember {
     pub halt: Option<Halt>,
 }
 
-/// What [`salvage`] saved.
+/// The result of [`salvage`].
 #[non_exhaustive]
 pub struct SalvagedMember {
     /// The damage, and the last revision that was saved.

@@ -1,4 +1,4 @@
-//! What this member knows of the other members' system clocks. Every response carries the responder's clock.
+//! Readings of the other members' system clocks. Every response carries the responder's clock.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -55,7 +55,7 @@ pub(crate) enum Question {
     Rejoin(#[n(0)] u64),
 }
 
-/// What a member reports about itself in response to a heartbeat, and with an error.
+/// A member's own status, which it sends in response to a heartbeat and with an error.
 #[derive(Clone, Default, Encode, Decode)]
 pub(crate) struct Status {
     #[n(0)]

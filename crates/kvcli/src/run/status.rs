@@ -90,7 +90,7 @@ impl Status {
     /// Describes what `--wait` is still waiting for. Returns `None` when it is done.
     fn pending(&self) -> Option<String> {
         let mut reasons: Vec<String> = self.partitions.as_ref().and_then(nodes::progress).into_iter().collect();
-        // The progress covers missing replicas. An old leader is no reason to wait, or a rolling upgrade could not use `--wait`.
+        // The progress covers missing replicas. An old leader must not block `--wait` during a rolling upgrade.
         let is_covered =
             |code: &str| code == HealthAlarm::OLD_VERSION || code == "replica-missing" && !reasons.is_empty();
         let alarms: Vec<_> = self.alarms().iter().filter(|alarm| !is_covered(&alarm.code)).cloned().collect();

@@ -53,7 +53,7 @@ impl State {
             step(&|next| {
                 next.real_ms += STEP_MS;
                 let (at, agreed) = (next.at(), Some(next.real_ms));
-                // Without steering, so that a leader that is ahead stays on the model's grid.
+                // With an injected bug the clock is not slewed, so its time stays a multiple of the model's step.
                 let agreed = agreed.filter(|_| bug == Bug::None);
                 next.leader.iter_mut().for_each(|clock| clock.advance(at, agreed));
             });

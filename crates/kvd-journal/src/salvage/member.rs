@@ -14,7 +14,7 @@ use crate::recover::{lock, lock_shared, one_store};
 use crate::segment::{Draft, HEADER_BYTES, Header, Place};
 use crate::snapshot::{self, Snapshot, SnapshotWriter, Snapshots};
 
-/// Returns whether a directory belongs to a cluster member. One intact segment header or snapshot is enough to tell.
+/// Returns whether a directory belongs to a cluster member. One intact segment header or snapshot is enough.
 ///
 /// # Errors
 /// The directory or one of its files cannot be read, or has a newer format.

@@ -1,4 +1,4 @@
-//! An entry of `resp.advertise`: the address that Redis Cluster clients are told to use for this node. The host is not resolved,
+//! An entry of `resp.advertise`: the address that this node announces to Redis Cluster clients. The host is not resolved,
 //! because it may only exist in the clients' network.
 
 use std::fmt;

@@ -58,7 +58,7 @@ pub(crate) struct Config {
     pub(crate) is_listen_set: bool,
     /// Where RESP is served; empty for nowhere.
     pub(crate) resp: Vec<Address>,
-    /// The addresses that Redis Cluster clients are told instead of those in `resp`.
+    /// The addresses announced to Redis Cluster clients instead of those in `resp`.
     pub(crate) advertise: Vec<Advertised>,
     /// Which keyspace notifications are sent until CONFIG SET changes it.
     pub(crate) notify: Events,

@@ -64,7 +64,7 @@ pub(crate) struct Resp {
     /// RESP listeners; empty for none.
     #[serde(with = "units::addresses_or_off")]
     pub(crate) listen: Vec<Address>,
-    /// The addresses that Redis Cluster clients are told: at most one for plain connections and one for TLS.
+    /// The addresses announced to Redis Cluster clients: at most one for plain connections and one for TLS.
     #[serde(deserialize_with = "units::advertised")]
     pub(crate) advertise: Vec<Advertised>,
     /// Which keyspace notifications are sent.

@@ -389,7 +389,7 @@ fn enter<'s>(
     }
 }
 
-/// What a blocking thread needs of the task of its request.
+/// The state that a blocking thread takes over from its request's task.
 type OnThread = (Awaited, Option<Arc<Claims>>);
 
 /// What a request came to, and what its answer waits for.

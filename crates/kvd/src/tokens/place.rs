@@ -35,7 +35,7 @@ pub(super) enum Place {
     },
 }
 
-/// What a command does with the tokens.
+/// The kind of access that a command needs to the tokens.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     List,
