@@ -134,9 +134,7 @@ impl Group {
         let engine = engine.clone();
         let make = move || {
             let mut schedule = Schedule::new(u64::MAX, Duration::MAX, 0);
-            let mut make = || schedule.make(&engine, &mut engine.worker(), &|| true, &|| 0).map(drop);
-            // The first purge after a start borrows the draft's file name for a moment. The server also tries again.
-            make().or_else(|_| make())
+            schedule.make(&engine, &mut engine.worker(), &|| true, &|| 0).map(drop)
         };
         match tokio::task::spawn_blocking(make).await.unwrap() {
             // Another member leads: there may be none.

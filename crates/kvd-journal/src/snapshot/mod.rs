@@ -38,6 +38,10 @@ pub const ENTRY_BYTES: u64 = 20;
 /// A snapshot that is not finished yet.
 const DRAFT: &str = "snapshot.new";
 
+/// The temporary name of a snapshot whose directory entry is being rewritten. It differs from `DRAFT`, because a member of a
+/// cluster purges while it writes the next snapshot.
+const RENAMING: &str = "renamed.new";
+
 /// One key of a snapshot: its newest version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
@@ -193,5 +197,6 @@ pub(crate) fn revisions(names: &[String]) -> Vec<Revision> {
 /// Removes what an interrupted process left unfinished.
 pub(crate) fn remove_leftover(disk: &dyn Disk) -> Result<(), Error> {
     segment::remove_leftover(disk, DRAFT)?;
+    segment::remove_leftover(disk, RENAMING)?;
     segment::remove_leftover(disk, transfer::ARRIVING)
 }

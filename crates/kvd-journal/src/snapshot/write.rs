@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use kvd_types::{Database, Epoch, Revision};
 
-use super::{DRAFT, Entry, HEADER_BYTES, Header, History, Past, SharedState, Sums, name};
+use super::{DRAFT, Entry, HEADER_BYTES, Header, History, Past, RENAMING, SharedState, Sums, name};
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::Error;
 use crate::planted::{self, Bug};
@@ -35,6 +35,8 @@ pub struct Snapshots {
     found: Revision,
     /// One of them whose name this process has made durable.
     named_anew: Arc<Mutex<Option<Revision>>>,
+    /// Held while a purge renames and removes files, so that no other purge or check sees it half done.
+    purging: Arc<Mutex<()>>,
     /// One at a time: who syncs after one that has failed must know of it.
     syncing_dir: Arc<Mutex<()>>,
     /// The first failure in the directory, the journal's or a snapshot's: the kernel may take what was not synced for clean, so
@@ -83,8 +85,8 @@ impl Snapshots {
         found: Revision,
     ) -> Snapshots {
         let whole = Arc::new(Mutex::new(loaded.into_iter().collect()));
-        let (named_anew, syncing_dir, failed) = (Arc::default(), Arc::default(), Arc::default());
-        Snapshots { disk, _lock: lock, epoch, entropy, whole, found, named_anew, syncing_dir, failed }
+        let (named_anew, purging, syncing_dir, failed) = Default::default();
+        Snapshots { disk, _lock: lock, epoch, entropy, whole, found, named_anew, purging, syncing_dir, failed }
     }
 
     /// Begins a snapshot. `begin` is R0: the newest revision given, loaded before the walk over the keys.
@@ -157,7 +159,7 @@ impl Snapshots {
     }
 
     /// Removes what the two newest whole snapshots don't need. With fewer than two, nothing: a damaged newest one must
-    /// leave a way back. Nor before this process has made a newer one than it found. Not while one is being made.
+    /// leave a way back. Nor before this process has made a newer one than it found.
     ///
     /// # Errors
     /// What the operating system says; some files may be gone then, none that is needed. If the names can't be made durable, the
@@ -171,8 +173,9 @@ impl Snapshots {
     /// # Errors
     /// As `purge`.
     pub fn purge_through(&self, through: Revision) -> Result<Purged, Error> {
+        let _purging = locked(&self.purging);
         self.check()?;
-        // Not under the lock: a snapshot is read, and who makes room asks for it.
+        // The list is copied, because reading a snapshot takes long and `needed_bytes` must not wait for it.
         let mut whole = locked(&self.whole).clone();
         let purged = purge::purge(self, &*self.disk, &mut whole, through);
         *locked(&self.whole) = whole;
@@ -197,6 +200,7 @@ impl Snapshots {
     /// # Errors
     /// What is missing or damaged, or what the operating system says.
     pub fn check_files(&self) -> Result<(), Error> {
+        let _purging = locked(&self.purging);
         recover::check_files(&*self.disk)
     }
 
@@ -222,16 +226,16 @@ impl Snapshots {
         snapshot <= self.found && *locked(&self.named_anew) != Some(snapshot)
     }
 
-    /// Gives a snapshot of an earlier process its name once more, and makes that durable. Only while there is another way back:
-    /// if the power goes meanwhile, it is gone. Nor while a snapshot is being made, whose name it has for a moment.
+    /// Renames a snapshot of an earlier process away and back, and syncs the directory. A power failure in between loses the
+    /// snapshot, so a newer one must exist.
     ///
     /// # Errors
     /// As in `sync_dir`, and as final; but for one that [passes](Error::is_passing), which has changed nothing.
     pub(crate) fn name_anew(&self, snapshot: Revision) -> Result<(), Error> {
         let name = super::name(snapshot);
-        let taken = self.disk.rename(&name, DRAFT).map_err(Error::growing("name", DRAFT, 0));
+        let taken = self.disk.rename(&name, RENAMING).map_err(Error::growing("name", RENAMING, 0));
         taken.map_err(|error| if error.is_passing() { error } else { self.fail(error) })?;
-        self.disk.rename(DRAFT, &name).map_err(|error| self.fail(Error::io("name", &name)(error)))?;
+        self.disk.rename(RENAMING, &name).map_err(|error| self.fail(Error::io("name", &name)(error)))?;
         self.sync_dir("make the name durable of", &name)?;
         *locked(&self.named_anew) = Some(snapshot);
         Ok(())

@@ -177,6 +177,29 @@ fn a_purge_keeps_two_ways_back() {
 }
 
 #[test]
+fn the_first_purge_after_a_start_does_not_disturb_a_snapshot_in_progress() {
+    let disk = SimDisk::new();
+    let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
+    store.commit(&[put("key", "first")]);
+    store.snapshot().unwrap();
+    store.writer.close(0).unwrap();
+    let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
+    store.commit(&[put("key", "second")]);
+    store.snapshot().unwrap();
+
+    let last = store.commit(&[put("key", "third")]);
+    let mut snapshot = store.writer.snapshots().begin(last).unwrap();
+    store.replica.state.iter().for_each(|(key, version)| snapshot.add(&entry(key, version)).unwrap());
+    store.writer.snapshots().purge().unwrap();
+    store.writer.sync().unwrap();
+    snapshot.finish(last, store.writer.durable(), 0).unwrap();
+
+    assert_eq!(disk.names().iter().filter(|name| name.ends_with(".snapshot")).count(), 3);
+    assert_eq!(store.writer.snapshots().purge().unwrap().damaged, []);
+    assert_eq!(support::recover(&disk.copy(), options(Policy::Always)).unwrap().1.state, store.replica.state);
+}
+
+#[test]
 fn a_damaged_snapshot_is_no_way_back_for_a_purge() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
