@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::time::timeout;
+use tokio::time::{interval, timeout};
 
 use crate::cluster::{About, Cluster, Refused, refused, sent_to};
 use crate::layout::Layout;
@@ -118,12 +118,29 @@ impl Cluster {
 
     async fn transfer_to_any(&self, candidates: &[u64]) -> Result<(), Refused> {
         let too_slow = |_| Refused::Members("the next leader is unreachable or far behind".to_owned());
-        let next = timeout(TRANSFER_TIMEOUT, self.first_current(candidates)).await.map_err(too_slow)??;
+        let ready = async {
+            let next = self.first_current(candidates).await?;
+            self.connect_to(next).await;
+            Ok(next)
+        };
+        let next = timeout(TRANSFER_TIMEOUT, ready).await.map_err(too_slow)??;
         self.helm.time.freeze(2 * self.election_timeout);
         // If the grant cannot be lowered, the next leader waits until it has passed.
         let mut shown = self.helm.shown();
         let _ = timeout(self.election_timeout / 2, shown.wait_for(|_| !self.helm.time.is_lowering())).await;
         self.raft.trigger().transfer_leader(next).await.map_err(|fatal| Refused::Stopped(fatal.to_string()))
+    }
+
+    /// Waits until the connection that will carry the transfer request works. openraft sends that request only once, and after a
+    /// restart of the member this connection can still be backing off although entries already flow on another.
+    async fn connect_to(&self, id: u64) {
+        let mut retries = interval(self.election_timeout / 20);
+        while let Some(peer) = self.helm.members().peer(id).cloned() {
+            retries.tick().await;
+            if self.peers.ask((id, &peer), Kind::Talk, &Question::Word, self.election_timeout).await.is_ok() {
+                return;
+            }
+        }
     }
 
     /// Waits until one of the voters among `candidates` has all entries, and returns its ID. It could not win the election

@@ -46,12 +46,6 @@ fn id_and_leader(nodes: &Nodes, node: usize) -> (u64, usize) {
     (own.id, at(&leader.address))
 }
 
-/// Transfers the leadership to a node. Another member can win the election, and the error then says to try again.
-fn lead(nodes: &Nodes, node: usize) {
-    let (id, _) = id_and_leader(nodes, node);
-    nodes.until_health(node, |_| client(&nodes[node]).lead(id).is_ok());
-}
-
 /// Copies the directory of a node, which is stopped meanwhile.
 fn back_up(nodes: &mut Nodes, node: usize) -> PathBuf {
     let copy = nodes[node].data_dir().with_extension("copy");
@@ -105,7 +99,7 @@ fn restores_a_follower(nodes: &mut Nodes) -> usize {
     become_redundant(nodes);
     // The first node has no --join, so it must find the others by itself.
     if id_and_leader(nodes, 0).1 == 0 {
-        lead(nodes, 1);
+        client(&nodes[0]).lead(id_and_leader(nodes, 1).0).unwrap();
     }
     let copy = back_up(nodes, 0);
     write_keys(nodes, 1, "before");
@@ -202,11 +196,11 @@ fn a_lock_does_not_expire_early_when_the_leadership_moves() {
         become_redundant(&nodes);
         let (_, leader) = id_and_leader(&nodes, 0);
         let (next, key) = ((leader + 1) % 3, format!("lock{round}"));
-        let sent = Instant::now();
+        let (next_id, sent) = (id_and_leader(&nodes, next).0, Instant::now());
         let set = ["SET", &key, "1", "NX", "PX", &LEASE.as_millis().to_string()];
         assert_eq!(RespConnection::open(nodes[leader].resp_address()).ask(&set), Answer::Simple("OK".to_owned()));
         if round % 2 == 0 {
-            lead(&nodes, next);
+            client(&nodes[leader]).lead(next_id).unwrap();
         } else {
             nodes[leader].stop();
         }
@@ -216,5 +210,24 @@ fn a_lock_does_not_expire_early_when_the_leadership_moves() {
         if round % 2 == 1 {
             nodes[leader].restart();
         }
+    }
+}
+
+#[test]
+fn a_member_that_has_just_restarted_can_take_the_leadership() {
+    /// Long enough for the leader to reach its longest pause between attempts to connect.
+    const DOWNTIME: Duration = Duration::from_millis(1200);
+    let mut nodes = Nodes::unpartitioned(3);
+    for _ in 0..3 {
+        become_redundant(&nodes);
+        let (_, leader) = id_and_leader(&nodes, 0);
+        let next = (leader + 1) % 3;
+        let (next_id, _) = id_and_leader(&nodes, next);
+        nodes[next].stop();
+        let stopped = Instant::now();
+        write_keys(&nodes, leader, "key");
+        nodes.until_health(leader, |_| stopped.elapsed() > DOWNTIME);
+        nodes[next].restart();
+        client(&nodes[leader]).lead(next_id).unwrap();
     }
 }
