@@ -34,7 +34,8 @@ fn fill(server: &Server) {
 /// A request whose response has at least `VALUE_BYTES` of values.
 enum Request {
     Rest(Vec<u8>),
-    Resp(Vec<u8>),
+    /// A pipeline and the number of its commands.
+    Resp(Vec<u8>, usize),
 }
 
 fn rest(line: &str, body: &str) -> Request {
@@ -42,15 +43,18 @@ fn rest(line: &str, body: &str) -> Request {
     Request::Rest(format!("{line} HTTP/1.1\r\n{head}\r\n\r\n{body}").into())
 }
 
-fn resp(line: &str) -> Request {
-    Request::Resp(resp_request(&line.split(' ').collect::<Vec<_>>()))
+/// Commands are separated by `; `, and their arguments by spaces.
+fn resp(pipeline: &str) -> Request {
+    let commands: Vec<_> =
+        pipeline.split("; ").map(|line| resp_request(&line.split(' ').collect::<Vec<_>>())).collect();
+    Request::Resp(commands.concat(), commands.len())
 }
 
 fn value_bytes(answer: &Answer) -> usize {
     match answer {
         Answer::Bulk(value) => value.len(),
         Answer::Array(items) => items.iter().map(value_bytes).sum(),
-        Answer::Null => 0,
+        Answer::Null | Answer::Simple(_) | Answer::Integer(_) => 0,
         other => panic!("expected values, found {other}"),
     }
 }
@@ -59,7 +63,7 @@ impl Request {
     fn send(&self, server: &Server) -> RawConnection {
         let (address, bytes) = match self {
             Request::Rest(bytes) => (server.address(), bytes),
-            Request::Resp(bytes) => (server.resp_address(), bytes),
+            Request::Resp(bytes, _) => (server.resp_address(), bytes),
         };
         let mut connection = RawConnection::open(address);
         connection.send(bytes);
@@ -67,10 +71,10 @@ impl Request {
     }
 
     fn read(&self, server: &Server) -> usize {
-        if let Request::Resp(bytes) = self {
+        if let Request::Resp(bytes, commands) = self {
             let mut connection = RespConnection::open(server.resp_address());
             connection.send(bytes);
-            return value_bytes(&connection.read());
+            return (0..*commands).map(|_| value_bytes(&connection.read())).sum();
         }
         let response = self.send(server).read_response();
         assert_eq!(response.status, 200, "{}", response.text());
@@ -115,6 +119,60 @@ fn batches() -> [Request; 3] {
         rest("POST /v1/txn", r#"{"ops":[{"op":"get","key":"b"}]}"#),
         rest("GET /v1/keys?prefix=a&values=full", ""),
     ]
+}
+
+/// Increments its second key and returns the value of its first key.
+const SCRIPT: &str = "redis.call('INCR',KEYS[2]);return(redis.call('GET',KEYS[1]))";
+
+#[test]
+fn a_standalone_server_bounds_unread_responses_of_scripts_and_transactions() {
+    let server = Server::start_with(FLAGS);
+    fill(&server);
+    assert_bounded(&server, &[resp(&format!("EVAL {SCRIPT} 2 a n"))]);
+    client(&server).set("s", vec![b'v'; 8 << 10]).unwrap();
+    assert_bounded(&server, &[resp(&format!("MULTI; INCR n; MGET{}; EXEC", " s".repeat(VALUE_BYTES / (8 << 10))))]);
+}
+
+/// Writes that return the value of `key` and increment `counter` once.
+fn writes(key: &str, counter: &str) -> [Request; 4] {
+    let ops = format!(r#"{{"ops":[{{"op":"incr","key":"{counter}","by":1}},{{"op":"get","key":"{key}"}}]}}"#);
+    [
+        resp(&format!("EVAL {SCRIPT} 2 {key} {counter}")),
+        resp(&format!("MULTI; INCR {counter}; GET {key}; EXEC")),
+        resp(&format!("INCR {counter}; SET {key} unused NX GET")),
+        rest("POST /v1/txn", &ops),
+    ]
+}
+
+/// The keys and counters of writes to each of the two partitions, and of a write across both.
+const WRITTEN: [(&str, &str); 3] = [("a", "{a}n"), ("b", "{b}n"), ("a", "{b}across")];
+
+#[test]
+fn a_node_bounds_unread_responses_of_writes() {
+    let nodes = Nodes::start_with(2, 2, FLAGS);
+    fill(&nodes[0]);
+    let requests: Vec<_> = WRITTEN.iter().flat_map(|(key, counter)| writes(key, counter)).collect();
+    let before = process_bytes(&nodes[1], "VmHWM:");
+    assert_bounded(&nodes[0], &requests);
+    assert!(process_bytes(&nodes[1], "VmHWM:") < before + GROWTH_BYTES_MAX, "forwarded writes grew the other node");
+}
+
+#[test]
+fn writes_that_wait_for_memory_take_effect_once() {
+    // The budget is 24 MiB, so most of these concurrent requests have to wait.
+    let nodes = Nodes::start_with(2, 2, FLAGS);
+    let node = &nodes[0];
+    fill(node);
+    std::thread::scope(|scope| {
+        for request in WRITTEN.iter().flat_map(|(key, counter)| writes(key, counter)) {
+            scope.spawn(move || assert!(request.read(node) >= VALUE_BYTES));
+        }
+    });
+    let mut connection = RespConnection::open(node.resp_address());
+    for (_, counter) in WRITTEN {
+        connection.send(&resp_request(&["GET", counter]));
+        assert_eq!(connection.read(), Answer::Bulk(b"4".into()), "{counter}");
+    }
 }
 
 #[test]

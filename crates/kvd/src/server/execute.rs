@@ -24,7 +24,8 @@ use kvd_wire::rest::request::{Batch, Begin};
 use kvd_wire::rest::response::{Answer, Store};
 use kvd_wire::rest::transaction::TransactionId;
 
-pub(super) use self::replies::{batch_bytes, is_read};
+use self::replies::returned_bytes;
+pub(super) use self::replies::{batch_bytes, is_read, stored_bytes};
 use super::blocking::{self, Failed};
 use super::delete_prefix::delete_prefix;
 use super::door::{Principal, Request};
@@ -100,6 +101,13 @@ impl Executor {
         }
         let since = self.reign();
         let engine = enter(&self.shared, principal, &command, &answer)?;
+        // A replica holds the locks of the request, so it cannot wait for memory after a write.
+        if self.shared.partition.is_some() && transaction.is_none() && !is_read(&command) {
+            let bytes = self.with_worker(engine, |worker| returned_bytes(engine, worker, &command));
+            if !outbound::admit(encoded_bytes(bytes)) {
+                return Err(Problem::busy());
+            }
+        }
         let name = transaction.map(|id| Name { id, owner: principal.owner() });
         let (result, position) = self.with_worker(engine, |worker| {
             let result = carry_out(engine, &self.shared, worker, name, &command);
@@ -116,7 +124,6 @@ impl Executor {
         let reserved = match is_read(&command) {
             true if outbound::claim(encoded_bytes(bytes)) => None,
             true => return Err(Problem::busy()),
-            // A replica holds the locks of the request here.
             false if self.shared.partition.is_some() => None,
             false => Box::pin(outbound::wait_for(encoded_bytes(bytes))).await,
         };
@@ -413,6 +420,11 @@ fn run_here(
     let mut worker = engine.worker();
     worker.set_request_bytes(request_bytes);
     worker.walk_while(awaited);
+    if let Some(claims) = claims.as_ref().filter(|_| transaction.is_none() && !is_read(command))
+        && !claims.admit(encoded_bytes(returned_bytes(engine, &mut worker, command)))
+    {
+        return Err(Problem::busy());
+    }
     let result = carry_out(engine, shared, &mut worker, transaction, command)?;
     let result = result.map_err(|error| answer.refuse(command, error));
     let bytes = encoded_bytes(result.as_ref().map_or(0, batch_bytes));

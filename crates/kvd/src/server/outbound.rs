@@ -1,7 +1,8 @@
 //! The memory budget for large responses that are copies of stored data, such as encoded batches and values from other nodes.
 //!
 //! A read reserves memory before it makes such a copy. If the budget is used up, the read drops its partial result, waits
-//! without holding a lock, and runs again. A write cannot run again, so its response is charged even if that exceeds the budget.
+//! without holding a lock, and runs again. A write does the same, but only before it has changed anything: it asks for [`admit`]
+//! with an estimate. Once it has committed, its response is charged even if that exceeds the budget.
 //! While memory is short, `timeouts` closes the connections that hold some of it and have stopped reading.
 //!
 //! A reservation of any size is granted while the total is below the limit. The total can therefore exceed the limit by one
@@ -62,7 +63,7 @@ pub(super) struct Reservation {
     bytes: usize,
 }
 
-/// The copies that one run of a read makes.
+/// The copies that one run of a request makes.
 pub(super) struct Claims(Mutex<Claimed>);
 
 struct Claimed {
@@ -187,13 +188,13 @@ impl Account {
         }
     }
 
-    /// Runs `read` until none of its [claims](claim) is refused, and waits for memory between the runs. Keep the returned guard
-    /// until the response is [tracked](Account::track).
-    pub(super) async fn bounded<T>(self: &Arc<Self>, mut read: impl AsyncFnMut() -> T) -> (T, Arc<Claims>) {
+    /// Runs `request` until none of its [claims](claim) is refused, and waits for memory between the runs. Keep the returned
+    /// guard until the response is [tracked](Account::track).
+    pub(super) async fn bounded<T>(self: &Arc<Self>, mut request: impl AsyncFnMut() -> T) -> (T, Arc<Claims>) {
         let mut reservation = self.charge(0);
         loop {
             let claims = Claims::new(Source::Budget(reservation));
-            let result = CLAIMS.scope(Arc::clone(&claims), read()).await;
+            let result = CLAIMS.scope(Arc::clone(&claims), request()).await;
             let Some(needed) = claims.refused_bytes() else { return (result, claims) };
             drop((result, claims));
             reservation = self.reserve(needed).await;
@@ -248,12 +249,21 @@ impl Drop for Reservation {
     }
 }
 
+impl Source {
+    fn try_grow(&mut self, bytes: usize) -> bool {
+        match self {
+            Source::Budget(reservation) => reservation.try_grow(bytes),
+            Source::Fixed(max) => bytes <= *max,
+        }
+    }
+}
+
 impl Claims {
     fn new(source: Source) -> Arc<Claims> {
         Arc::new(Claims(Mutex::new(Claimed { bytes: 0, source, is_refused: false })))
     }
 
-    /// Returns the claims of the read that this task runs, for work on another thread.
+    /// Returns the claims of the request that this task runs, for work on another thread.
     pub(super) fn current() -> Option<Arc<Claims>> {
         CLAIMS.try_with(Arc::clone).ok()
     }
@@ -262,12 +272,30 @@ impl Claims {
     pub(super) fn claim(&self, bytes: usize) -> bool {
         let claimed = &mut *lock(&self.0);
         claimed.bytes += bytes;
-        claimed.is_refused = claimed.is_refused
-            || match &mut claimed.source {
-                Source::Budget(reservation) => !reservation.try_grow(claimed.bytes),
-                Source::Fixed(max) => claimed.bytes > *max,
-            };
+        claimed.is_refused = claimed.is_refused || !claimed.source.try_grow(claimed.bytes);
         !claimed.is_refused
+    }
+
+    /// Tries to reserve `bytes` beyond the claims so far. Calls do not add up, and a failure does not refuse the request.
+    pub(super) fn covers(&self, bytes: usize) -> bool {
+        bytes < FREE_BYTES || {
+            let claimed = &mut *lock(&self.0);
+            claimed.source.try_grow(claimed.bytes + bytes)
+        }
+    }
+
+    /// See [`admit`].
+    pub(super) fn admit(&self, bytes: usize) -> bool {
+        let is_covered = self.covers(bytes);
+        if !is_covered {
+            self.refuse(bytes);
+        }
+        is_covered
+    }
+
+    fn refuse(&self, bytes: usize) {
+        let claimed = &mut *lock(&self.0);
+        (claimed.bytes, claimed.is_refused) = (claimed.bytes + bytes, true);
     }
 
     /// Returns the total that was claimed, if a claim was refused.
@@ -278,12 +306,32 @@ impl Claims {
 }
 
 /// Asks for memory for a copy that a read is about to make. If this returns false, the caller must not make the copy. It may
-/// return any error instead, because the result is discarded and the read runs again. Never call this for a write.
+/// return any error instead, because the result is discarded and the read runs again. Writes use [`admit`].
 pub(super) fn claim(bytes: usize) -> bool {
     CLAIMS.try_with(|claims| claims.claim(bytes)).unwrap_or(true)
 }
 
-/// Returns whether a claim of the read that this task runs was refused.
+/// Asks for memory for the estimated response of a write that has changed nothing yet. If this returns false, the caller must
+/// change nothing, because the whole request runs again.
+pub(super) fn admit(bytes: usize) -> bool {
+    bytes < FREE_BYTES || CLAIMS.try_with(|claims| claims.admit(bytes)).unwrap_or(true)
+}
+
+/// Makes the request that this task runs wait for `bytes` and run again. It must have changed nothing, or [`take_refusal`].
+pub(super) fn refuse(bytes: usize) {
+    CLAIMS.try_with(|claims| claims.refuse(bytes)).unwrap_or(());
+}
+
+/// Cancels a refusal, so that the request does not run again. Returns the number of bytes that it needed.
+pub(super) fn take_refusal() -> Option<usize> {
+    let take = |claims: &Arc<Claims>| {
+        let claimed = &mut *lock(&claims.0);
+        std::mem::take(&mut claimed.is_refused).then(|| std::mem::take(&mut claimed.bytes))
+    };
+    CLAIMS.try_with(take).unwrap_or(None)
+}
+
+/// Returns whether a claim of the request that this task runs was refused.
 pub(super) fn is_refused() -> bool {
     CLAIMS.try_with(|claims| claims.refused_bytes().is_some()).unwrap_or(false)
 }
@@ -298,13 +346,13 @@ pub(super) async fn wait_for(bytes: usize) -> Option<Reservation> {
     Some(account.reserve(bytes).await)
 }
 
-/// Runs a read once, and lets it claim up to `bytes_max` without using the budget.
+/// Runs a request once, and lets it claim up to `bytes_max` without using the budget.
 ///
 /// # Errors
 /// The number of bytes that it needs, if that is more.
-pub(super) async fn within<T>(bytes_max: usize, read: impl Future<Output = T>) -> Result<T, usize> {
+pub(super) async fn within<T>(bytes_max: usize, request: impl Future<Output = T>) -> Result<T, usize> {
     let claims = Claims::new(Source::Fixed(bytes_max));
-    let result = CLAIMS.scope(Arc::clone(&claims), read).await;
+    let result = CLAIMS.scope(Arc::clone(&claims), request).await;
     claims.refused_bytes().map_or(Ok(result), Err)
 }
 
@@ -344,6 +392,20 @@ mod tests {
         assert_eq!((is_granted, buffers.bytes()), (true, 3 * LIMIT as u64));
         drop(guard);
         assert_eq!(buffers.bytes(), 0);
+    }
+
+    #[test]
+    fn a_write_waits_only_if_its_response_is_large_and_nothing_has_changed() {
+        let (outbound, _) = budget();
+        let (held, writer) = (outbound.account().charge(LIMIT), outbound.account());
+        assert!(writer.bounded(async || admit(FREE_BYTES - 1)).now_or_never().unwrap().0);
+        let (cancelled, _) = writer.bounded(async || (admit(LIMIT), take_refusal())).now_or_never().unwrap();
+        assert_eq!(cancelled, (false, Some(LIMIT)));
+
+        let mut write = pin!(writer.bounded(async || admit(LIMIT)));
+        assert!(write.as_mut().now_or_never().is_none());
+        drop(held);
+        assert!(write.now_or_never().unwrap().0);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The size of the response to a command, and whether the command can run again if there is no memory for that response.
 
-use kvd_types::{Command, Reply};
+use kvd_engine::{Engine, Worker};
+use kvd_types::{Command, Key, Reply};
 
 /// Returns whether a command changes nothing.
 pub(in crate::server) fn is_read(command: &Command<'_>) -> bool {
@@ -17,6 +18,22 @@ pub(in crate::server) fn is_read(command: &Command<'_>) -> bool {
         }
         _ => false,
     }
+}
+
+/// Returns the size of a key's value, without counting as a use of the key.
+pub(in crate::server) fn stored_bytes(engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> usize {
+    engine.execute(worker, &Command::Peek { key: key.borrow() }).as_ref().map_or(0, value_bytes)
+}
+
+/// Returns the current size of the values that a write will return.
+pub(super) fn returned_bytes(engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> usize {
+    let Command::Transaction(transaction) = command else { return 0 };
+    let mut branch_bytes = |commands: &[Command<'_>]| -> usize {
+        let keys =
+            commands.iter().filter(|command| matches!(command, Command::Get { .. })).filter_map(Command::single_key);
+        keys.map(|key| stored_bytes(engine, worker, key)).sum()
+    };
+    branch_bytes(transaction.branch(true)).max(branch_bytes(transaction.branch(false)))
 }
 
 /// Bytes of values that have to be written into a batch's answer. A single value is sent as it lies in the store.

@@ -138,7 +138,7 @@ impl Drop for Line {
 ///
 /// # Errors
 /// The connection has ended.
-pub(super) async fn serve<Answer: Future<Output = Vec<u8>> + 'static>(
+pub(super) async fn serve<Answer: Future<Output: AsRef<[u8]> + 'static> + 'static>(
     stream: impl Duplex,
     answer: impl Fn(Vec<u8>) -> Answer,
     stop: impl Future,
@@ -178,12 +178,13 @@ async fn read(from: impl AsyncRead + Unpin, arrived: impl Fn(Frame)) -> io::Resu
     }
 }
 
-async fn write(to: impl AsyncWrite + Unpin, mut leaving: UnboundedReceiver<Frame>) -> io::Result<()> {
+async fn write(to: impl AsyncWrite + Unpin, mut leaving: UnboundedReceiver<(u64, impl AsRef<[u8]>)>) -> io::Result<()> {
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
     while let Some((number, body)) = leaving.recv().await {
+        let body = body.as_ref();
         to.write_u32_le(body.len().try_into().map_err(|_| io::Error::other("a call is longer than 4 GiB"))?).await?;
         to.write_u64_le(number).await?;
-        to.write_all(&body).await?;
+        to.write_all(body).await?;
         if leaving.is_empty() {
             to.flush().await?;
         }

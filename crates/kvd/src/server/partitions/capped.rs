@@ -1,5 +1,6 @@
-//! Limits the size of the response to a read that another node executes. The caller appends its limit to the request, where
-//! older versions ignore it. A larger response is replaced by its size, so the caller can reserve memory and ask again.
+//! Limits the size of the response to a request that another node executes. The caller appends its limit to the request, where
+//! older versions ignore it. A larger response is replaced by its size, so the caller can reserve memory and ask again. A write
+//! is checked by an estimate before it runs.
 
 use std::convert::Infallible;
 

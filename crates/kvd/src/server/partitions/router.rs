@@ -8,6 +8,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use kvd_atomic::Footprint;
 use kvd_cluster::{Duplex, Leader};
@@ -21,6 +22,7 @@ use super::map::Map;
 use super::node::Node;
 use super::replica::Replica;
 use super::work::{Kind, Needs, Then, Work};
+use crate::server::body::{COUNTED_BYTES_MIN, counted};
 use crate::server::current::Held;
 use crate::server::execute::Executor;
 use crate::server::gate::Gate;
@@ -71,7 +73,7 @@ pub(super) enum Outcome<Done> {
     /// Nothing was done. The leader may be at this address.
     #[n(1)]
     Elsewhere(#[n(0)] Option<String>),
-    /// The response to a read needs this many bytes, which is more than the caller allowed.
+    /// Nothing was changed. The response needs this many bytes, which is more than the caller allowed.
     #[n(2)]
     TooLarge(#[n(0)] usize),
 }
@@ -145,7 +147,7 @@ impl Router {
                 Outcome::Elsewhere(leader) if !outbound::is_refused() => {
                     leader.or_else(|| self.next_node(group, work.needs()))
                 }
-                // The read runs again when there is memory for its response.
+                // The request runs again when there is memory for its response.
                 Outcome::Elsewhere(_) | Outcome::TooLarge(_) => return Err(Failed::NoLeader),
             };
             // The member that has just handed over knows the next one before any report does.
@@ -237,10 +239,16 @@ impl Router {
         let answer = |question: Vec<u8>| {
             let router = Rc::clone(self);
             async move {
-                router.answer(&question).await.unwrap_or_else(|error| {
+                let response = router.answer(&question).await.unwrap_or_else(|error| {
                     warn!("another node asks what this version of kvd does not know: {error}");
                     encode(&Outcome::<()>::Elsewhere(None))
-                })
+                });
+                // The calling node has reserved this memory in its own response budget, so it is only counted here.
+                if response.len() < COUNTED_BYTES_MIN {
+                    Bytes::from(response)
+                } else {
+                    counted(response, &router.shared.buffers)
+                }
             }
         };
         calls::serve(stream, answer, stop).await
@@ -268,8 +276,10 @@ impl Then for Arrived<'_> {
             return Ok(encode(&running.await));
         }
         let bytes_max = self.rest.decode().map_err(io::Error::other)?;
+        // A write that has run must not be sent again, whatever the size of its response.
+        let encoded_max = if work.is_read() { bytes_max } else { usize::MAX };
         let encoded =
-            outbound::within(bytes_max, running).await.and_then(|outcome| capped::encode(&outcome, bytes_max));
+            outbound::within(bytes_max, running).await.and_then(|outcome| capped::encode(&outcome, encoded_max));
         Ok(encoded.unwrap_or_else(|needed| encode(&Outcome::<()>::TooLarge(needed))))
     }
 }
@@ -308,7 +318,7 @@ async fn run<W: Work>(sessions: &Sessions, replica: Option<&Replica>, work: &W) 
 }
 
 /// Has a node execute work, and waits for the response as long as that node reports. Returns [`Outcome::TooLarge`] only if the
-/// response budget has refused the memory for a read.
+/// response budget has refused the memory, and nothing was changed.
 ///
 /// # Errors
 /// [`Failed`].
@@ -319,7 +329,8 @@ pub(super) async fn call<W: Work>(
     group: Group,
     work: &W,
 ) -> Result<Outcome<W::Done>, Failed> {
-    let (is_capped, mut claimed) = (work.is_read() && outbound::Claims::current().is_some(), 0);
+    let is_capped = (work.is_read() || work.asks_for_admission()) && outbound::Claims::current().is_some();
+    let mut claimed = 0;
     loop {
         let mut request = question(group, work);
         if is_capped {
@@ -327,7 +338,11 @@ pub(super) async fn call<W: Work>(
         }
         let response = exchange(node, calls, address, request).await?;
         let outcome = minicbor::decode(&response).map_err(|_| Failed::OutcomeUnknown)?;
-        let needed = if let Outcome::TooLarge(needed) = outcome { needed } else { response.len() };
+        let needed = match outcome {
+            Outcome::TooLarge(needed) => needed,
+            _ if work.is_read() => response.len(),
+            _ => return Ok(outcome),
+        };
         if is_capped && !outbound::claim(needed.saturating_sub(claimed)) {
             return Ok(Outcome::TooLarge(needed));
         }

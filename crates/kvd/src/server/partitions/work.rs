@@ -137,6 +137,11 @@ pub(in crate::server) trait Work: Encode<()> + for<'b> Decode<'b, ()> + 'static 
         false
     }
 
+    /// Whether it is a write that asks for the memory of its response first, and changes nothing if that is refused.
+    fn asks_for_admission(&self) -> bool {
+        false
+    }
+
     /// Does it with the sessions of a replica, or of the node itself. None if this member has lost the lead and nothing was done:
     /// then the next leader is asked.
     async fn run(&self, sessions: &Sessions) -> Option<Self::Done>;

@@ -12,8 +12,8 @@ use kvd_wire::resp::reply::{self, Shape};
 
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
 use super::pushes::Screened;
-use crate::server::door;
 use crate::server::execute::{LONG_WORK_BYTES, goes_by_time};
+use crate::server::{door, outbound};
 
 /// Commands of a chunk.
 pub(super) const CHUNK: usize = 16;
@@ -165,8 +165,13 @@ impl Connection<'_> {
         }
     }
 
-    /// As `run`, without a socket: it stops when the output is full, or where `may_run` says so. Returns how many have run.
-    pub(super) async fn run_some(&mut self, requests: &Requests, may_run: impl Fn(Request<'_>) -> bool) -> usize {
+    /// Runs requests without a socket, and returns how many have run. Stops when the output is full, when the response budget
+    /// refuses a script, or when `may_run` returns false.
+    pub(super) async fn run_some(
+        &mut self,
+        requests: &Requests,
+        mut may_run: impl FnMut(Request<'_>) -> bool,
+    ) -> usize {
         let mut chunk = Chunk::new(requests.len());
         for (count, request) in requests.iter().enumerate() {
             if self.output.len() >= OUTPUT_BYTES_MAX || !may_run(request) {
@@ -176,7 +181,12 @@ impl Connection<'_> {
                 // One by one: these answers are copied, so a chunk of large values would take much memory.
                 Rest::Nothing => self.run_chunk(&mut chunk),
                 Rest::Long => Box::pin(self.run_long(&mut chunk)).await,
-                Rest::Action(action) => Box::pin(self.act(action, request)).await.expect("only a socket fails"),
+                Rest::Action(action) => {
+                    Box::pin(self.act(action, request)).await.expect("only a socket fails");
+                    if outbound::is_refused() {
+                        return count;
+                    }
+                }
             }
         }
         requests.len()

@@ -9,6 +9,7 @@
 //! | `attempt`, `scripts` | scripts, and other requests that may have to run again; the known scripts |
 //! | `walk`, `pages` | KEYS, SCAN, RANDOMKEY: where they run, and what they find |
 //! | `bits` | reads of bits |
+//! | `sizes` | estimates of response sizes |
 //! | `rights` | what a command asks the door for |
 //! | `login` | AUTH: who the client is |
 //! | `actions`, `info`, `settings` | what is asked about the connection and the server |
@@ -43,6 +44,7 @@ mod routed;
 mod scripts;
 mod sending;
 mod settings;
+mod sizes;
 mod subscriptions;
 mod tracked;
 mod tracking;

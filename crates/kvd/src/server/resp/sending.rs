@@ -40,11 +40,16 @@ impl Connection<'_> {
 
     /// Sends all answers, when they may leave.
     pub(super) async fn send(&mut self) -> io::Result<()> {
+        let mut charged = None;
         if self.waiting.is_some() || !self.outbox.is_empty() {
+            // Many large responses can wait for the same commit.
+            if self.output.len() >= FREE_BYTES && self.output.own_len() >= FREE_BYTES {
+                charged = Some(self.account().charge(self.output.own_len()));
+            }
             self.reach().await;
         }
         // What a slow reader leaves with us is counted; what leaves at once is not worth a store that all workers share.
-        let (mut _counted, mut charged) = (None, None);
+        let mut _counted = None;
         let socket = socket_of(&mut self.socket);
         while write_output::is_left(socket, &self.output) {
             if let Some(bytes) = write_output::write(socket, &mut self.output)? {

@@ -10,7 +10,7 @@ use kvd_types::{
 };
 use kvd_wire::resp::commands::{Action, Commands, Flags, Plan, Record};
 use kvd_wire::resp::error::{self, Refusal, never_fits, refusal};
-use kvd_wire::resp::parse::{Request, Requests};
+use kvd_wire::resp::parse::{LARGE_BYTES, Request, Requests};
 use kvd_wire::resp::reply::{self, Shape};
 
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
@@ -18,6 +18,7 @@ use super::rights;
 use crate::server::body::{Budget, Reserved};
 use crate::server::door::{self, Principal};
 use crate::server::execute::LONG_WORK_BYTES;
+use crate::server::outbound::FREE_BYTES;
 
 /// There is no memory for more.
 const OVER_BUDGET: &str = "ERR the requests of all clients together are more than limits.inbound_bytes_max, or than memory.max \
@@ -326,6 +327,15 @@ impl<'s> Connection<'s> {
         let Some((mut queue, checks)) = self.begin_exec() else { return };
         if !self.has_store {
             return self.refuse(error::LOADING);
+        }
+        if self.session.shared.outbound.is_full() {
+            let mut sizes = self.sizes(LARGE_BYTES);
+            let bytes = queue.requests.iter().map(|request| sizes.of(&request)).sum();
+            if bytes >= FREE_BYTES {
+                // `send` charges the real size.
+                drop(Box::pin(self.account().reserve(bytes)).await);
+                self.look_again();
+            }
         }
         self.run_queued(&queue.records, &queue.requests, checks, Some(&mut queue.held)).await;
     }

@@ -363,7 +363,7 @@ impl Session {
         response.map(|response| self.whole(response))
     }
 
-    /// Runs a request whose response may be a large copy, within the response budget. A read may run more than once.
+    /// Runs a request whose response may be a large copy, within the response budget. It may run again if it has changed nothing.
     pub(super) async fn bounded(
         &self,
         connection: &ConnectionTimer,

@@ -86,7 +86,24 @@ impl Router {
                 }
                 (work(found).await.0, Parts::new())
             }
-            Access::Write | Access::WriteWithRevisions => kvd_atomic::write(&way, ages, plan, work).await?,
+            Access::Write | Access::WriteWithRevisions => {
+                let admitted = async |found: Parts<Found>| {
+                    let bytes = outbound::encoded_bytes(found.values().map(Found::bytes).sum());
+                    let worked = if outbound::admit(bytes) { Some(work(found).await) } else { None };
+                    // Refuse only after the locks are released: the router forwards nothing for a refused request.
+                    match (outbound::take_refusal(), worked) {
+                        (None, Some((done, changes))) => (Ok(done), changes),
+                        (needed, _) => (Err(needed.unwrap_or(bytes)), Parts::new()),
+                    }
+                };
+                match kvd_atomic::write(&way, ages, plan, admitted).await? {
+                    (Ok(done), applied) => (done, applied),
+                    (Err(needed), _) => {
+                        outbound::refuse(needed);
+                        return Err(Failure::Busy);
+                    }
+                }
+            }
         };
         ran.written.0.extend(applied.into_iter().map(|(partition, applied)| (partition, Revision(applied.revision))));
         if let (Some(draft), Some(sessions)) = (draft, self.own()) {

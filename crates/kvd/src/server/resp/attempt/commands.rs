@@ -22,6 +22,7 @@ use super::job::{Asker, Job, Stop};
 use crate::server::door::{self, Principal};
 use crate::server::execute::goes_by_time;
 use crate::server::inside::Inside;
+use crate::server::outbound::FREE_BYTES;
 use crate::server::resp::pages::{self, Pages};
 use crate::server::resp::{actions, info, rights, routed};
 use crate::server::shared::Shared;
@@ -34,6 +35,9 @@ const LOGGED_BYTES_MAX: usize = 1 << 10;
 
 /// Lines that one run may log.
 const LOGGED_LINES_MAX: usize = 100;
+
+/// A large result exists at least this many times while a job runs: once in Lua or the job's output, and once as a response.
+const COPIES: usize = 2;
 
 /// The record of a request, and what the request means.
 pub(super) fn plan<'r>(request: &Request<'r>) -> Result<(&'static Record, Plan<'r>), Refusal> {
@@ -95,7 +99,14 @@ impl Context {
             shared: Arc::clone(shared),
             engine: engine.clone(),
             attempt: engine.attempt(),
-            asker: Asker { principal, protocol, database: Database::ZERO, tracker: None, is_tracking: false },
+            asker: Asker {
+                principal,
+                protocol,
+                database: Database::ZERO,
+                tracker: None,
+                is_tracking: false,
+                claims: None,
+            },
             limit: Limit { deadline: Instant::now(), stop },
             messages: Vec::new(),
             messages_bytes: 0,
@@ -138,7 +149,20 @@ impl Context {
         self.attempt.discard();
         self.messages.clear();
         (self.messages_bytes, self.logged, self.goes_by_time) = (0, 0, false);
-        (self.time, self.asker.tracker) = (None, None);
+        (self.time, self.asker.tracker, self.asker.claims) = (None, None, None);
+    }
+
+    /// Reserves memory in the response budget for the copies of a large result.
+    ///
+    /// # Errors
+    /// The budget is used up.
+    pub(super) fn reserve_copies(&self, bytes: usize) -> Result<(), Stop> {
+        let needed = bytes * COPIES;
+        match &self.asker.claims {
+            // Doubling limits the number of runs of a job whose response grows in steps.
+            Some(claims) if bytes >= FREE_BYTES && !claims.covers(needed) => Err(Stop::Budget(2 * needed)),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn random(&mut self) -> u64 {
@@ -359,7 +383,7 @@ impl Context {
         if output.len() > self.shared.script.memory_max {
             return Err(Stop::Refused(self.out_of_memory()?.into()));
         }
-        Ok(())
+        self.reserve_copies(output.len())
     }
 }
 

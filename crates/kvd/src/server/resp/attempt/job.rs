@@ -18,6 +18,7 @@ use kvd_wire::resp::parse::Request;
 
 use super::commands::{Context, plan};
 use crate::server::door::Principal;
+use crate::server::outbound::{Claims, FREE_BYTES};
 use crate::server::resp::KEPT_BYTES_MAX;
 use crate::server::resp::scripts::{Cache, Handle};
 use crate::server::resp::tracking::Tracker;
@@ -44,6 +45,8 @@ pub(super) struct Asker {
     pub(super) is_tracking: bool,
     /// Where it caches what this job reads.
     pub(super) tracker: Option<Tracker>,
+    /// The request's share of the response budget.
+    pub(super) claims: Option<Arc<Claims>>,
 }
 
 /// A job that has committed.
@@ -70,6 +73,8 @@ pub(super) enum Stop {
     Abort(Abort),
     /// Its time is over, or no client waits for it any more.
     Time,
+    /// The response budget has no capacity. The job needs this many bytes of it.
+    Budget(usize),
     /// The client is told this.
     Refused(Refusal),
 }
@@ -146,6 +151,9 @@ impl Runner {
             let context = self.context.borrow();
             context.attempt.check_work(output.len())?;
             self.shared.limits.check_answer(index + 1, output.len()).map_err(Error::from)?;
+            if output.len() >= FREE_BYTES {
+                context.reserve_copies(output.own_len())?;
+            }
             if index + 1 < job.requests.len() {
                 context.limit.check()?;
             }

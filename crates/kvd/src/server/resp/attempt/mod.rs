@@ -33,6 +33,7 @@ pub(in crate::server) use self::threads::Threads;
 use super::connection::Connection;
 use super::routed::Message;
 use crate::server::door;
+use crate::server::outbound::{self, Claims};
 
 /// How long a job may hold up a serving thread.
 const BRIEF: Duration = Duration::from_millis(1);
@@ -92,8 +93,22 @@ impl Connection<'_> {
     }
 
     async fn answer_job(&mut self, requests: &[Request<'_>], checks: &[Check<'static>], is_exec: bool) {
-        let mut done = match self.finish(requests, checks, None).await {
+        let (finished, _claims) = if self.socket.is_some() {
+            let account = self.account();
+            let run = async || {
+                // The client's rights may have changed while it waited for memory.
+                self.look_again();
+                self.finish(requests, checks, None).await
+            };
+            let (finished, claims) = account.bounded(run).await;
+            (finished, Some(claims))
+        } else {
+            (self.finish(requests, checks, None).await, None)
+        };
+        let mut done = match finished {
             Ok(done) => done,
+            // On a partition, the client's node waits for memory and sends the request again.
+            Err(_) if outbound::is_refused() => return,
             Err(refusal) => return self.refuse(&refusal),
         };
         self.begin_answer(done.position);
@@ -155,6 +170,7 @@ impl Connection<'_> {
                 database: self.database,
                 is_tracking: self.tracking().is_some(),
                 tracker: self.tracker(),
+                claims: Claims::current(),
             };
             let ran = match scope {
                 _ if begun >= end => Err(Stop::Time),
@@ -197,6 +213,11 @@ impl Connection<'_> {
                 }
                 Err(Stop::Abort(Abort::Refused(error))) => return Err(refusal(&error)),
                 Err(Stop::Refused(refusal)) => return Err(refusal),
+                Err(Stop::Budget(bytes)) => {
+                    // Not on the job's thread, which can outlive a request that has timed out.
+                    outbound::refuse(bytes);
+                    return Err("TRYAGAIN there is no memory for the response; nothing has changed".into());
+                }
             }
         }
     }

@@ -100,7 +100,6 @@ impl Connection<'_> {
             };
             Box::pin(router.across(who.clone(), wanted.clone(), access, run)).await
         };
-        // A write claims no memory, so it runs once.
         let (ran, _claims) = account.bounded(across).await;
         let drafted = ran.map_err(|failure| self.failed(failure))?.outcome?;
         Ok(Drafted { answers: account.track(drafted.answers), ..drafted })

@@ -62,8 +62,8 @@ impl Part {
         }
     }
 
-    /// Runs the requests before it is their turn. A large response to reads is left for [`Part::ask`], so that a pipeline does
-    /// not hold one for each partition.
+    /// Runs the requests before it is their turn. A request with a large response is left for [`Part::ask`], so that a
+    /// pipeline does not hold one for each partition.
     async fn prefetch(&mut self, session: &Session) {
         if let Ok(done) = outbound::within(OUTPUT_BYTES_MAX + FREE_BYTES, self.run(session)).await {
             self.accept(done, session);

@@ -179,8 +179,19 @@ impl Unit {
         let may_run = |request: Request<'_>| {
             self.scripts.is_some() || scripts::digest(&request).is_none_or(|digest| known.has(digest))
         };
-        let Some(watched) = &self.watched else { return connection.run_some(&self.requests, may_run).await };
-        if !self.requests.iter().all(may_run) {
+        // Reads claim the exact size afterwards.
+        let mut sizes = self.may_write.then(|| connection.sizes(usize::MAX));
+        let mut estimate = |request: Request<'_>| sizes.as_mut().map_or(0, |sizes| sizes.of(&request));
+        let Some(watched) = &self.watched else {
+            let is_admitted = |request: Request<'_>| may_run(request) && outbound::admit(estimate(request));
+            let count = connection.run_some(&self.requests, is_admitted).await;
+            if count > 0 {
+                // These requests must not run again. The refused one is the first of the next call.
+                outbound::take_refusal();
+            }
+            return count;
+        };
+        if !self.requests.iter().all(may_run) || !outbound::admit(self.requests.iter().map(estimate).sum()) {
             return 0;
         }
         match self.requests.iter().map(|request| commands::find(&request)).collect::<Result<Vec<_>, _>>() {
@@ -220,6 +231,10 @@ impl Work for Unit {
         !self.may_write
     }
 
+    fn asks_for_admission(&self) -> bool {
+        self.may_write
+    }
+
     async fn run(&self, sessions: &Sessions) -> Option<Done> {
         let (session, since) = (&*sessions.resp, sessions.executor.reign());
         if self.needs() != Needs::Any && (since.is_none() || !session.executor.decides()) {
@@ -240,7 +255,7 @@ impl Work for Unit {
         let buffers = connection.lend();
         let count = self.run_on(&mut connection).await;
         let len = connection.output.len();
-        if self.is_read() && !outbound::claim(len) {
+        if outbound::is_refused() || self.is_read() && !outbound::claim(len) {
             return None;
         }
         let answers = connection.output.copy_to_bytes(len);

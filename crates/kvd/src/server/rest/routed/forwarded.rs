@@ -219,6 +219,10 @@ impl Work for Forwarded {
         self.manner.is_read()
     }
 
+    fn asks_for_admission(&self) -> bool {
+        matches!(self.manner, Manner::Write)
+    }
+
     async fn run(&self, sessions: &Sessions) -> Option<Answered> {
         let response = match self.answer(sessions).await {
             Ok(response) => response,

@@ -139,11 +139,14 @@ impl Session {
                 return response.map(|response| self.whole(response));
             }
         };
-        let is_read = match &planned {
-            Plan::One(_, manner, _) => manner.is_read(),
-            Plan::Several(command) => is_read(command),
+        // Writes in an open transaction, and writes that return no values, do not wait for the response budget.
+        let is_bounded = match &planned {
+            Plan::One(_, manner, _) => manner.is_read() || !is_in_transaction,
+            Plan::Several(command) => {
+                is_read(command) || !is_in_transaction && matches!(command, Command::Transaction(_))
+            }
         };
-        let response = if is_read {
+        let response = if is_bounded {
             let run = async || self.carry_out(planned.clone(), body.clone(), answer.clone(), transaction, &asker).await;
             Box::pin(self.bounded(asker.connection, run)).await?
         } else {
