@@ -6,6 +6,7 @@
 
 mod address;
 mod credentials;
+mod dotenv;
 mod escape;
 mod exit;
 mod flags;

@@ -40,6 +40,8 @@ fn a_snapshot_of_redis_comes_in_and_what_is_left_out_is_named() {
 fn documents_of_other_stores_come_in() {
     for (name, pairs, notes) in [
         ("etcd-3.4.json", "app/bytes\t\\x00\\xff\napp/empty\t\napp/lease\tx\napp/name\tkvd\n", vec!["had a lease"]),
+        ("etcd-3.4-http.json", "app/empty\t\napp/lease\tx\napp/name\tkvd\n", vec!["had a lease"]),
+        ("consul-1.7-http.json", "app/\t\napp/name\tkvd\n", vec!["flags were left out: 1"]),
         ("consul.json", "app/\t\napp/name\tkvd\n", vec!["flags were left out: 1"]),
         (
             "wrangler.json",
@@ -55,4 +57,67 @@ fn documents_of_other_stores_come_in() {
         let (values, ..) = kvcli(&server, &["get", &keys.join(",")]);
         assert_eq!(values, pairs, "{name}");
     }
+}
+
+#[test]
+fn the_types_of_redis_8_and_valkey_9_are_skipped_and_counted() {
+    for (name, skipped) in
+        [("redis-8.8-piped.rdb", "2 array, 1 hash, 2 stream"), ("valkey-9.1.rdb", "1 hash, 1 stream")]
+    {
+        let server = Server::start();
+        let (_, said, code) = kvcli(&server, &["import", &sample(name)]);
+        assert!(code == 8 && said.contains(&format!("left out: {skipped}\n")), "{said}");
+        assert_eq!(kvcli(&server, &["get", "before,after"]).0, "before\t1\nafter\t2\n");
+    }
+}
+
+#[test]
+fn an_unknown_type_is_reported_with_its_key() {
+    let (server, file) = (Server::start(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(file.path(), b"REDIS0099\xfe\x02\x00\x01a\x011\x63\x03new\x00").unwrap();
+    let (_, said, code) = kvcli(&server, &["import", file.path().to_str().unwrap()]);
+    assert!(code == 8 && said.contains("the key `new` in database 2 has the unknown type 99"), "{said}");
+    // A new snapshot has another key order, so skipping a number of keys would lose some.
+    assert!(
+        said.contains("delete this key") && said.contains("before the error: 1") && !said.contains("--skip"),
+        "{said}"
+    );
+}
+
+#[test]
+fn partial_data_is_imported_only_on_request() {
+    let server = Server::start();
+    for (name, missing, key) in [
+        ("redis-8.8.base.rdb", "every write since the last rewrite", "before\n"),
+        ("redis-8.8-cluster.rdb", "one Redis Cluster node", "b\n"),
+        ("valkey-9.1-cluster.rdb", "one Redis Cluster node", "b\n"),
+        ("etcd-3.4-limit.json", "only 1 of the 3 keys", "app/empty\n"),
+    ] {
+        let (_, said, code) = kvcli(&server, &["import", &sample(name)]);
+        assert!(code == 8 && said.contains(missing) && said.contains("--allow-partial"), "{said}");
+        assert_eq!(kvcli(&server, &["list"]).0, "");
+        let (_, said, code) = kvcli(&server, &["import", &sample(name), "--allow-partial"]);
+        assert!(code == 0 && said.starts_with("warning: ") && said.contains(missing), "{said}");
+        assert_eq!(kvcli(&server, &["list"]).0, key);
+        assert_eq!(kvcli(&server, &["delete", "--all", "--yes"]).2, 0);
+    }
+}
+
+#[test]
+fn well_known_files_are_named_in_the_error() {
+    let server = Server::start();
+    let (import, set) = (&["import"][..], &["set", "--from"][..]);
+    for (command, name, kind) in [
+        (import, "redis-8.8.incr.aof", "a Redis append-only file"),
+        (import, "redis-8.8.aof.manifest", "the manifest of a Redis append-only directory"),
+        (import, ".", "this is a Redis append-only directory"),
+        (import, "etcd-3.4-snapshot.db", "an etcd snapshot"),
+        (set, "etcd-3.4-snapshot.db", "an etcd snapshot"),
+        (set, "valkey-9.1.rdb", "a Redis snapshot"),
+        (set, "consul-1.7-http.json", "another store"),
+    ] {
+        let (_, said, code) = kvcli(&server, &[command, &[sample(name).as_str()]].concat());
+        assert!(code == 8 && said.contains(kind) && said.contains("kvcli import"), "{name}: {said}");
+    }
+    assert_eq!(kvcli(&server, &["list"]).0, "");
 }

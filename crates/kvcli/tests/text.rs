@@ -158,6 +158,12 @@ fn a_table_from_a_spreadsheet_is_set_and_imported_with_the_same_result() {
     for (name, bytes, expected, note) in [
         ("people.csv", german.as_bytes().to_vec(), umlaut, header("people.csv")),
         ("unicode.txt", utf16(&german.replace(';', "\t")), umlaut, header("unicode.txt")),
+        (
+            "padded.csv",
+            b"a, 1\n".to_vec(),
+            "a\t 1\n",
+            "padded.csv: the space after each separator is stored as part of the data\n".to_owned(),
+        ),
         ("plain.csv", b"a,1\nb,x\\ny".to_vec(), "a\t1\nb\tx\\\\ny\n", String::new()),
         ("pairs.tsv", b"a\t\"1\"\nb\tx\\ny\n".to_vec(), "a\t\"1\"\nb\tx\\ny\n", String::new()),
         (
@@ -194,11 +200,6 @@ fn what_a_table_may_mean_is_not_guessed() {
     let server = Server::start();
     for (text, error, hint) in [
         (
-            "a\t\"x \"\"y\"\"\"\n",
-            "t:1: a cell has quotes around it, as a spreadsheet writes them",
-            "read it with --format csv",
-        ),
-        (
             "key,value,note\na,1,x\n",
             "t:1: there is no column `note`",
             "the columns are key, value, ttl and content_type: leave others out",
@@ -231,7 +232,8 @@ fn a_long_file_is_imported_in_parts_and_goes_on_behind_a_mistake() {
     lines[11_000] = "k11000,\"1\",2".to_owned();
     fs::write(path.join("long.csv"), lines.join("\n")).unwrap();
     let expected = "error: long.csv:11001: this line has 3 cells, and the others 2\n\
-                    hint: when that is mended, go on with --skip 11000\n";
+                    hint: a cell with such a character in it stands in \"quotes\"; after fixing the error, continue with \
+                    --skip 11000\n";
     assert_eq!(shell(&server, path, "kvcli import long.csv"), (8, String::new(), expected.to_owned()));
     assert_eq!(printed(&server, path, "kvcli list | wc -l").trim(), "11000");
     lines[11_000] = "k11000,11000".to_owned();
@@ -239,4 +241,77 @@ fn a_long_file_is_imported_in_parts_and_goes_on_behind_a_mistake() {
     let answer = printed(&server, path, "kvcli import long.csv --skip 11000 --json");
     assert!(answer.contains("\"created\":1000,"), "{answer}");
     assert_eq!(printed(&server, path, "kvcli get k11999"), "11999");
+}
+
+#[test]
+fn files_as_people_save_them_give_the_result_of_the_clean_file() {
+    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let path = directory.path();
+    let jsonl = "# exported, by hand\n{\"key\":\"A\",\"value\":\"a,b\"}\n{\"key\":\"B\",\"value\":\"2\"}\n";
+    for (name, text) in [
+        (".env", "A=a,b\nB=2"),
+        ("settings", "\u{feff}# hosts, ports\r\nexport A=\"a,b\" # two\r\n\r\nB='2'\r\n"),
+        ("rows.tsv", "A\ta,b\n\t\n\nB\t2\t\n"),
+        ("rows.csv", "A,\"a,b\",\n\n,,\nB,2,\n"),
+        ("rows.jsonl", jsonl),
+    ] {
+        fs::write(path.join(name), text).unwrap();
+        for command in ["set --from", "import"] {
+            printed(&server, path, &format!("kvcli delete --all --yes && kvcli {command} {name}"));
+            assert_eq!(stored(&server, path), "A\ta,b\nB\t2\n", "{command} {name}");
+        }
+    }
+}
+
+#[test]
+fn an_ambiguous_file_is_rejected_with_an_option_for_each_reading() {
+    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let path = directory.path();
+    for (name, text, cause, readings) in [
+        (
+            "a.tsv",
+            "dir\tC:\\temp\\new\n",
+            "Windows path",
+            [("csv", "dir\tC:\\\\temp\\\\new\n"), ("tsv", "dir\tC:\\temp\\new\n")],
+        ),
+        ("a.tsv", "\"name\"\t\"Ada\"\n", "in quotes", [("csv", "name\tAda\n"), ("tsv", "\"name\"\t\"Ada\"\n")]),
+        ("a.tsv", "a\t\"\"\"x\"\"\"\n", "quoted", [("csv", "a\t\"x\"\n"), ("tsv", "a\t\"\"\"x\"\"\"\n")]),
+        ("a.txt", "HOSTS=a,b\n", ".env file or CSV", [("csv", "HOSTS=a\tb\n"), ("env", "HOSTS\ta,b\n")]),
+    ] {
+        fs::write(path.join(name), text).unwrap();
+        for (command, (format, expected)) in ["set --from", "import"].into_iter().zip(readings) {
+            let (code, _, said) = shell(&server, path, &format!("kvcli {command} {name}"));
+            assert!(code == 8 && said.contains(cause) && said.contains(&format!("--format {format}")), "{said}");
+            assert_eq!(printed(&server, path, "kvcli list"), "");
+            printed(&server, path, &format!("kvcli {command} {name} --format {format}"));
+            assert_eq!(
+                printed(&server, path, "kvcli get -o tsv -k \"$(kvcli list)\"; kvcli delete --all --yes"),
+                expected
+            );
+        }
+    }
+}
+
+#[test]
+fn env_output_is_read_back_by_kvcli_and_by_a_shell() {
+    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let path = directory.path();
+    let values = ["a,b", "", " two\n\tlines\n", "it's \"$HOME\" `id` \\n\\\n\\", "~ # $(id) é", r"C:\temp\new"];
+    for (number, value) in values.iter().enumerate() {
+        fs::write(path.join("value"), value).unwrap();
+        printed(&server, path, &format!("kvcli set -F app/V{number}=value"));
+    }
+    let (code, output, said) = shell(&server, path, "kvcli export app/ --format env -f out");
+    assert!(code == 8 && output.is_empty() && said.contains("`app/V0`") && said.contains("--strip-prefix"), "{said}");
+    assert!(!path.join("out").exists());
+
+    let exported = printed(&server, path, "kvcli export app/ --format env --strip-prefix -f out && cat out");
+    let sourced = printed(&server, path, r#". ./out && printf '%s|' "$V0" "$V1" "$V2" "$V3" "$V4" "$V5""#);
+    assert_eq!(sourced, values.join("|") + "|");
+    assert_eq!(printed(&server, path, "kvcli import - < out && kvcli get V0,V1,V2,V3,V4,V5 -o raw"), values.concat());
+    assert_eq!(printed(&server, path, "kvcli get V0,V1,V2,V3,V4,V5 -o env"), exported);
+
+    let (code, output, said) = shell(&server, path, "kvcli set -k V9 --value-b64 AA== && kvcli get V0,V9 -o env");
+    assert!(code == 8 && output.is_empty() && said.contains("the value of `V9`"), "{said}");
+    assert_eq!(shell(&server, path, "kvcli list -o env").0, 2);
 }

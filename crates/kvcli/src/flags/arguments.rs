@@ -147,6 +147,10 @@ pub(crate) struct Export {
     /// In no order: quicker where there are many millions of keys
     #[arg(long)]
     pub(crate) unsorted: bool,
+
+    /// Remove PREFIX from each key; only with --format env
+    #[arg(long, requires = "prefix")]
+    pub(crate) strip_prefix: bool,
 }
 
 /// What an export is written in.
@@ -156,6 +160,8 @@ pub(crate) enum ExportFormat {
     Ndjson,
     /// A CBOR sequence: binary values don't grow
     Cbor,
+    /// A .env file that a POSIX shell can also read; has no expiries or content types
+    Env,
 }
 
 #[derive(Debug, Args)]
@@ -163,7 +169,7 @@ pub(crate) struct Import {
     /// A file that `export` has written, or one of pairs as `set --from` takes it; - is standard input
     pub(crate) file: PathBuf,
 
-    /// What a file of pairs holds [default: as its name says, .tsv or .csv, or its content]
+    /// What a file of pairs holds [default: detected from its name or content]
     #[arg(long, value_name = "FORMAT", value_enum)]
     pub(crate) format: Option<FileFormat>,
 
@@ -178,6 +184,10 @@ pub(crate) struct Import {
     /// Take only this database of a Redis snapshot, into the database of --db [default: each into its own]
     #[arg(long, value_name = "N")]
     pub(crate) database: Option<u64>,
+
+    /// Import a file that has only part of its source's data, such as the snapshot of one Redis Cluster node
+    #[arg(long)]
+    pub(crate) allow_partial: bool,
 
     /// Pass over so many items at the beginning: an import that failed says how many are done
     #[arg(long, value_name = "N", default_value_t = 0)]
@@ -244,7 +254,7 @@ pub(crate) struct Set {
     #[arg(long, value_name = "FILE")]
     pub(crate) from: Option<PathBuf>,
 
-    /// What that file holds [default: as its name says, .tsv or .csv, or its content]
+    /// What that file holds [default: detected from its name or content]
     #[arg(long, value_name = "FORMAT", value_enum, requires = "from")]
     pub(crate) format: Option<FileFormat>,
 
@@ -310,6 +320,8 @@ pub(crate) enum FileFormat {
     Ndjson,
     /// The same body in CBOR
     Cbor,
+    /// A .env file: NAME=VALUE lines, with # comments, quotes and `export`. Variables are not expanded
+    Env,
 }
 
 /// What `login` takes.

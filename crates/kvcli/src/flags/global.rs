@@ -81,4 +81,6 @@ pub(crate) enum Format {
     Json,
     /// One JSON document a line, one line an item
     Ndjson,
+    /// NAME=VALUE lines for a .env file or a shell; only for get, export and set --dry-run
+    Env,
 }

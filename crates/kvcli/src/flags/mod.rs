@@ -115,6 +115,7 @@ Examples:
   kvcli set -F logo=logo.png -F icon=icon.png
   kvcli set -k a --value 1 -k b --value-file b.bin
   kvcli set --from people.csv                a table from a spreadsheet: key, value
+  kvcli set --from .env
   kvcli get a,b | kvcli set --from - --format tsv
   kvcli get a,b -o ndjson | kvcli set --from - --format ndjson
   kvcli set lock=me --if-absent --ttl 30s    only if nobody has it, and not for ever
@@ -309,6 +310,7 @@ Examples:
 Examples:
   kvcli export --db all -f backup.ndjson
   kvcli export user: | gzip > users.ndjson.gz
+  kvcli export app/ --format env --strip-prefix -f .env
   kvcli export --format cbor -f backup.cbor")]
     Export(Export),
 
@@ -321,8 +323,9 @@ Examples:
     /// Each key goes to the database that the file names. With --db N all keys go to database N; the file must then be of one
     /// database.
     ///
-    /// Of other stores it reads snapshots of Redis and Valkey (RDB), `consul kv export`, `etcdctl get --prefix '' -w json` and
-    /// wrangler's bulk files. Keys of other kinds, such as lists, are left out, counted and named, and the exit code is 8.
+    /// Also reads Redis and Valkey snapshots (RDB), the JSON of Consul and etcd, and wrangler's bulk files. Keys of other
+    /// types, such as lists, are skipped and counted, and the exit code is 8. A file that is known to be partial is rejected
+    /// unless you pass --allow-partial.
     #[command(after_help = "\
 Examples:
   kvcli import backup.ndjson

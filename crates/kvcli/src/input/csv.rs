@@ -7,10 +7,12 @@ use std::io::Read;
 use csv::{ByteRecord, Reader, ReaderBuilder};
 use kvd_client::{ContentType, Set};
 use kvd_wire::rest::ttl;
+use kvd_wire::text::lines;
 
 use super::file::{Item, NOT_UTF8, bad};
-use super::key;
+use super::{detect, key};
 use crate::exit::Failure;
+use crate::flags::FileFormat;
 
 /// What a column may hold, by the name that a header gives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,33 +63,70 @@ fn said_between(line: &[u8]) -> Option<u8> {
 
 /// Whether only CSV begins with this line, with TAB between cells: each names a column, or it says what stands between them.
 pub(super) fn begins(line: &[u8]) -> bool {
-    said_between(line).is_some() || line.split(|byte| *byte == b'\t').all(|cell| field(cell).is_some())
+    let names = line.trim_ascii_end();
+    said_between(line).is_some()
+        || (names.contains(&b'\t') && names.split(|byte| *byte == b'\t').all(|cell| field(cell).is_some()))
+}
+
+impl Layout {
+    /// Whether every row has a space after its first separator, as in `name, Ada`.
+    pub(super) fn has_padding(&self, head: &[u8]) -> bool {
+        let rows = reader(head, self.between).into_byte_records().map_while(Result::ok);
+        let mut rows = rows.filter(|row| !is_blank(row)).skip(self.lines_before).peekable();
+        rows.peek().is_some() && rows.all(|row| row.get(1).is_none_or(|cell| cell.starts_with(b" ")))
+    }
+}
+
+/// Whether a row is a blank line or an empty spreadsheet row.
+fn is_blank(row: &ByteRecord) -> bool {
+    row.as_slice().is_empty() || (row.len() == 1 && row[0].trim_ascii().is_empty())
+}
+
+/// Counts the cells of a row, ignoring empty cells after the first `columns`. Trailing commas produce those.
+fn width(row: &ByteRecord, columns: usize) -> usize {
+    (columns..row.len()).rfind(|column| !row[*column].is_empty()).map_or(row.len().min(columns), |last| last + 1)
+}
+
+/// Rejects a file whose first line looks like a comment, which would otherwise be stored as a pair.
+pub(super) fn reject_comment(file: &str, head: &[u8]) -> Result<(), Failure> {
+    let first = head.trim_ascii_start();
+    if first.starts_with(b"# ") || first.starts_with(b"// ") {
+        return Err(bad(file, "the first line looks like a comment, but CSV has no comments")
+            .hint("remove the line, or use --format csv to store it as a pair"));
+    }
+    Ok(())
 }
 
 /// The layout that the beginning of a file shows; `is_whole` says that this is all of it.
 pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -> Result<Layout, Failure> {
     let begin = head.trim_ascii_start();
-    if begin.starts_with(b"{\"") || begin.starts_with(b"[{") {
+    let is_object = |line: &[u8]| matches!(line, [b'{', b'"', first, ..] if first.is_ascii_alphabetic());
+    if begin.starts_with(b"{\"") || begin.starts_with(b"[{") || lines(head).any(is_object) {
         return Err(bad(file, "this is JSON").hint("read it with --format ndjson, or json if it is one document"));
     }
     let said = head.split(|byte| matches!(byte, b'\r' | b'\n')).next().and_then(said_between);
     let skipped = usize::from(said.is_some());
+    let is_tsv = detect::format_by_name(file.as_bytes()) == Some(FileFormat::Tsv) && head.contains(&b'\t');
+    let said = said.or(is_tsv.then_some(b'\t'));
     let rows = |between| {
         let mut rows: Vec<ByteRecord> = reader(head, between).into_byte_records().map_while(Result::ok).collect();
         // The last line may be cut.
         rows.truncate(if is_whole { rows.len() } else { rows.len().saturating_sub(1).max(1) });
-        rows.into_iter().skip(skipped)
+        rows.into_iter().filter(|row| !is_blank(row)).skip(skipped)
     };
     let pairs =
         |between| Layout { between, columns: vec![Field::Key, Field::Value], lines_before: skipped, has_header: false };
     if rows(b',').next().is_none() {
         return Ok(pairs(b','));
     }
-    let first = |between| rows(between).next().unwrap_or_default();
+    // An empty row such as `;;` is blank for only one separator, but must not be the first row for any of them.
+    let has_text = |row: &ByteRecord| row.as_slice().iter().any(|byte| !b",;\t ".contains(byte));
+    let first = |between| rows(between).find(has_text).unwrap_or_default();
     // The widest reading of the first line is the one that people see.
     let widest = BETWEEN.iter().max_by_key(|(between, _)| first(*between).len()).expect("there are three").0;
     let widest = said.unwrap_or(widest);
-    let names = first(widest);
+    let mut names = first(widest);
+    names.truncate(width(&names, 2));
     let fields: Vec<Option<Field>> = names.iter().map(field).collect();
     let has = |wanted| fields.contains(&Some(wanted));
     let is_header = fields.iter().all(Option::is_some) || (has(Field::Key) && has(Field::Value));
@@ -95,15 +134,24 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
         let columns = columns(&format!("{file}:{}", skipped + 1), &names, &fields)?;
         return Ok(Layout { between: widest, columns, lines_before: skipped + 1, has_header: true });
     }
+    for (between, _) in BETWEEN.iter().filter(|_| !no_header) {
+        let is_header = |row: &ByteRecord| {
+            [Field::Key, Field::Value].iter().all(|name| row.iter().any(|cell| field(cell) == Some(*name)))
+        };
+        if rows(*between).any(|row| is_header(&row)) {
+            return Err(bad(file, "found a header with `key` and `value` below the first line")
+                .hint("remove the lines above the header, or use --no-header to store every line as a pair"));
+        }
+    }
     if said.is_some() {
         return Ok(pairs(widest));
     }
-    let is_pairs = |(between, _): &&(u8, &str)| rows(*between).all(|row| row.len() == 2);
+    let is_pairs = |(between, _): &&(u8, &str)| rows(*between).all(|row| width(&row, 2) == 2);
     let possible: Vec<_> = BETWEEN.iter().filter(is_pairs).collect();
     match possible[..] {
         [(between, _)] => Ok(pairs(*between)),
         [] => {
-            let wrong = rows(widest).find(|row| row.len() != 2).unwrap_or_default();
+            let wrong = rows(widest).find(|row| width(row, 2) != 2).unwrap_or_default();
             let line = wrong.position().map_or(1, csv::Position::line);
             let cells = if wrong.len() == 1 { "1 cell".to_owned() } else { format!("{} cells", wrong.len()) };
             let hint = match wrong.len() {
@@ -176,12 +224,11 @@ pub(super) fn items<R: Read>(file: String, text: R, layout: Layout) -> impl Iter
                 let is_whole = row.len() == 1 && &row[0] == b"\0";
                 return (!is_whole).then(|| Err(bad(&place, "a quote that opens in this line is not closed")));
             }
-            if lines_before > 0 {
-                lines_before -= 1;
+            if is_blank(&row) {
                 continue;
             }
-            // Spreadsheets write rows that were emptied.
-            if row.iter().all(<[u8]>::is_empty) {
+            if lines_before > 0 {
+                lines_before -= 1;
                 continue;
             }
             return Some(item(place, &row, &layout.columns));
@@ -191,7 +238,7 @@ pub(super) fn items<R: Read>(file: String, text: R, layout: Layout) -> impl Iter
 }
 
 fn item(place: String, row: &ByteRecord, columns: &[Field]) -> Result<Item, Failure> {
-    if row.len() != columns.len() {
+    if width(row, columns.len()) != columns.len() {
         return Err(bad(&place, format!("this line has {} cells, and the others {}", row.len(), columns.len()))
             .hint("a cell with such a character in it stands in \"quotes\""));
     }
@@ -238,6 +285,8 @@ mod tests {
             ("Key;VALUE\r\na;1,5\r\n;\r\n", &[("a", "1,5")]),
             ("ttl,value,key\n,1,a\n5m,2,b\n", &[("a", "1"), ("b", "2")]),
             ("\r\n", &[]),
+            ("a,1,\n \n\n,,\nb,,\n", &[("a", "1"), ("b", "")]),
+            (";;\nkey;value;\na;1;\nb;2\n", &[("a", "1"), ("b", "2")]),
             ("name,city\na,1\n", &[("name", "city"), ("a", "1")]),
             (r"a,x\ny", &[("a", r"x\ny")]),
             ("sep=;\r\nkey;value\r\na;1,5\r\n", &[("a", "1,5")]),
@@ -275,7 +324,10 @@ mod tests {
         for (text, message) in [
             ("key,value,note\na,1,x\n", "f:1: there is no column `note`"),
             ("key,value,key\na,1,x\n", "f:1: the column `key` comes twice"),
-            ("key,value,\na,1,\n", "f:1: column 3 has no name"),
+            ("key,,value\na,,1\n", "f:1: column 2 has no name"),
+            ("key,value,\na,1,x\n", "f:2: this line has 3 cells"),
+            ("Report,\n,\nkey,value\na,1\n", "f: found a header"),
+            ("exported, by hand\n{\"key\":\"a\",\"value\":\"1\"}\n", "f: this is JSON"),
             ("sep=,\nvalue,ttl\na,1\n", "f:2: this is a header without the column `key`"),
             ("{\"key\":\"a\",\"value\":\"1\"}\n", "f: this is JSON"),
             ("a,1,x\n", "f:1: this line has 3 cells, and a pair has 2, a key and its value"),

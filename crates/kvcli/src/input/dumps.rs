@@ -1,14 +1,18 @@
-//! What other stores print as one JSON document: `consul kv export`, `etcdctl get -w json`, and the bulk files of wrangler. What
-//! kvd has no place for is noted.
+//! Reads the JSON documents of other stores: Consul and etcd (from their command-line clients or HTTP APIs), and wrangler's
+//! bulk files. Metadata that kvd cannot store is reported in a note.
+
+use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kvd_client::Set;
 use kvd_types::Ttl;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::de::{Error as _, IgnoredAny};
+use serde::{Deserialize, Deserializer};
 
+use super::detect::EXPORT_ETCD;
 use super::file::{Item, Items, bad};
+use super::import::Partial;
 use super::{Files, key};
 use crate::exit::Failure;
 
@@ -18,38 +22,64 @@ pub(super) enum Dump {
     Etcd,
     /// Of consul or wrangler: what an item has tells which.
     List,
+    /// A list of keys without values, as Consul returns for `?keys`.
+    KeyNames,
 }
 
 impl Dump {
-    pub(super) fn of(head: &[u8]) -> Option<Dump> {
-        let head: Vec<u8> = head.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).take(16).collect();
+    pub(super) fn of(text: &[u8]) -> Option<Dump> {
+        let head: Vec<u8> = text.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).take(16).collect();
         match () {
-            () if head.starts_with(b"{\"header\":{") => Some(Dump::Etcd),
+            // `jq --sort-keys` puts `count` first.
+            () if head.starts_with(b"{\"header\":{") || head.starts_with(b"{\"count\":") => Some(Dump::Etcd),
+            () if head.starts_with(b"[\"") && !text.contains(&b'\t') => Some(Dump::KeyNames),
             () if head.starts_with(b"[{") || head == b"[]" => Some(Dump::List),
             () => None,
         }
     }
 
     /// All pairs of the document.
-    pub(super) fn items(self, file: &str, text: &[u8], files: &mut Files) -> Result<Items, Failure> {
+    pub(super) fn items(self, file: &str, text: &[u8], partial: &Partial, files: &mut Files) -> Result<Items, Failure> {
         let mut note = |count: usize, what: &str| {
             if count > 0 {
                 files.notes.push(format!("{file}: {what}: {count}"));
             }
         };
         let sets = match self {
-            Dump::Etcd => of_etcd(file, text, &mut note)?,
+            Dump::Etcd => of_etcd(file, text, partial, &mut note)?,
+            Dump::KeyNames => {
+                return Err(bad(file, "expected keys with values, found a JSON list of strings")
+                    .hint("if it comes from Consul, request /v1/kv/?recurse instead of ?keys"));
+            }
+            Dump::List if is_consul_response(text) => of_consul_response(file, text, &mut note)?,
             Dump::List => of_list(file, text, &mut note)?,
         };
         Ok(Box::new(sets.into_iter().map(|set| Ok(Item { set, place: None }))))
     }
 }
 
+/// A range response. Unknown fields are rejected, because etcd's other responses also start with a header.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Etcd {
-    /// Missing where nothing was found.
+    #[serde(rename = "header")]
+    _header: IgnoredAny,
+    /// Missing if no key matched.
     #[serde(default)]
     kvs: Vec<EtcdPair>,
+    /// Whether a limit cut the response short.
+    #[serde(default)]
+    more: bool,
+    /// The number of keys in the requested range.
+    #[serde(default, deserialize_with = "int64")]
+    count: i64,
+}
+
+/// Accepts a number, as `etcdctl` writes it, or a decimal string, as the HTTP API does.
+fn int64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
+    let value = serde_json::Value::deserialize(deserializer)?;
+    let number = value.as_i64().or_else(|| value.as_str()?.parse().ok());
+    number.ok_or_else(|| D::Error::custom(format!("expected an integer, found {value}")))
 }
 
 /// In base64. An empty value is missing.
@@ -58,15 +88,61 @@ struct EtcdPair {
     key: String,
     #[serde(default)]
     value: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "int64")]
     lease: i64,
 }
 
-fn of_etcd(file: &str, text: &[u8], note: &mut dyn FnMut(usize, &str)) -> Result<Vec<Set<'static>>, Failure> {
-    let Etcd { kvs } = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
+fn of_etcd(
+    file: &str,
+    text: &[u8],
+    partial: &Partial,
+    note: &mut dyn FnMut(usize, &str),
+) -> Result<Vec<Set<'static>>, Failure> {
+    let Etcd { kvs, more, count, .. } = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
+    let advice = format!("for all keys and values, {EXPORT_ETCD}");
+    if more || usize::try_from(count).is_ok_and(|count| count > kvs.len()) {
+        let total = if count > 0 { format!("the {count}") } else { "the".to_owned() };
+        partial.report(
+            file,
+            &format!("this etcd response has only {} of {total} keys in its range", kvs.len()),
+            &advice,
+        )?;
+    } else if !kvs.is_empty() && kvs.iter().all(|pair| pair.value.is_empty()) {
+        partial.report(file, "this etcd response has no values, as with --keys-only", &advice)?;
+    }
     let leased = kvs.iter().filter(|pair| pair.lease != 0).count();
     note(leased, "keys that had a lease, whose end the file does not tell: they stay");
     kvs.iter().map(|pair| set(file, decode(file, &pair.key)?, decode(file, &pair.value)?, Ttl::None)).collect()
+}
+
+/// An entry in the response to Consul's `GET /v1/kv/`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ConsulEntry {
+    key: String,
+    /// Base64, or null for an empty value. The attribute makes the field required.
+    #[serde(deserialize_with = "Option::deserialize")]
+    value: Option<String>,
+    flags: u64,
+}
+
+/// Looks for `Flags`, because other programs also write `Key` and `Value`, but without base64.
+fn is_consul_response(text: &[u8]) -> bool {
+    let entries = serde_json::from_slice::<Vec<BTreeMap<String, IgnoredAny>>>(text);
+    entries.is_ok_and(|entries| entries.first().is_some_and(|entry| entry.contains_key("Flags")))
+}
+
+fn of_consul_response(
+    file: &str,
+    text: &[u8],
+    note: &mut dyn FnMut(usize, &str),
+) -> Result<Vec<Set<'static>>, Failure> {
+    let entries: Vec<ConsulEntry> = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
+    note(entries.iter().filter(|entry| entry.flags != 0).count(), "keys whose flags were left out");
+    let of_entry = |entry: ConsulEntry| {
+        set(file, entry.key.into_bytes(), decode(file, &entry.value.unwrap_or_default())?, Ttl::None)
+    };
+    entries.into_iter().map(of_entry).collect()
 }
 
 /// With the fields of both.
@@ -127,9 +203,17 @@ mod tests {
             (r#"[{"key":"a","value":"1","ttl":"30s"}]"#, "unknown field `ttl`"),
             (r#"[{"key":"a","value":"%","flags":0}]"#, "`%` is no base64"),
             (r#"{"header":{},"kvs":[{"value":"YQ=="}]}"#, "missing field `key`"),
+            (r#"{"header":{},"members":[]}"#, "unknown field `members`"),
+            (r#"{"header":{},"count":"3"}"#, "only 0 of the 3 keys"),
+            (r#"{"header":{},"kvs":[{"key":"YQ=="}],"count":1}"#, "--keys-only"),
+            (r#"[{"Key":"a","Value":"text"}]"#, "unknown field `Key`"),
+            (r#"[{"Key":"a","Flags":0}]"#, "missing field `Value`"),
+            (r#"["a","b"]"#, "list of strings"),
         ] {
             let dump = Dump::of(text.as_bytes()).unwrap();
-            let Err(failure) = dump.items("f", text.as_bytes(), &mut Files::default()) else { panic!("{text}") };
+            let Err(failure) = dump.items("f", text.as_bytes(), &Partial::default(), &mut Files::default()) else {
+                panic!("{text}")
+            };
             let message = failure.error.unwrap().to_string();
             assert!(message.starts_with("f: ") && message.contains(why), "{message}");
         }

@@ -1,5 +1,5 @@
-//! Files of pairs in the formats that `set --from` reads, and which of them a file has; CSV is `csv`'s. JSON and CBOR are
-//! the body of `/v1/mset`, read by the very code with which the server reads it. Every complaint says where in the file.
+//! Reads a file of pairs for `set --from`, and selects the reader for its format. JSON and CBOR files are `/v1/mset` bodies,
+//! and are parsed by the same code as on the server. Every error names its position in the file.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,11 +17,11 @@ use kvd_wire::text::{self, lines};
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use super::{Files, KEYS_MAX, csv, key, name, too_many, typed};
-use crate::escape::{Form as Escapes, unescape};
+use super::dumps::Dump;
+use super::{Files, KEYS_MAX, csv, detect, key, name, rdb, too_many, tsv, typed};
+use crate::dotenv;
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
-use crate::syntax;
 
 /// A pair, and where it came from if that was a file.
 #[derive(Debug)]
@@ -42,11 +42,25 @@ pub(crate) struct Form {
 pub(super) fn read(path: &[u8], files: &mut Files, form: Form) -> Result<Vec<Item>, Failure> {
     let file = name(path);
     let bytes = files.read(path)?;
-    if form.format.unwrap_or_else(|| format_of(path, &bytes)) == FileFormat::Cbor {
+    if form
+        .format
+        .map_or_else(|| matches!(detect::format(path, &bytes), Ok(FileFormat::Cbor)), |given| given == FileFormat::Cbor)
+    {
         return body(&file, &bytes, Format::Cbor);
     }
     let text = text::decode(&bytes).map_err(|error| bad(&file, error))?;
-    let format = form.format.unwrap_or_else(|| format_of(path, &text));
+    let import_only =
+        |kind| bad(&file, format!("this is {kind}")).hint(format!("`kvcli import {}` reads it", typed(path)));
+    if form.format.is_none() {
+        detect::reject_unsupported(&file, &text)?;
+        if rdb::is_one(&text) {
+            return Err(import_only("a Redis snapshot"));
+        }
+        if Dump::of(&text).is_some() {
+            return Err(import_only("JSON in the format of another store"));
+        }
+    }
+    let format = form.format.map_or_else(|| detect::format(path, &text), Ok)?;
     if lines(&text).next().is_some_and(|first| first.starts_with(b"{\"kvd_export\"")) {
         return Err(bad(&file, "this is a whole export").hint(format!("`kvcli import {}` takes it", typed(path))));
     }
@@ -55,6 +69,7 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: Form) -> Result<Vec<Ite
             text::decode_utf8(&text).map_err(|error| bad(&file, error))?;
             if format == FileFormat::Ndjson { ndjson(&file, 1, &text) } else { body(&file, &text, Format::Json) }
         }
+        FileFormat::Env => env(&file, &text, files),
         _ => of_lines(&file, &text, true, form, format, files)?(Box::new(Cursor::new(text))).collect(),
     };
     let items = items.and_then(|items| if items.len() > KEYS_MAX { Err(too_many(items.len())) } else { Ok(items) });
@@ -67,24 +82,28 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: Form) -> Result<Vec<Ite
     })
 }
 
-/// What a file holds that nobody has told: its name says it, or else what it begins with.
-pub(super) fn format_of(path: &[u8], text: &[u8]) -> FileFormat {
-    let ends_with = |end: &[u8]| path.len() >= end.len() && path[path.len() - end.len()..].eq_ignore_ascii_case(end);
-    let first = lines(text).find(|line| !line.trim_ascii().is_empty()).unwrap_or_default().trim_ascii_start();
-    match first.first() {
-        _ if ends_with(b".tsv") => FileFormat::Tsv,
-        _ if ends_with(b".csv") => FileFormat::Csv,
-        // A map, which no text begins with.
-        Some(0xa0..=0xbf) => FileFormat::Cbor,
-        Some(b'{') => match serde_json::from_slice::<BTreeMap<Cow<'_, str>, IgnoredAny>>(first) {
-            Ok(fields) if !fields.contains_key("items") => FileFormat::Ndjson,
-            _ => FileFormat::Json,
-        },
-        Some(b'[') => FileFormat::Json,
-        // As `get` prints them, unless a header says otherwise.
-        _ if first.contains(&b'\t') && !csv::begins(first) => FileFormat::Tsv,
-        _ => FileFormat::Csv,
+/// Whether a line looks like a comment.
+pub(super) fn is_comment(line: &[u8]) -> bool {
+    let line = line.trim_ascii_start();
+    line.starts_with(b"#") || line.starts_with(b"//")
+}
+
+/// Reads the pairs of a `.env` file.
+pub(super) fn env(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<Item>, Failure> {
+    text::check_line_ends(bytes).map_err(|error| bad(file, error))?;
+    let text = text::decode_utf8(bytes).map_err(|error| bad(file, error))?;
+    let entries = dotenv::parse(&text).map_err(|error| bad(&format!("{file}:{}", error.line), error.reason))?;
+    if let Some(entry) = entries.iter().find(|entry| entry.has_expansion) {
+        files
+            .notes
+            .push(format!("{file}:{}: $ and ` are stored as written; kvcli does not expand variables", entry.line));
     }
+    let item = |entry: dotenv::Assignment| {
+        let place = format!("{file}:{}", entry.line);
+        let name = key(entry.name.into_bytes()).map_err(|failure| failure.at(&place))?;
+        Ok(Item { set: Set::new(name, entry.value.into_bytes()), place: Some(place) })
+    };
+    entries.into_iter().map(item).collect()
 }
 
 /// What is said of a line where a spreadsheet has saved text in the encoding of its country.
@@ -106,13 +125,21 @@ pub(super) fn of_lines(
     files: &mut Files,
 ) -> Result<impl FnOnce(Text) -> Items + use<>, Failure> {
     let layout = match format {
-        FileFormat::Csv => Some(csv::layout(file, head, is_whole, form.no_header)?),
+        FileFormat::Csv => {
+            if form.format.is_none() {
+                csv::reject_comment(file, head)?;
+            }
+            Some(csv::layout(file, head, is_whole, form.no_header)?)
+        }
         _ => None,
     };
     if layout.is_none() {
         text::check_line_ends(head).map_err(|error| bad(file, error))?;
-        let is_named = form.format.is_some() || file.to_ascii_lowercase().ends_with(".tsv");
-        if !is_named && lines(head).any(is_of_spreadsheet) {
+        if form.format.is_none() {
+            tsv::reject_quoted(file, head)?;
+        }
+        let is_named = form.format.is_some() || detect::format_by_name(file.as_bytes()).is_some();
+        if !is_named && tsv::has_quoted_cell(head) {
             files.notes.push(format!(
                 "{file}: quotes and backslashes are read as `kvcli get` prints them; with --format csv as a spreadsheet does"
             ));
@@ -120,6 +147,9 @@ pub(super) fn of_lines(
     }
     if layout.as_ref().is_some_and(|layout| layout.has_header) {
         files.notes.push(format!("{file}: the first line is read as a header; with --no-header it is a pair"));
+    }
+    if layout.as_ref().is_some_and(|layout| layout.has_padding(head)) {
+        files.notes.push(format!("{file}: the space after each separator is stored as part of the data"));
     }
     if layout.is_none()
         && head.to_ascii_lowercase().starts_with(b"key\tvalue")
@@ -131,54 +161,9 @@ pub(super) fn of_lines(
     Ok(move |text: Text| -> Items {
         match layout {
             Some(layout) => Box::new(csv::items(file, text, layout)),
-            None => Box::new(tsv(file, text)),
+            None => Box::new(tsv::items(file, text, form.format.is_some())),
         }
     })
-}
-
-/// Whether a line has a cell in quotes, or a path as Windows has it.
-fn is_of_spreadsheet(line: &[u8]) -> bool {
-    let is_quoted = |cell: &[u8]| cell.len() > 1 && cell.starts_with(b"\"") && cell.ends_with(b"\"");
-    line.split(|byte| *byte == b'\t').any(|cell| is_quoted(cell) || syntax::is_windows_path(cell))
-}
-
-/// The pairs of lines as `get` prints them.
-fn tsv(file: String, text: impl BufRead) -> impl Iterator<Item = Result<Item, Failure>> {
-    let mut empty = None;
-    text.split(b'\n').enumerate().filter_map(move |(index, line)| {
-        let line = match line {
-            Ok(line) => line,
-            Err(error) => return Some(Err(bad(&file, error))),
-        };
-        let line = line.strip_suffix(b"\r").unwrap_or(&line);
-        if line.is_empty() {
-            // At the end it means nothing.
-            empty.get_or_insert(index + 1);
-            return None;
-        }
-        let place = format!("{file}:{}", empty.unwrap_or(index + 1));
-        Some(if empty.take().is_some() { pair(place, b"") } else { pair(place, line) })
-    })
-}
-
-fn pair(place: String, line: &[u8]) -> Result<Item, Failure> {
-    if std::str::from_utf8(line).is_err() {
-        return Err(bad(&place, NOT_UTF8).hint("bytes that are no text are written \\xHH"));
-    }
-    let mut fields = line.split(|byte| *byte == b'\t');
-    let (Some(named), Some(value), None) = (fields.next(), fields.next(), fields.next()) else {
-        return Err(bad(&place, "a line is a key, one tab and a value; a tab inside them is written \\t"));
-    };
-    let field = |text: &[u8]| {
-        let inside = text.strip_prefix(b"\"").and_then(|text| text.strip_suffix(b"\""));
-        if inside.is_some_and(|inside| inside.windows(2).any(|pair| pair == b"\"\"")) {
-            return Err(bad(&place, "a cell has quotes around it, as a spreadsheet writes them")
-                .hint("read it with --format csv"));
-        }
-        unescape(text, Escapes::Tsv).map_err(|error| bad(&place, error))
-    };
-    let set = Set::new(key(field(named)?)?, field(value)?);
-    Ok(Item { set, place: Some(place) })
 }
 
 fn body(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Item>, Failure> {
@@ -192,7 +177,7 @@ pub(super) fn ndjson(file: &str, first: u64, bytes: &[u8]) -> Result<Vec<Item>, 
     let mut body = b"{\"items\":[".to_vec();
     let mut places = Vec::new();
     for (number, line) in (first..).zip(bytes.split(|byte| *byte == b'\n')) {
-        if line.trim_ascii().is_empty() {
+        if line.trim_ascii().is_empty() || is_comment(line) {
             continue;
         }
         let place = format!("{file}:{number}");
@@ -278,18 +263,14 @@ fn refused(place: &str, problem: &Problem, detail: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use kvd_client::{Condition, ContentType};
-    use proptest::collection::vec;
-    use proptest::prelude::*;
 
     use super::*;
-    use crate::escape::escape;
 
     fn read(format: FileFormat, text: &str) -> Result<Vec<Item>, Failure> {
         match format {
-            FileFormat::Tsv => tsv("f".into(), text.as_bytes()).collect(),
             FileFormat::Ndjson => ndjson("f", 1, text.as_bytes()),
             FileFormat::Json => body("f", text.as_bytes(), Format::Json),
-            FileFormat::Csv | FileFormat::Cbor => unreachable!("neither is tried here"),
+            _ => unreachable!("other formats are tested in their own modules"),
         }
     }
 
@@ -297,22 +278,6 @@ mod tests {
         let failure = read(format, text).unwrap_err();
         assert_eq!(failure.exit, Exit::BadFile);
         failure.error.unwrap().to_string()
-    }
-
-    #[test]
-    fn a_bad_line_of_tsv_is_named() {
-        let fields = "a line is a key, one tab and a value; a tab inside them is written \\t";
-        for (text, expected) in [
-            ("a\t1\nb 2\n", format!("f:2: {fields}")),
-            ("a\t1\tx\n", format!("f:1: {fields}")),
-            ("a\t1\n\nb\t1\n", format!("f:2: {fields}")),
-            (
-                "a\t1\nb\t\\,\n",
-                "f:2: \\, is no escape; known are \\t \\n \\r \\\\ \\xHH, and a backslash is written \\\\".into(),
-            ),
-        ] {
-            assert_eq!(message(FileFormat::Tsv, text), expected);
-        }
     }
 
     #[test]
@@ -371,15 +336,5 @@ mod tests {
         }
         let message = message(FileFormat::Json, "{\"items\":[\n  {\"key\":\"a\",\n \"value\" 1}]}");
         assert!(message.starts_with("f: ") && message.contains("line 3"), "{message}");
-    }
-
-    proptest! {
-        #[test]
-        fn what_get_prints_as_tsv_is_read_back_exactly(pairs in vec((any::<Vec<u8>>(), any::<Vec<u8>>()), 0..5)) {
-            let text: String = pairs.iter().map(|(key, value)| format!("{}\t{}\n", escape(key), escape(value))).collect();
-            let items = read(FileFormat::Tsv, &text).unwrap();
-            let read: Vec<_> = items.iter().map(|item| (item.set.key.as_bytes().to_vec(), item.set.value.to_vec())).collect();
-            prop_assert_eq!(read, pairs);
-        }
     }
 }

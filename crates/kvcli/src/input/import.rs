@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 use std::io::{self, BufRead, Cursor, Read};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use kvd_client::Set;
 use kvd_types::{Command, Database};
@@ -12,8 +12,8 @@ use kvd_wire::rest::body::{self, Format};
 use kvd_wire::text::check_line_ends;
 
 use super::dumps::Dump;
-use super::file::{Form, Items, NOT_UTF8, Text, bad, format_of, ndjson, of_lines};
-use super::{Files, rdb, typed};
+use super::file::{Form, Items, NOT_UTF8, Text, bad, env, ndjson, of_lines};
+use super::{Files, detect, rdb, typed};
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
 
@@ -31,6 +31,33 @@ pub(crate) enum Imported {
     Pairs(AsExport),
 }
 
+/// Decides what happens when a file holds only part of its source's data. Clones share their state.
+#[derive(Clone, Default)]
+pub(crate) struct Partial {
+    is_allowed: bool,
+    missing: Arc<OnceLock<String>>,
+}
+
+impl Partial {
+    pub(crate) fn new(is_allowed: bool) -> Partial {
+        Partial { is_allowed, ..Partial::default() }
+    }
+
+    /// Records what `file` lacks. Fails unless the user passed `--allow-partial`.
+    pub(super) fn report(&self, file: &str, missing: &str, advice: &str) -> Result<(), Failure> {
+        if !self.is_allowed {
+            return Err(bad(file, missing).hint(format!("{advice}; to import this file as it is, add --allow-partial")));
+        }
+        self.missing.get_or_init(|| format!("{file}: {missing}"));
+        Ok(())
+    }
+
+    /// Describes what the imported file lacked, if anything.
+    pub(crate) fn missing(&self) -> Option<&str> {
+        self.missing.get().map(String::as_str)
+    }
+}
+
 /// Looks at the beginning of a file, and says how all of it is read.
 pub(crate) fn imported(
     path: &[u8],
@@ -38,6 +65,7 @@ pub(crate) fn imported(
     mut text: Text,
     form: Form,
     database: Option<u64>,
+    partial: &Partial,
     files: &mut Files,
 ) -> Result<Imported, Failure> {
     let mut head = Vec::new();
@@ -45,9 +73,11 @@ pub(crate) fn imported(
     text.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(unread)?;
     let is_whole = (head.len() as u64) < HEAD_BYTES;
     let first = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let is_named = form.format.is_some() || path.ends_with(b".csv") || path.ends_with(b".tsv");
+    let named = detect::format_by_name(path);
+    let is_named = form.format.is_some() || matches!(named, Some(FileFormat::Csv | FileFormat::Tsv | FileFormat::Env));
     let is_export = if head.is_empty() { !is_named } else { first.windows(10).any(|word| word == b"kvd_export") };
-    if is_export && !matches!(form.format, Some(FileFormat::Csv | FileFormat::Tsv)) {
+    let is_env = form.format.or(named) == Some(FileFormat::Env) && !first.starts_with(b"{");
+    if is_export && !is_env && !matches!(form.format, Some(FileFormat::Csv | FileFormat::Tsv)) {
         let (mark, bytes) = ALL_DATABASES;
         if database.is_some() && head.windows(mark.len()).take(bytes).any(|word| word == mark) {
             return Err(Failure::usage(format!(
@@ -59,19 +89,35 @@ pub(crate) fn imported(
     }
     if form.format.is_none() && rdb::is_one(&head) {
         let left_out = LeftOut::default();
-        let items = rdb::items(file.to_owned(), Box::new(Cursor::new(head).chain(text)), database, left_out.clone());
+        let items = rdb::items(
+            file.to_owned(),
+            Box::new(Cursor::new(head).chain(text)),
+            database,
+            left_out.clone(),
+            partial.clone(),
+        );
         return Ok(Imported::Pairs(AsExport {
             left_out,
             has_all_databases: database.is_none(),
+            is_snapshot: true,
             ..AsExport::new(items)
         }));
     }
     if let (None, Some(dump)) = (form.format, Dump::of(&head)) {
         text.read_to_end(&mut head).map_err(unread)?;
-        return Ok(Imported::Pairs(AsExport::new(dump.items(file, &head, files)?)));
+        return Ok(Imported::Pairs(AsExport::new(dump.items(file, &head, partial, files)?)));
     }
-    let format = form.format.unwrap_or_else(|| format_of(path, &head));
+    if form.format.is_none() {
+        detect::reject_unsupported(file, &head)?;
+    }
+    // The last line of an incomplete head may be cut off, which would mislead the detection.
+    let whole_lines = head.iter().rposition(|byte| *byte == b'\n').filter(|_| !is_whole).unwrap_or(head.len());
+    let format = form.format.map_or_else(|| detect::format(path, &head[..whole_lines]), Ok)?;
     let of_lines = match format {
+        FileFormat::Env => {
+            text.read_to_end(&mut head).map_err(unread)?;
+            return Ok(Imported::Pairs(AsExport::new(Box::new(env(file, &head, files)?.into_iter().map(Ok)))));
+        }
         FileFormat::Cbor | FileFormat::Json => {
             return Err(bad(file, "this is neither an export nor a file with a line for each pair")
                 .hint(format!("`kvcli set --from {}` takes a document of up to 10,000 items", typed(path))));
@@ -114,6 +160,8 @@ pub(crate) struct AsExport {
     left_out: LeftOut,
     /// Whether the pairs are those of every database of a Redis snapshot.
     pub(crate) has_all_databases: bool,
+    /// Whether the file is a Redis snapshot. A new snapshot orders its keys differently, so `--skip` would lose keys.
+    pub(crate) is_snapshot: bool,
 }
 
 /// What is wrong with a file, once it was found.
@@ -161,6 +209,7 @@ impl AsExport {
             mistake: Mistake::default(),
             left_out: LeftOut::default(),
             has_all_databases: false,
+            is_snapshot: false,
         }
     }
 

@@ -2,6 +2,7 @@
 //! sent. Knows nothing of servers or of output.
 
 mod csv;
+mod detect;
 mod dumps;
 mod file;
 mod import;
@@ -11,6 +12,7 @@ mod pairs;
 mod rdb;
 mod reader;
 mod script;
+mod tsv;
 mod words;
 
 use std::ffi::OsStr;
@@ -27,8 +29,9 @@ use kvd_client::Key;
 use kvd_types::Limits;
 use kvd_wire::text;
 
+pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
 pub(crate) use file::Form;
-pub(crate) use import::{Imported, LeftOut, imported};
+pub(crate) use import::{Imported, LeftOut, Partial, imported};
 pub(crate) use keys::{keys, list, one_key, prefix};
 pub(crate) use modify::{append, expiry, increment};
 pub(crate) use pairs::pairs;

@@ -44,6 +44,8 @@ pub(crate) enum View {
     Tsv,
     Json,
     Ndjson,
+    /// Used only by commands that print pairs.
+    Env,
 }
 
 impl View {
@@ -57,6 +59,7 @@ impl View {
             Format::Tsv => View::Tsv,
             Format::Json => View::Json,
             Format::Ndjson => View::Ndjson,
+            Format::Env => View::Env,
         }
     }
 

@@ -21,8 +21,8 @@ use super::{Connect, Connection};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::{Export, ExportFormat, Import, ImportMode};
-use crate::input::{Files, Form, Imported, LeftOut, TextReader, imported};
-use crate::render::Output;
+use crate::input::{Files, Form, Imported, LeftOut, Partial, TAKE_REDIS_SNAPSHOT, TextReader, imported};
+use crate::render::{Output, View};
 
 /// How often what is shown of long work moves.
 const TICK: Duration = Duration::from_millis(100);
@@ -34,6 +34,12 @@ pub(super) fn export(
     arguments: &Export,
     has_db_flag: bool,
 ) -> Result<Exit, Failure> {
+    if arguments.format == ExportFormat::Env || output.view == View::Env {
+        return super::env::export(connection, output, &prefix, arguments);
+    }
+    if arguments.strip_prefix {
+        return Err(Failure::usage("--strip-prefix works only with --format env"));
+    }
     let client = connection.outside("an export")?;
     let format = if arguments.format == ExportFormat::Cbor { Format::Cbor } else { Format::Json };
     let is_shown = arguments.file.is_none() && io::stdout().is_terminal();
@@ -62,7 +68,7 @@ pub(super) fn export(
         progress.inc(if is_counted_in_lines { lines() } else { piece.len() as u64 });
     };
     match &arguments.file {
-        Some(path) => into_file(path, pieces, watched)?,
+        Some(path) => into_file(path, |file| copy(pieces, file, watched))?,
         None => copy(pieces, &mut output.out, watched)?,
     }
     progress.finish_and_clear();
@@ -93,7 +99,7 @@ fn keys_in(stats: &StatsAnswer, selection: Option<Selection>) -> u64 {
     }
 }
 
-fn copy(pieces: Exported, to: &mut impl Write, mut watched: impl FnMut(&[u8])) -> Result<(), Failure> {
+fn copy(pieces: Exported, to: &mut dyn Write, mut watched: impl FnMut(&[u8])) -> Result<(), Failure> {
     for piece in pieces {
         let piece = piece.map_err(|error| {
             let hint =
@@ -107,7 +113,7 @@ fn copy(pieces: Exported, to: &mut impl Write, mut watched: impl FnMut(&[u8])) -
 }
 
 /// The file appears when it is whole: until then there is what was there before.
-fn into_file(path: &Path, pieces: Exported, watched: impl FnMut(&[u8])) -> Result<(), Failure> {
+pub(super) fn into_file(path: &Path, write: impl FnOnce(&mut dyn Write) -> Result<(), Failure>) -> Result<(), Failure> {
     let path = expand(path)?;
     let failed = |error| {
         Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("can't write {}", path.display())))
@@ -116,10 +122,10 @@ fn into_file(path: &Path, pieces: Exported, watched: impl FnMut(&[u8])) -> Resul
     let target = fs::canonicalize(&path).unwrap_or_else(|_| path.clone());
     if fs::metadata(&target).is_ok_and(|existing| !existing.is_file()) {
         // A pipe or a device has no other name to be written under.
-        return copy(pieces, &mut File::options().write(true).open(&target).map_err(failed)?, watched);
+        return write(&mut File::options().write(true).open(&target).map_err(failed)?);
     }
     let mut draft = Draft::new(&target).map_err(failed)?;
-    copy(pieces, &mut draft, watched)?;
+    write(&mut draft)?;
     draft.replace().map_err(failed)
 }
 
@@ -136,7 +142,9 @@ pub(super) fn import(
     let form = Form { format: arguments.format, no_header: arguments.no_header };
     let path = arguments.file.as_os_str().as_bytes();
     let mut left_out = LeftOut::default();
-    let imported = imported(path, &name, text, form, arguments.database, files)?;
+    let partial = Partial::new(arguments.allow_partial);
+    let imported = imported(path, &name, text, form, arguments.database, &partial, files)?;
+    let is_snapshot = matches!(&imported, Imported::Pairs(pairs) if pairs.is_snapshot);
     let has_all_databases = matches!(&imported, Imported::Pairs(pairs) if pairs.has_all_databases);
     let (format, mistake, reader): (_, _, Box<dyn Read + Send>) = match imported {
         Imported::Pairs(pairs) => {
@@ -181,7 +189,11 @@ pub(super) fn import(
     let import = kvd_client::Import { mode, skip: arguments.skip, format };
     let answer = connection.outside("an import")?.import(import, reader);
     progress.finish_and_clear();
-    let answer = answer.map_err(|error| refused(error, &name, mistake.and_then(|mistake| mistake.take())))?;
+    let answer =
+        answer.map_err(|error| refused(error, &name, mistake.and_then(|mistake| mistake.take()), is_snapshot))?;
+    if let Some(missing) = partial.missing() {
+        output.warn(missing)?;
+    }
     if output.view.is_json() {
         output.json(&answer.encode(Format::Json, false))?;
     } else if output.view.is_for_people() {
@@ -231,6 +243,14 @@ fn source(path: &Path, files: &mut Files) -> Result<Source, Failure> {
         });
     }
     let path = expand(path)?;
+    if let Ok(entries) = fs::read_dir(&path) {
+        let is_aof = entries.flatten().any(|entry| entry.file_name().as_bytes().ends_with(b".aof.manifest"));
+        if is_aof {
+            let error =
+                anyhow::anyhow!("{}: this is a Redis append-only directory, which kvcli cannot read", path.display());
+            return Err(Failure::new(Exit::BadFile, error).hint(TAKE_REDIS_SNAPSHOT));
+        }
+    }
     let open = || {
         let mut file = File::open(&path)?;
         let metadata = file.metadata()?;
@@ -252,13 +272,22 @@ fn source(path: &Path, files: &mut Files) -> Result<Source, Failure> {
 }
 
 /// What is wrong with the file is no mistake of the command line; and how to go on is told in words of this one.
-fn refused(error: Error, name: &str, mistake: Option<Failure>) -> Failure {
+fn refused(error: Error, name: &str, mistake: Option<Failure>, is_snapshot: bool) -> Failure {
+    let has_mistake = mistake.is_some();
     let (done, is_unknown) = (error.problem().and_then(kvd_client::Problem::items_done), error.outcome_is_unknown());
     let failure = mistake.unwrap_or_else(|| Failure::from(error));
     let failure = if failure.exit == Exit::Usage { failure.at(name) } else { failure };
     match done {
         Some(0) => failure,
-        Some(done) => failure.hint(format!("when that is mended, go on with --skip {done}")),
+        Some(done) if is_snapshot && has_mistake => {
+            let advice = failure.hint.clone().unwrap_or_else(|| TAKE_REDIS_SNAPSHOT.to_owned());
+            failure.hint(format!("{advice}; keys imported before the error: {done}"))
+        }
+        Some(done) => {
+            let advice =
+                failure.hint.as_ref().filter(|_| has_mistake).map_or(String::new(), |hint| format!("{hint}; "));
+            failure.hint(format!("{advice}after fixing the error, continue with --skip {done}"))
+        }
         None if is_unknown => failure.hint("run the same import again: what is set already is set to the same"),
         None => failure,
     }

@@ -10,10 +10,12 @@
 //! | `transact` | txn, tx |
 //! | `watch` | watch |
 //! | `files` | export, import |
+//! | `env` | .env output of get, set and export |
 //! | `server` | stats, info, whoami, ping, snapshot |
 //! | `status` | status, with its text from `nodes` and `health` |
 //! | `login` | login |
 
+mod env;
 mod files;
 mod health;
 mod login;
@@ -53,6 +55,15 @@ pub(crate) type Connect<'c> = &'c dyn Fn() -> Result<Connection, Failure>;
 
 /// Carries out a command. Arguments and files are read and checked before a server is looked for.
 pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Connect<'_>) -> Result<Exit, Failure> {
+    let prints_pairs = match &cli.command {
+        Command::Set(arguments) => arguments.dry_run,
+        command => matches!(command, Command::Get(_) | Command::Export(_) | Command::Shell),
+    };
+    if output.view == View::Env && !prints_pairs {
+        return Err(
+            Failure::usage("-o env works only with get, export and set --dry-run").hint("use -o tsv or -o json")
+        );
+    }
     let exit = match &cli.command {
         Command::Get(arguments) => {
             let keys = input::keys(&arguments.keys, files)?;
@@ -283,7 +294,7 @@ impl Figure<'_> {
             View::Human => writeln!(out, "{}", self.human)?,
             View::Piped => writeln!(out, "{}", self.plain)?,
             View::Raw => write!(out, "{}", self.plain)?,
-            View::Tsv => writeln!(out, "{}\t{}", escape_key(self.key.as_bytes()), self.plain)?,
+            View::Tsv | View::Env => writeln!(out, "{}\t{}", escape_key(self.key.as_bytes()), self.plain)?,
             View::Table => render::figure_table(out, self.title, self.key, &self.human)?,
         }
         Ok(Exit::Ok)

@@ -65,6 +65,7 @@ pub(super) fn print_many(output: &mut Output, answer: &MultiGetAnswer<'_>) -> Re
             let pairs = found().map(|(item, value)| (item.key.as_bytes(), &value[..]));
             render::pair_table(&mut output.out, output.width, pairs)?;
         }
+        View::Env => super::env::print(output, found().map(|(item, value)| (item.key.as_bytes(), &value[..])))?,
         View::Piped | View::Tsv => {
             found().try_for_each(|(item, value)| render::pair_tsv(&mut output.out, item.key.as_bytes(), value))?;
         }
@@ -143,7 +144,7 @@ pub(super) fn list(
             match output.view {
                 _ if null => render::key_null(out, &entry)?,
                 View::Human | View::Table => render::key_columns(out, &entry)?,
-                View::Tsv => render::key_tsv(out, &entry)?,
+                View::Tsv | View::Env => render::key_tsv(out, &entry)?,
                 View::Raw => render::key_raw(out, &entry)?,
                 View::Piped => render::key_line(out, &entry)?,
                 View::Json | View::Ndjson => render::document(out, &render::key_json(&entry)?)?,

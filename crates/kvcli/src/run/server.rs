@@ -41,7 +41,7 @@ pub(super) fn watch_stats(client: &Connection, output: &mut Output, period: Dura
                     lines_shown = text.iter().filter(|byte| **byte == b'\n').count();
                 }
                 View::Table => render::groups(out, output.colour, &look.groups())?,
-                View::Piped | View::Tsv | View::Raw => look.line(out)?,
+                View::Piped | View::Tsv | View::Raw | View::Env => look.line(out)?,
             }
         } else if matches!(output.view, View::Piped | View::Tsv | View::Raw) {
             Look::heading(&mut output.out)?;

@@ -18,7 +18,7 @@ pub(super) fn txn(client: &Connection, output: &mut Output, script: &Script) -> 
     match output.view {
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         View::Human | View::Table => render::results_table(out, output.width, &answer.results)?,
-        View::Piped | View::Tsv => render::results_tsv(out, &answer.results)?,
+        View::Piped | View::Tsv | View::Env => render::results_tsv(out, &answer.results)?,
         View::Raw => render::results_raw(out, &answer.results)?,
     }
     if answer.is_committed() {

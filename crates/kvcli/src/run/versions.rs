@@ -20,7 +20,7 @@ pub(super) fn history(client: &Connection, output: &mut Output, key: &Key<'_>) -
     match output.view {
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         View::Human | View::Table => render::history_table(out, &answer)?,
-        View::Piped | View::Tsv => render::history_tsv(out, &answer)?,
+        View::Piped | View::Tsv | View::Env => render::history_tsv(out, &answer)?,
         // Of a list of versions what stands alone is what each is asked for by.
         View::Raw => answer.items.iter().try_for_each(|item| writeln!(out, "{}", item.revision))?,
     }

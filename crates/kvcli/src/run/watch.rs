@@ -34,7 +34,7 @@ pub(super) fn watch(
             View::Json => render::document(out, &commit.encode_in(database, Format::Json, false))?,
             View::Ndjson => render::change_lines(out, database, &commit)?,
             View::Human | View::Table => render::change_columns(out, output.width, &commit)?,
-            View::Piped | View::Tsv => render::change_tsv(out, &commit)?,
+            View::Piped | View::Tsv | View::Env => render::change_tsv(out, &commit)?,
             View::Raw => render::change_raw(out, &commit)?,
         }
         out.flush()?;

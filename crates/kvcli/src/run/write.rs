@@ -69,6 +69,7 @@ pub(super) fn dry_run(output: &mut Output, sets: Vec<Set<'static>>) -> Result<Ex
         View::Piped | View::Tsv => {
             pairs().try_for_each(|(key, value)| render::pair_tsv(&mut output.out, key, value))?;
         }
+        View::Env => super::env::print(output, pairs())?,
         View::Raw => pairs().try_for_each(|(_, value)| output.out.write_all(value))?,
         View::Json | View::Ndjson => {
             let batch = body::encode_request(&kvd_types::Command::MultiSet { sets }, Format::Json);

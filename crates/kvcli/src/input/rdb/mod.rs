@@ -1,27 +1,37 @@
 //! Snapshots of Redis and Valkey (RDB files), read in one pass. Strings become pairs. Values of other kinds are passed over and
 //! counted, since kvd has none. Knows the layout of each kind as far as it takes to find its end.
 
-use std::io::{self, BufRead, Read as _};
-use std::iter;
+mod input;
+
+use std::{io, iter};
 
 use kvd_client::Set;
 use kvd_types::{Database, Ttl};
 
+use self::input::{Input, damaged};
+use super::detect::TAKE_REDIS_SNAPSHOT;
 use super::file::{Item, Items, Text, bad};
-use super::import::LeftOut;
+use super::import::{LeftOut, Partial};
 use super::key;
+use crate::escape::escape;
 use crate::exit::Failure;
 
 /// Whether a file is one of these.
 pub(super) fn is_one(head: &[u8]) -> bool {
+    // An opcode follows the version. In a text file that starts with a key such as REDIS001_HOST, text follows.
     [b"REDIS00".as_slice(), b"VALKEY0"].iter().any(|magic| head.starts_with(magic))
+        && head.get(9).is_none_or(|byte| !byte.is_ascii())
 }
 
 /// The strings of a snapshot, each in its database; or those of one `database`, which then name none.
 /// What else the file has is counted.
-pub(super) fn items(file: String, text: Text, database: Option<u64>, left_out: LeftOut) -> Items {
+pub(super) fn items(file: String, text: Text, database: Option<u64>, left_out: LeftOut, partial: Partial) -> Items {
     let mut snapshot = Snapshot {
-        input: Input { text, position: 0, sum: 0 },
+        file,
+        input: Input::new(text),
+        version: 0,
+        is_aof: false,
+        partial,
         is_valkey: false,
         current: 0,
         wanted: database,
@@ -32,9 +42,12 @@ pub(super) fn items(file: String, text: Text, database: Option<u64>, left_out: L
         if has_ended {
             return None;
         }
-        let next = snapshot.next().transpose().map(|read| {
-            let read = read.map_err(|error| bad(&format!("{file}, byte {}", snapshot.input.position), error));
-            read.and_then(|found| found.into_item().map_err(|failure| failure.at(&file)))
+        let next = snapshot.next().transpose().map(|read| match read {
+            Ok(found) => found.into_item().map_err(|failure| failure.at(&snapshot.file)),
+            Err(Stop::Damaged(error)) => {
+                Err(bad(&format!("{}, byte {}", snapshot.file, snapshot.input.position), error))
+            }
+            Err(Stop::Rejected(failure)) => Err(failure),
         });
         has_ended = !matches!(next, Some(Ok(_)));
         next
@@ -43,6 +56,10 @@ pub(super) fn items(file: String, text: Text, database: Option<u64>, left_out: L
 
 /// What stands before a key, or in its place.
 mod opcode {
+    /// Value types count up from 0 and opcodes count down from 255. This separates the unknown ones.
+    pub(super) const LOWEST: u8 = 224;
+    /// Only in Redis. Valkey uses this number for slot migrations.
+    pub(super) const KEY_METADATA: u8 = 243;
     pub(super) const SLOT: u8 = 244;
     pub(super) const FUNCTIONS: u8 = 245;
     pub(super) const OF_MODULE: u8 = 247;
@@ -72,8 +89,26 @@ impl Found {
     }
 }
 
+/// Why reading stopped before the end of the snapshot.
+enum Stop {
+    Damaged(io::Error),
+    /// The file is intact, but partial or in a newer format.
+    Rejected(Failure),
+}
+
+impl From<io::Error> for Stop {
+    fn from(error: io::Error) -> Stop {
+        Stop::Damaged(error)
+    }
+}
+
 struct Snapshot {
+    file: String,
     input: Input,
+    version: u32,
+    /// Whether the snapshot is the start of an append-only file, so that commands may follow it.
+    is_aof: bool,
+    partial: Partial,
     is_valkey: bool,
     /// The database of the keys that follow.
     current: u64,
@@ -84,20 +119,36 @@ struct Snapshot {
 
 impl Snapshot {
     /// The next string; none at the end.
-    fn next(&mut self) -> io::Result<Option<Found>> {
+    fn next(&mut self) -> Result<Option<Found>, Stop> {
         if self.input.position == 0 {
-            self.is_valkey = self.input.array::<9>()?.starts_with(b"V");
+            let header = self.input.array::<9>()?;
+            self.is_valkey = header.starts_with(b"V");
+            let version = std::str::from_utf8(&header[6..]).ok().and_then(|digits| digits.parse().ok());
+            self.version = version.ok_or_else(|| damaged("expected a version number in the header"))?;
         }
         let mut expires_at_ms = None;
         loop {
             match self.input.byte()? {
-                opcode::END => return self.input.check_sum().map(|()| None),
+                opcode::END => {
+                    // Version 5 added the checksum.
+                    if self.version >= 5 {
+                        self.input.check_sum()?;
+                    }
+                    if !self.is_aof {
+                        self.input.check_end()?;
+                    }
+                    return Ok(None);
+                }
                 opcode::DATABASE => self.current = self.input.number()?,
                 opcode::EXPIRES_S => expires_at_ms = Some(u64::from(u32::from_le_bytes(self.input.array()?)) * 1000),
                 opcode::EXPIRES_MS => expires_at_ms = Some(u64::from_le_bytes(self.input.array()?)),
                 opcode::SIZES => self.pass(&[Part::Number, Part::Number])?,
-                opcode::SLOT => self.pass(&[Part::Number, Part::Number, Part::Number])?,
-                opcode::FIELD => self.pass(&[Part::Text, Part::Text])?,
+                opcode::SLOT => {
+                    self.report_cluster_node()?;
+                    self.pass(&[Part::Number; 3])?;
+                }
+                opcode::KEY_METADATA if !self.is_valkey => self.pass_each(&[Part::Bytes(4), Part::OfModule])?,
+                opcode::FIELD => self.read_field()?,
                 opcode::IDLE_TIME => self.pass(&[Part::Number])?,
                 opcode::FREQUENCY => self.pass(&[Part::Bytes(1)])?,
                 opcode::FUNCTIONS => {
@@ -105,11 +156,17 @@ impl Snapshot {
                     self.left_out.add("function library".to_owned());
                 }
                 opcode::OF_MODULE => self.pass(&[Part::Number, Part::OfModule])?,
+                unknown @ opcode::LOWEST.. => {
+                    let reason = format!("found a record of unknown type {unknown} (RDB version {})", self.version);
+                    let hint =
+                        "the file is damaged or needs a newer kvcli; `redis-check-rdb` shows whether it is damaged";
+                    return Err(Stop::Rejected(bad(&self.file, reason).hint(hint)));
+                }
                 kind => {
                     let key = self.input.text()?;
                     let expires_at_ms = expires_at_ms.take();
                     if kind != 0 {
-                        let name = self.pass_value(kind)?;
+                        let name = self.pass_value(kind)?.ok_or_else(|| self.unknown_type(kind, &key))?;
                         self.left_out.add(name.to_owned());
                         continue;
                     }
@@ -127,8 +184,43 @@ impl Snapshot {
         }
     }
 
-    /// Passes over a value that is no string, and tells its kind.
-    fn pass_value(&mut self, kind: u8) -> io::Result<&'static str> {
+    /// Reads an auxiliary field. Those that mark a snapshot as partial come before its first key.
+    fn read_field(&mut self) -> Result<(), Stop> {
+        let (name, value) = (self.input.text()?, self.input.text()?);
+        match &name[..] {
+            b"aof-base" | b"aof-preamble" if value != b"0" => {
+                self.is_aof = true;
+                let missing =
+                    "this is the base of a Redis append-only file (AOF), and lacks every write since the last rewrite";
+                self.partial.report(&self.file, missing, TAKE_REDIS_SNAPSHOT).map_err(Stop::Rejected)
+            }
+            b"slot-info" | b"cluster-asm-task" => self.report_cluster_node(),
+            _ => Ok(()),
+        }
+    }
+
+    fn report_cluster_node(&self) -> Result<(), Stop> {
+        let missing = "this is the snapshot of one Redis Cluster node, and lacks the keys of any other shard";
+        let advice = "for all keys, import a snapshot of every primary that `redis-cli CLUSTER NODES` lists";
+        self.partial.report(&self.file, missing, advice).map_err(Stop::Rejected)
+    }
+
+    /// Values have no length prefix, so nothing after a value of an unknown type can be read.
+    fn unknown_type(&self, kind: u8, key: &[u8]) -> Stop {
+        let reason = format!(
+            "the key `{}` in database {} has the unknown type {kind} (RDB version {}), so the keys after it cannot be read",
+            escape(key),
+            self.current,
+            self.version
+        );
+        Stop::Rejected(bad(&self.file, reason).hint(
+            "load a copy of the file into a temporary Redis server, delete this key and all others of its TYPE there, run \
+             SAVE, and import the new snapshot",
+        ))
+    }
+
+    /// Skips a value that is not a string. Returns the name of its type, or `None` if the type is unknown.
+    fn pass_value(&mut self, kind: u8) -> io::Result<Option<&'static str>> {
         use Part::{Bytes, Number, OfModule, Score, Text};
         let (name, first, each): (_, &[Part], Option<&[Part]>) = match kind {
             1 | 14 => ("list", &[], Some(&[Text])),
@@ -142,15 +234,17 @@ impl Snapshot {
             12 | 17 => ("sorted set", &[Text], None),
             9 | 13 | 16 => ("hash", &[Text], None),
             18 => ("list", &[], Some(&[Number, Text])),
-            15 | 19 | 21 => return self.pass_stream(kind).map(|()| "stream"),
+            15 | 19 | 21 => return self.pass_stream(kind).map(|()| Some("stream")),
+            26 | 27 if !self.is_valkey => return self.pass_stream(kind).map(|()| Some("stream")),
+            28 if !self.is_valkey => return self.pass_array().map(|()| Some("array")),
             22 if self.is_valkey => ("hash", &[], Some(&[Text, Text, Bytes(8)])),
             24 if !self.is_valkey => ("hash", &[Bytes(8)], Some(&[Number, Text, Text])),
             25 if !self.is_valkey => ("hash", &[Bytes(8), Text], None),
-            _ => return Err(damaged(format!("a value of type {kind}, which kvcli does not know"))),
+            _ => return Ok(None),
         };
         self.pass(first)?;
         each.map_or(Ok(()), |parts| self.pass_each(parts))?;
-        Ok(name)
+        Ok(Some(name))
     }
 
     fn pass_stream(&mut self, kind: u8) -> io::Result<()> {
@@ -166,9 +260,38 @@ impl Snapshot {
             // What was delivered: id, time and how often.
             self.pass_each(&[Bytes(16), Bytes(8), Number])?;
             for _consumer in 0..self.input.number()? {
-                self.pass(&[Text, Bytes(if kind == 21 { 16 } else { 8 })])?;
+                self.pass(&[Text, Bytes(if kind >= 21 { 16 } else { 8 })])?;
                 self.pass_each(&[Bytes(16)])?;
             }
+            if kind >= 27 {
+                // The IDs that XNACK released.
+                self.pass_each(&[Bytes(16)])?;
+            }
+        }
+        if kind >= 26 {
+            // Idempotent producers: two settings, each producer with its message IDs, and two counters.
+            self.pass(&[Number; 2])?;
+            for _producer in 0..self.input.number()? {
+                self.pass(&[Text])?;
+                self.pass_each(&[Text, Number, Number])?;
+            }
+            self.pass(&[Number; 2])?;
+        }
+        Ok(())
+    }
+
+    fn pass_array(&mut self) -> io::Result<()> {
+        let elements = self.input.number()?;
+        let has_insert_position = self.input.number()? != 0;
+        self.pass(if has_insert_position { &[Part::Number] } else { &[] })?;
+        for _element in 0..elements {
+            let (_index, tag) = (self.input.number()?, self.input.number()?);
+            self.pass(&[match tag {
+                0 | 3 => Part::Text,
+                // An integer or a double.
+                1 | 2 => Part::Bytes(8),
+                _ => return Err(damaged(format!("found an array element of unknown type {tag}"))),
+            }])?;
         }
         Ok(())
     }
@@ -217,146 +340,6 @@ enum Part {
     OfModule,
 }
 
-/// The bytes of the file.
-struct Input {
-    text: Text,
-    /// How many were read.
-    position: u64,
-    /// The checksum of those.
-    sum: u64,
-}
-
-impl Input {
-    /// A damaged length takes no more memory than the file is long.
-    fn bytes(&mut self, length: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        self.text.by_ref().take(length).read_to_end(&mut bytes)?;
-        self.count(&bytes);
-        if bytes.len() as u64 == length { Ok(bytes) } else { Err(damaged(CUT_OFF)) }
-    }
-
-    fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
-        let mut bytes = [0; N];
-        self.text.read_exact(&mut bytes).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => damaged(CUT_OFF),
-            _ => error,
-        })?;
-        self.count(&bytes);
-        Ok(bytes)
-    }
-
-    fn count(&mut self, bytes: &[u8]) {
-        self.position += bytes.len() as u64;
-        self.sum = bytes.iter().fold(self.sum, |sum, byte| SUMS[usize::from(sum as u8 ^ byte)] ^ (sum >> 8));
-    }
-
-    fn byte(&mut self) -> io::Result<u8> {
-        self.array().map(|[byte]| byte)
-    }
-
-    fn number(&mut self) -> io::Result<u64> {
-        match self.length()? {
-            Length::Of(number) => Ok(number),
-            Length::Coded(_) => Err(damaged("no number where one should be")),
-        }
-    }
-
-    fn length(&mut self) -> io::Result<Length> {
-        let first = self.byte()?;
-        let low = first & 0x3f;
-        Ok(match first >> 6 {
-            0 => Length::Of(low.into()),
-            1 => Length::Of(u16::from_be_bytes([low, self.byte()?]).into()),
-            2 if low == 0 => Length::Of(u32::from_be_bytes(self.array()?).into()),
-            2 if low == 1 => Length::Of(u64::from_be_bytes(self.array()?)),
-            3 => Length::Coded(low),
-            _ => return Err(damaged("a length that is none")),
-        })
-    }
-
-    fn text(&mut self) -> io::Result<Vec<u8>> {
-        let number = match self.length()? {
-            Length::Of(length) => return self.bytes(length),
-            Length::Coded(0) => i8::from_le_bytes(self.array()?).into(),
-            Length::Coded(1) => i16::from_le_bytes(self.array()?).into(),
-            Length::Coded(2) => i32::from_le_bytes(self.array()?),
-            Length::Coded(3) => {
-                let (packed, length) = (self.number()?, self.number()?);
-                return unpack(&self.bytes(packed)?, length).ok_or_else(|| damaged("a packed string that is damaged"));
-            }
-            Length::Coded(_) => return Err(damaged("a string in a form that kvcli does not know")),
-        };
-        Ok(number.to_string().into_bytes())
-    }
-
-    /// At the end. A server can be told to write no checksum; then it is 0.
-    fn check_sum(&mut self) -> io::Result<()> {
-        let sum = self.sum;
-        let written = u64::from_le_bytes(self.array()?);
-        if written != 0 && written != sum {
-            return Err(damaged("the checksum at its end is another: the file is damaged"));
-        }
-        if !self.text.fill_buf()?.is_empty() {
-            return Err(damaged("more follows behind its end"));
-        }
-        Ok(())
-    }
-}
-
-enum Length {
-    Of(u64),
-    /// What follows is a string in this form.
-    Coded(u8),
-}
-
-const CUT_OFF: &str = "the file ends in the middle";
-
-fn damaged(why: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why.into())
-}
-
-/// Unpacks LZF, which is runs of bytes and references to what came before; none where it is not `length` bytes.
-fn unpack(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
-    let mut take = || packed.split_off_first().copied().map(usize::from);
-    let mut bytes: Vec<u8> = Vec::new();
-    while let Some(control) = take() {
-        if control < 32 {
-            for _ in 0..=control {
-                bytes.push(take()? as u8);
-            }
-        } else {
-            let run = match control >> 5 {
-                7 => 7 + take()?,
-                run => run,
-            };
-            let begin = bytes.len().checked_sub(((control & 0x1f) << 8 | take()?) + 1)?;
-            // A reference may reach into what it makes.
-            (begin..begin + run + 2).for_each(|at| bytes.push(bytes[at]));
-        }
-        if bytes.len() as u64 > length {
-            return None;
-        }
-    }
-    (bytes.len() as u64 == length).then_some(bytes)
-}
-
-/// What each byte adds to the checksum, CRC-64 with the polynomial of Jones.
-const SUMS: [u64; 256] = {
-    let mut sums = [0; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut sum = byte as u64;
-        let mut bit = 0;
-        while bit < 8 {
-            sum = if sum & 1 == 1 { sum >> 1 ^ 0x95ac_9329_ac4b_c9b5 } else { sum >> 1 };
-            bit += 1;
-        }
-        sums[byte] = sum;
-        byte += 1;
-    }
-    sums
-};
-
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -365,14 +348,21 @@ mod tests {
 
     use super::*;
 
-    const SAMPLE: &[u8] = include_bytes!("../../tests/samples/redis-7.0.rdb");
+    const SAMPLE: &[u8] = include_bytes!("../../../tests/samples/redis-7.0.rdb");
+    const PIPED: &[u8] = include_bytes!("../../../tests/samples/redis-8.8-piped.rdb");
 
     type Pairs = Vec<(Vec<u8>, Vec<u8>, Ttl)>;
 
     /// The strings, and what was left out; or what is wrong.
     fn read(bytes: &[u8], database: Option<u64>) -> Result<(Pairs, String), String> {
         let left_out = LeftOut::default();
-        let items = items("f".into(), Box::new(io::Cursor::new(bytes.to_vec())), database, left_out.clone());
+        let items = items(
+            "f".into(),
+            Box::new(io::Cursor::new(bytes.to_vec())),
+            database,
+            left_out.clone(),
+            Partial::default(),
+        );
         let pair = |Item { set, .. }: Item| (set.key.as_bytes().to_vec(), set.value.to_vec(), set.ttl);
         let pairs: Result<Pairs, Failure> = items.map(|item| item.map(pair)).collect();
         pairs.map(|pairs| (pairs, left_out.to_string())).map_err(|failure| failure.error.unwrap().to_string())
@@ -413,15 +403,26 @@ mod tests {
     }
 
     #[test]
-    fn a_packed_string_may_refer_to_what_it_makes() {
-        let packed = b"\x02abc\x20\x02\xe0\x01\x02";
-        assert_eq!(unpack(packed, 16).as_deref(), Some(&b"abcabcabcabcabca"[..]));
-        for (packed, length) in [(&packed[..], 15), (&packed[..], 17), (b"\x20\x00", 3), (b"\x05ab", 6), (b"\xe0", 9)] {
-            assert_eq!(unpack(packed, length), None, "{packed:?}");
-        }
+    fn the_checksum_is_required_from_version_5() {
+        assert_eq!(read(b"REDIS0004\xfe\x00\x00\x01k\x01v\xff", None).unwrap().0.len(), 1);
+        assert!(read(b"REDIS0005\xfe\x00\x00\x01k\x01v\xff", None).is_err());
+    }
+
+    #[test]
+    fn only_a_replication_mark_may_follow_the_checksum() {
+        assert!(read(PIPED, None).is_ok() && read(&PIPED[..PIPED.len() - 40], None).is_ok());
+        assert!(read(&PIPED[..PIPED.len() - 1], None).is_err());
+        assert!(read(&[PIPED, SAMPLE].concat(), None).is_err());
     }
 
     proptest! {
+        #[test]
+        fn damage_to_streams_and_arrays_is_found(at in 9..PIPED.len() - 40, with in 1..=255_u8) {
+            let mut bytes = PIPED.to_vec();
+            bytes[at] ^= with;
+            prop_assert!(read(&bytes, None).is_err());
+        }
+
         #[test]
         fn any_damage_is_found(at in any::<Index>(), with in 1..=255_u8) {
             let at = at.index(SAMPLE.len());

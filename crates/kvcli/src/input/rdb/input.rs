@@ -1,0 +1,171 @@
+//! Decodes the primitives of an RDB file: lengths, strings, LZF compression and the trailing checksum.
+
+use std::io::{self, Read as _};
+
+use crate::input::file::Text;
+
+/// The bytes of the file.
+pub(super) struct Input {
+    text: Text,
+    /// How many were read.
+    pub(super) position: u64,
+    /// The checksum of those.
+    sum: u64,
+}
+
+impl Input {
+    pub(super) fn new(text: Text) -> Input {
+        Input { text, position: 0, sum: 0 }
+    }
+
+    /// A damaged length takes no more memory than the file is long.
+    pub(super) fn bytes(&mut self, length: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.text.by_ref().take(length).read_to_end(&mut bytes)?;
+        self.count(&bytes);
+        if bytes.len() as u64 == length { Ok(bytes) } else { Err(damaged(CUT_OFF)) }
+    }
+
+    pub(super) fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+        let mut bytes = [0; N];
+        self.text.read_exact(&mut bytes).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => damaged(CUT_OFF),
+            _ => error,
+        })?;
+        self.count(&bytes);
+        Ok(bytes)
+    }
+
+    fn count(&mut self, bytes: &[u8]) {
+        self.position += bytes.len() as u64;
+        self.sum = bytes.iter().fold(self.sum, |sum, byte| SUMS[usize::from(sum as u8 ^ byte)] ^ (sum >> 8));
+    }
+
+    pub(super) fn byte(&mut self) -> io::Result<u8> {
+        self.array().map(|[byte]| byte)
+    }
+
+    pub(super) fn number(&mut self) -> io::Result<u64> {
+        match self.length()? {
+            Length::Of(number) => Ok(number),
+            Length::Coded(_) => Err(damaged("no number where one should be")),
+        }
+    }
+
+    fn length(&mut self) -> io::Result<Length> {
+        let first = self.byte()?;
+        let low = first & 0x3f;
+        Ok(match first >> 6 {
+            0 => Length::Of(low.into()),
+            1 => Length::Of(u16::from_be_bytes([low, self.byte()?]).into()),
+            2 if low == 0 => Length::Of(u32::from_be_bytes(self.array()?).into()),
+            2 if low == 1 => Length::Of(u64::from_be_bytes(self.array()?)),
+            3 => Length::Coded(low),
+            _ => return Err(damaged("a length that is none")),
+        })
+    }
+
+    pub(super) fn text(&mut self) -> io::Result<Vec<u8>> {
+        let number = match self.length()? {
+            Length::Of(length) => return self.bytes(length),
+            Length::Coded(0) => i8::from_le_bytes(self.array()?).into(),
+            Length::Coded(1) => i16::from_le_bytes(self.array()?).into(),
+            Length::Coded(2) => i32::from_le_bytes(self.array()?),
+            Length::Coded(3) => {
+                let (packed, length) = (self.number()?, self.number()?);
+                return unpack(&self.bytes(packed)?, length).ok_or_else(|| damaged("a packed string that is damaged"));
+            }
+            Length::Coded(_) => return Err(damaged("a string in a form that kvcli does not know")),
+        };
+        Ok(number.to_string().into_bytes())
+    }
+
+    /// At the end. A server can be told to write no checksum; then it is 0.
+    pub(super) fn check_sum(&mut self) -> io::Result<()> {
+        let sum = self.sum;
+        let written = u64::from_le_bytes(self.array()?);
+        if written != 0 && written != sum {
+            return Err(damaged("the checksum at its end is another: the file is damaged"));
+        }
+        Ok(())
+    }
+
+    /// Checks that nothing follows the snapshot, except for the replication end mark that `redis-cli --rdb -` leaves.
+    pub(super) fn check_end(&mut self) -> io::Result<()> {
+        const MARK_BYTES: usize = 40;
+        let mut rest = Vec::new();
+        self.text.by_ref().take(MARK_BYTES as u64 + 1).read_to_end(&mut rest)?;
+        if rest.is_empty() || (rest.len() == MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit)) {
+            return Ok(());
+        }
+        Err(damaged("expected the end of the file after the snapshot, found more data"))
+    }
+}
+
+enum Length {
+    Of(u64),
+    /// What follows is a string in this form.
+    Coded(u8),
+}
+
+const CUT_OFF: &str = "the file ends in the middle";
+
+pub(super) fn damaged(why: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.into())
+}
+
+/// Unpacks LZF, which is runs of bytes and references to what came before; none where it is not `length` bytes.
+fn unpack(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
+    let mut take = || packed.split_off_first().copied().map(usize::from);
+    let mut bytes: Vec<u8> = Vec::new();
+    while let Some(control) = take() {
+        if control < 32 {
+            for _ in 0..=control {
+                bytes.push(take()? as u8);
+            }
+        } else {
+            let run = match control >> 5 {
+                7 => 7 + take()?,
+                run => run,
+            };
+            let begin = bytes.len().checked_sub(((control & 0x1f) << 8 | take()?) + 1)?;
+            // A reference may reach into what it makes.
+            (begin..begin + run + 2).for_each(|at| bytes.push(bytes[at]));
+        }
+        if bytes.len() as u64 > length {
+            return None;
+        }
+    }
+    (bytes.len() as u64 == length).then_some(bytes)
+}
+
+/// What each byte adds to the checksum, CRC-64 with the polynomial of Jones.
+const SUMS: [u64; 256] = {
+    let mut sums = [0; 256];
+    let mut byte = 0;
+    while byte < 256 {
+        let mut sum = byte as u64;
+        let mut bit = 0;
+        while bit < 8 {
+            sum = if sum & 1 == 1 { sum >> 1 ^ 0x95ac_9329_ac4b_c9b5 } else { sum >> 1 };
+            bit += 1;
+        }
+        sums[byte] = sum;
+        byte += 1;
+    }
+    sums
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_packed_string_may_refer_to_what_it_makes() {
+        let packed = b"\x02abc\x20\x02\xe0\x01\x02";
+        assert_eq!(unpack(packed, 16).as_deref(), Some(&b"abcabcabcabcabca"[..]));
+        for (packed, length) in [(&packed[..], 15), (&packed[..], 17), (b"\x20\x00", 3), (b"\x05ab", 6), (b"\xe0", 9)] {
+            assert_eq!(unpack(packed, length), None, "{packed:?}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Reads the TSV that `kvcli get` prints, in which a backslash starts an escape and quotes are data. Spreadsheets do the
+//! opposite, so a file that appears to come from a spreadsheet is rejected unless the user chose the format.
+
+use std::io::BufRead;
+
+use kvd_client::Set;
+use kvd_wire::text::lines;
+
+use super::file::{Item, NOT_UTF8, bad, is_comment};
+use super::key;
+use crate::escape::{Form, unescape};
+use crate::exit::Failure;
+use crate::syntax::is_windows_path;
+
+const BOTH_READINGS: &str = "use --format csv to read it as a spreadsheet does (quotes are removed, backslashes are kept), \
+                             or --format tsv to read it as `kvcli get` prints it (quotes are kept, \\t and \\n are escapes)";
+
+fn cells(line: &[u8]) -> impl Iterator<Item = &[u8]> {
+    line.split(|byte| *byte == b'\t')
+}
+
+fn is_quoted(cell: &[u8]) -> bool {
+    cell.len() > 1 && cell.starts_with(b"\"") && cell.ends_with(b"\"")
+}
+
+/// Whether any cell is in quotes.
+pub(super) fn has_quoted_cell(head: &[u8]) -> bool {
+    lines(head).flat_map(cells).any(is_quoted)
+}
+
+/// Rejects a file in which every key is quoted. That includes files from programs that quote text but not numbers.
+pub(super) fn reject_quoted(file: &str, head: &[u8]) -> Result<(), Failure> {
+    let mut keys = lines(head).filter_map(|line| Some(&line[..line.iter().position(|byte| *byte == b'\t')?]));
+    if keys.find(|key| !key.is_empty()).is_some_and(is_quoted) && keys.all(|key| key.is_empty() || is_quoted(key)) {
+        return Err(bad(file, "every key is in quotes, which may or may not be part of the data").hint(BOTH_READINGS));
+    }
+    Ok(())
+}
+
+/// Reads the pairs in file order. `is_explicit` is true if the user passed `--format tsv`.
+pub(super) fn items(
+    file: String,
+    text: impl BufRead,
+    is_explicit: bool,
+) -> impl Iterator<Item = Result<Item, Failure>> {
+    (1_u64..).zip(text.split(b'\n')).filter_map(move |(number, line)| {
+        let line = match line {
+            Ok(line) => line,
+            Err(error) => return Some(Err(bad(&file, error))),
+        };
+        let line = line.strip_suffix(b"\r").unwrap_or(&line);
+        // A single tab is an empty spreadsheet row, but also how `get` prints an empty key with an empty value.
+        let is_empty_row = line.iter().all(|byte| *byte == b'\t') && !(is_explicit && line == b"\t");
+        let is_blank = is_empty_row || line.iter().all(|byte| *byte == b' ');
+        (!is_blank).then(|| item(format!("{file}:{number}"), line, is_explicit))
+    })
+}
+
+fn item(place: String, line: &[u8], is_explicit: bool) -> Result<Item, Failure> {
+    if std::str::from_utf8(line).is_err() {
+        return Err(bad(&place, NOT_UTF8).hint("write binary data as \\xHH"));
+    }
+    let mut row = cells(line);
+    let (Some(name), Some(value), true) = (row.next(), row.next(), row.all(<[u8]>::is_empty)) else {
+        let found = cells(line).count() - 1;
+        let hint = match found {
+            0 if is_comment(line) => "TSV has no comments: remove this line",
+            _ => "write \\t for a tab and \\n for a newline, or use --format csv for a file from a spreadsheet",
+        };
+        return Err(bad(&place, format!("expected one tab between the key and the value, found {found}")).hint(hint));
+    };
+    let decode = |cell: &[u8]| {
+        if let Some(reason) = spreadsheet_syntax(cell).filter(|_| !is_explicit) {
+            return Err(bad(&place, reason).hint(BOTH_READINGS));
+        }
+        unescape(cell, Form::Tsv).map_err(|error| bad(&place, error).hint("use --format csv to keep backslashes"))
+    };
+    let set = Set::new(key(decode(name)?).map_err(|failure| failure.at(&place))?, decode(value)?);
+    Ok(Item { set, place: Some(place) })
+}
+
+/// Describes why a cell appears to come from a spreadsheet, if it does.
+fn spreadsheet_syntax(cell: &[u8]) -> Option<&'static str> {
+    // Inside a cell, only an uppercase drive letter counts: `a:\n` is more likely to be escaped YAML.
+    let starts_path = |at: usize| {
+        !cell[at - 1].is_ascii_alphanumeric() && cell[at].is_ascii_uppercase() && is_windows_path(&cell[at..])
+    };
+    if is_windows_path(cell) || (1..cell.len()).any(starts_path) {
+        Some("found a Windows path, whose backslashes would be read as escapes")
+    } else if is_quoted(cell) && cell[1..cell.len() - 1].windows(2).any(|pair| pair == b"\"\"") {
+        Some("found a cell that is quoted as a spreadsheet quotes it")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::escape::escape;
+
+    #[test]
+    fn errors_name_the_line() {
+        for (text, expected) in [
+            ("a\t1\n\nb 2\n", "f:3: expected one tab between the key and the value, found 0"),
+            ("a\t1\tx\n", "f:1: expected one tab between the key and the value, found 2"),
+            ("a\t1\nb\t\\,\n", "f:2: \\, is no escape"),
+            ("a\tcd C:\\temp\n", "f:1: found a Windows path"),
+        ] {
+            let failure = items("f".into(), text.as_bytes(), false).find_map(Result::err).unwrap();
+            let message = failure.error.unwrap().to_string();
+            assert!(message.starts_with(expected), "{message}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn the_output_of_get_is_read_back_exactly(pairs in vec((vec(any::<u8>(), 0..9), vec(any::<u8>(), 0..9)), 0..5)) {
+            let text: String = pairs.iter().map(|(key, value)| format!("{}\t{}\n", escape(key), escape(value))).collect();
+            let pair = |item: Item| (item.set.key.as_bytes().to_vec(), item.set.value.to_vec());
+            let read: Vec<_> = items("f".into(), text.as_bytes(), true).map(|item| pair(item.unwrap())).collect();
+            prop_assert_eq!(read, pairs);
+        }
+    }
+}

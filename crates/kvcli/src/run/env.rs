@@ -1,0 +1,72 @@
+//! Prints pairs as a `.env` file, for `-o env` and `export --format env`. Every pair is checked before any is written, so a
+//! shell never evaluates an incomplete file.
+
+use std::io::Write as _;
+
+use kvd_client::{ExportOptions, ImportMode};
+use kvd_types::Ttl;
+use kvd_wire::rest::body::Format;
+use kvd_wire::rest::database::Selection;
+use kvd_wire::rest::import::ImportReader;
+
+use super::Connection;
+use super::files::into_file;
+use crate::dotenv::{self, WriteError};
+use crate::escape::escape;
+use crate::exit::{Exit, Failure};
+use crate::flags::Export;
+use crate::render::Output;
+
+/// Writes the pairs to standard output.
+pub(super) fn print<'p>(output: &mut Output, pairs: impl Iterator<Item = (&'p [u8], &'p [u8])>) -> Result<(), Failure> {
+    Ok(output.out.write_all(format(pairs)?.as_bytes())?)
+}
+
+fn format<'p>(pairs: impl Iterator<Item = (&'p [u8], &'p [u8])>) -> Result<String, Failure> {
+    pairs.map(|(key, value)| dotenv::format(key, value)).collect::<Result<_, _>>().map_err(|error| {
+        let hint = match error {
+            WriteError::Key(_) => {
+                "`kvcli export PREFIX --format env --strip-prefix` removes a common prefix; ndjson can hold any key"
+            }
+            WriteError::Value(_) => "leave this key out, or use ndjson, which can hold any value",
+        };
+        Failure::new(Exit::BadFile, error).hint(hint)
+    })
+}
+
+/// Exports the keys that start with `prefix`, as of one revision.
+pub(super) fn export(
+    connection: &Connection,
+    output: &mut Output,
+    prefix: &[u8],
+    arguments: &Export,
+) -> Result<Exit, Failure> {
+    if connection.selection == Some(Selection::All) {
+        return Err(Failure::usage("a .env file can hold only one database").hint("choose a database with --db N"));
+    }
+    let options = ExportOptions { prefix: prefix.to_vec(), sorted: !arguments.unsorted, format: Format::Cbor };
+    let mut exported = Vec::new();
+    for piece in connection.outside("an export")?.export(options)? {
+        exported.extend_from_slice(&piece?);
+    }
+    let mut reader = ImportReader::new(kvd_client::Import { mode: ImportMode::Upsert, skip: 0, format: Format::Cbor });
+    let read = reader.read(&exported, true, usize::MAX);
+    if let Some(problem) = read.refusal {
+        return Err(Failure::new(Exit::Server, anyhow::anyhow!("cannot read the export: {}", problem.detail())));
+    }
+    if read.sets.is_empty() && !prefix.is_empty() {
+        let error = anyhow::anyhow!("no key starts with `{}`, so nothing was written", escape(prefix));
+        return Err(Failure::new(Exit::Missing, error).hint("to name the output file, use -f FILE"));
+    }
+    let stripped = if arguments.strip_prefix { prefix.len() } else { 0 };
+    let text = format(read.sets.iter().map(|set| (&set.key.as_bytes()[stripped..], &set.value[..])))?;
+    match &arguments.file {
+        Some(path) => into_file(path, |file| Ok(file.write_all(text.as_bytes())?))?,
+        None => output.out.write_all(text.as_bytes())?,
+    }
+    let expiring = read.sets.iter().filter(|set| matches!(set.ttl, Ttl::Ms(_) | Ttl::At(_))).count();
+    if expiring > 0 {
+        output.note(format_args!("keys whose expiry was omitted, because .env cannot hold it: {expiring}"))?;
+    }
+    Ok(Exit::Ok)
+}
