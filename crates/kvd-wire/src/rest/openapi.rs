@@ -7,9 +7,37 @@ use http::Method;
 use serde_json::{Map, Value, json};
 
 use super::route_path::Path;
-use super::routes::{Answer, Body, DbField, ROUTES, Record, Route, Shows};
+use super::routes::{Answer, Body, DbField, ROUTES, Record, Route};
+
+static COMPONENTS: LazyLock<Value> =
+    LazyLock::new(|| serde_json::from_str(include_str!("components.json")).expect("a test reads it"));
 
 static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(build().to_string()));
+
+/// The headers and the body of a successful response.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shows {
+    Nothing,
+    /// Its revision.
+    Revision,
+    /// The revision of a snapshot, or of one for each partition.
+    Snapshot,
+    /// The version of a new key. `Prefer` adds the value.
+    Created,
+    /// Entity tag and revision of a key.
+    Version,
+    Value,
+    /// A value, and which part of it.
+    Part,
+    /// A value beside the version that was written.
+    Written,
+    /// A value that is gone.
+    Deleted,
+    /// JSON or CBOR of this schema, and these headers beside those of any message.
+    Message(&'static str, &'static [&'static str]),
+    /// Another media type of this schema, and its headers.
+    Other(&'static [(&'static str, &'static str)], &'static [&'static str]),
+}
 
 /// What can be asked of this server, for programs that write clients: OpenAPI 3.1.
 pub fn document() -> Bytes {
@@ -32,12 +60,9 @@ pub fn table() -> String {
 }
 
 fn build() -> Value {
-    let mut components: Value = serde_json::from_str(include_str!("components.json")).expect("a test reads it");
-    for refusal in components["responses"].as_object_mut().into_iter().flat_map(|refusals| refusals.values_mut()) {
-        for name in ["X-Content-Type-Options", "Cache-Control"] {
-            refusal["headers"][name] = of("headers", name);
-        }
-    }
+    let mut components = COMPONENTS.clone();
+    complete_errors(&mut components);
+    mark_wide_integers(&mut components);
     let paths = ROUTES.iter().flat_map(|route| {
         let templates = route.path.templates().into_iter().enumerate();
         templates.map(move |(spelling, path)| (path, operations(route, spelling == 1)))
@@ -52,7 +77,8 @@ fn build() -> Value {
             "description": "docs/rest.md says what this means in words. Keys may contain slashes, which not every generated \
                             client leaves alone: `k64` and the other routes with 64 take any key. A write takes If-Match or \
                             If-None-Match, not both. A query that is too long for a URL stands in the header Kvd-Query, \
-                            and the URL ends with `?query=header`.",
+                            and the URL ends with `?query=header`. Schemas describe JSON. CBOR has the same fields, with byte \
+                            strings in `key`, `value` and `prefixes`.",
         },
         "servers": [{"url": "http://127.0.0.1:7480"}],
         // None where the server has no tokens.
@@ -60,6 +86,36 @@ fn build() -> Value {
         "paths": paths.collect::<Map<String, Value>>(),
         "components": components,
     })
+}
+
+/// Adds the headers that all errors share, and a variant of each error for HEAD, which has no body.
+fn complete_errors(components: &mut Value) {
+    let errors = components["responses"].as_object_mut().expect("components.json has responses");
+    for (name, mut error) in errors.clone() {
+        error["headers"]["X-Content-Type-Options"] = of("headers", "X-Content-Type-Options");
+        error["headers"]["Cache-Control"] = optional("Cache-Control");
+        let without_body = json!({"description": error["description"], "headers": error["headers"]});
+        errors.insert(format!("Head{name}"), without_body);
+        errors.insert(name, error);
+    }
+    // The HTTP parser sends these itself.
+    errors.insert("UriTooLong".to_owned(), json!({"description": "The URL is too long"}));
+    errors.insert("HeadersTooLarge".to_owned(), json!({"description": "The headers are too large or too many"}));
+}
+
+/// Declares unbounded integers as `int64`. Many generators use 32 bits otherwise, which no timestamp in milliseconds fits.
+fn mark_wide_integers(value: &mut Value) {
+    match value {
+        Value::Object(schema) => {
+            let is_integer = schema.get("type").is_some_and(|kind| kind == "integer" || kind[0] == "integer");
+            if is_integer && !schema.contains_key("maximum") {
+                schema.insert("format".to_owned(), "int64".into());
+            }
+            schema.values_mut().for_each(mark_wide_integers);
+        }
+        Value::Array(items) => items.iter_mut().for_each(mark_wide_integers),
+        _ => {}
+    }
 }
 
 /// All that can be done at a path. `is_base64`: at its spelling for any key.
@@ -98,8 +154,11 @@ fn operation(record: &Record, name: &str, named: &[&str], is_head: bool) -> Valu
     let mut responses: Map<String, Value> =
         answers.map(|answer| (answer.status.to_string(), response(answer, &record.method, is_head))).collect();
     let refusals = record.refusals.iter().filter(|status| !(is_head && **status == 416));
-    responses.extend(refusals.map(|status| (status.to_string(), of("responses", &format!("Problem{status}")))));
-    responses.insert("default".to_owned(), of("responses", "Problem"));
+    let problem = if is_head { "HeadProblem" } else { "Problem" };
+    responses.extend(refusals.map(|status| (status.to_string(), of("responses", &format!("{problem}{status}")))));
+    for (status, name) in [("414", "UriTooLong"), ("431", "HeadersTooLarge"), ("default", problem)] {
+        responses.insert(status.to_owned(), of("responses", name));
+    }
     let mut operation = json!({
         "operationId": name,
         "summary": record.summary,
@@ -116,13 +175,20 @@ fn of(kind: &str, name: &str) -> Value {
     json!({"$ref": format!("#/components/{kind}/{name}")})
 }
 
+/// A header that only some of the responses have. It is copied, because a reference cannot override `required`.
+fn optional(name: &str) -> Value {
+    let mut header = COMPONENTS["headers"][name].clone();
+    header["required"] = false.into();
+    header
+}
+
 fn body(body: Body) -> Option<Value> {
     let content = match body {
         Body::Nothing | Body::EmptyObject => return None,
         Body::Value => return Some(json!({"content": {"*/*": {"schema": of("schemas", "Any")}}})),
         Body::Message(schema) => message(schema),
         Body::File => json!({
-            "application/x-ndjson": {"schema": of("schemas", "Text")},
+            "application/x-ndjson": {"schema": of("schemas", "ExportLines")},
             "application/cbor-seq": {"schema": of("schemas", "Any")},
         }),
     };
@@ -146,6 +212,8 @@ fn response(answer: &Answer, method: &Method, is_head: bool) -> Value {
     let (sets, content): (&[&[&str]], Option<Value>) = match answer.shows {
         Shows::Nothing => (&[], None),
         Shows::Revision => (&[&["Kvd-Revision"]], None),
+        Shows::Snapshot => (&[&["Kvd-Revision", "Kvd-Revisions"]], None),
+        Shows::Created => (&[VERSION, &["Preference-Applied"]], None),
         Shows::Version => (&[VERSION], None),
         Shows::Value => (&[VERSION, VALUE, &["Accept-Ranges"]], any()),
         Shows::Part => (&[VERSION, VALUE, &["Accept-Ranges", "Content-Range"]], any()),
@@ -164,6 +232,12 @@ fn response(answer: &Answer, method: &Method, is_head: bool) -> Value {
     let headers = sets.iter().copied().flatten().chain(caching);
     let headers: Map<String, Value> = headers.map(|name| ((*name).to_owned(), of("headers", name))).collect();
     let mut response = json!({"description": answer.text, "headers": headers});
+    if answer.shows == Shows::Created {
+        // OpenAPI has no optional bodies, and clients reject a response that lacks a declared one.
+        let note = "There is no body, unless `Prefer: return=representation` asks for the value that the request has just sent";
+        response["description"] = format!("{}. {note}", answer.text).into();
+        VALUE.iter().for_each(|name| response["headers"][*name] = optional(name));
+    }
     if let Some(content) = content.filter(|_| !is_head) {
         response["content"] = content;
     }

@@ -3,6 +3,7 @@
 
 use http::Method;
 
+use super::openapi::Shows;
 use super::request::{self, Asked, Operation};
 use super::route_path::{Named, Path};
 use crate::rest::problem::Problem;
@@ -69,27 +70,6 @@ pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) text: &'static str,
     pub(super) shows: Shows,
-}
-
-/// What an answer carries.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Shows {
-    Nothing,
-    /// Its revision.
-    Revision,
-    /// Entity tag and revision of a key.
-    Version,
-    Value,
-    /// A value, and which part of it.
-    Part,
-    /// A value beside the version that was written.
-    Written,
-    /// A value that is gone.
-    Deleted,
-    /// JSON or CBOR of this schema, and these headers beside those of any message.
-    Message(&'static str, &'static [&'static str]),
-    /// Another media type of this schema, and its headers.
-    Other(&'static [(&'static str, &'static str)], &'static [&'static str]),
 }
 
 impl Route {
@@ -208,7 +188,7 @@ pub(super) static ROUTES: &[Route] = &[
                         answer(206, "A range of it", Shows::Part),
                         answer(304, "The client has it", Shows::Version),
                     ],
-                    &[404, 409, 410, 412, 416],
+                    &[404, 409, 410, 412, 416, 422],
                 ),
             record(Method::PUT, "put", "set; the body is the value", request::put)
                 .with(Body::Value)
@@ -216,7 +196,7 @@ pub(super) static ROUTES: &[Route] = &[
                 .fields(&["Ttl", "Return", "Prefer", "IfMatch", "IfNoneMatch"])
                 .answers(
                     &[
-                        answer(201, "New; the value, as asked", Shows::Written),
+                        answer(201, "Created", Shows::Created),
                         answer(204, "Replaced", Shows::Version),
                         answer(200, "The previous or the new value, as asked", Shows::Written),
                     ],
@@ -286,7 +266,7 @@ pub(super) static ROUTES: &[Route] = &[
             record(Method::GET, "getTtl", "when the key goes by itself", request::ttl)
                 .in_transaction()
                 .read()
-                .answers(&[done("Expiry")], &[404, 409, 410]),
+                .answers(&[done("Expiry")], &[404, 409, 410, 422]),
             record(Method::PUT, "putTtl", "another time to live", request::set_ttl)
                 .in_transaction()
                 .fields(&["NewTtl", "Prefer", "IfMatch", "IfNoneMatch"])
@@ -344,7 +324,7 @@ pub(super) static ROUTES: &[Route] = &[
         records: &[record(Method::GET, "watch", "commits as they come, and those before", request::watch)
             .db(DbField::Keys)
             .fields(&["Watched", "From", "LastEventId", "Enc"])
-            .answers(&[answer(200, "A stream", Shows::Other(&[("text/event-stream", "Text")], STREAM))], &[410])],
+            .answers(&[answer(200, "A stream", Shows::Other(&[("text/event-stream", "WatchEvent")], STREAM))], &[410])],
     },
     Route {
         path: Path::Exact("/v1/export"),
@@ -412,7 +392,7 @@ pub(super) static ROUTES: &[Route] = &[
         )
         .local()
         .fields(&["Wait"])
-        .answers(&[answer(202, "It will be made", Shows::Nothing), answer(204, "It is made", Shows::Revision)], &[])],
+        .answers(&[answer(202, "It will be made", Shows::Nothing), answer(204, "It is made", Shows::Snapshot)], &[])],
     },
     Route {
         path: Path::Exact("/v1/admin/reload"),
@@ -484,11 +464,12 @@ const EXPIRED: &[Answer] = &[
     answer(200, "The new state, as asked", Shows::Message("Expiry", &["Preference-Applied"])),
 ];
 
-const FILE: &[(&str, &str)] = &[("application/x-ndjson", "Text"), ("application/cbor-seq", "Any")];
+const FILE: &[(&str, &str)] = &[("application/x-ndjson", "ExportLines"), ("application/cbor-seq", "Any")];
 
 /// Headers of answers without an end.
-const STREAM: &[&str] = &["Kvd-Store", "Kvd-Revision", "X-Accel-Buffering", "X-Content-Type-Options"];
-const EXPORT: &[&str] = &["Kvd-Store", "Kvd-Revision", "Kvd-Other-Databases", "Vary", "X-Content-Type-Options"];
+const STREAM: &[&str] = &["Kvd-Store", "Kvd-Revision", "Kvd-Revisions", "X-Accel-Buffering", "X-Content-Type-Options"];
+const EXPORT: &[&str] =
+    &["Kvd-Store", "Kvd-Revision", "Kvd-Revisions", "Kvd-Other-Databases", "Vary", "X-Content-Type-Options"];
 
 /// The methods that any route takes.
 pub(super) const TAKEN: [Method; 5] = [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
