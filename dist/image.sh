@@ -12,6 +12,7 @@ tar -xzf "$1" -C "$work" --strip-components=1 --wildcards '*/bin/*' '*/LICENSE*'
 cat >"$work/etc/kvd/kvd.toml" <<'TOML'
 server.listen = "0.0.0.0:7480"
 resp.listen = "0.0.0.0:6679"
+memory.max = "75%"
 TOML
 # Only Docker's format has a health check.
 podman build --format docker --file dist/Dockerfile --timestamp "$(stat -c %Y "$work/bin/kvd")" --tag "kvd:$version" "$work"

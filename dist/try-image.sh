@@ -33,6 +33,8 @@ refused=$(podman run --rm --cgroups=disabled --ulimit nofile=1024:1024 --ulimit 
 start
 address=$(podman port $name 7480)
 curl --silent --show-error --fail -X PUT --data hello "http://$address/v1/keys/greeting" >/dev/null
+curl --silent --show-error --fail --header 'Host: any-name' "http://$address/readyz" >/dev/null
+[[ $(curl --silent --show-error --fail "http://$address/v1/info") == *'"memory_policy":"reject"'* ]] || fail 'it has no memory limit'
 podman stop --time 20 $name >/dev/null
 status=$(podman inspect --format '{{.State.ExitCode}}' $name)
 [ "$status" = 0 ] || fail "told to stop, it ends with the status $status"

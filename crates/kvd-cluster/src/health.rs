@@ -190,11 +190,19 @@ impl Cluster {
     }
 }
 
+/// Memory limits may differ by 2%, because a percentage comes to slightly different sizes even on machines of the same model.
+fn is_same_setting(name: &str, expected: &str, found: &str) -> bool {
+    match (name, expected.parse::<u64>(), found.parse::<u64>()) {
+        ("memory.max", Ok(expected), Ok(found)) => expected.abs_diff(found) <= expected / 50,
+        _ => expected == found,
+    }
+}
+
 fn settings_problem(leader: &BTreeMap<String, String>, member: &BTreeMap<String, String>) -> Option<Problem> {
     let differences: Vec<String> = leader
         .iter()
         .filter_map(|(name, expected)| {
-            let found = member.get(name).filter(|found| *found != expected)?;
+            let found = member.get(name).filter(|found| !is_same_setting(name, expected, found))?;
             Some(format!("{name} is {found} on the member and {expected} on the leader"))
         })
         .collect();

@@ -10,7 +10,7 @@ use anyhow::{Context, bail};
 use kvd_files::{Draft, make_dir};
 use rustix::process::geteuid;
 
-use crate::config::{ConfigError, EXAMPLE, Loaded, known_keys};
+use crate::config::{AvailableMemory, ConfigError, EXAMPLE, Loaded, known_keys};
 use crate::{say, server};
 
 /// Prints what was set, and by whom.
@@ -24,6 +24,11 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     }
     for warning in loaded.config.data_dir_warning.iter().chain(&loaded.config.warnings) {
         say(warning)?;
+    }
+    // Other limits may apply to the server if it runs in another cgroup, as a service does.
+    if let Some(max) = loaded.config.memory.max {
+        let available = AvailableMemory::detect();
+        say(&available.warning(Some(max)).unwrap_or_else(|| format!("memory.max is {max} bytes, and {available}")))?;
     }
     server::check_files(&loaded.config).map_err(|error| ConfigError::new(format!("{error:#}")))?;
     say("ok")?;

@@ -317,8 +317,8 @@ pub(crate) struct ServeArgs {
     /// Keep N older versions of each key, for `?rev=`, history and rollback [default: 0, none]
     #[arg(long, value_name = "N")]
     history: Option<u16>,
-    /// Use at most so many bytes of memory, such as 4GiB; memory.policy says what happens to a write that needs more
-    /// [default: no limit]
+    /// Limit memory to a size such as 4GiB, or to a share such as 75% of the container's or machine's memory; memory.policy
+    /// says what happens to a write that needs more [default: none]
     #[arg(long, alias = "memory", value_name = "SIZE")]
     max_memory: Option<String>,
     /// Where the other members of the cluster reach this server; one that has been a member remembers it

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
 use toml::Table;
-use tracing::error;
+use tracing::{error, warn};
 
-use crate::config::{self, Config, ConfigError, Loaded};
+use crate::config::{self, AvailableMemory, Config, ConfigError, Loaded};
 use crate::daemon::open_log;
 use crate::logging::Logging;
 use crate::notify;
@@ -73,6 +73,9 @@ impl Reload {
         let kept = self.in_force().keep_guards(&mut config);
         apply(&config)?;
         self.logging.set_level(config.log.level)?;
+        if let Some(warning) = AvailableMemory::detect().warning(config.memory.max) {
+            warn!("{warning}");
+        }
         *self.in_force() = config;
         let mut changed = config::differences(&self.started, &loaded.settings);
         changed.retain(|name| !AT_ONCE.contains(&name.as_str()));

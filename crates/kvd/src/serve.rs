@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use tracing::{error, info, warn};
 
-use crate::config::{self, Config, LogFormat};
+use crate::config::{self, AvailableMemory, Config, LogFormat};
 use crate::daemon::{ANOTHER_DIR, Home, Launch, PidFile, Ready, in_the_way};
 use crate::flags::ServeArgs;
 use crate::reload::Reload;
@@ -73,6 +73,9 @@ fn run(
     };
     let pid_file = Arc::new(pid_file);
     for warning in config.data_dir_warning.iter().chain(&config.warnings) {
+        warn!("{warning}");
+    }
+    if let Some(warning) = AvailableMemory::detect().warning(config.memory.max) {
         warn!("{warning}");
     }
     for hint in tuning::hints(config) {

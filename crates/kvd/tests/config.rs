@@ -321,11 +321,18 @@ fn settings_that_can_not_work_are_refused() {
         ),
         (
             "http.allowed_hosts=kv.example.com:80",
-            "\"kv.example.com:80\" is no host name; give names alone, such as kv.example.com",
+            "expected a host name without a port, such as kv.example.com or *.example.com, found \"kv.example.com:80\"",
         ),
         ("memory.max=1000000", "1000000 is too small, the least is 1048576"),
         ("memory.policy=evict", "nothing is evicted without a limit; give one with --max-memory, or memory.max"),
-        ("http.allowed_hosts=http://a", "\"http://a\" is no host name; give names alone, such as kv.example.com"),
+        (
+            "http.allowed_hosts=http://a",
+            "expected a host name without a port, such as kv.example.com or *.example.com, found \"http://a\"",
+        ),
+        (
+            "http.allowed_hosts=*",
+            "expected a host name without a port, such as kv.example.com or *.example.com, found \"*\"",
+        ),
     ] {
         let refused = Check::new().file("kvd.toml", "").args(&["--set", assignment]).refused();
         assert!(refused.ends_with(&format!("): {error}")), "{assignment}: {refused}");

@@ -9,6 +9,9 @@
 //! A port in `Host` is not compared with ours: rebinding needs a name of the attacker's, whatever the port, while a forwarded
 //! port (ssh, containers) is an honest use. A page on another port of the same host is another origin, and its `Origin` says
 //! so: that one must equal `Host`, port included. Who the client is, is not decided here.
+//!
+//! Probes are served under any host name, because orchestrators use names that the server cannot know. Such a request may come
+//! from a rebound page, so its response must not contain details.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -37,6 +40,18 @@ enum Host {
     Address,
     /// In lower case.
     Name(String),
+    /// Every name with this suffix, which is in lower case and starts with a dot. Configured as `*.example`.
+    Subdomains(String),
+}
+
+/// What a request that has passed [`Access::check`] may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Admission {
+    /// Whatever its client is authorized to do.
+    Full,
+    /// It is a probe under an unknown host name, and may learn only the probe's status.
+    ProbeOnly,
 }
 
 /// A configured host that no `Host` header can equal.
@@ -48,15 +63,15 @@ pub struct InvalidHost {
 }
 
 impl Access {
-    /// Takes listen addresses and allowed hosts as they are written: `db.example`, `10.0.0.5:7480`, `[::1]:7480`. Localhost and
-    /// addresses need no mention.
+    /// Takes listen addresses and allowed hosts as they are written: `db.example`, `*.example`, `10.0.0.5:7480`, `[::1]:7480`.
+    /// Localhost and addresses need no mention.
     ///
     /// # Errors
     /// [`InvalidHost`] names the first that is none.
     pub fn new(hosts: impl IntoIterator<Item: AsRef<str>>) -> Result<Access, InvalidHost> {
         let read = |text: &str| {
             let bare_v6 = text.parse::<Ipv6Addr>().ok().map(|_| Host::Address);
-            let host = bare_v6.or_else(|| split_port(text).and_then(|(host, _)| Host::read(host)));
+            let host = bare_v6.or_else(|| split_port(text).and_then(|(host, _)| Host::read_configured(host)));
             host.ok_or_else(|| InvalidHost { host: text.to_owned() })
         };
         Ok(Access { hosts: hosts.into_iter().map(|text| read(text.as_ref())).collect::<Result<_, _>>()? })
@@ -66,7 +81,13 @@ impl Access {
     ///
     /// # Errors
     /// 400 when the request names no host as HTTP has it, 421 for one that is not ours, 403 for a page of another site.
-    pub fn check(&self, version: Version, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
+    pub fn check(
+        &self,
+        version: Version,
+        method: &Method,
+        uri: &Uri,
+        headers: &HeaderMap,
+    ) -> Result<Admission, Problem> {
         let mut hosts = headers.get_all(HOST).iter();
         let host = hosts.next().map(|host| host.to_str().unwrap_or_default());
         if hosts.next().is_some() {
@@ -75,27 +96,23 @@ impl Access {
         if host.is_none() && version >= Version::HTTP_11 {
             return Err(Problem::new(BAD_HEADER, "the request has no Host"));
         }
-        let ours = host.filter(|host| self.is_ours(host));
-        if ours.is_none() && host.is_some_and(|host| !is_authority(host)) {
+        let is_host_ours = host.is_some_and(|host| self.is_ours(host));
+        if !is_host_ours && host.is_some_and(|host| !is_authority(host)) {
             return Err(Problem::new(BAD_HEADER, "Host is a name or an address, with or without a port"));
         }
-        let authority = match uri.authority() {
+        let (authority, is_ours) = match uri.authority() {
             // In the absolute form of a target it stands for Host (RFC 9112, section 3.2).
-            Some(named) => Some(named.as_str()).filter(|named| self.is_ours(named)),
-            // Browsers always name one.
-            None if host.is_none() => is_probe(method, uri.path()).then_some(""),
-            None => ours,
+            Some(named) => (named.as_str(), self.is_ours(named.as_str())),
+            // Browsers always send Host, so a probe without it does not come from a page.
+            None => (host.unwrap_or_default(), is_host_ours || host.is_none() && is_probe(method, uri.path())),
         };
-        let Some(authority) = authority else {
-            return Err(Problem::new(
-                UNKNOWN_HOST,
-                "this server is not known by the host the request names: write http://localhost, or add to http.allowed_hosts",
-            ));
-        };
+        if !is_ours && !is_probe(method, uri.path()) {
+            return Err(unknown_host(authority));
+        }
         if from_other_site(method, headers) || from_other_origin(authority, headers) {
             return Err(Problem::new(CROSS_SITE, "web pages of other origins may not use this server"));
         }
-        Ok(())
+        Ok(if is_ours { Admission::Full } else { Admission::ProbeOnly })
     }
 
     /// Whether an authority, as a `Host` header has it, is this server.
@@ -106,13 +123,30 @@ impl Access {
         }
         match Host::read(host) {
             Some(Host::Address) => true,
-            Some(host) => self.hosts.contains(&host),
+            Some(host) => self.hosts.iter().any(|allowed| allowed.matches(&host)),
             None => false,
         }
     }
 }
 
 impl Host {
+    /// Reads a configured host without its port. A wildcard needs a domain: `*` alone would allow DNS rebinding.
+    fn read_configured(text: &str) -> Option<Host> {
+        let Some(domain) = text.strip_prefix("*.") else { return Host::read(text) };
+        match Host::read(domain)? {
+            Host::Name(domain) if !domain.starts_with('.') => Some(Host::Subdomains(format!(".{domain}"))),
+            _ => None,
+        }
+    }
+
+    /// Whether this configured host allows the host of a request.
+    fn matches(&self, requested: &Host) -> bool {
+        match (self, requested) {
+            (Host::Subdomains(suffix), Host::Name(name)) => name.len() > suffix.len() && name.ends_with(suffix),
+            _ => self == requested,
+        }
+    }
+
     /// Reads a host without its port. IPv6 stands in brackets.
     fn read(text: &str) -> Option<Host> {
         if let Some(v6) = text.strip_prefix('[') {
@@ -125,6 +159,15 @@ impl Host {
         let named = !text.is_empty() && text.bytes().all(is_name);
         named.then(|| Host::Name(text.to_ascii_lowercase()))
     }
+}
+
+fn unknown_host(authority: &str) -> Problem {
+    let name = split_port(authority).map_or(authority, |(name, _)| name);
+    let detail = format!(
+        "expected localhost, an IP address or a name in http.allowed_hosts as the host, found {name:?}: add the name to \
+         http.allowed_hosts (KVD_HTTP__ALLOWED_HOSTS) on the server, or connect by IP address"
+    );
+    Problem::new(UNKNOWN_HOST, detail)
 }
 
 /// Whether a balancer asks if there is a server; some ask by OPTIONS.

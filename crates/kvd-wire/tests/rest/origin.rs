@@ -2,7 +2,7 @@
 //! site must not get in: not by our address, not by a name of its own that points to us, not by any method.
 
 use http::{Method, Uri, Version};
-use kvd_wire::rest::origin::Access;
+use kvd_wire::rest::origin::{Access, Admission};
 
 use crate::support::{headers, status_and_code};
 
@@ -15,7 +15,7 @@ fn check_version(version: Version, access: &Access, method: &str, target: &str, 
     let uri: Uri = target.parse().unwrap();
     let method: Method = method.parse().unwrap();
     match access.check(version, &method, &uri, &headers(lines)) {
-        Ok(()) => 0,
+        Ok(_) => 0,
         Err(problem) => {
             let expected = [(400, "bad-header"), (421, "unknown-host"), (403, "cross-site")];
             assert!(expected.contains(&status_and_code(&problem)), "{problem:?}");
@@ -114,7 +114,6 @@ fn before_http_1_1_a_probe_needs_no_host() {
     let balancer = |target| check_version(Version::HTTP_10, &access(), "OPTIONS", target, &[]);
     assert_eq!([balancer("/"), balancer("*"), balancer("/readyz"), balancer("/v1/keys/a")], [0, 0, 0, 421]);
     assert_eq!(check("/v1/keys/a", &[]), 421);
-    assert_eq!(check("/healthz", &[("host", "evil.example")]), 421);
     assert_eq!(check("/healthz", &[("origin", "http://evil.example")]), 403);
 }
 
@@ -159,7 +158,45 @@ fn a_page_of_another_site_is_kept_out() {
 
 #[test]
 fn a_configured_host_that_is_none_is_an_error() {
-    for host in ["", "http://db.example", "db.example/", "a b", "[::1", "db.example:port", "*", "*.example"] {
+    for host in [
+        "",
+        "http://db.example",
+        "db.example/",
+        "a b",
+        "[::1",
+        "db.example:port",
+        "*",
+        "*.",
+        "*..",
+        "*a",
+        "a.*",
+        "*.*.a",
+        "*.[::1]",
+    ] {
         assert_eq!(Access::new([host]).unwrap_err().host, host);
     }
+}
+
+#[test]
+fn a_wildcard_allows_subdomains_of_any_depth_and_nothing_else() {
+    let access = Access::new(["*.Svc.example"]).unwrap();
+    for (status, hosts) in [
+        (0, &["a.svc.example", "A.SVC.example:7480", "kvd-0.kvd.svc.example"][..]),
+        (421, &["svc.example", ".svc.example", "asvc.example", "a.svc.example.evil.example", "*.svc.example"]),
+    ] {
+        for host in hosts {
+            assert_eq!(check(&access, "GET", "/v1/keys/a", &[("host", host)]), status, "{host}");
+        }
+    }
+}
+
+#[test]
+fn only_probes_are_served_under_an_unknown_name() {
+    let (access, unknown) = (access(), ("host", "other.example"));
+    let admitted = |host| access.check(Version::HTTP_11, &Method::GET, &Uri::from_static("/readyz"), &headers(&[host]));
+    assert_eq!([admitted(unknown), admitted(("host", "db.example"))], [Ok(Admission::ProbeOnly), Ok(Admission::Full)]);
+    for target in ["/healthz/", "/healthz/../v1/keys/a", "/v1/health", "/metrics", "/openapi.json", "/"] {
+        assert_eq!(check(&access, "GET", target, &[unknown]), 421, "{target}");
+    }
+    assert_eq!(check(&access, "GET", "/healthz", &[unknown, ("sec-fetch-site", "cross-site")]), 403);
 }

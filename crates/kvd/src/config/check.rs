@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::uri::Authority;
 use kvd_types::KEY_BYTES_CEILING;
+use kvd_wire::rest::origin::Access;
 
 use super::settings::{Fsync, MemoryPolicy, Settings};
 use super::{Address, ConfigError, Layers};
@@ -148,10 +149,12 @@ fn check_sizes_fit(settings: &Settings, layers: &Layers) -> Result<(), Problem> 
 fn check_hosts(settings: &Settings) -> Result<(), Problem> {
     // No scheme, no user, no port.
     let is_host = |host: &&String| host.parse::<Authority>().is_ok_and(|authority| authority.host() == host.as_str());
-    match settings.http.allowed_hosts.iter().find(|host| !is_host(host)) {
+    match settings.http.allowed_hosts.iter().find(|host| !is_host(host) || Access::new([host]).is_err()) {
         Some(host) => Err(Problem {
             key: "http.allowed_hosts",
-            text: format!("{host:?} is no host name; give names alone, such as kv.example.com"),
+            text: format!(
+                "expected a host name without a port, such as kv.example.com or *.example.com, found {host:?}"
+            ),
         }),
         None => Ok(()),
     }

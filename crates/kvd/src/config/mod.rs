@@ -6,6 +6,7 @@
 //! | `shared` | the settings that must be equal on all members of a cluster |
 //! | `address` | where a protocol can be served |
 //! | `units` | how sizes, durations and addresses are spelt |
+//! | `available_memory` | the memory limit of the cgroup or the machine |
 //! | `layer` | file < environment < `--set` < flags, and who set what |
 //! | `check` | what must be true of the result |
 //! | `locate` | the well-known files and directories |
@@ -15,6 +16,7 @@
 
 mod address;
 mod advertised;
+mod available_memory;
 mod check;
 mod layer;
 mod locate;
@@ -37,6 +39,7 @@ use toml::{Table, Value};
 
 pub(crate) use address::Address;
 pub(crate) use advertised::Advertised;
+pub(crate) use available_memory::AvailableMemory;
 pub(crate) use check::no_member;
 pub(crate) use layer::{Layers, known_keys};
 pub(crate) use locate::in_memory_dir;
@@ -68,7 +71,7 @@ pub(crate) struct Config {
     pub(crate) workers: usize,
     /// How long a stop waits for the requests that are under way.
     pub(crate) stop_timeout: Duration,
-    /// Host names, without a port, that clients may use besides localhost, loopback literals and the listen addresses.
+    /// Host names, or patterns such as `*.example`, that clients may use besides localhost and IP addresses.
     pub(crate) allowed_hosts: Vec<String>,
     /// Time to live of what is set without one, in milliseconds; none for ever.
     pub(crate) default_ttl_ms: Option<u64>,

@@ -161,8 +161,8 @@ pub(crate) enum Fsync {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Memory {
-    /// Most bytes of memory; none for as many as there are.
-    #[serde(deserialize_with = "units::size_or_none")]
+    /// The limit in bytes, if there is one. A percentage is converted when the configuration is read.
+    #[serde(deserialize_with = "units::memory_limit")]
     pub(crate) max: Option<usize>,
     /// What happens to a write that finds memory full.
     pub(crate) policy: MemoryPolicy,

@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::address::{Address, TLS, UNIX};
 use super::advertised::Advertised;
+use super::available_memory::AvailableMemory;
 
 /// Bytes: an integer, or text such as `64MiB` (1024s) and `64MB` (1000s).
 pub(super) mod size {
@@ -24,14 +25,27 @@ pub(super) mod size {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
         deserializer.deserialize_any(Whole {
             expected: "a size: bytes, or a number with a unit such as \"64MiB\" or \"64MB\"",
-            from_text: |text| usize::try_from(text.parse::<ByteSize>().ok()?.as_u64()).ok(),
+            from_text: parse,
         })
+    }
+
+    pub(super) fn parse(text: &str) -> Option<usize> {
+        usize::try_from(text.parse::<ByteSize>().ok()?.as_u64()).ok()
     }
 }
 
-/// A size that is left out by default.
-pub(super) fn size_or_none<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<usize>, D::Error> {
-    size::deserialize(deserializer).map(Some)
+/// A size, a percentage of the available memory such as `75%`, or `none`.
+pub(super) fn memory_limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<usize>, D::Error> {
+    let bytes = deserializer.deserialize_any(Whole {
+        expected: "a size: bytes, a number with a unit such as \"4GiB\", a percentage above 0 and up to 100 such as \"75%\", or \
+                   \"none\"",
+        from_text: |text| match text {
+            "none" => Some(usize::MAX),
+            _ if text.contains('%') => AvailableMemory::detect().share(text),
+            _ => size::parse(text).filter(|bytes| *bytes != usize::MAX),
+        },
+    })?;
+    Ok((bytes != usize::MAX).then_some(bytes))
 }
 
 /// A number of things.

@@ -22,6 +22,7 @@ use kvd_engine::{Position, SHARED_BYTES};
 use kvd_types::{Command, KEY_HEAD_BYTES_MAX, Limit, Limits};
 use kvd_wire::rest::caching;
 use kvd_wire::rest::export::Export;
+use kvd_wire::rest::origin::Admission;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::request::{self, Operation, is_open};
@@ -266,13 +267,14 @@ impl Session {
         let Parts { version, method, uri, headers, .. } = head;
         let identified = self.shared.gate.read(&self.gate, |gate, changes| {
             // Another member has looked at it by its own names.
-            if !visitor.is_forwarded() {
-                gate.hosts.check(*version, method, uri, headers)?;
+            if !visitor.is_forwarded() && gate.hosts.check(*version, method, uri, headers)? == Admission::ProbeOnly {
+                return Ok(None);
             }
             let said = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
-            Ok::<_, Problem>(visitor.identify(gate, changes, said, timer.now()))
+            Ok::<_, Problem>(Some(visitor.identify(gate, changes, said, timer.now())))
         });
-        match identified? {
+        let Some(identified) = identified? else { return Ok(Rc::new(Principal::Stranger)) };
+        match identified {
             Ok(principal) => {
                 timer.is_known();
                 Ok(principal)

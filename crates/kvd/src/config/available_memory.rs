@@ -1,0 +1,141 @@
+//! How much memory the process may use before the kernel kills it: the limit of its cgroup, or the machine's memory if that is
+//! less. A percentage in `memory.max` refers to this amount.
+//!
+//! # Source
+//! The manual pages cgroups(7) and proc_pid_mountinfo(5), and the kernel's guides to both versions of the memory controller.
+
+use std::path::{Component, Path, PathBuf};
+use std::{fmt, fs};
+
+use bytesize::ByteSize;
+
+/// The process needs about a tenth more than `memory.max`, mostly because the allocator rounds sizes up.
+const SAFE_PERCENT_MAX: usize = 90;
+
+const ADVICE: &str = "Set memory.max = \"75%\", or start kvd with --max-memory 75%";
+
+/// The memory that is available to this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct AvailableMemory {
+    bytes: usize,
+    /// Whether a cgroup allows less than the machine has.
+    is_cgroup_limit: bool,
+}
+
+impl AvailableMemory {
+    /// Reads the current limits, which can change while the process runs.
+    pub(crate) fn detect() -> AvailableMemory {
+        AvailableMemory::read(Path::new("/"), physical_bytes())
+    }
+
+    /// Reads the system's files below `root`. A file that is missing or has no number sets no limit.
+    fn read(root: &Path, physical: usize) -> AvailableMemory {
+        // LXC reports a container's limit only in this file. The systemd unit hides the file.
+        let reported = field(&text(&root.join("proc/meminfo")), "MemTotal:").and_then(|kib| kib.checked_mul(1024));
+        let machine = reported.map_or(physical, |reported| reported.min(physical));
+        // Version 1 reports the absence of a limit as a huge number.
+        let limit = cgroup_limit(root).filter(|limit| *limit < machine);
+        AvailableMemory { bytes: limit.unwrap_or(machine), is_cgroup_limit: limit.is_some() }
+    }
+
+    /// Returns the bytes that a text such as `75%` or `87.5%` stands for, or `None` unless it is above 0% and at most 100%.
+    pub(super) fn share(self, text: &str) -> Option<usize> {
+        let percent: f64 = text.trim().strip_suffix('%')?.trim_end().parse().ok()?;
+        (percent > 0.0 && percent <= 100.0).then(|| (self.bytes as f64 * percent / 100.0) as usize)
+    }
+
+    /// Returns a warning if the store can outgrow the available memory with this value of `memory.max`.
+    pub(crate) fn warning(self, memory_max: Option<usize>) -> Option<String> {
+        let problem = match memory_max {
+            None if self.is_cgroup_limit => format!("memory.max is not set, but {self}"),
+            Some(max) if max > self.bytes / 100 * SAFE_PERCENT_MAX + 100 => {
+                format!("memory.max is {} and the process needs about 10% on top, but {self}", ByteSize(max as u64))
+            }
+            _ => return None,
+        };
+        Some(format!("{problem}: the kernel may kill kvd when the store fills up. {ADVICE}"))
+    }
+}
+
+impl fmt::Display for AvailableMemory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let source = if self.is_cgroup_limit { "the cgroup's memory limit" } else { "the machine's memory" };
+        write!(f, "{source} is {}", ByteSize(self.bytes as u64))
+    }
+}
+
+fn physical_bytes() -> usize {
+    let info = rustix::system::sysinfo();
+    (info.totalram as usize).saturating_mul(info.mem_unit as usize)
+}
+
+/// Returns the lowest limit of the process's cgroup and its ancestors.
+fn cgroup_limit(root: &Path) -> Option<usize> {
+    let (groups, mounts) = (text(&root.join("proc/self/cgroup")), text(&root.join("proc/self/mountinfo")));
+    let limit_in = |mount: Mount| {
+        let group = groups.lines().find_map(|line| {
+            let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+            (if mount.is_v2 { controllers.is_empty() } else { has_memory(controllers) }).then_some(Path::new(path))
+        })?;
+        // A container may have only its own part of the hierarchy mounted. A path with `..` is outside the cgroup namespace.
+        let group =
+            group.strip_prefix(&mount.top).ok().filter(|_| !group.components().any(|c| c == Component::ParentDir))?;
+        let point = root.join(mount.point.strip_prefix("/").ok()?);
+        if mount.is_v2 {
+            return group.ancestors().filter_map(|group| number(&point.join(group).join("memory.max"))).min();
+        }
+        // This statistic also covers the ancestors that are not mounted. Some sandboxes provide only the limit files.
+        let inherited = field(&text(&point.join(group).join("memory.stat")), "hierarchical_memory_limit");
+        let visible = group.ancestors().filter_map(|group| number(&point.join(group).join("memory.limit_in_bytes")));
+        visible.chain(inherited).min()
+    };
+    mounts.lines().filter_map(Mount::parse).filter_map(limit_in).min()
+}
+
+/// A mounted cgroup hierarchy that can have the memory controller.
+struct Mount {
+    /// The cgroup that appears at the mount point.
+    top: PathBuf,
+    point: PathBuf,
+    is_v2: bool,
+}
+
+impl Mount {
+    /// Parses a line of mountinfo. Returns `None` for other file systems.
+    fn parse(line: &str) -> Option<Mount> {
+        let (mount, file_system) = line.split_once(" - ")?;
+        let is_v2 = match file_system.split(' ').collect::<Vec<_>>()[..] {
+            ["cgroup2", ..] => true,
+            ["cgroup", _, options] if has_memory(options) => false,
+            _ => return None,
+        };
+        // Names of systemd units can contain backslashes, which the kernel escapes here but not in /proc/self/cgroup.
+        let unescape = |path: &str| path.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\").into();
+        let mut paths = mount.split(' ').skip(3).map(unescape);
+        Some(Mount { top: paths.next()?, point: paths.next()?, is_v2 })
+    }
+}
+
+fn has_memory(list: &str) -> bool {
+    list.split(',').any(|name| name == "memory")
+}
+
+/// Returns an empty text for a file that cannot be read. Unrelated mounts may have names that are not UTF-8.
+fn text(path: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+}
+
+fn number(path: &Path) -> Option<usize> {
+    text(path).trim().parse().ok()
+}
+
+/// Returns the number after `name` in a file with one statistic on each line.
+fn field(text: &str, name: &str) -> Option<usize> {
+    text.lines().find_map(|line| {
+        let mut words = line.split_whitespace();
+        words.next().filter(|word| *word == name).and(words.next())?.parse().ok()
+    })
+}
+
+#[cfg(test)]
+mod tests;
