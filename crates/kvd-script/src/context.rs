@@ -17,6 +17,8 @@ pub(crate) const OWN_CHUNK: &str = "=kvd_sandbox";
 
 pub(crate) struct Context {
     pub(crate) limits: Limits,
+    /// Whether `wide.lua` wraps the functions that run commands.
+    pub(crate) is_wide: bool,
     /// Counts the runs, so that a library can tell that its settings are those of an earlier run.
     pub(crate) run_number: Cell<u64>,
     /// What `redis.setresp` has chosen in this run.
@@ -32,9 +34,10 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(lua: &Lua, memory_bytes_max: usize) -> mlua::Result<Context> {
+    pub(crate) fn new(lua: &Lua, memory_bytes_max: usize, is_wide: bool) -> mlua::Result<Context> {
         Ok(Context {
             limits: Limits::new(lua, memory_bytes_max)?,
+            is_wide,
             run_number: Cell::new(0),
             is_resp3: Cell::new(false),
             random: Cell::new(0),
@@ -88,7 +91,8 @@ impl Context {
         match error {
             Value::Error(error) => match cause(&error) {
                 Error::ExternalError(_) => Ok(thrown),
-                Error::MemoryError(_) | Error::StackError => Err(self.limits.end(Failure::Memory)),
+                Error::MemoryError(_) => Err(self.limits.end(Failure::Memory)),
+                Error::StackError => Err(self.limits.end_for_stack(lua)),
                 Error::RuntimeError(text) => self.string(lua, text.lines().next().unwrap_or_default().as_bytes()),
                 other => self.string(lua, other.to_string().as_bytes()),
             },

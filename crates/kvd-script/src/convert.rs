@@ -163,7 +163,7 @@ impl Writer<'_> {
             self.line(b"+", &one_line(until_nul(&text.as_bytes())))?;
         } else if let Some(double) = number::of(&table.raw_get(&self.fields.double)?) {
             let mut digits = Vec::new();
-            number::write(&mut digits, if double.is_nan() { double.abs() } else { double }, number::REDIS_DIGITS);
+            number::write_shortest(&mut digits, if double.is_nan() { double.abs() } else { double });
             self.line_or_bulk(b",", &digits)?;
         } else if let Value::String(digits) = table.raw_get(&self.fields.big_number)? {
             self.line_or_bulk(b"(", &one_line(&digits.as_bytes()))?;

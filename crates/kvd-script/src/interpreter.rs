@@ -33,6 +33,8 @@ pub struct Interpreter {
     host: Rc<RefCell<dyn Host>>,
     memory_bytes_max: usize,
     state: Option<Box<State>>,
+    /// Whether the state is built for [`Interpreter::run_wide`].
+    is_wide: bool,
 }
 
 impl Interpreter {
@@ -40,7 +42,7 @@ impl Interpreter {
     /// The interpreter borrows the host only while it calls the host.
     pub fn new(host: Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> Interpreter {
         // To mlua, 0 means no limit.
-        Interpreter { host, memory_bytes_max: memory_bytes_max.max(1), state: None }
+        Interpreter { host, memory_bytes_max: memory_bytes_max.max(1), state: None, is_wide: false }
     }
 
     /// Checks that a script compiles, and keeps the result. It gives up after 5 s.
@@ -59,6 +61,17 @@ impl Interpreter {
             .inspect_err(|_| reply.truncate(start))
     }
 
+    /// Like [`Interpreter::run`], but `unpack`, `redis.call` and `redis.pcall` handle as many values as Lua allows.
+    ///
+    /// mlua has 8,000 handles for all strings and tables that Rust holds, so a Rust function cannot take a full Lua stack.
+    /// This run passes a command's arguments in one table instead. It is only a fallback, because it is slower, needs a new
+    /// Lua state, and cannot report the line of an error in a tail call.
+    pub fn run_wide(&mut self, script: &Script, run: &Run<'_>, reply: &mut Vec<u8>) -> Result<(), Failure> {
+        self.state = None;
+        let mut wide = Interpreter { is_wide: true, ..Interpreter::new(Rc::clone(&self.host), self.memory_bytes_max) };
+        wide.run(script, run, reply)
+    }
+
     /// The memory that Lua holds now.
     pub fn memory_bytes(&self) -> usize {
         self.state.as_ref().map_or(0, |state| state.lua.used_memory())
@@ -75,7 +88,8 @@ impl Interpreter {
             None => {
                 // A short script must not time out because it is the first one.
                 let start = Instant::now();
-                let state = State::new(&self.host, self.memory_bytes_max).map_err(|error| failure(&error))?;
+                let state =
+                    State::new(&self.host, self.memory_bytes_max, self.is_wide).map_err(|error| failure(&error))?;
                 deadline += start.elapsed();
                 Box::new(state)
             }
@@ -83,7 +97,7 @@ impl Interpreter {
         state.context.limits.start(deadline, stop);
         let outcome = work(&mut state);
         let result = match (state.context.limits.take_breach(), outcome) {
-            (Some(Failure::Memory), _) => return Err(Failure::Memory),
+            (Some(breach @ (Failure::Memory | Failure::Stack)), _) => return Err(breach),
             (Some(breach), _) => Err(breach),
             (None, Ok(())) => Ok(()),
             (None, Err(Fault::Message(text))) => Err(Failure::Error(text)),
@@ -128,9 +142,9 @@ struct State {
 }
 
 impl State {
-    fn new(host: &Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> mlua::Result<State> {
+    fn new(host: &Rc<RefCell<dyn Host>>, memory_bytes_max: usize, is_wide: bool) -> mlua::Result<State> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
-        let context = Rc::new(Context::new(&lua, memory_bytes_max)?);
+        let context = Rc::new(Context::new(&lua, memory_bytes_max, is_wide)?);
         let fields = Rc::new(Fields::new(&lua)?);
         let stock = |name: &str| lua.globals().raw_get::<Function>(name);
         let (load, tostring, xpcall) = (stock("load")?, stock("tostring")?, stock("xpcall")?);

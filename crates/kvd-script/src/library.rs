@@ -9,6 +9,7 @@ mod cjson;
 mod cjson_decode;
 mod cmsgpack;
 mod math;
+mod os;
 mod pack;
 mod pattern;
 mod redis;
@@ -43,6 +44,7 @@ pub(crate) fn install(
     cjson::install(&open("cjson")?)?;
     cmsgpack::install(&open("cmsgpack")?)?;
     math::install(&open("math")?)?;
+    os::install(&open("os")?)?;
     pack::install(&open("struct")?)?;
     redis::install(&open("redis")?, fields, host)?;
     search::install(&open("string")?)?;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use mlua::{Function, Lua};
+use mlua::{Error, Function, Lua};
 
 use crate::fault::{Fault, Outcome};
 use crate::run::Failure;
@@ -37,6 +37,8 @@ pub(crate) const DEPTH_MAX: usize = 1000;
 const STACK_BYTES_MAX: usize = 1 << 20;
 /// How many values a function may return: the size of Lua's C stack.
 pub(crate) const RESULTS_MAX: usize = 8000;
+/// The most memory that Lua allocates to grow a stack to that size.
+const FULL_STACK_BYTES: usize = 2 * RESULTS_MAX * 16;
 
 pub(crate) struct Limits {
     pub(crate) memory_bytes_max: usize,
@@ -108,6 +110,12 @@ impl Limits {
         Fault::Breach
     }
 
+    /// Ends the run because a stack could not grow. mlua does not say whether it lacked slots or memory.
+    pub(crate) fn end_for_stack(&self, lua: &Lua) -> Fault {
+        let has_memory = lua.used_memory() + FULL_STACK_BYTES <= self.memory_bytes_max;
+        self.end(if has_memory { Failure::Stack } else { Failure::Memory })
+    }
+
     /// Counts work. Looking at a byte is one step.
     #[inline]
     pub(crate) fn spend(&self, steps: usize) -> Outcome<()> {
@@ -167,10 +175,15 @@ impl Limits {
 
     fn collect(&self, lua: &Lua) -> Outcome<()> {
         // The hook can interrupt the collector, and must not start it again.
-        self.collect_at_bytes.set(usize::MAX);
+        let due_at_bytes = self.collect_at_bytes.replace(usize::MAX);
         let collected = self.collector.call::<()>(());
         // A collection turns the automatic collector on again.
         lua.gc_stop();
+        if matches!(collected, Err(Error::StackError)) {
+            // The frame is full of arguments or results, so the collection waits for the next hook.
+            self.collect_at_bytes.set(due_at_bytes);
+            return self.check();
+        }
         // Unless the run is over already, it has failed for lack of memory or stack.
         collected.map_err(|_| self.end(Failure::Memory))?;
         let live = lua.used_memory();

@@ -1,11 +1,11 @@
-//! Lua's numbers, cut and printed as C does it.
+//! Lua's numbers, truncated and formatted as Lua and Redis 7.4 do it.
 
 use mlua::Value;
 
 /// The significant digits of `tostring`.
 pub(crate) const LUA_DIGITS: usize = 14;
-/// The significant digits of a command's arguments and of a reply.
-pub(crate) const REDIS_DIGITS: usize = 17;
+/// Redis prints whole numbers up to this magnitude with all their digits.
+const EXACT_INTEGER_MAX: f64 = (1_u64 << 62) as f64;
 
 /// Lua 5.1 has only doubles, but mlua hands whole ones over as integers.
 pub(crate) fn of(value: &Value) -> Option<f64> {
@@ -42,6 +42,34 @@ pub(crate) fn write(out: &mut Vec<u8>, number: f64, digits: usize) {
     } else {
         out.extend_from_slice(format!("{}e{exponent:+03}", trimmed(mantissa)).as_bytes());
     }
+}
+
+/// Appends a number that is an argument of a command. Negative zero loses its sign there.
+pub(crate) fn write_argument(out: &mut Vec<u8>, number: f64) {
+    write_shortest(out, if number == 0.0 { 0.0 } else { number });
+}
+
+/// Appends the fewest digits that parse back to `number`, with an exponent where Redis uses one.
+pub(crate) fn write_shortest(out: &mut Vec<u8>, number: f64) {
+    if !number.is_finite() {
+        return write(out, number, LUA_DIGITS);
+    }
+    if number.is_sign_negative() {
+        out.push(b'-');
+    }
+    let number = number.abs();
+    if number <= EXACT_INTEGER_MAX && number as u64 as f64 == number {
+        return out.extend_from_slice(itoa::Buffer::new().format(number as u64).as_bytes());
+    }
+    let scientific = format!("{number:e}");
+    let (mantissa, exponent) = scientific.split_once('e').expect("the format has an exponent");
+    let exponent: i32 = exponent.parse().expect("an exponent is a small integer");
+    let fraction_digits = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+    // The power of ten of the last significant digit.
+    let scale = exponent - fraction_digits as i32;
+    let is_plain = (-6..=7).contains(&scale) || scale < 0 && exponent.abs() < 4;
+    let text = if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") };
+    out.extend_from_slice(text.as_bytes());
 }
 
 fn trimmed(decimal: &str) -> &str {

@@ -51,6 +51,9 @@ pub enum Failure {
     Stopped,
     /// The script needs too much memory, or its reply is too long.
     Memory,
+    /// A function got or returned nearly 8,000 values. Undo the run's commands and try
+    /// [`Interpreter::run_wide`](crate::Interpreter::run_wide).
+    Stack,
     /// The host has returned [`Halt`].
     Halted,
 }

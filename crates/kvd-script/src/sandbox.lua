@@ -6,7 +6,8 @@ local create, resume = coroutine.create, coroutine.resume
 local function after_pcall(is_ok, ...)
   if is_ok then return true, ... end
   local problem = caught((...))
-  if type(problem) == 'table' and type(rawget(problem, 'err')) == 'string' then return false, problem.err end
+  local kind = type(problem) == 'table' and type(rawget(problem, 'err'))
+  if kind == 'string' or kind == 'number' then return false, problem.err end
   return false, problem
 end
 

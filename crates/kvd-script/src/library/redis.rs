@@ -94,15 +94,20 @@ impl Redis {
 
     /// Hands the call's arguments to the host as bytes. The inner error is an error table about the arguments.
     fn ask<T>(&self, call: &Call<'_>, ask: impl FnOnce(&mut dyn Host, &[&[u8]]) -> T) -> Outcome<Result<T, Value>> {
-        if call.count() == 0 {
+        // `wide.lua` passes a table of the arguments, and their number.
+        let packed = if call.context.is_wide { Some(call.table(1)?) } else { None };
+        let count = if packed.is_some() { call.integer(2)? as usize } else { call.count() };
+        if count == 0 {
             return self.error(call, b"ERR Please specify at least one argument for this redis lib call").map(Err);
         }
         let (mut bytes, mut ends) = self.request.take();
-        for value in &call.values {
+        for at in 1..=count {
             call.limits.spend_values(1)?;
+            let element = packed.map(|table| table.raw_get::<Value>(at)).transpose()?;
+            let value = element.as_ref().unwrap_or_else(|| call.value(at));
             match (value, number::of(value)) {
                 (Value::String(string), _) => call.limits.append(&mut bytes, &string.as_bytes())?,
-                (_, Some(number)) => number::write(&mut bytes, number, number::REDIS_DIGITS),
+                (_, Some(number)) => number::write_argument(&mut bytes, number),
                 _ => {
                     return self
                         .error(call, b"ERR Lua redis lib command arguments must be strings or integers")
@@ -164,7 +169,7 @@ impl Redis {
         }
         let level = match first_integer(call)? {
             Some(level @ 0..=3) => level as u8,
-            Some(_) => return self.refuse(call, "ERR Invalid debug level."),
+            Some(_) => return self.refuse(call, "ERR Invalid log level."),
             None => return self.refuse(call, "ERR First argument must be a number (log level)."),
         };
         let mut line = Vec::new();

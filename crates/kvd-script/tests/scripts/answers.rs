@@ -2,9 +2,9 @@
 
 use kvd_script::{Digest, Failure, Script};
 
-use crate::rig::{Rig, SMALL};
+use crate::rig::{LARGE, Rig, SMALL};
 
-/// Each script in the file is followed by the reply of redis-server 7.0.15.
+/// Each script in the file is followed by the reply of redis-server 7.4.7.
 #[test]
 fn scripts_get_the_recorded_answers_of_redis() {
     let mut rig = Rig::new(SMALL);
@@ -17,6 +17,52 @@ fn scripts_get_the_recorded_answers_of_redis() {
         })
         .collect();
     assert!(differences.is_empty(), "{}", differences.concat());
+}
+
+#[test]
+fn numbers_reach_commands_without_loss() {
+    let script = "for i = 1, 3000 do
+          local number = (math.random() - 0.5) * 10 ^ math.random(i % 2 == 0 and -320 or -9, i % 2 == 0 and 308 or 25)
+          assert(tonumber(redis.call('echo', number)) == number, number)
+        end
+        for cents = 1, 3000 do assert(redis.call('echo', cents / 100) == tostring(cents / 100), cents) end
+        return 1";
+    assert_eq!(Rig::new(SMALL).show(script), ":1");
+}
+
+#[test]
+fn the_clock_advances_during_a_run() {
+    assert_eq!(Rig::new(SMALL).show("local start = os.clock() repeat until os.clock() > start + 0.001 return 1"), ":1");
+}
+
+#[test]
+fn a_wide_run_handles_the_values_that_overflow_a_normal_run() {
+    let mut rig = Rig::new(LARGE);
+    for count in (7_960..8_000).step_by(3) {
+        for (call, expected) in [
+            ("#{unpack(t)}", format!(":{count}")),
+            ("redis.pcall('x', unpack(t))", "-ERR Unknown Redis command called from script".to_owned()),
+        ] {
+            let script = format!("local t = {{}} for i = 1, {count} do t[i] = 'k' end return {call}");
+            rig.is_wide = false;
+            let answer = rig.show(&script);
+            assert!(answer == expected || answer == "Stack", "{script}: {answer}");
+            rig.is_wide = true;
+            assert_eq!(rig.show(&script), expected, "{script}");
+        }
+    }
+    assert_eq!(rig.host.borrow().seen, [format!("RESP2 x{}", " k".repeat(7_999))]);
+    for (script, expected) in [
+        ("return unpack({}, 1, 8000)", "too many results to unpack"),
+        ("return unpack({}, -2^31, 2^31 - 1)", "too many results to unpack"),
+        ("return unpack()", "bad argument #1 to 'unpack'"),
+        ("return redis.call()", "at least one argument"),
+        ("\nredis.call('echo', nil)", "must be strings or integers"),
+        ("\nredis.call('x')", "on @user_script:2."),
+    ] {
+        let answer = rig.show(script);
+        assert!(answer.contains(expected), "{script}: {answer}");
+    }
 }
 
 #[test]

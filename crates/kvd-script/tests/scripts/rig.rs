@@ -53,6 +53,7 @@ pub(crate) struct Rig {
     pub(crate) host: Rc<RefCell<Recorder>>,
     pub(crate) time: Duration,
     pub(crate) is_resp3: bool,
+    pub(crate) is_wide: bool,
     pub(crate) seed: u64,
     pub(crate) reply_bytes_max: usize,
 }
@@ -61,7 +62,15 @@ impl Rig {
     pub(crate) fn new(memory_bytes_max: usize) -> Rig {
         let host = Rc::new(RefCell::new(Recorder::default()));
         let interpreter = Interpreter::new(host.clone(), memory_bytes_max);
-        Rig { interpreter, host, time: Duration::from_secs(600), is_resp3: false, seed: 0, reply_bytes_max: usize::MAX }
+        Rig {
+            interpreter,
+            host,
+            time: Duration::from_secs(600),
+            is_resp3: false,
+            is_wide: false,
+            seed: 0,
+            reply_bytes_max: usize::MAX,
+        }
     }
 
     pub(crate) fn run(&mut self, text: impl AsRef<[u8]>, arguments: &[&[u8]]) -> Result<Vec<u8>, Failure> {
@@ -77,7 +86,8 @@ impl Rig {
             reply_bytes_max: self.reply_bytes_max,
         };
         let mut reply = b"earlier".to_vec();
-        let result = self.interpreter.run(&script, &run, &mut reply);
+        let method = if self.is_wide { Interpreter::run_wide } else { Interpreter::run };
+        let result = method(&mut self.interpreter, &script, &run, &mut reply);
         let added = reply.strip_prefix(b"earlier").expect("earlier replies stay");
         assert_eq!(added.is_empty(), result.is_err());
         result.map(|()| added.to_vec())

@@ -8,7 +8,7 @@ use crate::rig::{Rig, SMALL};
 fn dangerous_globals_do_not_exist() {
     let mut rig = Rig::new(SMALL);
     for name in
-        "os io require package module debug load loadstring loadfile dofile print setfenv getfenv newproxy".split(' ')
+        "io require package module debug load loadstring loadfile dofile print setfenv getfenv newproxy".split(' ')
     {
         assert!(rig.show(&format!("return {name}")).contains("nonexistent global variable"), "{name}");
     }
@@ -35,7 +35,7 @@ fn no_shared_table_can_be_changed() {
           for key, value in pairs(t) do try(value) try(rawget(t, key)) try(getmetatable(value)) end
         end
         try(_G) return count";
-    assert_eq!(Rig::new(SMALL).show(script), ":11");
+    assert_eq!(Rig::new(SMALL).show(script), ":12");
 }
 
 #[test]

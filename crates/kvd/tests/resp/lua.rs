@@ -179,3 +179,19 @@ fn neither_a_swap_nor_the_pending_writes_of_a_script_evict_keys() {
     assert_eq!(["SET k v", "DBSIZE"].map(|line| client.tell(line)), ["OK", "(integer) 101"]);
     assert!(eval(&mut client, fill).ends_with("try again"));
 }
+
+#[test]
+fn a_command_takes_as_many_unpacked_arguments_as_in_redis() {
+    let server = Server::start();
+    let mut connection = connect(&server);
+    for (runs, count) in (1..).zip([7_990, 7_999]) {
+        let script = format!(
+            "local keys = {{}} for i = 1, {count} do keys[i] = 'key:' .. i end
+             redis.call('set', keys[#keys], 19.99)
+             return {{redis.call('incr', 'runs'), redis.call('mget', unpack(keys))[#keys], redis.call('del', unpack(keys))}}"
+        );
+        assert_eq!(eval(&mut connection, &script), format!(r#"[(integer) {runs}, "19.99", (integer) 1]"#));
+    }
+    let error = eval(&mut connection, "local t = {} for i = 1, 7999 do t[i] = '1' end return math.max(unpack(t))");
+    assert!(error.contains("too many values") && !error.contains("memory"), "{error}");
+}

@@ -27,6 +27,9 @@ use crate::server::shared::Shared;
 /// Lua's memory on a serving thread, in bytes. With so little, no single instruction takes long.
 const BRIEF_MEMORY_BYTES: usize = 1 << 20;
 
+const TOO_MANY_VALUES: &str = "ERR the script passed too many values to or from a library function, and has changed nothing; \
+    use at most 7900 values in one call";
+
 /// Requests that take effect together, if the checks hold.
 pub(super) struct Job<'a> {
     pub(super) requests: &'a [Request<'a>],
@@ -192,6 +195,10 @@ impl Runner {
             Ok(()) => {}
             Err(Failure::Error(text)) => output.error(&text),
             Err(Failure::Memory) => output.error(&self.context.borrow().out_of_memory()?),
+            Err(Failure::Stack) => {
+                self.context.borrow().attempt.check_long()?;
+                output.error(TOO_MANY_VALUES);
+            }
             Err(Failure::Time | Failure::Stopped) => return Err(Stop::Time),
             Err(Failure::Halted) => return Err(self.context.borrow_mut().halted.take().expect("a halt has a reason")),
         }
@@ -231,6 +238,22 @@ impl Runner {
         } else {
             self.load(eval.script, false)?
         };
+        match self.run_script(&script, eval, output, Interpreter::run) {
+            Err(Failure::Stack) if matches!(self.context.borrow().limit.scope(), Scope::Long) => {
+                self.run_script(&script, eval, output, Interpreter::run_wide)
+            }
+            ran => ran,
+        }
+    }
+
+    /// Runs a script once, and rolls back its writes and messages if it fails.
+    fn run_script(
+        &mut self,
+        script: &Script,
+        eval: &Eval<'_>,
+        output: &mut Output,
+        method: fn(&mut Interpreter, &Script, &Run<'_>, &mut Vec<u8>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let mut context = self.context.borrow_mut();
         let (database, messages) = (context.asker.database, context.messages.len());
         context.attempt.mark();
@@ -250,7 +273,7 @@ impl Runner {
         };
         drop(context);
         let mut reply = std::mem::take(&mut self.reply);
-        let ran = self.interpreter().run(&script, &run, &mut reply);
+        let ran = method(self.interpreter(), script, &run, &mut reply);
         output.extend(&reply);
         reply.clear();
         self.reply = reply;
