@@ -1,7 +1,7 @@
 //! What the store's door offers beside commands: gets without a copy, transactions, time, upkeep, figures, and the end. What
 //! carries out a command is `execute`'s to know.
 
-use kvd_types::{Cursor, Database, Epoch, Error, Now, Revision};
+use kvd_types::{Cursor, Database, Epoch, Error, Key, Now, Revision};
 
 use crate::index::{Index, Newest};
 use crate::memory_policy::MemoryPolicy;
@@ -26,6 +26,11 @@ impl Engine {
         let store = self.store(worker);
         let is_keyed = store.index_of(database).is_keyed(Newest, &worker.reader.pin());
         Cursor { epoch: store.walks(database), next_hash, is_keyed }
+    }
+
+    /// Returns whether a list that continues at `cursor` would include `key`.
+    pub fn is_ahead_of(&self, worker: &mut Worker, key: &Key<'_>, cursor: Cursor) -> bool {
+        self.store(worker).index_of(key.database()).scan_hash(key.as_bytes(), cursor.is_keyed) >= cursor.next_hash
     }
 
     /// Looks a key up and shows what it holds, without copying or allocating. `take` must be short, since nothing that others

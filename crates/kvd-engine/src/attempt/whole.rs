@@ -28,6 +28,11 @@ impl Attempt {
         self.engine.cursor_in(&mut self.worker, database, next_hash)
     }
 
+    /// See [`Engine::is_ahead_of`](crate::Engine::is_ahead_of).
+    pub fn is_ahead_of(&mut self, key: &Key<'_>, cursor: Cursor) -> bool {
+        self.engine.is_ahead_of(&mut self.worker, key, cursor)
+    }
+
     /// One page of the keys, with own writes on top. The last page has the keys that the attempt has made.
     ///
     /// # Errors

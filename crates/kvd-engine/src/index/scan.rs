@@ -42,6 +42,11 @@ impl Index {
         self.root_to_walk(horizon, guard).is_keyed
     }
 
+    /// Returns the hash by which a scan orders `key`.
+    pub(crate) fn scan_hash(&self, key: &[u8], is_keyed: bool) -> u64 {
+        self.hashing.place(self.hash(key), is_keyed)
+    }
+
     /// The versions seen at `horizon` of all keys with the hashes of the bucket of `from`, from `from` on, in order of hash.
     /// Returns the hash to go on with; none at the end. A key that is there all the time comes exactly once: growth moves keys
     /// between segments, never past a hash.

@@ -47,7 +47,7 @@ fn text(answer: &Answer) -> String {
 fn scan(client: &mut RespConnection, cursor: &str, seen: &mut BTreeSet<String>) -> String {
     let [next, keys] = things(client.ask(&["scan", cursor, "match", "key:*"])).try_into().unwrap();
     seen.extend(things(keys).iter().map(text));
-    assert!(text(&next).parse::<u64>().unwrap() < 1 << 53, "{next}");
+    assert!(text(&next).len() <= 14, "Lua keeps only 14 digits: {next}");
     text(&next)
 }
 

@@ -25,7 +25,7 @@ fn scan(connection: &mut RespConnection, more: &[&str], mut between: impl FnMut(
         let Answer::Array(parts) = connection.ask(&arguments) else { panic!("no array") };
         let Answer::Bulk(next) = &parts[0] else { panic!("no cursor") };
         cursor = String::from_utf8(next.clone()).unwrap();
-        assert!(cursor.parse::<i64>().is_ok(), "some clients want 63 bits: {cursor}");
+        assert!(cursor.len() <= 14, "Lua keeps only 14 digits: {cursor}");
         all.extend(keys_of(&parts[1]));
         answers += 1;
         if cursor == "0" {
@@ -56,6 +56,42 @@ fn a_walk_shows_every_key_that_stays_while_others_come_and_go() {
         let distinct: BTreeSet<_> = keys.iter().collect();
         assert_eq!(distinct.len(), 3_000, "COUNT {count}");
         assert!(answers > 3_000 / count.parse::<usize>().unwrap() / 20, "COUNT {count}: {answers} answers");
+    }
+}
+
+#[test]
+fn cursors_survive_the_numbers_of_lua() {
+    let server = Server::start();
+    let mut connection = RespConnection::open(server.resp_address());
+    fill(&mut connection, 300);
+    for convert in ["tonumber(page[1])", "tostring(tonumber(page[1]))", "cjson.encode(page[1] + 0)"] {
+        let script = format!(
+            "local cursor, count = 0, 0
+             repeat
+               local page = redis.call('scan', cursor)
+               cursor, count = {convert}, count + #page[2]
+             until page[1] == '0'
+             return count"
+        );
+        assert_eq!(connection.ask(&["EVAL", &script, "0"]), Answer::Integer(300), "{convert}");
+    }
+    let Answer::Array(first) = connection.ask(&["SCAN", "0"]) else { panic!("expected an array") };
+    let cursor = first[0].to_string().replace('"', "");
+    let in_script = connection.ask(&["EVAL", "return redis.call('scan', ARGV[1])", "0", &cursor]);
+    assert_eq!(in_script, connection.ask(&["SCAN", &cursor]));
+}
+
+#[test]
+fn a_cursor_of_another_process_restarts_the_scan() {
+    let servers = [Server::start(), Server::start()];
+    let [mut before, mut after] = servers.each_ref().map(|server| RespConnection::open(server.resp_address()));
+    fill(&mut before, 300);
+    fill(&mut after, 300);
+    let Answer::Array(page) = before.ask(&["SCAN", "0", "COUNT", "150"]) else { panic!("expected an array") };
+    // The second cursor has the 63 bits of earlier releases.
+    for cursor in [&page[0].to_string().replace('"', ""), "4611686018427387904"] {
+        let Answer::Array(page) = after.ask(&["SCAN", cursor, "COUNT", "1000"]) else { panic!("expected an array") };
+        assert_eq!(keys_of(&page[1]).len(), 300, "{cursor}");
     }
 }
 

@@ -8,6 +8,7 @@
 //! | `transaction` | MULTI, EXEC, WATCH |
 //! | `attempt`, `scripts` | scripts, and other requests that may have to run again; the known scripts |
 //! | `walk`, `pages` | KEYS, SCAN, RANDOMKEY: where they run, and what they find |
+//! | `cursors` | the encoding of SCAN's cursors |
 //! | `bits` | reads of bits |
 //! | `sizes` | estimates of response sizes |
 //! | `rights` | what a command asks the door for |
@@ -29,6 +30,7 @@ mod bits;
 mod channels;
 mod clients;
 mod connection;
+mod cursors;
 mod feed;
 mod gets;
 mod hand_on;

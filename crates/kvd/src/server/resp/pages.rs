@@ -1,22 +1,11 @@
-//! The keys that KEYS, SCAN and RANDOMKEY find, page by page, and their answers. Owns how a cursor of SCAN is written: a number,
-//! whose lowest bit names the order of the walk.
+//! Finds the keys for KEYS, SCAN and RANDOMKEY, page by page, and writes the responses.
 
 use kvd_engine::{Attempt, Engine, View, Worker};
 use kvd_types::{Command, Cursor, Database, Error, Key, LIST_ITEMS_MAX, Limits, List, ListValues, Page, Reply};
 use kvd_wire::resp::encode::Output;
 use kvd_wire::resp::glob;
 
-/// Bits of a hash that a cursor has not: it must fit a signed integer of 64 bits, since some clients take it for one.
-pub(super) const CURSOR_SHIFT: u32 = 2;
-
-/// The cursor that goes on at `hash`, or a little before it. It lacks the lowest `shift` bits.
-fn cursor_of(hash: u64, is_keyed: bool, shift: u32) -> u64 {
-    (hash >> shift) << 1 | u64::from(is_keyed)
-}
-
-fn hash_of(cursor: u64, shift: u32) -> (u64, bool) {
-    ((cursor >> 1) << shift, cursor & 1 == 1)
-}
+use super::cursors::{self, Cursors};
 
 /// Where pages of keys come from.
 pub(super) enum Pages<'a> {
@@ -51,24 +40,30 @@ impl Pages<'_> {
         self.list(&List { prefix: Key::empty().in_database(database), limit, cursor, values: ListValues::None })
     }
 
-    /// About `count` keys from `cursor` on, and the cursor to go on with; 0 at the end. Cursors lack `shift` bits of a hash.
+    fn is_ahead_of(&mut self, key: &Key<'_>, cursor: Cursor) -> bool {
+        match self {
+            Pages::Visible(engine, worker) | Pages::View(engine, worker, _) => engine.is_ahead_of(worker, key, cursor),
+            Pages::Attempt(attempt) => attempt.is_ahead_of(key, cursor),
+        }
+    }
+
+    /// Returns the next cursor, which is 0 at the end, and about `count` keys from `cursor` on.
     pub(super) fn scan(
         &mut self,
         database: Database,
         cursor: u64,
         count: usize,
-        shift: u32,
+        cursors: Cursors,
     ) -> Result<(u64, Vec<Key<'static>>), Error> {
-        let (hash, is_keyed) = hash_of(cursor, shift);
-        // From the begin, if the keys were put into another order since.
-        let mut place = Some(self.cursor(database, hash)).filter(|place| cursor != 0 && place.is_keyed == is_keyed);
-        let begin = place.map_or(0, |place| cursor_of(place.next_hash, place.is_keyed, shift));
+        let first = cursors.decode(cursor, self.cursor(database, 0));
+        let mut start_hash = first.next_hash;
+        let mut place = Some(first).filter(|_| start_hash != 0);
         let mut keys = Vec::new();
         loop {
             let page = match self.page(database, place, count.min(LIST_ITEMS_MAX)) {
-                // The order has changed just now: all of it again.
+                // The order of the keys has just changed, so the scan starts again.
                 Err(Error::StaleCursor) if place.is_some() => {
-                    place = None;
+                    (place, start_hash) = (None, 0);
                     keys.clear();
                     continue;
                 }
@@ -76,10 +71,12 @@ impl Pages<'_> {
             };
             keys.extend(page.items.into_iter().map(|item| item.key));
             let Some(next) = page.cursor else { return Ok((0, keys)) };
-            let cursor = cursor_of(next.next_hash, next.is_keyed, shift);
-            // What a cursor has no bits for must not keep the walk in its place.
-            if cursor != begin && cursor != 0 {
-                return Ok((cursor, keys));
+            let rounded = cursors::round_down(next);
+            // The scan must advance despite the rounding. That also keeps the encoded cursor above 0.
+            if rounded.next_hash > start_hash {
+                // The next call returns the keys from the rounded position on, and they should not appear twice.
+                while keys.pop_if(|key| self.is_ahead_of(key, rounded)).is_some() {}
+                return Ok((cursors.encode(rounded), keys));
             }
             place = Some(next);
         }
@@ -177,7 +174,8 @@ mod tests {
     /// All that a walk shows from `cursor` on.
     fn rest(engine: &Engine, worker: &mut Worker, mut cursor: u64, shown: &mut BTreeSet<Key<'static>>) {
         loop {
-            let (next, keys) = Pages::Visible(engine, worker).scan(Database::ZERO, cursor, 10, CURSOR_SHIFT).unwrap();
+            let (next, keys) =
+                Pages::Visible(engine, worker).scan(Database::ZERO, cursor, 10, Cursors::default()).unwrap();
             shown.extend(keys);
             if next == 0 {
                 return;
@@ -196,7 +194,8 @@ mod tests {
         }
         let mut cursor = 0;
         for _ in 0..50 {
-            cursor = Pages::Visible(&engine, &mut worker).scan(Database::ZERO, cursor, 10, CURSOR_SHIFT).unwrap().0;
+            cursor =
+                Pages::Visible(&engine, &mut worker).scan(Database::ZERO, cursor, 10, Cursors::default()).unwrap().0;
         }
         let mut half = BTreeSet::new();
         rest(&engine, &mut worker, cursor, &mut half);
@@ -217,15 +216,26 @@ mod tests {
         assert!(places.len() > 25 && !places.contains(&None), "{places:?}");
     }
 
+    /// Among so many keys, about 13 pairs share all the bits of their hash that a cursor has.
     #[test]
-    fn a_cursor_is_a_number_that_goes_back_by_less_than_four() {
-        for hash in [0, 1, 3, 4, u64::MAX, u64::MAX - 4, 1 << 63, 0x1234_5678_9abc_def0] {
-            for is_keyed in [false, true] {
-                let cursor = cursor_of(hash, is_keyed, CURSOR_SHIFT);
-                assert!(i64::try_from(cursor).is_ok());
-                let (back, order) = hash_of(cursor, CURSOR_SHIFT);
-                assert!(order == is_keyed && back <= hash && hash - back < 4);
-            }
+    fn a_scan_returns_each_key_once_although_cursors_are_rounded() {
+        const KEYS: usize = 60_000;
+        let engine = Engine::open(Config::default());
+        let mut worker = engine.worker();
+        for n in 0..KEYS {
+            let key = Key::new(format!("key:{n}").into_bytes()).unwrap();
+            engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
         }
+        let (mut cursor, mut seen) = (0, BTreeSet::new());
+        loop {
+            let (next, keys) =
+                Pages::Visible(&engine, &mut worker).scan(Database::ZERO, cursor, 1, Cursors::default()).unwrap();
+            keys.into_iter().for_each(|key| assert_eq!(seen.replace(key), None));
+            if next == 0 {
+                break;
+            }
+            cursor = next;
+        }
+        assert_eq!(seen.len(), KEYS);
     }
 }

@@ -9,8 +9,8 @@ use kvd_wire::resp::error::{Refusal, refusal};
 use kvd_wire::resp::glob;
 
 use super::connection::Connection;
+use super::cursors::Cursors;
 use super::pages::{Pages, described, tell_keys, tell_scan};
-use super::routed::Cursors;
 use crate::server::blocking::{self, Failed};
 use crate::server::door;
 
@@ -53,15 +53,14 @@ impl<'s> Connection<'s> {
             }
         };
         let cursors = Cursors::of(&session.shared);
-        let (database, cursor, count, shift) =
-            (self.database, cursors.read(wanted.cursor), wanted.count, cursors.shift());
+        let (database, cursor, count) = (self.database, wanted.cursor, wanted.count);
         let scanned = if count <= SHORT_WALK {
             Ok(session
                 .executor
-                .with_worker(engine, |worker| Pages::Visible(engine, worker).scan(database, cursor, count, shift)))
+                .with_worker(engine, |worker| Pages::Visible(engine, worker).scan(database, cursor, count, cursors)))
         } else {
             let engine = engine.clone();
-            blocking::run(move |_| Pages::Visible(&engine, &mut engine.worker()).scan(database, cursor, count, shift))
+            blocking::run(move |_| Pages::Visible(&engine, &mut engine.worker()).scan(database, cursor, count, cursors))
                 .await
         };
         let scanned = match scanned {
@@ -71,7 +70,7 @@ impl<'s> Connection<'s> {
         };
         self.begin_answer(Position::NONE);
         match scanned {
-            Ok(Ok((next, keys))) => tell_scan(&mut self.output, cursors.write(next), &keys),
+            Ok(Ok((next, keys))) => tell_scan(&mut self.output, next, &keys),
             Ok(Err(error)) => self.output.error(&refusal(&error)),
             Err(failed) => self.output.error(&Refusal::from(failed)),
         }

@@ -23,6 +23,7 @@ use crate::server::door::{self, Principal};
 use crate::server::execute::goes_by_time;
 use crate::server::inside::Inside;
 use crate::server::outbound::FREE_BYTES;
+use crate::server::resp::cursors::Cursors;
 use crate::server::resp::pages::{self, Pages};
 use crate::server::resp::{actions, info, rights, routed};
 use crate::server::shared::Shared;
@@ -333,7 +334,7 @@ impl Context {
                 pages::tell_keys(output, &pages.matching(database, &self.shared.limits, pattern, goes_on)?);
             }
             Action::Scan(scan) => {
-                let (next, keys) = pages.scan(database, scan.cursor, scan.count, pages::CURSOR_SHIFT)?;
+                let (next, keys) = pages.scan(database, scan.cursor, scan.count, Cursors::of(&self.shared))?;
                 let keys = match scan.pattern {
                     _ if scan.is_of_other_type => Vec::new(),
                     Some(pattern) => pages::described(pattern, keys, goes_on).ok_or(Stop::Time)?,

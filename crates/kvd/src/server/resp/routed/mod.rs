@@ -8,14 +8,13 @@
 //! | `places` | the partition of a request, and what is refused for naming several |
 //! | `across` | requests whose keys are in several partitions |
 //! | `older` | the same while some node runs an older kvd |
-//! | `whole`, `cursors` | walks and counts of all keys; the cursors of SCAN |
+//! | `whole` | scans and counts of all keys |
 //! | `transaction` | WATCH and EXEC |
 //! | `scripts` | the scripts that nodes know |
 //! | `messages`, `events` | subscribers and PUBLISH; keyspace notifications |
 //! | `layout` | CLUSTER and MOVED |
 
 mod across;
-mod cursors;
 mod events;
 mod layout;
 mod messages;
@@ -35,7 +34,6 @@ use kvd_wire::resp::error::{NO_AUTH, Refusal};
 use kvd_wire::resp::parse::{Request, Requests};
 use kvd_wire::rest::reads::Reads;
 
-pub(super) use self::cursors::Cursors;
 pub(in crate::server) use self::events::NextChanges;
 pub(super) use self::events::Relay;
 pub(super) use self::messages::OnNode;

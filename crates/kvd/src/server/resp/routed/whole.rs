@@ -10,11 +10,11 @@ use kvd_wire::resp::commands::{Record, Scan};
 use kvd_wire::resp::error::{Refusal, refusal};
 use kvd_wire::resp::parse::{Request, Requests};
 
-use super::cursors;
 use super::parts::Part;
 use crate::server::partitions::Group;
 use crate::server::resp::Session;
 use crate::server::resp::connection::Connection;
+use crate::server::resp::cursors;
 
 /// Partitions that are asked at one time. It bounds the memory of their answers.
 const AT_ONCE: usize = 16;
