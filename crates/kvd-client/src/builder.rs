@@ -66,14 +66,16 @@ impl Builder {
     }
 
     /// The secret of the token that says who asks; `kvd token create` makes it. It is sent over TLS, to this machine, and nowhere
-    /// else.
+    /// else. Surrounding whitespace and a byte order mark are ignored, so the text of a file can be passed as it is.
     pub fn token(mut self, secret: impl Into<String>) -> Self {
-        self.token = Some(Secret(secret.into()));
+        self.token = Some(Secret(secret.into().trim_start_matches('\u{feff}').trim().to_owned()));
         self
     }
 
     /// A file in PEM with the authority of the server's certificate, to be trusted instead of those that the system knows. A
     /// server on this machine needs none if its kvd.toml is found.
+    ///
+    /// The file may also contain the server's own self-signed certificate. Its name and validity period are still checked.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.files.authority = Some(path.into());
         self

@@ -1,22 +1,24 @@
 //! Which servers are trusted over TLS: those with a certificate of an authority that the system knows, or that the program names.
 //! A server on this machine is also trusted by the certificate that its configuration names.
 
-use std::path::{Path, PathBuf};
+mod explain;
+
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::{env, fs, io};
 
+use kvd_tls::{Certificate, Identity, read_certificates, read_roots};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{
-    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::SingleCertAndKey;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use serde::Deserialize;
 
-use crate::error::{Cause, Disagreement};
+pub(crate) use self::explain::explain;
+use crate::error::Cause;
 
 /// What of kvd.toml matters here.
 #[derive(Default, Deserialize)]
@@ -45,28 +47,24 @@ pub(crate) struct Files {
 /// A certificate can't be read.
 pub(crate) fn config(files: &Files, is_here: bool) -> Result<ClientConfig, Cause> {
     let provider = Arc::new(default_provider());
-    let named = match &files.authority {
-        Some(path) => {
-            let mut roots = RootCertStore::empty();
-            for certificate in certificates(path)? {
-                roots.add(certificate).map_err(|error| format!("can't use {}: {error}", path.display()))?;
-            }
-            Some(roots)
-        }
-        None => None,
-    };
+    let (named, trusted) = files.authority.as_deref().map(read_roots).transpose()?.unzip();
     let own = own_certificate().filter(|_| is_here && named.is_none());
     let authorities = LazyLock::new(Box::new({
         let provider = Arc::clone(&provider);
         move || authorities(named.unwrap_or_else(of_the_system), provider)
     }) as _);
-    let verifier = Verifier { own, authorities, provider: Arc::clone(&provider) };
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let verifier = Verifier {
+        own,
+        authority_file: files.authority.clone(),
+        trusted: trusted.unwrap_or_default(),
+        authorities,
+        provider: Arc::clone(&provider),
+    };
+    let config = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
     let config = config.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let Some((certificate, key)) = &files.own else { return Ok(config.with_no_client_auth()) };
-    let private =
-        PrivateKeyDer::from_pem_file(key).map_err(|error| format!("can't read {}: {error}", key.display()))?;
-    Ok(config.with_client_auth_cert(certificates(certificate)?, private)?)
+    let identity = Identity::read(certificate, key, &provider)?;
+    Ok(config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.certified_key))))
 }
 
 /// None where no authority is trusted.
@@ -80,15 +78,6 @@ fn of_the_system() -> RootCertStore {
     // What the system has and can't be used is nobody's fault here.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     roots
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Cause> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    match read {
-        Ok(certificates) if certificates.is_empty() => Err(format!("{} has no certificate", path.display()).into()),
-        Ok(certificates) => Ok(certificates),
-        Err(error) => Err(format!("can't read {}: {error}", path.display()).into()),
-    }
 }
 
 /// The certificate of the server on this machine, from the kvd.toml that it reads. A server that is configured otherwise is
@@ -107,7 +96,7 @@ fn own_certificate() -> Option<CertificateDer<'static>> {
         read => Some(read.ok().and_then(|bytes| kvd_wire::text::decode_utf8(&bytes).ok()).unwrap_or_default()),
     })?;
     let configuration: Configuration = toml::from_str(&text).ok()?;
-    certificates(&configuration.tls.cert?).ok()?.into_iter().next()
+    read_certificates(&configuration.tls.cert?).ok()?.into_iter().next()
 }
 
 type Authorities<T = Option<Arc<WebPkiServerVerifier>>> = LazyLock<T, Box<dyn FnOnce() -> T + Send>>;
@@ -116,9 +105,24 @@ type Authorities<T = Option<Arc<WebPkiServerVerifier>>> = LazyLock<T, Box<dyn Fn
 #[derive(Debug)]
 struct Verifier {
     own: Option<CertificateDer<'static>>,
+    /// The file that replaces the system's authorities.
+    authority_file: Option<PathBuf>,
+    /// The certificates in that file.
+    trusted: Vec<CertificateDer<'static>>,
     /// Read when they are first needed: a system has hundreds.
     authorities: Authorities,
     provider: Arc<CryptoProvider>,
+}
+
+impl Verifier {
+    /// Returns the server's certificate if it is self-signed and the user has trusted exactly this certificate.
+    ///
+    /// Such a certificate needs no chain, and path validation would reject it if it is marked as an authority, as
+    /// `openssl req -x509` does by default. The handshake still proves that the server has the private key.
+    fn trusted_directly(&self, certificate: &CertificateDer<'_>) -> Option<Certificate> {
+        let trusted = self.trusted.iter().find(|trusted| trusted.as_ref() == certificate.as_ref())?;
+        Certificate::parse(trusted).filter(Certificate::is_self_issued)
+    }
 }
 
 impl ServerCertVerifier for Verifier {
@@ -133,9 +137,14 @@ impl ServerCertVerifier for Verifier {
         if self.own.as_ref() == Some(certificate) {
             return Ok(ServerCertVerified::assertion());
         }
-        let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
-        let authorities = self.authorities.as_ref().ok_or(unknown)?;
-        authorities.verify_server_cert(certificate, intermediates, name, ocsp_response, now)
+        let verified = match (self.trusted_directly(certificate), &*self.authorities) {
+            (Some(trusted), _) => trusted.check_trusted_server(name, now).map(|()| ServerCertVerified::assertion()),
+            (None, Some(authorities)) => {
+                authorities.verify_server_cert(certificate, intermediates, name, ocsp_response, now)
+            }
+            (None, None) => Err(CertificateError::UnknownIssuer.into()),
+        };
+        verified.map_err(|error| explain::rejection(error, certificate, name, self.authority_file.as_deref()))
     }
 
     fn verify_tls12_signature(
@@ -161,28 +170,4 @@ impl ServerCertVerifier for Verifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
     }
-}
-
-/// What an error of TLS means, and what to do about it; none for any other.
-pub(crate) fn explain(mut error: &(dyn std::error::Error + 'static)) -> Option<Disagreement> {
-    // What is inside of an error of I/O is not its source.
-    while let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
-        error = inner;
-    }
-    let error = error.downcast_ref::<Error>()?;
-    let text = match error {
-        Error::InvalidMessage(_) => "it speaks without TLS: write http:// instead of https://".to_owned(),
-        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "its certificate is of an authority that is not trusted here: name the file of that authority, which \
-             `kvd cert new` calls ca.pem (kvcli login --cacert FILE; ca_file in a program)"
-                .to_owned()
-        }
-        Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            "it asks its clients for a certificate: `kvd cert client` on the server makes one (kvcli login --cert FILE \
-             --key FILE; certificate in a program)"
-                .to_owned()
-        }
-        error => error.to_string(),
-    };
-    Some(Disagreement { text, is_refusal: matches!(error, Error::AlertReceived(_)) })
 }

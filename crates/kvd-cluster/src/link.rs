@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use aws_lc_rs::hmac;
 use bytes::Bytes;
 use kvd_types::Epoch;
+use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs::default_provider, verify_tls13_signature};
@@ -105,6 +106,9 @@ struct Greeting {
     purpose: Purpose,
     #[cbor(n(3), with = "minicbor::bytes")]
     proof: Vec<u8>,
+    /// The proof for the alternate form of the secret. Older members ignore it.
+    #[n(4)]
+    alternate_proof: Option<ByteVec>,
 }
 
 #[derive(Encode, Decode)]
@@ -121,7 +125,8 @@ struct Welcome {
 pub struct Links {
     /// None of a member that is to join.
     epoch: Option<Epoch>,
-    secret: hmac::Key,
+    /// The secret, followed by its alternate form if it has one.
+    secrets: Vec<hmac::Key>,
     connector: TlsConnector,
     acceptor: TlsAcceptor,
     /// By address.
@@ -161,12 +166,20 @@ impl Links {
             .map_err(io::Error::other)?;
         Ok(Links {
             epoch: None,
-            secret: hmac::Key::new(hmac::HMAC_SHA256, secret),
+            secrets: vec![hmac::Key::new(hmac::HMAC_SHA256, secret)],
             connector: TlsConnector::from(Arc::new(client)),
             acceptor: TlsAcceptor::from(Arc::new(server.map_err(io::Error::other)?)),
             handshakes: Arc::default(),
             warned: Arc::default(),
         })
+    }
+
+    /// Sets a second form of the secret. Two members accept each other if they have either form in common.
+    #[must_use]
+    pub fn with_alternate(mut self, secret: &[u8]) -> Links {
+        self.secrets.truncate(1);
+        self.secrets.push(hmac::Key::new(hmac::HMAC_SHA256, secret));
+        self
     }
 
     /// The same for a member of this store.
@@ -199,16 +212,20 @@ impl Links {
         let connecting = self.connector.connect(name, socket);
         let no_member = |error| refuse(&format!("no member of a cluster listens there ({error})"));
         let mut stream = connecting.await.map_err(no_member)?;
-        let Proofs { asks, answers } = self.proofs(stream.get_ref().1)?;
+        let proofs = self.proofs(stream.get_ref().1)?;
         let epoch = self.epoch.map(|epoch| epoch.0);
-        let greeting = Greeting { version: VERSION, epoch, purpose: purpose.clone(), proof: asks };
+        let (proof, alternate_proof) = (proofs[0].asks.clone(), proofs.get(1).map(|proofs| proofs.asks.clone().into()));
+        let greeting = Greeting { version: VERSION, epoch, purpose: purpose.clone(), proof, alternate_proof };
         send(&mut stream, &to_bytes(&greeting)).await?;
         // An older member closes the connection if the secret is wrong.
         let welcome = receive(&mut stream, GREETING_BYTES_MAX).await;
         let welcome =
             welcome.map_err(|_| refuse("that member does not answer: it has another secret, or is stopping"))?;
         let Welcome { proof, refused } = from_bytes(&welcome)?;
-        check(&answers, &proof).inspect_err(|_| self.warn_of_secret("to", address))?;
+        if !proofs.iter().any(|proofs| is_equal(&proofs.answers, &proof)) {
+            self.warn_of_secret("to", address);
+            return Err(refuse(WRONG_SECRET));
+        }
         refused.map_or(Ok(stream), |why| Err(refuse(&why)))
     }
 
@@ -227,14 +244,18 @@ impl Links {
         }
         let address = socket.peer_addr()?.ip().to_string();
         let mut stream = self.acceptor.accept(socket).await?;
-        let Proofs { asks, answers } = self.proofs(stream.get_ref().1)?;
+        let proofs = self.proofs(stream.get_ref().1)?;
         let greeting: Greeting = from_bytes(&receive(&mut stream, GREETING_BYTES_MAX).await?)?;
-        if let Err(error) = check(&asks, &greeting.proof) {
+        let is_offered = |asks: &[u8]| {
+            is_equal(asks, &greeting.proof)
+                || greeting.alternate_proof.as_ref().is_some_and(|proof| is_equal(asks, proof))
+        };
+        let Some(Proofs { answers, .. }) = proofs.into_iter().find(|proofs| is_offered(&proofs.asks)) else {
             self.warn_of_secret("from", &address);
             // An empty proof shows the caller that the secrets differ, without revealing anything about this secret.
             send(&mut stream, &to_bytes(&Welcome { proof: Vec::new(), refused: None })).await?;
-            return Err(error);
-        }
+            return Err(refuse(WRONG_SECRET));
+        };
         let refused = match greeting.epoch {
             _ if greeting.version != VERSION => {
                 Some("members of these two versions of kvd don't understand each other")
@@ -257,10 +278,11 @@ impl Links {
         }
     }
 
-    fn proofs<Side>(&self, connection: &ConnectionCommon<Side>) -> io::Result<Proofs> {
+    fn proofs<Side>(&self, connection: &ConnectionCommon<Side>) -> io::Result<Vec<Proofs>> {
         let exported = connection.export_keying_material([0; 32], LABEL, None).map_err(io::Error::other)?;
-        let proof = |role: &[u8]| hmac::sign(&self.secret, &[role, &exported].concat()).as_ref().to_vec();
-        Ok(Proofs { asks: proof(b"asks"), answers: proof(b"answers") })
+        let proof = |secret: &hmac::Key, role: &[u8]| hmac::sign(secret, &[role, &exported].concat()).as_ref().to_vec();
+        let proofs = |secret| Proofs { asks: proof(secret, b"asks"), answers: proof(secret, b"answers") };
+        Ok(self.secrets.iter().map(proofs).collect())
     }
 }
 
@@ -268,12 +290,9 @@ fn refuse(why: &str) -> io::Error {
     io::Error::new(ErrorKind::PermissionDenied, why)
 }
 
-/// In a time that does not tell how much of it is right.
-fn check(expected: &[u8], proof: &[u8]) -> io::Result<()> {
-    if aws_lc_rs::constant_time::verify_slices_are_equal(expected, proof).is_ok() {
-        return Ok(());
-    }
-    Err(refuse(WRONG_SECRET))
+/// Compares in constant time.
+fn is_equal(expected: &[u8], proof: &[u8]) -> bool {
+    aws_lc_rs::constant_time::verify_slices_are_equal(expected, proof).is_ok()
 }
 
 /// What each side has to say on one connection.

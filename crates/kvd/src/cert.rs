@@ -1,8 +1,9 @@
 //! `kvd cert`: an authority of one's own, and certificates that it signs. Certificates in general, and how others make them, are
 //! for docs/security.md.
 
-use std::fs;
-use std::io::{ErrorKind, Write};
+mod authority;
+
+use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::process::ExitCode;
@@ -10,28 +11,16 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 use kvd_files::{Draft, expand, make_shared_dir};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256, SanType, date_time_ymd,
-};
+use kvd_tls::{quote, read_text};
+use rcgen::{ExtendedKeyUsagePurpose, KeyPair, SanType};
 use rustix::process::geteuid;
 use rustls::pki_types::DnsName;
 
+use self::authority::Authority;
 use crate::flags::CertCommand;
 use crate::service_group::{let_read, service_group};
 use crate::tokens::check_name;
 use crate::{note, say};
-
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// How long the authority is good.
-const AUTHORITY_DAYS: u32 = 3_650;
-
-/// The same of what it signs: the most that clients of Apple take.
-const CERTIFICATE_DAYS: u32 = 825;
-
-/// A clock that is behind takes a new certificate all the same.
-const BEFORE_DAYS: u32 = 1;
 
 /// What stands in the certificate's file before its hosts, for people and the next one.
 const HOSTS: &str = "hosts: ";
@@ -51,17 +40,22 @@ fn server(dir: &Path, hosts: &[String]) -> anyhow::Result<ExitCode> {
     for host in hosts.iter().map(String::as_str).chain(["localhost"]) {
         names.push(match host.parse::<IpAddr>() {
             Ok(address) => SanType::IpAddress(address),
-            Err(_) => SanType::DnsName(host.try_into().with_context(|| format!("{host:?} is no name of a host"))?),
+            Err(_) if DnsName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_ok() => {
+                SanType::DnsName(host.try_into()?)
+            }
+            Err(_) => {
+                bail!("expected one host name or IP address for each --host, without a scheme or port, found {host:?}")
+            }
         });
     }
     names.extend([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].map(SanType::IpAddress));
-    let authority = authority(dir)?;
-    let signed = sign(&authority, &hosts[0], names, ExtendedKeyUsagePurpose::ServerAuth)?;
+    let authority = Authority::open(dir)?;
+    let signed = authority.sign(&hosts[0], names, ExtendedKeyUsagePurpose::ServerAuth)?;
     // With the authority behind it: whoever may read this file can trust the server.
-    let ca = fs::read_to_string(dir.join("ca.pem")).with_context(|| format!("can't read {}/ca.pem", dir.display()))?;
+    let ca = read_text(&authority.path)?;
     write_key(&key, &signed.key, true)?;
     write(&cert, 0o644, &format!("{HOSTS}{}\n{}{ca}", hosts.join(" "), signed.cert))?;
-    say(&format!("{} is good for {CERTIFICATE_DAYS} days, for {}", cert.display(), hosts.join(", ")))?;
+    say(&format!("{} is valid until {}, for {}", cert.display(), signed.valid_until, hosts.join(", ")))?;
     note(&format!(
         "write into kvd.toml, if it is not there yet:\n[tls]\ncert = {:?}\nkey = {:?}\nClients need {}",
         shown(&cert)?,
@@ -80,14 +74,14 @@ fn client(dir: &Path, name: &str) -> anyhow::Result<ExitCode> {
         );
     }
     if !dir.join("ca.key").exists() {
-        bail!("there is no authority in {0}; `kvd cert new {0} --host NAME` makes it", dir.display());
+        bail!("there is no authority in {}; `kvd cert new {} --host NAME` creates it", dir.display(), quote(dir));
     }
     let names = vec![SanType::DnsName(name.try_into()?)];
-    let signed = sign(&authority(dir)?, name, names, ExtendedKeyUsagePurpose::ClientAuth)?;
+    let signed = Authority::open(dir)?.sign(name, names, ExtendedKeyUsagePurpose::ClientAuth)?;
     let (cert, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
     write_key(&key, &signed.key, false)?;
     write(&cert, 0o644, &signed.cert)?;
-    say(&format!("{} and {} are good for {CERTIFICATE_DAYS} days", cert.display(), key.display()))?;
+    say(&format!("{} and {} are valid until {}", cert.display(), key.display(), signed.valid_until))?;
     note(&format!(
         "the server asks for such certificates with tls.client_ca = {:?}, and takes the client for the token {name}",
         shown(&dir.join("ca.pem"))?
@@ -101,10 +95,7 @@ fn shown(path: &Path) -> anyhow::Result<String> {
 
 /// The hosts of the certificate that is to be renewed.
 fn hosts_of(cert: &Path) -> anyhow::Result<Vec<String>> {
-    let text = match fs::read_to_string(cert) {
-        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-        read => read.with_context(|| format!("can't read {}", cert.display()))?,
-    };
+    let text = if cert.exists() { read_text(cert)? } else { String::new() };
     let hosts = text.lines().find_map(|line| line.strip_prefix(HOSTS));
     let hosts: Vec<String> = hosts.into_iter().flat_map(str::split_whitespace).map(str::to_owned).collect();
     if hosts.is_empty() {
@@ -113,56 +104,9 @@ fn hosts_of(cert: &Path) -> anyhow::Result<Vec<String>> {
     Ok(hosts)
 }
 
-struct Signed {
-    cert: String,
-    key: KeyPair,
-}
-
-fn sign(
-    authority: &Issuer<'_, KeyPair>,
-    name: &str,
-    names: Vec<SanType>,
-    usage: ExtendedKeyUsagePurpose,
-) -> anyhow::Result<Signed> {
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let mut params = params(name, CERTIFICATE_DAYS)?;
-    params.subject_alt_names = names;
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages = vec![usage];
-    params.use_authority_key_identifier_extension = true;
-    Ok(Signed { cert: params.signed_by(&key, authority)?.pem(), key })
-}
-
-/// The authority of a directory, made if there is none.
-fn authority(dir: &Path) -> anyhow::Result<Issuer<'static, KeyPair>> {
-    let (cert, key) = (dir.join("ca.pem"), dir.join("ca.key"));
-    let mut params = params("kvd", AUTHORITY_DAYS)?;
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let pair = match fs::read_to_string(&key) {
-        Ok(text) => KeyPair::from_pem(&text).with_context(|| format!("{} has no key", key.display()))?,
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            if cert.exists() {
-                bail!("{} is there, and its key {} is not: take another directory", cert.display(), key.display());
-            }
-            let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-            write_key(&key, &pair, false)?;
-            write(&cert, 0o644, &params.self_signed(&pair)?.pem())?;
-            pair
-        }
-        Err(error) => return Err(error).with_context(|| format!("can't read {}", key.display())),
-    };
-    Ok(Issuer::new(params, pair))
-}
-
-/// What all certificates have. `name` is for people.
-fn params(name: &str, days: u32) -> anyhow::Result<CertificateParams> {
-    let now = SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")?;
-    let mut params = CertificateParams::default();
-    params.not_before = date_time_ymd(1970, 1, 1) + now - BEFORE_DAYS * DAY;
-    params.not_after = date_time_ymd(1970, 1, 1) + now + days * DAY;
-    params.distinguished_name.push(DnType::CommonName, name);
-    Ok(params)
+/// The time since 1970.
+fn now() -> anyhow::Result<Duration> {
+    SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")
 }
 
 /// Writes a key for its owner alone. `is_servers`: where there is a user for the service, its group may read it, too.
@@ -182,6 +126,7 @@ fn write(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;

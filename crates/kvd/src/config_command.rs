@@ -31,6 +31,9 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
         say(&available.warning(Some(max)).unwrap_or_else(|| format!("memory.max is {max} bytes, and {available}")))?;
     }
     server::check_files(&loaded.config).map_err(|error| ConfigError::new(format!("{error:#}")))?;
+    for warning in server::certificate_warnings(&loaded.config) {
+        crate::note(&format!("warning: {warning}"));
+    }
     say("ok")?;
     Ok(ExitCode::SUCCESS)
 }

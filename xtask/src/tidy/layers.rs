@@ -16,7 +16,8 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-cluster", &["kvd-engine", "kvd-journal", "kvd-types"]),
     ("kvd-atomic", &["kvd-types"]),
     ("kvd-wire", &["kvd-types"]),
-    ("kvd-client", &["kvd-wire", "kvd-types"]),
+    ("kvd-tls", &["kvd-wire"]),
+    ("kvd-client", &["kvd-tls", "kvd-wire", "kvd-types"]),
     ("kvd-files", &[]),
     ("kvd-script", &[]),
     (
@@ -29,6 +30,7 @@ const GRAPH: &[(&str, &[&str])] = &[
             "kvd-files",
             "kvd-journal",
             "kvd-script",
+            "kvd-tls",
             "kvd-wire",
             "kvd-types",
         ],

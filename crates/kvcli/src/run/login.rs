@@ -85,13 +85,22 @@ fn ask() -> Result<String, Failure> {
     let read = if io::stdin().is_terminal() {
         rpassword::prompt_password("the token's secret, which is not shown: ").map(|typed| line = typed)
     } else {
-        io::stdin().lock().read_line(&mut line).map(drop)
+        first_line().map(|piped| line = piped)
     };
     read.context("can't read the secret").map_err(|error| Failure::new(Exit::Usage, error))?;
     match line.trim() {
         "" => Err(Failure::usage("no secret was given").hint("`kvd token create NAME` on the server makes a token")),
         secret => Ok(secret.to_owned()),
     }
+}
+
+/// Reads one line of standard input, which may be a file with a byte order mark or in UTF-16.
+fn first_line() -> io::Result<String> {
+    let mut bytes = Vec::new();
+    io::stdin().lock().read_until(b'\n', &mut bytes)?;
+    // The input may not have ended: in UTF-16, the second byte of the line break is still unread.
+    let text = kvd_wire::text::Decoder::default().decode(&bytes, false).map_err(io::Error::other)?;
+    String::from_utf8(text).map_err(io::Error::other)
 }
 
 fn keep(path: &Path, bytes: &[u8]) -> Result<(), Failure> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
-use kvd_cluster::{Links, Purpose};
+use kvd_cluster::Purpose;
 use kvd_files::Draft;
 use kvd_types::Partitions;
 use rustix::fs::{Gid, Uid, chown};
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::config::{Config, ConfigError, no_member};
 use crate::daemon::{Home, PidFile};
-use crate::server::{found, found_partitions, secret_file};
+use crate::server::{found, found_partitions, links_with_secret, secret_file};
 use crate::service_group::{let_read, service_group};
 use crate::tokens::new_secret;
 use crate::{note, say};
@@ -81,7 +81,7 @@ fn refuse_second_cluster(members: &[String], secret: &Path) -> anyhow::Result<()
         return Ok(());
     }
     let links = match fs::read(secret) {
-        Ok(secret) => Some(Links::new(secret.trim_ascii())?),
+        Ok(contents) => Some(links_with_secret(secret, &contents)?),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => {
             return Err(error).with_context(|| format!("can't read the cluster's secret, {}", secret.display()));

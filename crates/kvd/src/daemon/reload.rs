@@ -2,6 +2,7 @@
 //! server's own word.
 
 use std::process::ExitCode;
+use std::time::SystemTime;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use serde::Deserialize;
 use super::ask::ask;
 use super::running::everywhere;
 use super::{Home, Ready, Which, pidfile};
-use crate::config::{Config, ConfigError};
+use crate::config::{Address, Config, ConfigError};
 use crate::say;
 
 /// What of the answer matters here.
@@ -36,7 +37,9 @@ pub(crate) fn reload(config: &Config, which: &Which, pid: Option<u32>) -> anyhow
             None => bail!("{}", which.not_found(config)?),
         },
     };
-    match ask_to_reload(&home)? {
+    let waiting = ask_to_reload(&home)?;
+    check_certificate(&home, &waiting)?;
+    match waiting {
         waiting if waiting.is_empty() => say("the configuration was read again, and all of it is in force")?,
         waiting => {
             let (waiting, flags) = (waiting.join(", "), home.flags());
@@ -44,6 +47,30 @@ pub(crate) fn reload(config: &Config, which: &Which, pid: Option<u32>) -> anyhow
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if the server still uses an expired certificate. The server allows such a reload, so that tokens can be revoked.
+fn check_certificate(home: &Home, needs_restart: &[String]) -> anyhow::Result<()> {
+    let Some(ready) = Ready::read(home)? else { return Ok(()) };
+    if !ready.listen.iter().chain(&ready.resp).any(|address| matches!(address, Address::Tls(_))) {
+        return Ok(());
+    }
+    let response = ask(home, &ready, Method::GET, "/v1/stats", Bytes::new())?;
+    let stats: serde_json::Value =
+        serde_json::from_slice(response.body()).context("cannot read the server's statistics")?;
+    let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let Some(expired_s) = stats["certificate_expires_s"].as_u64().filter(|expires_s| *expires_s < now_s) else {
+        return Ok(());
+    };
+    let restart = match needs_restart {
+        [] => String::new(),
+        settings => format!(". These settings need a restart: {}", settings.join(", ")),
+    };
+    bail!(
+        "the configuration was reloaded, but a certificate in tls.cert expired at {}. Renew it (`kvd cert new DIR`), then \
+         reload again{restart}",
+        kvd_tls::timestamp(expired_s)
+    )
 }
 
 /// The same for the servers that are meant and run, after a change of their tokens. Where none is and others run, it may be one

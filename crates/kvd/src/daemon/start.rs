@@ -43,6 +43,9 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     let home = if loaded.config.durability.is_some() { home } else { home.beside_store() };
     // `start` is the first argument and has the flags of `serve`.
     let status = launch(home, &Launch::of_this_process(2)?)?;
+    for warning in crate::server::certificate_warnings(&loaded.config) {
+        note(&format!("warning: {warning}"));
+    }
     for hint in tuning::hints(&loaded.config) {
         note(&format!("hint: {hint}"));
     }

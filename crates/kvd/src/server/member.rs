@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use kvd_cluster::{Cluster, Leader, Lines, Links, OnTokens, Outgoing, Peer, Purpose, Refused, Settings, Tokens};
 use kvd_journal::Disk;
 use kvd_types::Revision;
@@ -45,9 +45,6 @@ const THREADS: usize = 2;
 
 /// Bytes of the newest entries of the log that a server keeps in memory.
 pub(super) const NEWEST_BYTES: u64 = 16 << 20;
-
-/// One that is shorter could be guessed.
-const SECRET_BYTES_MIN: usize = 32;
 
 /// The secret's file in a data directory.
 pub(crate) const SECRET_FILE: &str = "cluster.secret";
@@ -98,13 +95,7 @@ pub(super) fn links(config: &Config) -> anyhow::Result<Links> {
     let secret = fs::read(&path).with_context(|| {
         format!("can't read the cluster's secret, {}: copy that of another member there", path.display())
     })?;
-    let secret = secret.trim_ascii();
-    ensure!(
-        secret.len() >= SECRET_BYTES_MIN,
-        "{} is no secret of a cluster: copy that of another member as it is",
-        path.display()
-    );
-    Ok(Links::new(secret)?)
+    super::links_with_secret(&path, &secret)
 }
 
 impl Member {

@@ -5,7 +5,9 @@ mod background;
 mod blocking;
 mod body;
 mod caller;
+mod certificate;
 mod clock;
+mod cluster_secret;
 mod current;
 mod delete_prefix;
 mod departure;
@@ -63,6 +65,7 @@ use futures_util::future::select_all;
 use kvd_cluster::Tokens as Agreed;
 use tracing::{info, warn};
 
+pub(crate) use self::cluster_secret::links_with_secret;
 pub(crate) use self::door::AUDIT;
 pub(crate) use self::listener::{BACKLOG, CannotListen};
 pub(crate) use self::member::SECRET_FILE;
@@ -326,6 +329,12 @@ async fn enter(
 pub(crate) fn check_files(config: &Config) -> anyhow::Result<()> {
     let tls = Tls::new(config)?;
     Gate::new(&[], tls.as_ref(), config, &Agreed::default()).map(drop)
+}
+
+/// Returns the warnings about its certificate that a server with this configuration logs when it starts.
+pub(crate) fn certificate_warnings(config: &Config) -> Vec<String> {
+    // The server itself reports a file that it cannot use.
+    Tls::new(config).ok().flatten().map(|tls| tls.warnings).unwrap_or_default()
 }
 
 /// Waits until someone wants the server to end, and names how.

@@ -122,6 +122,7 @@ impl Shared {
         let buffers = Buffers::default();
         let transactions = Transactions::new(&config.limits, config.memory.max, buffers.clone());
         let tls = Tls::new(config)?;
+        tls.iter().for_each(Tls::log_warnings);
         let own_hosts: Vec<_> = listen.iter().filter_map(Address::tcp).map(|address| address.to_string()).collect();
         Ok(Shared {
             inside: Inside::new(transactions, reload_askers),
@@ -202,9 +203,13 @@ impl Shared {
     /// A host in it is none, or the tokens or the certificate can't be read; nothing is changed.
     pub(super) fn adopt(&self, config: &Config) -> anyhow::Result<()> {
         let tls = Tls::new(config)?;
+        if let (Some(new), Some(current)) = (&tls, &*self.tls.newest()) {
+            new.check_replaces(current)?;
+        }
         let agreed = self.agreed.lock().unwrap_or_else(PoisonError::into_inner);
         self.gate.set(Gate::new(&self.own_hosts, tls.as_ref(), config, &agreed)?);
         drop(agreed);
+        tls.iter().for_each(Tls::log_warnings);
         self.tls.set(tls);
         self.inbound.set_bytes_max(config.limits.inbound_bytes_max);
         self.outbound.set_memory_max(config.memory.max);

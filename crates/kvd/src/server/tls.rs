@@ -2,24 +2,24 @@
 //! through `stream` as on any other connection.
 
 use std::io::{self, ErrorKind};
-use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail};
+use kvd_tls::{Identity, read_roots};
 use kvd_wire::rest::problem::Problem;
+use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, DnsName};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
+use rustls::sign::SingleCertAndKey;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tracing::warn;
-use webpki::{EndEntityCert, KeyUsage};
+use webpki::EndEntityCert;
 
+use super::certificate::Chain;
 use super::shared::Shared;
 use super::stream::{Accepted, Stream};
 use super::timeouts::ConnectionTimer;
@@ -29,19 +29,19 @@ use crate::config::{Address, Config};
 /// The first byte of a handshake.
 const HANDSHAKE: u8 = 0x16;
 
-/// From so long before its end on the log tells of it at each start and reload.
-const TOLD_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-
-/// Long after the end of any certificate.
-const FAR_FUTURE: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(253_000_000_000));
-
 /// What addresses with TLS serve by.
 pub(super) struct Tls {
     acceptor: TlsAcceptor,
     /// Names of the server in its certificate.
     pub(super) names: Vec<String>,
-    /// When the certificate ends, in seconds since 1970.
+    /// The earliest expiry in the chain, in seconds since 1970.
     pub(super) expires_s: u64,
+    /// The reasons for which clients may reject the chain.
+    pub(super) warnings: Vec<String>,
+    /// Describes the certificate that had expired when the chain was read.
+    expired: Option<String>,
+    /// The chain, so that a reload can see whether it has changed.
+    chain: Vec<CertificateDer<'static>>,
 }
 
 impl Tls {
@@ -58,32 +58,53 @@ impl Tls {
         let builder = match &config.tls.client_ca {
             None => builder.with_no_client_auth(),
             Some(path) => {
-                let mut roots = RootCertStore::empty();
-                for certificate in certificates(path).context("tls.client_ca")? {
-                    roots.add(certificate).with_context(|| format!("tls.client_ca: {}", path.display()))?;
-                }
-                let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+                let (roots, _) = read_roots(path).context("tls.client_ca")?;
+                let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
                 builder.with_client_cert_verifier(verifier.build()?)
             }
         };
-        let chain = certificates(cert).context("tls.cert")?;
-        let (names, expires_s) = (names(&chain[0])?, expires_s(&chain[0])?);
-        let private = PrivateKeyDer::from_pem_file(key);
-        let private = private.map_err(|error| anyhow::anyhow!("tls.key: can't read {}: {error}", key.display()))?;
-        let mut server = builder.with_single_cert(chain, private).with_context(|| {
-            format!("tls.key: {} does not belong to the certificate of {}", key.display(), cert.display())
-        })?;
+        let Identity { chain, certified_key, .. } =
+            Identity::read(cert, key, &provider).context("tls.cert and tls.key")?;
+        let names = match chain[0].alt_names {
+            Some(_) => names(&chain[0].der)?,
+            None => chain[0]
+                .hosts()
+                .into_iter()
+                .filter(|host| DnsName::try_from(*host).is_ok())
+                .map(str::to_owned)
+                .collect(),
+        };
+        let ders = certified_key.cert.clone();
+        let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key)));
         server.alpn_protocols = vec![b"http/1.1".to_vec()];
-        tell_of_end(cert, expires_s);
-        Ok(Some(Tls { acceptor: TlsAcceptor::from(Arc::new(server)), names, expires_s }))
+        let chain = Chain { path: cert, certificates: &chain };
+        Ok(Some(Tls {
+            acceptor: TlsAcceptor::from(Arc::new(server)),
+            names,
+            expires_s: chain.expires_s(),
+            warnings: chain.warnings(config),
+            expired: chain.expired(),
+            chain: ders,
+        }))
     }
-}
 
-fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let certificates = read.map_err(|error| anyhow::anyhow!("can't read {}: {error}", path.display()))?;
-    ensure!(!certificates.is_empty(), "{} has no certificate in PEM", path.display());
-    Ok(certificates)
+    /// Checks that a reload may replace `current`. An unchanged chain always passes, so that its expiry does not prevent the
+    /// reload that revokes a token.
+    ///
+    /// # Errors
+    /// The new chain has expired.
+    pub(super) fn check_replaces(&self, current: &Tls) -> anyhow::Result<()> {
+        match &self.expired {
+            Some(expired) if self.chain != current.chain => bail!("tls.cert: {expired}"),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn log_warnings(&self) {
+        for warning in &self.warnings {
+            warn!("{warning}");
+        }
+    }
 }
 
 /// The names in the certificate of a client; none for one without.
@@ -94,26 +115,6 @@ pub(super) fn client_names(stream: &Stream) -> Vec<String> {
 fn names(certificate: &CertificateDer<'_>) -> anyhow::Result<Vec<String>> {
     let certificate = EndEntityCert::try_from(certificate).context("the certificate can't be read")?;
     Ok(certificate.valid_dns_names().map(str::to_owned).collect())
-}
-
-/// When a certificate ends. The library tells it to who finds one that has ended.
-fn expires_s(certificate: &CertificateDer<'_>) -> anyhow::Result<u64> {
-    let certificate = EndEntityCert::try_from(certificate).context("the certificate can't be read")?;
-    let judged = certificate.verify_for_usage(&[], &[], &[], FAR_FUTURE, KeyUsage::server_auth(), None, None);
-    match judged {
-        Err(webpki::Error::CertExpired { not_after, .. }) => Ok(not_after.as_secs()),
-        Err(error) => Err(error).context("the certificate is not one of a server"),
-        Ok(_) => Ok(FAR_FUTURE.as_secs()),
-    }
-}
-
-fn tell_of_end(path: &Path, expires_s: u64) {
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let left = Duration::from_secs(expires_s).saturating_sub(now);
-    if left < TOLD_BEFORE {
-        let (path, days) = (path.display(), left.as_secs() / (24 * 60 * 60));
-        warn!("the certificate {path} ends in {days} days: replace it, then `kvd reload`");
-    }
 }
 
 impl Accepted {

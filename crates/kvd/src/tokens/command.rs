@@ -128,12 +128,14 @@ impl NewToken {
 }
 
 fn read_secret(path: &Path) -> anyhow::Result<String> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let read = match path.as_os_str() == "-" {
-        true => std::io::stdin().read_to_string(&mut text),
-        false => std::fs::File::open(path).and_then(|mut file| file.read_to_string(&mut text)),
+        true => std::io::stdin().read_to_end(&mut bytes),
+        false => std::fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes)),
     };
-    read.with_context(|| format!("can't read a secret from {}", path.display()))?;
+    let context = || format!("can't read a secret from {}", path.display());
+    read.with_context(context)?;
+    let text = kvd_wire::text::decode_utf8(&bytes).with_context(context)?;
     let text = text.trim();
     secret::check(text)?;
     Ok(text.to_owned())

@@ -1,0 +1,136 @@
+//! Turns TLS errors into messages that name the cause and the remedy.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use kvd_tls::{Certificate, quote, timestamp, verification_error};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{AlertDescription, CertificateError, Error, OtherError};
+
+use crate::error::Disagreement;
+
+const RENEW: &str = "On the server, renew it (`kvd cert new DIR`) and run `kvd reload`";
+
+/// Why the server's certificate was rejected.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Rejection(String);
+
+/// Replaces a verification error with one that [`explain`] can show. `authority` is the file of trusted authorities.
+pub(super) fn rejection(
+    error: Error,
+    der: &CertificateDer<'_>,
+    host: &ServerName<'_>,
+    authority: Option<&Path>,
+) -> Error {
+    match Certificate::parse(der).and_then(|certificate| describe(&error, &certificate, host, authority)) {
+        Some(text) => CertificateError::Other(OtherError(Arc::new(Rejection(text)))).into(),
+        None => error,
+    }
+}
+
+fn describe(
+    error: &Error,
+    certificate: &Certificate,
+    host: &ServerName<'_>,
+    authority: Option<&Path>,
+) -> Option<String> {
+    let Error::InvalidCertificate(cause) = error else { return None };
+    let host = host.to_str();
+    let replace = format!("On the server, `kvd cert new DIR --host {}` creates a suitable certificate", quote(&*host));
+    let untrusted = || {
+        let trusted = authority.map_or("the system's trust store".to_owned(), |path| path.display().to_string());
+        let (problem, file) = match certificate.is_self_issued() {
+            true => ("is self-signed, and is not in", "a copy of the server's certificate"),
+            false => {
+                ("was not signed by an authority in", "the authority's certificate, which `kvd cert new` calls ca.pem")
+            }
+        };
+        format!("its certificate {problem} {trusted}. Trust {file} (kvcli login --cacert FILE; ca_file in a program)")
+    };
+    let expired = |not_after_s: u64| match not_after_s == certificate.not_after_s {
+        true => format!("its certificate expired at {}. {RENEW}", timestamp(not_after_s)),
+        false => format!(
+            "an authority in its certificate chain expired at {}. On the server, replace the chain in tls.cert and run \
+             `kvd reload`",
+            timestamp(not_after_s)
+        ),
+    };
+    let early = |not_before_s| {
+        format!("its certificate is not valid before {}. Check the clocks of both machines", timestamp(not_before_s))
+    };
+    Some(match cause {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => untrusted(),
+        CertificateError::Expired => expired(certificate.not_after_s),
+        CertificateError::ExpiredContext { not_after, .. } => expired(not_after.as_secs()),
+        CertificateError::NotValidYet => early(certificate.not_before_s),
+        CertificateError::NotValidYetContext { not_before, .. } => early(not_before.as_secs()),
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            match certificate.hosts().join(", ").escape_debug().to_string().as_str() {
+                "" => format!("its certificate has no subjectAltName, so it is not valid for {host}. {replace}"),
+                hosts => format!(
+                    "its certificate is not valid for {host}, only for {hosts}. Use such a name in the URL. {replace}"
+                ),
+            }
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            format!("its certificate is not for servers: the extended key usage lacks serverAuth. {replace}")
+        }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. } => {
+            format!("its certificate is signed with an unsupported algorithm, such as SHA-1. {replace}")
+        }
+        // A signature algorithm that does not fit the key means that another authority has the same name.
+        CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => untrusted(),
+        _ => match verification_error(error)? {
+            webpki::Error::CaUsedAsEndEntity if certificate.is_self_issued() => untrusted(),
+            webpki::Error::CaUsedAsEndEntity => format!("its certificate is that of an authority (CA:TRUE). {replace}"),
+            webpki::Error::EndEntityUsedAsCa => {
+                format!("its certificate was signed by a certificate that is not an authority (CA:FALSE). {replace}")
+            }
+            webpki::Error::UnsupportedCertVersion => {
+                format!(
+                    "its certificate chain has an X.509 version 1 certificate, but version 3 is required. {replace}"
+                )
+            }
+            other => format!("its certificate chain cannot be verified ({other}). {replace}"),
+        },
+    })
+}
+
+/// Explains a TLS error. Returns `None` for any other error.
+pub(crate) fn explain(mut error: &(dyn std::error::Error + 'static)) -> Option<Disagreement> {
+    // `io::Error::source` skips the error that it wraps.
+    while let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        error = inner;
+    }
+    let error = error.downcast_ref::<Error>()?;
+    let client_certificate = |problem: &str| {
+        format!(
+            "{problem}: `kvd cert client DIR NAME` on the server creates one (kvcli login --cert FILE --key FILE; certificate \
+             in a program)"
+        )
+    };
+    let text = match error {
+        Error::InvalidMessage(_) => "it speaks without TLS: write http:// instead of https://".to_owned(),
+        Error::InvalidCertificate(CertificateError::Other(other)) if other.0.is::<Rejection>() => other.0.to_string(),
+        Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            client_certificate("it requires a client certificate")
+        }
+        Error::AlertReceived(AlertDescription::CertificateExpired) => {
+            client_certificate("the client certificate has expired or is not valid yet, so a new one is needed")
+        }
+        Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
+            client_certificate("it requires a client certificate that an authority in its tls.client_ca has signed")
+        }
+        Error::AlertReceived(
+            AlertDescription::BadCertificate
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::UnsupportedCertificate,
+        ) => client_certificate(
+            "it requires a client certificate that allows clientAuth and is not an authority (CA:TRUE)",
+        ),
+        error => error.to_string(),
+    };
+    Some(Disagreement { text, is_refusal: matches!(error, Error::AlertReceived(_)) })
+}
