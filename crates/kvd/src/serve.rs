@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow};
 use tracing::{error, info, warn};
 
 use crate::config::{self, AvailableMemory, Config, LogFormat};
-use crate::daemon::{ANOTHER_DIR, Home, Launch, PidFile, Ready, in_the_way};
+use crate::daemon::{ANOTHER_DIR, Home, Launch, PidFile, Ready, Sources, in_the_way};
 use crate::flags::ServeArgs;
 use crate::reload::Reload;
 use crate::server::{CannotListen, End};
@@ -35,8 +35,9 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
         std::env::set_current_dir("/").context("can't change to /")?;
     }
     let log = daemon.then(|| log(&loaded.config));
+    let sources = Sources::new(&loaded, &dir);
     let reload = Reload::new(read_again(args, dir), &loaded, logging, log.clone());
-    Ok(match run(&loaded.config, &reload, number, launch, log.as_deref()) {
+    Ok(match run(&loaded.config, &reload, number, launch, &sources, log.as_deref()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             error!("{error:#}");
@@ -63,6 +64,7 @@ fn run(
     reload: &Reload,
     number: Option<u32>,
     launch: Option<Launch>,
+    sources: &Sources,
     log: Option<&Path>,
 ) -> anyhow::Result<()> {
     let home = Home::create(&config.data_dir, ANOTHER_DIR)?;
@@ -91,7 +93,7 @@ fn run(
                 ready.mended.push("the store in that directory is left as it is, and not loaded".to_owned());
             }
             let format = std::mem::take(&mut is_first).then_some(format);
-            if let Err(error) = announce(ready, launch.clone(), &home, &pid_file, format) {
+            if let Err(error) = announce(ready, launch.clone(), sources, &home, &pid_file, format) {
                 // Clients can be served all the same.
                 error!("{error:#}");
             }
@@ -141,6 +143,7 @@ fn show(daemon: bool) -> server::Show {
 fn announce(
     mut ready: Ready,
     launch: Option<Launch>,
+    sources: &Sources,
     home: &Home,
     pid_file: &Arc<PidFile>,
     format: Option<LogFormat>,
@@ -150,6 +153,7 @@ fn announce(
         LogFormat::Json => serde_json::to_string(&ready),
     });
     ready.launch = launch;
+    ready.sources = Some(sources.clone());
     if let Err(error) = ready.write(home) {
         error!("{error:#}; that is tried again, and until then no command finds this server ready");
         tokio::spawn(write_later(ready, home.clone(), Arc::clone(pid_file)));

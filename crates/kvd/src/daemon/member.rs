@@ -1,12 +1,14 @@
 //! Asking a running member of a cluster for what all members share, as its owner.
 
+use std::path::Path;
+
 use anyhow::bail;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde::Deserialize;
 
 use super::ask::ask;
-use super::{Home, Ready, Which, pidfile};
+use super::{Home, Ready, Sources, Which, pidfile};
 use crate::config::Config;
 
 /// What a member says of its data.
@@ -43,6 +45,15 @@ impl Running {
     /// Whether it is a member of a cluster.
     pub(crate) fn is_member(&self) -> bool {
         self.ready.policy == CLUSTER
+    }
+
+    pub(crate) fn data_dir(&self) -> &Path {
+        self.home.dir()
+    }
+
+    /// Returns its configuration files, unless its version is too old to record them.
+    pub(crate) fn sources(&self) -> Option<&Sources> {
+        self.ready.sources.as_ref()
     }
 
     /// The body of its answer.

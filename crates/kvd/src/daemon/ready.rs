@@ -12,7 +12,7 @@ use kvd_files::sync_dir;
 use serde::{Deserialize, Serialize};
 
 use super::ask::reachable;
-use super::{Home, Launch, quoted};
+use super::{Home, Launch, Sources, quoted};
 use crate::config::Address;
 use crate::server::Started;
 
@@ -44,6 +44,9 @@ pub(crate) struct Ready {
     /// How to start it again; none in the foreground, and on the startup line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) launch: Option<Launch>,
+    /// Its configuration files. Absent on the startup line, and for a server of an older version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sources: Option<Sources>,
 }
 
 impl Ready {
@@ -62,6 +65,7 @@ impl Ready {
             log: log.map(|log| log.display().to_string()),
             ready_at_ms: now.as_millis() as u64,
             launch: None,
+            sources: None,
         }
     }
 

@@ -1,6 +1,8 @@
 //! `kvd reload`: has the server of a data directory read its configuration again, and tells what that came to, by the
 //! server's own word.
 
+use std::fs;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::SystemTime;
 
@@ -73,9 +75,9 @@ fn check_certificate(home: &Home, needs_restart: &[String]) -> anyhow::Result<()
     )
 }
 
-/// The same for the servers that are meant and run, after a change of their tokens. Where none is and others run, it may be one
-/// of them: returns how each is told.
-pub(crate) fn reload_running(config: &Config, which: &Which) -> anyhow::Result<Option<String>> {
+/// Reloads the selected servers after a change of the token file `tokens`. If none of them runs but other servers use that file,
+/// returns a message with the commands that reload those.
+pub(crate) fn reload_running(config: &Config, which: &Which, tokens: &Path) -> anyhow::Result<Option<String>> {
     let mut is_told = false;
     for home in which.find(config)? {
         if pidfile::holder(&home)?.is_some() {
@@ -83,11 +85,22 @@ pub(crate) fn reload_running(config: &Config, which: &Which) -> anyhow::Result<O
             is_told = true;
         }
     }
-    let others = everywhere().map(|(home, _)| format!("\n  kvd reload {}", home.flags()));
-    let others = if is_told { String::new() } else { others.collect() };
-    let dir = config.data_dir.display();
-    Ok((!others.is_empty())
-        .then(|| format!("no server runs with {dir}; if another has these tokens, tell it:{others}")))
+    if is_told {
+        return Ok(None);
+    }
+    let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    // An older version does not record its files, so it may use this one.
+    let may_use = |ready: &Ready| {
+        ready
+            .sources
+            .as_ref()
+            .is_none_or(|sources| sources.tokens_file().is_some_and(|file| real(&file) == real(tokens)))
+    };
+    let others = everywhere().filter(|(_, ready)| may_use(ready));
+    let commands: String = others.map(|(home, _)| format!("\n  kvd reload {}", home.flags())).collect();
+    let (dir, tokens) = (config.data_dir.display(), tokens.display());
+    Ok((!commands.is_empty())
+        .then(|| format!("no server runs with {dir}; reload the other servers that may use {tokens}:{commands}")))
 }
 
 /// Returns the settings that need a restart.

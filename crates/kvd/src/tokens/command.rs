@@ -11,10 +11,10 @@ use kvd_types::Grant;
 
 use super::copy::{self, stale_file_warning};
 use super::file::{check_name, contents, date, write};
-use super::place::{Access, Listing, Place, configuration};
+use super::place::{Access, Listing, Place, Usage};
 use super::{Hash, Token, of_secret, secret};
 use crate::config::Loaded;
-use crate::daemon::{Which, reload_running};
+use crate::daemon::{Which, quoted, reload_running};
 use crate::flags::{NewToken, TokenCommand};
 use crate::{note, say};
 
@@ -57,7 +57,7 @@ pub(crate) fn token(loaded: &Loaded, which: &Which, command: &TokenCommand) -> a
             if tokens.iter().all(|token| token.name != *name) {
                 bail!("there is no token {name}; `kvd token list` shows those there are");
             }
-            if tokens.len() == 1 && loaded.config.tokens.is_some() {
+            if tokens.len() == 1 && !matches!(place, Place::File { usage: Usage::Unconfigured { .. }, .. }) {
                 bail!(
                     "{name} is the only token, and without one nobody could come in: create another first, or take \
                      security.tokens out of the configuration"
@@ -67,6 +67,10 @@ pub(crate) fn token(loaded: &Loaded, which: &Which, command: &TokenCommand) -> a
         }
     }
     match &place {
+        Place::File { path, usage: Usage::Unconfigured { config_file }, .. } => {
+            note(&how_to_enable(path, config_file.as_deref()));
+            Ok(ExitCode::SUCCESS)
+        }
         Place::File { path, .. } => tell(loaded, which, command, path),
         Place::Cluster { path, .. } => {
             // The change is in effect whatever happens to the file, so the command succeeds.
@@ -90,18 +94,25 @@ fn export(tokens: &[Token], file: Option<&Path>) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Has the server go by the file that was changed, or says how it will.
-fn tell(loaded: &Loaded, which: &Which, command: &TokenCommand, path: &Path) -> anyhow::Result<ExitCode> {
-    if loaded.config.tokens.is_none() {
-        let (file, tokens) = (configuration(loaded)?, path.display().to_string());
-        note(&format!(
+/// Explains how to make a server use a token file that no setting names yet.
+fn how_to_enable(path: &Path, config_file: Option<&Path>) -> String {
+    let tokens = path.display().to_string();
+    match config_file {
+        Some(file) => format!(
             "the server asks for tokens from its next start or `kvd reload` on, when {} has these lines:\n[security]\n\
              tokens = {tokens:?}",
             file.display()
-        ));
-        return Ok(ExitCode::SUCCESS);
+        ),
+        None => format!(
+            "the tokens are in {tokens}. The server requires them once it is started with:\n  --set security.tokens={}",
+            quoted(path)
+        ),
     }
-    let told = reload_running(&loaded.config, which);
+}
+
+/// Makes the running server read the changed file.
+fn tell(loaded: &Loaded, which: &Which, command: &TokenCommand, path: &Path) -> anyhow::Result<ExitCode> {
+    let told = reload_running(&loaded.config, which, path);
     match told.context("the file is changed, but the running server goes by the old one until `kvd reload` succeeds")? {
         // Whoever takes a right away must know that it is gone.
         Some(others) if matches!(command, TokenCommand::Revoke { .. }) => bail!("the file is changed, but {others}"),
@@ -148,6 +159,12 @@ fn list(place: &Place, listing: Listing) -> anyhow::Result<ExitCode> {
     }
     if !is_confirmed {
         note("this member cannot reach a quorum, so the list may be out of date");
+    } else if let Place::File { path, usage: Usage::StoppedMember, .. } = place {
+        note(&format!(
+            "warning: this cluster member is not running, so the list comes from {}. It can show tokens that have been revoked, \
+             and lack newer ones. For the current list, run the command on a running member",
+            path.display()
+        ));
     } else if let Place::Cluster { path, .. } = place
         && let Some(warning) = stale_file_warning(path, &tokens)
     {

@@ -7,6 +7,7 @@ use std::path::Path;
 use super::Token;
 use super::file::{read, write};
 use super::place::{Place, lock};
+use crate::daemon::quoted;
 
 /// The first line of a token listing from a member that could not reach a quorum.
 pub(crate) const UNCONFIRMED: &str = "# This member cannot reach a quorum, so these tokens may be out of date.\n";
@@ -38,7 +39,7 @@ fn advice(path: &Path) -> String {
     format!(
         "A cluster restored from this file would have the wrong tokens. Update it with `kvd token export -f {}`, as a user \
          who can write it",
-        path.display()
+        quoted(path)
     )
 }
 
@@ -62,6 +63,11 @@ mod tests {
     use kvd_types::Grant;
 
     use super::*;
+
+    #[test]
+    fn the_suggested_command_quotes_its_path() {
+        assert!(advice(Path::new("/my $etc/tokens.toml")).contains("`kvd token export -f '/my $etc/tokens.toml'`"));
+    }
 
     #[test]
     fn differences_name_revoked_replaced_and_new_tokens() {

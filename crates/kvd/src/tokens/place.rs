@@ -12,10 +12,10 @@ use super::Token;
 use super::copy::UNCONFIRMED;
 use super::file::{parse, read, to_text, write};
 use crate::config::{Config, Loaded};
-use crate::daemon::{Running, Which};
+use crate::daemon::{Home, Running, Which};
 use crate::server::SECRET_FILE;
 
-/// Where tokens are when no configuration says so: beside it.
+/// The name of the token file when `security.tokens` is not set.
 const FILE: &str = "tokens.toml";
 
 const ROUTE: &str = "/v1/admin/tokens";
@@ -24,6 +24,7 @@ const ROUTE: &str = "/v1/admin/tokens";
 pub(super) enum Place {
     File {
         path: PathBuf,
+        usage: Usage,
         /// Two commands at once must not undo each other's change.
         _lock: Option<File>,
     },
@@ -32,6 +33,19 @@ pub(super) enum Place {
         member: Box<Running>,
         /// The member's tokens.toml.
         path: PathBuf,
+    },
+}
+
+/// How the server relates to a token file.
+pub(super) enum Usage {
+    /// `security.tokens` names the file.
+    Configured,
+    /// The file belongs to a cluster member that is not running, and can differ from the cluster's tokens.
+    StoppedMember,
+    /// Nothing names the file yet.
+    Unconfigured {
+        /// The configuration file that should name it. `None` for a server without one.
+        config_file: Option<PathBuf>,
     },
 }
 
@@ -54,27 +68,29 @@ impl Place {
     /// # Errors
     /// The file can't be used; or the server is a member of a cluster, and does not run.
     pub(super) fn find(loaded: &Loaded, which: &Which, access: Access) -> anyhow::Result<Place> {
-        let (config, changes) = (&loaded.config, access == Access::Change);
-        let Some(path) = &config.tokens else {
-            return Place::file(configuration(loaded)?.with_file_name(FILE), changes);
+        let config = &loaded.config;
+        let is_named = which.is_dir_named || !which.listen.is_empty();
+        let running = if is_named || config.tokens.is_some() { Running::find(config, which)? } else { None };
+        // A running server may have been started with other flags, or another configuration file, than this command.
+        let configured =
+            running.as_ref().and_then(|server| server.sources()?.tokens_file()).or_else(|| config.tokens.clone());
+        let is_stopped_member = running.is_none() && is_member(config);
+        let (path, usage) = match (configured, running) {
+            (Some(path), Some(member)) if member.is_member() => {
+                return Ok(Place::Cluster { member: Box::new(member), path });
+            }
+            (Some(path), _) if is_stopped_member => (path, Usage::StoppedMember),
+            (Some(path), _) => (path, Usage::Configured),
+            (None, running) => unconfigured(loaded, which, running.as_ref(), access)?,
         };
-        let running = Running::find(config, which)?;
-        let runs = running.is_some();
-        if let Some(member) = running.filter(Running::is_member) {
-            return Ok(Place::Cluster { member: Box::new(member), path: path.clone() });
-        }
         ensure!(
-            access == Access::List || runs || !is_member(config),
+            access == Access::List || !matches!(usage, Usage::StoppedMember),
             "this command needs a running member of the cluster, but no server runs with {}: start it, name its directory \
              with --data-dir, or run the command on another member",
             config.data_dir.display()
         );
-        Place::file(path.clone(), changes)
-    }
-
-    fn file(path: PathBuf, changes: bool) -> anyhow::Result<Place> {
-        let _lock = changes.then(|| lock(&path)).transpose()?;
-        Ok(Place::File { path, _lock })
+        let _lock = (access == Access::Change).then(|| lock(&path)).transpose()?;
+        Ok(Place::File { path, usage, _lock })
     }
 
     /// All of them.
@@ -141,10 +157,31 @@ impl Listing {
     }
 }
 
-/// The file that the server reads, or that it would.
-pub(super) fn configuration(loaded: &Loaded) -> anyhow::Result<PathBuf> {
+/// Chooses the token file when `security.tokens` is not set. It is next to the server's configuration file. If a server that was
+/// named has no such file, it is in that server's data directory.
+fn unconfigured(
+    loaded: &Loaded,
+    which: &Which,
+    running: Option<&Running>,
+    access: Access,
+) -> anyhow::Result<(PathBuf, Usage)> {
+    let config_file = running.and_then(|server| server.sources()?.config_file());
+    let config_file = config_file.or(loaded.file.as_deref().filter(|file| file.is_file()));
+    let data_dir = running.map(Running::data_dir).or(which.is_dir_named.then_some(&*loaded.config.data_dir));
+    if let (None, Some(dir)) = (config_file, data_dir) {
+        let path = dir.join(FILE);
+        // A member that was started with `--set security.tokens=` has left this file behind.
+        if running.is_none() && path.exists() && is_member(&loaded.config) {
+            return Ok((path, Usage::StoppedMember));
+        }
+        if access == Access::Change {
+            Home::create(dir, "name another directory with --data-dir")?;
+        }
+        return Ok((path, Usage::Unconfigured { config_file: None }));
+    }
     let usual = if geteuid().is_root() { "/etc/kvd/kvd.toml" } else { "kvd.toml" };
-    Ok(std::path::absolute(loaded.file.as_deref().unwrap_or(Path::new(usual)))?)
+    let config_file = std::path::absolute(config_file.unwrap_or(Path::new(usual)))?;
+    Ok((config_file.with_file_name(FILE), Usage::Unconfigured { config_file: Some(config_file) }))
 }
 
 /// Whether this is the data of a member, which has the secret of its cluster.

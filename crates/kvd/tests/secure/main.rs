@@ -8,4 +8,5 @@ mod messages;
 mod saved_files;
 mod strangers;
 mod tls;
+mod token_files;
 mod tokens;

@@ -1,0 +1,48 @@
+//! The configuration files of a running server. `kvd token` uses them to find the token file of the server that `--data-dir` or
+//! `--listen` names, and to tell which other servers share a token file.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::{self, CommandLine, Loaded};
+
+/// Recorded when a server starts. Paths are `OsString`s because those serialize even if they are not UTF-8.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Sources {
+    /// The server's initial working directory, against which relative paths are resolved.
+    dir: OsString,
+    /// The configuration file, if it is a regular file.
+    config_file: Option<OsString>,
+    /// The value of `security.tokens` at startup.
+    tokens_file: Option<OsString>,
+    /// Whether a flag or a variable set `security.tokens`, so that a reload cannot change it.
+    is_tokens_file_fixed: bool,
+}
+
+impl Sources {
+    pub(crate) fn new(loaded: &Loaded, dir: &Path) -> Sources {
+        let origin = loaded.layers.origin("security.tokens");
+        let is_from_file = loaded.file.as_ref().is_some_and(|file| origin.starts_with(&format!("{}:", file.display())));
+        Sources {
+            dir: dir.into(),
+            config_file: loaded.file.as_ref().map(|file| dir.join(file)).filter(|file| file.is_file()).map(Into::into),
+            tokens_file: loaded.config.tokens.clone().map(Into::into),
+            is_tokens_file_fixed: loaded.config.tokens.is_some() && !is_from_file,
+        }
+    }
+
+    pub(crate) fn config_file(&self) -> Option<&Path> {
+        self.config_file.as_deref().map(Path::new)
+    }
+
+    /// Returns the token file that the server uses after a reload.
+    pub(crate) fn tokens_file(&self) -> Option<PathBuf> {
+        let file = self.config_file().filter(|_| !self.is_tokens_file_fixed);
+        let line = CommandLine { file, dir: self.dir.clone().into(), is_unfinished: true, ..CommandLine::default() };
+        // The server keeps its token file if the configuration has become invalid, or no longer names one.
+        let current = file.and_then(|_| config::load(&line).ok()?.config.tokens);
+        current.or_else(|| self.tokens_file.clone().map(Into::into))
+    }
+}
