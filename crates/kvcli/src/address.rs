@@ -16,7 +16,7 @@ use crate::exit::{Exit, Failure};
 use crate::flags::Global;
 use crate::input::read_utf8;
 use crate::profile::{self, DEFAULT, Profile};
-use crate::urls::{UNIX, are_among, complete, each};
+use crate::urls::{UNIX, are_among, complete, complete_with, each};
 
 const DEFAULT_URL: &str = "http://127.0.0.1:7480";
 /// What stands before an address with TLS.
@@ -68,12 +68,17 @@ pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>)
     if let Some(profile) = profile {
         return Ok(Found { url: url(&profile.url)?, profile: Some(profile) });
     }
-    let url = url(&as_written(global, set)?)?;
-    // Whoever has logged in there once need not say how again. A URL can be used without the file, as ever.
-    let is_same = |_: &str, profile: &Profile| are_among(&url, &profile.url);
-    let profile = profiles.and_then(|path| profile::find(&path, is_same).ok().flatten());
-    // Several profiles may share a server, so a URL chooses no database.
-    Ok(Found { url, profile: profile.map(|profile| Profile { db: None, ..profile }) })
+    let written = as_written(global, set)?;
+    let url = url(&written)?;
+    // Saved credentials apply only if their login named every address in the URL. A URL also works without a usable file.
+    let login_for = |url: &str| {
+        let profile = profile::find(profiles.as_deref()?, |_, profile| are_among(url, &profile.url)).ok().flatten()?;
+        // Several profiles may share a server, so a URL chooses no database.
+        Some(Found { url: url.to_owned(), profile: Some(Profile { db: None, ..profile }) })
+    };
+    // An address without a scheme means https if that is how it was logged in to.
+    let found = login_for(&url).or_else(|| login_for(&complete_with(&written, "https")));
+    Ok(found.unwrap_or(Found { url, profile: None }))
 }
 
 /// What is written, in full.
@@ -267,6 +272,27 @@ mod tests {
         assert_eq!(find(&["--profile", "a"], &all), "http://localhost:1005", "a flag is never ignored");
         assert_eq!(find(&[], &named), "http://localhost:1006");
         assert_eq!(find(&[], &[&named[..], &all[..1]].concat()), "http://localhost:1002");
+    }
+
+    #[test]
+    fn saved_credentials_apply_only_to_the_addresses_of_their_login() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("kvd")).unwrap();
+        let profile = "[profile.default]\nurl = 'https://a:1,https://b:1,https://c:1'\ntoken_file = 'token'";
+        fs::write(directory.path().join("kvd/cli.toml"), profile).unwrap();
+        for (typed, url, has_token) in [
+            ("https://b:1", "https://b:1", true),
+            ("b:1", "https://b:1", true),
+            ("c:1,a:1", "https://c:1,https://a:1", true),
+            ("http://b:1", "http://b:1", false),
+            ("b:2", "http://b:2", false),
+            ("https://d:1", "https://d:1", false),
+            ("b:1,d:1", "http://b:1,http://d:1", false),
+        ] {
+            let found =
+                find(&global(&["--url", typed]), environment(&[("XDG_CONFIG_HOME", directory.path())])).unwrap();
+            assert_eq!((&*found.url, found.profile.is_some()), (url, has_token), "{typed}");
+        }
     }
 
     #[test]

@@ -9,7 +9,12 @@ pub(crate) const UNIX: &str = "unix:";
 
 /// URLs as people type them: without what stands before the host, in capitals, with a space that came along.
 pub(crate) fn complete(urls: &str) -> String {
-    let mut scheme = "http".to_owned();
+    complete_with(urls, "http")
+}
+
+/// Like [`complete`], with another scheme for the leading addresses that have none.
+pub(crate) fn complete_with(urls: &str, scheme: &str) -> String {
+    let mut scheme = scheme.to_owned();
     let complete = |url: &str| {
         let url = url.trim();
         match url.split_once("://") {
@@ -55,12 +60,14 @@ pub(crate) fn are_among(asked: &str, known: &str) -> bool {
 /// The same text for each URL of a server: this machine has three usual names.
 fn server(url: &str) -> String {
     let url = url.trim_end_matches('/');
+    // Host names are case-insensitive, and paths are not.
+    let url = &if is_socket(url) { url.to_owned() } else { url.to_ascii_lowercase() };
     let of_here = ["localhost", "[::1]"].iter().find_map(|name| {
         let (scheme, rest) = url.split_once("://")?;
         let port = rest.strip_prefix(name).filter(|port| port.is_empty() || port.starts_with(':'))?;
         Some(format!("{scheme}://127.0.0.1{port}"))
     });
-    of_here.unwrap_or_else(|| url.to_owned())
+    of_here.unwrap_or_else(|| url.clone())
 }
 
 /// A client of these servers, to be completed.
@@ -99,6 +106,7 @@ mod tests {
         for (asked, is_known) in [
             ("https://a:1", true),
             ("https://127.0.0.1:2,a:1", true),
+            ("https://A:1", true),
             ("http://a:1", false),
             ("https://a:1,https://b:1", false),
         ] {
