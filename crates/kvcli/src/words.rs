@@ -31,6 +31,8 @@ pub(crate) enum Form {
     KeyValue,
     /// The positional arguments of `expire`: `KEY DURATION`
     KeyDuration,
+    /// The positional arguments of `copy` and `rename`: `KEY NEW_KEY`
+    TwoKeys,
     /// `-f KEY=VALUE`
     Pair,
     /// `-F KEY=PATH`
@@ -55,6 +57,7 @@ impl Form {
             Form::KeyBy => "KEY BY",
             Form::KeyValue => "KEY VALUE",
             Form::KeyDuration => "KEY DURATION",
+            Form::TwoKeys => "KEY NEW_KEY",
             Form::Key => "key",
             Form::KeyB64 => "key-b64",
             Form::Value => "value",
@@ -93,13 +96,17 @@ impl Form {
                 .value_names(["KEY", "DURATION"])
                 .num_args(0..=2)
                 .help("The key, escapes as in other commands, and how long its value stays: 500ms, 30s, 5m, 12h, 7d"),
+            Form::TwoKeys => arg
+                .value_names(["KEY", "NEW_KEY"])
+                .num_args(0..=2)
+                .help(r"The source key and the destination key; both take the escapes \, \\ \n \t \xHH"),
             Form::Key => option("KEY").short('k').help("A key exactly as it is, without escapes; '' is the empty key"),
             Form::KeyB64 => option("BASE64").help("A key in base64"),
-            Form::Value => option("VALUE").help("The value, exactly as it is, of the -k or --key-b64 before it"),
+            Form::Value => option("VALUE").help("The value, exactly as it is, of the key before it"),
             Form::ValueFile => {
-                option("PATH").help("The file that is the value of the -k or --key-b64 before it; - is standard input")
+                option("PATH").help("The file that is the value of the key before it; - is standard input")
             }
-            Form::ValueB64 => option("BASE64").help("The value, in base64, of the -k or --key-b64 before it"),
+            Form::ValueB64 => option("BASE64").help("The value, in base64, of the key before it"),
             Form::Pair => {
                 option("KEY=VALUE").short('f').help("A pair exactly as it is, split at the first =, without escapes")
             }
@@ -130,6 +137,10 @@ pub(crate) struct AppendWords(pub(crate) Vec<Word>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ExpireWords(pub(crate) Vec<Word>);
 
+/// The words of `copy` and `rename`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TwoKeyWords(pub(crate) Vec<Word>);
+
 /// The words of `set`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PairWords(pub(crate) Vec<Word>);
@@ -137,6 +148,8 @@ pub(crate) struct PairWords(pub(crate) Vec<Word>);
 const KEY_FORMS: &[Form] = &[Form::Keys, Form::Key, Form::KeyB64];
 
 const ONE_KEY_FORMS: &[Form] = &[Form::OneKey, Form::Key, Form::KeyB64];
+
+const TWO_KEY_FORMS: &[Form] = &[Form::TwoKeys, Form::Key, Form::KeyB64];
 
 const INCR_FORMS: &[Form] = &[Form::KeyBy, Form::Key, Form::KeyB64];
 
@@ -185,6 +198,7 @@ macro_rules! arguments {
 
 arguments!(KeyWords, KEY_FORMS);
 arguments!(OneKeyWords, ONE_KEY_FORMS);
+arguments!(TwoKeyWords, TWO_KEY_FORMS);
 arguments!(IncrWords, INCR_FORMS);
 arguments!(AppendWords, APPEND_FORMS);
 arguments!(ExpireWords, EXPIRE_FORMS);

@@ -170,7 +170,7 @@ pub(crate) fn problem(answer: &Incoming) -> Option<Problem> {
     format_of(&answer.headers).and_then(|format| Problem::decode(format, &answer.body).ok())
 }
 
-fn format_of(headers: &HeaderMap) -> Option<Format> {
+pub(crate) fn format_of(headers: &HeaderMap) -> Option<Format> {
     let media_type = headers.get(CONTENT_TYPE)?.to_str().ok()?.split(';').next()?.trim_ascii();
     match media_type {
         "application/json" | "application/problem+json" => Some(Format::Json),

@@ -25,7 +25,8 @@ use tokio::time::MissedTickBehavior;
 use crate::retry::{Attempts, Policy};
 use crate::tx::Conclusion;
 use crate::{
-    Deleted, Error, ExportOptions, Import, ImportAnswer, ListOptions, Reads, Txn, Value, WatchOptions, Watched, Written,
+    Deleted, Error, ExportOptions, Import, ImportAnswer, ListOptions, Reads, RevisionLog, Txn, Value, WatchOptions,
+    Watched, Written,
 };
 
 /// A blocking client of one server. Must not be used inside an async runtime; that is what [`crate::Client`] is for.
@@ -120,6 +121,12 @@ impl Client {
     #[must_use]
     pub fn reading(&self, reads: Reads) -> Client {
         Client { client: self.client.reading(reads), ..self.clone() }
+    }
+
+    /// See [`crate::Client::logging_revisions`].
+    #[must_use]
+    pub fn logging_revisions(&self, log: &RevisionLog) -> Client {
+        Client { client: self.client.logging_revisions(log), ..self.clone() }
     }
 
     /// See [`crate::Client::database`].

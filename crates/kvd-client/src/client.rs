@@ -22,7 +22,7 @@ use crate::members::Members;
 use crate::request::{self, OneKey};
 use crate::transport::{Incoming, Outgoing, Upload};
 use crate::tx::Scope;
-use crate::{Builder, Error};
+use crate::{Builder, Error, RevisionLog};
 
 /// A client of one server, or of several that each serve any request. Cheap to clone; clones share their connections.
 ///
@@ -37,6 +37,8 @@ pub struct Client {
     reads: Option<Reads>,
     /// The database that requests name, if one was chosen.
     pub(crate) selection: Option<Selection>,
+    /// Receives the per-partition revisions of responses, if the program wants them.
+    pub(crate) revisions: Option<RevisionLog>,
 }
 
 /// What a key holds.
@@ -90,7 +92,7 @@ impl ListOptions {
 
 impl Client {
     pub(crate) fn with(members: Members) -> Client {
-        Client { members, scope: None, reads: None, selection: None }
+        Client { members, scope: None, reads: None, selection: None, revisions: None }
     }
 
     /// A client of the server at `url`, `http://host:port`. Connects to nothing yet.
@@ -179,7 +181,7 @@ impl Client {
     /// The values of many keys, all of one revision, in the order asked.
     pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<MultiGetAnswer<'static>, Error> {
         let keys = keys.iter().map(named).collect::<Result<_, _>>()?;
-        self.call(request::many(&Command::MultiGet { keys, require_all: false })?, answer::document).await
+        self.call_merged(request::many(&Command::MultiGet { keys, require_all: false })?).await
     }
 
     /// Gives many keys a value, all or none, in one change.
@@ -187,7 +189,7 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] with status 412 when one condition does not hold, 422 when a key occurs twice.
     pub async fn set_many(&self, sets: Vec<Set<'_>>) -> Result<MultiSetAnswer<'static>, Error> {
-        self.call(self.batch(&Command::MultiSet { sets })?, answer::document).await
+        self.call_merged(self.batch(&Command::MultiSet { sets })?).await
     }
 
     /// Removes many keys in one change.
@@ -196,25 +198,25 @@ impl Client {
     /// [`Error::Refused`] with status 412 when one condition does not hold, 404 when `require_all` and one key is missing; then
     /// nothing has changed.
     pub async fn delete_many(&self, deletes: Vec<Delete<'_>>, require_all: bool) -> Result<MultiDeleteAnswer, Error> {
-        self.call(self.batch(&Command::MultiDelete { deletes, require_all })?, answer::document).await
+        self.call_merged(self.batch(&Command::MultiDelete { deletes, require_all })?).await
     }
 
     /// Removes all keys that begin with `prefix`, which is not empty. Many keys go in several changes, one after the other.
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<DeletePrefixAnswer, Error> {
         match prefix.as_ref() {
             [] => Err(Error::EmptyPrefix),
-            prefix => self.call(request::delete_all(prefix)?, answer::document).await,
+            prefix => self.call_merged(request::delete_all(prefix)?).await,
         }
     }
 
     /// Removes all keys of the database, in one change.
     pub async fn delete_all(&self) -> Result<DeletePrefixAnswer, Error> {
-        self.call(request::delete_all(b"")?, answer::document).await
+        self.call_merged(request::delete_all(b"")?).await
     }
 
     /// One page of the list of keys; `cursor` is that of the page before.
     pub async fn page(&self, options: &ListOptions, cursor: Option<&str>) -> Result<ListAnswer, Error> {
-        self.call(request::page(options, cursor)?, answer::document).await
+        self.call_merged(request::page(options, cursor)?).await
     }
 
     /// All pages of the list of keys. A key that is there all the time comes exactly once.
@@ -295,7 +297,7 @@ impl Client {
 
     /// The same client with every request inside a transaction.
     pub(crate) fn scoped(&self, scope: Arc<Scope>) -> Client {
-        Client { members: self.members.clone(), scope: Some(scope), reads: None, selection: self.selection }
+        Client { scope: Some(scope), reads: None, ..self.clone() }
     }
 
     /// A request about data, inside the transaction if there is one.

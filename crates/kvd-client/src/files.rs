@@ -80,7 +80,10 @@ impl Client {
         file: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) -> Result<ImportAnswer, Error> {
         let frames = file.map_ok(Frame::data).map_err(Cause::from);
-        self.upload(verbs::import(&import), StreamBody::new(frames).boxed_unsync(), answer::document).await
+        self.upload(verbs::import(&import), StreamBody::new(frames).boxed_unsync(), |response| {
+            self.read_merged(response)
+        })
+        .await
     }
 }
 

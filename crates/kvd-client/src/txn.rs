@@ -9,7 +9,7 @@ use kvd_types::{
 };
 use kvd_wire::rest::body::TransactionAnswer;
 
-use crate::{Client, Error, answer};
+use crate::{Client, Error};
 
 /// Operations that happen together, at one revision, or not at all; if need be only when checks hold.
 ///
@@ -150,6 +150,6 @@ impl Client {
     /// such as adding to what is no number. Then nothing has happened. As with every write, [`Error::outcome_is_unknown`] says
     /// when it may have: a transaction whose checks can't hold twice can be repeated without harm.
     pub async fn transaction(&self, txn: &Txn) -> Result<TransactionAnswer<'static>, Error> {
-        self.call(self.batch(&txn.command()?)?, answer::document).await
+        self.call_merged(self.batch(&txn.command()?)?).await
     }
 }

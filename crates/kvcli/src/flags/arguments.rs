@@ -45,6 +45,17 @@ pub(crate) struct Get {
     /// What the keys held at this revision, where the server keeps versions
     #[arg(long, value_name = "REVISION", value_parser = revision)]
     pub(crate) rev: Option<u64>,
+
+    /// Get all keys that begin with PREFIX, sorted by key; escapes as in other arguments
+    ///
+    /// The keys are read in pages, each at its own revision; `kvcli export PREFIX` reads them at one revision. If no key has the
+    /// prefix, the exit code is 1.
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["keys_from", "rev", "KEYS", "key", "key-b64"])]
+    pub(crate) prefix: Option<OsString>,
+
+    /// Print the keys without that prefix
+    #[arg(long, requires = "prefix", conflicts_with_all = ["keys_from", "KEYS", "key", "key-b64"])]
+    pub(crate) strip_prefix: bool,
 }
 
 #[derive(Debug, Args)]

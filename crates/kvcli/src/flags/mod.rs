@@ -3,6 +3,7 @@
 
 mod advice;
 mod arguments;
+mod editing;
 mod global;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ pub(crate) use arguments::{
     Append, Condition, Delete, Expire, Export, ExportFormat, FileFormat, Get, Import, ImportMode, Incr, Keys, List,
     Login, OneKey, Pairs, Rollback, Set, Stats, Tx, Txn, Watch,
 };
+pub(crate) use editing::{CopyKey, Edit, RenameKey};
 pub(crate) use global::{Format, Global};
 
 /// Set, get and delete keys of a kvd server.
@@ -94,6 +96,7 @@ Examples:
   kvcli get user:1
   kvcli get key1,key2,key3
   kvcli get -k 'a,b=c' > value.bin
+  kvcli get --prefix user/                   all keys that begin with it
   kvcli get config --rev 41                  as it was then
   kvcli list -0 | xargs -0 -n 1000 kvcli get -o ndjson --")]
     Get(Get),
@@ -112,6 +115,7 @@ Examples:
   kvcli set 'greeting=hello\, world'         a comma inside a value
   kvcli set -f 'greeting=hello, world'       the same, without escapes
   tar c dir | kvcli set backup -             the value from standard input
+  kvcli set config --value-file config.json
   kvcli set -F logo=logo.png -F icon=icon.png
   kvcli set -k a --value 1 -k b --value-file b.bin
   kvcli set --from people.csv                a table from a spreadsheet: key, value
@@ -131,6 +135,14 @@ Examples:
   kvcli delete --require key1,key2       both or none
   kvcli delete --prefix tmp/ --yes       all that begin with it; asks without --yes")]
     Delete(Delete),
+
+    #[command(visible_alias = "cp")]
+    Copy(CopyKey),
+
+    #[command(visible_alias = "mv")]
+    Rename(RenameKey),
+
+    Edit(Edit),
 
     /// Tell whether keys are there
     ///

@@ -95,6 +95,8 @@ fn flags_that_exclude_each_other_are_refused_together() {
         "get a --json -o raw",
         "list -0 --json",
         "list -0 -o tsv",
+        "get a --prefix b",
+        "get --prefix b --rev 1",
         "delete a --prefix b",
         "delete --all --prefix b",
         "delete --prefix b --require",

@@ -42,6 +42,18 @@ pub(crate) fn one_key(words: &[Word]) -> Result<Key<'static>, Failure> {
     }
 }
 
+/// The source and the destination of `copy` and `rename`.
+pub(crate) fn two_keys(words: &[Word]) -> Result<[Key<'static>; 2], Failure> {
+    match <[Key<'static>; 2]>::try_from(of_words(words)?) {
+        Ok([from, to]) if from == to => {
+            Err(Failure::usage("the source and the destination are the same key").hint("name two different keys"))
+        }
+        Ok(keys) => Ok(keys),
+        Err(keys) => Err(Failure::usage(format!("expected two keys, found {}", keys.len()))
+            .hint("name the source first, then the destination")),
+    }
+}
+
 /// The prefix of a list, or another argument that is one piece; every key begins with the empty prefix.
 pub(crate) fn prefix(argument: Option<&OsStr>) -> Result<Vec<u8>, Failure> {
     match argument {
@@ -75,6 +87,7 @@ fn of_words(words: &[Word]) -> Result<Vec<Key<'static>>, Failure> {
                     keys.push(key(bytes)?);
                 }
             }
+            Form::TwoKeys => keys.push(key(syntax::key(&word.text)?)?),
             Form::KeyB64 => keys.push(key(base64(&word.text)?)?),
             _ => keys.push(key(word.text.clone())?),
         }

@@ -19,6 +19,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -32,7 +33,7 @@ use kvd_wire::text;
 pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
 pub(crate) use file::Form;
 pub(crate) use import::{Imported, LeftOut, Partial, imported};
-pub(crate) use keys::{keys, list, one_key, prefix};
+pub(crate) use keys::{keys, list, one_key, prefix, two_keys};
 pub(crate) use modify::{append, expiry, increment};
 pub(crate) use pairs::pairs;
 use pairs::pairs_of;
@@ -91,6 +92,12 @@ impl Files {
         text.map_err(|error| file::bad(&name(path), error))
     }
 
+    /// Whether standard input is available to this command, and is a file or a pipe rather than a terminal or /dev/null.
+    fn has_redirected_stdin(&self) -> bool {
+        let is_data = |metadata: fs::Metadata| !metadata.file_type().is_char_device();
+        matches!(self.stdin, Stdin::Unread) && fs::metadata("/dev/stdin").is_ok_and(is_data)
+    }
+
     /// For callers that read standard input bit by bit.
     pub(crate) fn take_stdin(&mut self) -> Result<(), Failure> {
         match self.stdin {
@@ -113,7 +120,7 @@ fn name(path: &[u8]) -> String {
 }
 
 /// The same as it is to be typed into a shell.
-fn typed(path: &[u8]) -> String {
+pub(crate) fn typed(path: &[u8]) -> String {
     let text = String::from_utf8_lossy(path);
     shlex::try_quote(&text).map_or_else(|_| "FILE".to_owned(), String::from)
 }

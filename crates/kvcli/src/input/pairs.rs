@@ -1,7 +1,9 @@
 //! The pairs that a `set` names: its words, then its file's, all checked before one is sent.
 
 use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 
 use kvd_client::{Condition, ContentType, Key, Revision, Set};
 use kvd_types::Ttl;
@@ -70,6 +72,9 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
         }
         return Ok(vec![item(syntax::key(named)?, files.read(b"-")?)?]);
     }
+    if let Some(failure) = value_from_file(words, files) {
+        return Err(failure);
+    }
     if let [Word { form: Given::Pairs, text: first }, Word { form: Given::Pairs, text: second }] = words
         && syntax::is_key_alone(first)
         && syntax::is_key_alone(second)
@@ -84,7 +89,8 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
     }
     let mut items = Vec::new();
     let mut waiting: Option<Vec<u8>> = None;
-    for word in words {
+    let is_value = |word: &Word| matches!(word.form, Given::Value | Given::ValueB64 | Given::ValueFile);
+    for (index, word) in words.iter().enumerate() {
         if let (Some(key), Given::Key | Given::KeyB64 | Given::Pairs) = (&waiting, word.form) {
             return Err(no_value(key));
         }
@@ -102,14 +108,46 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
                 let (key, path) = split(&word.text, "-F KEY=PATH")?;
                 items.push(item(key.to_vec(), files.read(path)?)?);
             }
+            _ if syntax::is_key_alone(&word.text) && words.get(index + 1).is_some_and(is_value) => {
+                waiting = Some(syntax::key(&word.text)?);
+            }
             _ => {
                 for (key, value) in syntax::pairs(&word.text)? {
+                    if let Some(path) = value.strip_prefix(b"@").filter(|path| is_file(path)) {
+                        let (value, path) = (name(&value), typed(path));
+                        files.notes.push(format!(
+                            "the value is the text `{value}`; --value-file {path} stores the file's contents"
+                        ));
+                    }
                     items.push(item(key, value)?);
                 }
             }
         }
     }
     waiting.map_or(Ok(items), |key| Err(no_value(&key)))
+}
+
+/// Recognises `set KEY < FILE`, `set KEY @FILE` and `set KEY FILE`, and returns an error that suggests the working form.
+fn value_from_file(words: &[Word], files: &Files) -> Option<Failure> {
+    let [Word { form: Given::Pairs, text: key }, rest @ ..] = words else { return None };
+    if !syntax::is_key_alone(key) {
+        return None;
+    }
+    let hint = match rest {
+        [] if files.has_redirected_stdin() => {
+            format!("to read the value from standard input, write: kvcli set {} -", typed(key))
+        }
+        [Word { form: Given::Pairs, text }] => {
+            let path = text.strip_prefix(b"@").filter(|path| !path.is_empty()).or(is_file(text).then_some(&text[..]))?;
+            format!("to store the contents of a file, write: kvcli set {} --value-file {}", typed(key), typed(path))
+        }
+        _ => return None,
+    };
+    Some(Failure::usage(format!("expected KEY=VALUE, found `{}`", name(key))).hint(hint))
+}
+
+fn is_file(path: &[u8]) -> bool {
+    kvd_files::expand(Path::new(OsStr::from_bytes(path))).is_ok_and(|path| path.is_file())
 }
 
 fn item(bytes: Vec<u8>, value: Vec<u8>) -> Result<Item, Failure> {

@@ -1,8 +1,10 @@
 //! JSON for programs: what the REST interface answers, as one document or one line an item.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use kvd_client::{Bytes, Found, GetItem, ItemMeta, Key};
+use kvd_client::{Bytes, Found, GetItem, ItemMeta, Key, Revision};
 use kvd_wire::rest::body::{Format, Message};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -39,6 +41,17 @@ pub(crate) fn key_with(key: &Key<'_>, field: &str, value: Value) -> io::Result<V
     fields.shift_remove("found");
     fields.insert(field.to_owned(), value);
     Ok(serde_json::to_vec(&fields)?)
+}
+
+/// Adds the `revisions` field to a JSON object, as the server does for a response from several partitions. `revision` becomes the
+/// highest of them, which matters for a document that merges several pages.
+pub(super) fn with_revisions<'t>(text: &'t [u8], revisions: &BTreeMap<u16, Revision>) -> io::Result<Cow<'t, [u8]>> {
+    let Some(highest) = revisions.values().max() else { return Ok(text.into()) };
+    let mut fields: Map<String, Value> = serde_json::from_slice(text)?;
+    let revisions = revisions.iter().map(|(partition, revision)| (partition.to_string(), Value::from(revision.0)));
+    fields.insert("revision".to_owned(), highest.0.into());
+    fields.insert("revisions".to_owned(), Value::Object(revisions.collect()));
+    Ok(serde_json::to_vec(&fields)?.into())
 }
 
 /// The whole document on one line.

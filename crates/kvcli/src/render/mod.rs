@@ -14,6 +14,7 @@ use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write};
 
 use anstyle::{AnsiColor, Style};
 use comfy_table::{ContentLineStyle, LineStyle, Table, TableStyle};
+use kvd_client::RevisionLog;
 
 use changes::gone;
 pub(crate) use changes::{change_columns, change_lines, change_raw, change_tsv};
@@ -85,6 +86,8 @@ pub(crate) struct Output {
     pub(crate) width: Option<u16>,
     /// Results.
     pub(crate) out: BufWriter<StdoutLock<'static>>,
+    /// The per-partition revisions of the responses so far, which the next JSON document reports.
+    pub(crate) revisions: RevisionLog,
     quiet: bool,
 }
 
@@ -97,6 +100,7 @@ impl Output {
             colour: anstream::AutoStream::choice(&stdout) != anstream::ColorChoice::Never,
             width: terminal_size::terminal_size_of(&stdout).map(|(width, _)| width.0),
             out: BufWriter::new(stdout.lock()),
+            revisions: RevisionLog::default(),
             quiet: global.quiet,
         }
     }
@@ -152,6 +156,7 @@ impl Output {
 
     /// Writes a JSON document in whichever JSON form is asked for.
     pub(crate) fn json(&mut self, text: &[u8]) -> Result<(), Failure> {
+        let text = &*json::with_revisions(text, &self.revisions.take())?;
         match self.view {
             View::Ndjson => json::lines(&mut self.out, text)?,
             _ => document(&mut self.out, text)?,

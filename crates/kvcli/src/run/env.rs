@@ -26,7 +26,7 @@ fn format<'p>(pairs: impl Iterator<Item = (&'p [u8], &'p [u8])>) -> Result<Strin
     pairs.map(|(key, value)| dotenv::format(key, value)).collect::<Result<_, _>>().map_err(|error| {
         let hint = match error {
             WriteError::Key(_) => {
-                "`kvcli export PREFIX --format env --strip-prefix` removes a common prefix; ndjson can hold any key"
+                "--strip-prefix removes the prefix of `get --prefix PREFIX` or `export PREFIX`; ndjson can hold any key"
             }
             WriteError::Value(_) => "leave this key out, or use ndjson, which can hold any value",
         };

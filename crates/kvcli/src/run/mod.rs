@@ -5,6 +5,8 @@
 //! |---|---|
 //! | `read` | get, exists, head, list |
 //! | `write` | set, delete |
+//! | `copy` | copy, rename |
+//! | `edit` | edit |
 //! | `modify` | incr, append, ttl, expire, persist |
 //! | `versions` | history, rollback |
 //! | `transact` | txn, tx |
@@ -15,6 +17,8 @@
 //! | `status` | status, with its text from `nodes` and `health` |
 //! | `login` | login |
 
+mod copy;
+mod edit;
 mod env;
 mod files;
 mod health;
@@ -35,17 +39,19 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use clap::CommandFactory as _;
-use kvd_client::Key;
 use kvd_client::blocking::{self, Client};
+use kvd_client::{Key, RevisionLog};
 use kvd_files::{expand, write_manual};
 use kvd_types::Database;
 use kvd_wire::rest::database::Selection;
 
+use self::copy::Source;
+use self::edit::Editor;
 use crate::address::{self, Found};
 use crate::credentials;
-use crate::escape::{escape, escape_key};
+use crate::escape::{Form, escape, escape_as, escape_key};
 use crate::exit::{Exit, Failure};
-use crate::flags::{Cli, Command, Global, Tx};
+use crate::flags::{Cli, Command, CopyKey, Get, Global, RenameKey, Tx};
 use crate::input::{self, Files};
 use crate::render::{self, Output, View};
 use crate::{shell, urls};
@@ -64,7 +70,13 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             Failure::usage("-o env works only with get, export and set --dry-run").hint("use -o tsv or -o json")
         );
     }
+    let revisions = output.view.is_json().then(|| output.revisions.clone());
+    let connect: Connect<'_> = &|| connect().map(|connection| connection.logging_revisions(revisions.as_ref()));
     let exit = match &cli.command {
+        Command::Get(Get { prefix: Some(prefix), strip_prefix, .. }) => {
+            let prefix = input::prefix(Some(prefix))?;
+            read::get_prefix(&connect()?, output, &prefix, *strip_prefix)?
+        }
         Command::Get(arguments) => {
             let keys = input::keys(&arguments.keys, files)?;
             read::get(&connect()?, output, &keys, arguments.rev)?
@@ -89,6 +101,19 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
                 write::delete(&connect()?, output, keys, arguments.require)?
             }
         },
+        Command::Copy(CopyKey { arguments }) => {
+            let keys = input::two_keys(&arguments.words.0)?;
+            copy::copy(&connect()?, output, &keys, Source::Keep, arguments.force)?
+        }
+        Command::Rename(RenameKey { arguments }) => {
+            let keys = input::two_keys(&arguments.words.0)?;
+            copy::copy(&connect()?, output, &keys, Source::Delete, arguments.force)?
+        }
+        Command::Edit(arguments) => {
+            let key = input::one_key(&arguments.words.0)?;
+            let editor = Editor::from_environment(files)?;
+            edit::edit(&connect()?, output, &cli.global, &editor, key)?
+        }
         Command::Exists(arguments) => {
             let keys = input::keys(arguments, files)?;
             read::exists(&connect()?, output, keys)?
@@ -233,6 +258,12 @@ impl Connection {
         Ok(Connection::new(&client, None, address::database(global, profile.as_ref(), variable)?))
     }
 
+    /// Records the per-partition revisions of responses in `log`, if there is one.
+    fn logging_revisions(self, log: Option<&RevisionLog>) -> Connection {
+        let Some(log) = log else { return self };
+        Connection { client: self.client.logging_revisions(log), current: self.current.logging_revisions(log), ..self }
+    }
+
     /// The database, if the user has chosen a single one.
     fn chosen(&self) -> Option<Database> {
         self.selection.and_then(Selection::one)
@@ -265,6 +296,22 @@ fn report_missing(output: &mut Output, keys: &[&Key<'_>]) -> Result<Exit, Failur
         }
     }
     Ok(if keys.is_empty() { Exit::Ok } else { Exit::Missing })
+}
+
+/// Returns a hint about `--prefix` if one of these keys, which do not exist, looks like a glob pattern.
+fn pattern_hint<'k>(missing: impl IntoIterator<Item = &'k [u8]>, action: &str) -> Option<String> {
+    let pattern = missing.into_iter().find(|key| key.contains(&b'*'))?;
+    let advice = match pattern.strip_suffix(b"*") {
+        Some(prefix) if !prefix.is_empty() && !prefix.contains(&b'*') => {
+            let argument = match escape_as(prefix, Form::Argument) {
+                text if text.starts_with('-') => format!(r"\x2d{}", &text[1..]),
+                text => text,
+            };
+            format!("`{}`, replace the key with --prefix {}", escape(prefix), input::typed(argument.as_bytes()))
+        }
+        _ => "a prefix, use --prefix PREFIX".to_owned(),
+    };
+    Some(format!("* is not a wildcard. To {action} all keys that begin with {advice}"))
 }
 
 /// A file may name no key at all.

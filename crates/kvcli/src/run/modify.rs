@@ -55,7 +55,7 @@ fn done(output: &mut Output, key: &Key<'_>, found: bool, message: &str) -> Resul
     Ok(Exit::Ok)
 }
 
-fn missing(output: &mut Output, key: &Key<'_>) -> Result<Exit, Failure> {
+pub(super) fn missing(output: &mut Output, key: &Key<'_>) -> Result<Exit, Failure> {
     if output.view.is_json() {
         output.json(&render::key_with(key, "found", false.into())?)?;
     }

@@ -2,10 +2,10 @@
 
 use std::io::Write as _;
 
-use kvd_client::{Found, GetItem, Key, ListAnswer, ListOptions, ListValues, MultiGetAnswer, Revision};
+use kvd_client::{Found, GetItem, Key, ListAnswer, ListItem, ListOptions, ListValues, MultiGetAnswer, Revision};
 use kvd_wire::rest::body::{Format, Message};
 
-use super::{Connection, nothing_to_do, print_document, report_missing};
+use super::{Connection, nothing_to_do, pattern_hint, print_document, report_missing};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output, View};
@@ -20,7 +20,7 @@ pub(super) fn get(
     if rev.is_some() {
         client.outside("a look at an old version")?;
     }
-    match (keys, output.view) {
+    let exit = match (keys, output.view) {
         ([], _) => nothing_to_do(output),
         ([key], View::Human | View::Piped | View::Raw) => {
             let value = match rev {
@@ -39,7 +39,60 @@ pub(super) fn get(
             };
             print_many(output, &answer)
         }
+    }?;
+    if let ([key], Exit::Missing) = (keys, exit)
+        && let Some(hint) = pattern_hint([key.as_bytes()], "get")
+    {
+        output.note(format_args!("hint: {hint}"))?;
     }
+    Ok(exit)
+}
+
+/// Prints the keys that begin with `prefix` and their values, sorted by key. `strip` removes the prefix from the printed keys.
+pub(super) fn get_prefix(
+    client: &Connection,
+    output: &mut Output,
+    prefix: &[u8],
+    strip: bool,
+) -> Result<Exit, Failure> {
+    let options = ListOptions { values: ListValues::Full, sorted: true, ..ListOptions::of_prefix(prefix) };
+    // These formats are printed page by page, so that memory use does not grow with the store.
+    let streams = matches!(output.view, View::Piped | View::Tsv | View::Raw | View::Ndjson);
+    let (mut first_revision, mut items, mut is_empty) = (None, Vec::new(), true);
+    for page in client.pages(options) {
+        let page = page?;
+        first_revision.get_or_insert(page.revision);
+        is_empty &= page.items.is_empty();
+        for ListItem { key, meta, value } in page.items {
+            let (Some(meta), Some(value), Some(rest)) = (meta, value, key.as_bytes().strip_prefix(prefix)) else {
+                let error = anyhow::anyhow!(
+                    "expected keys with the prefix and their values, but the server sent something else"
+                );
+                return Err(Failure::new(Exit::Server, error));
+            };
+            let key = if strip { Key::new(rest.to_vec()).expect("it is shorter than a valid key") } else { key };
+            items.push(GetItem { key, found: Some(Found { meta, value }) });
+        }
+        if streams {
+            print_many(output, &MultiGetAnswer { revision: page.revision, items: std::mem::take(&mut items) })?;
+        }
+    }
+    if !streams && (!is_empty || output.view.is_json()) {
+        print_many(output, &MultiGetAnswer { revision: first_revision.unwrap_or_default(), items })?;
+    }
+    if is_empty {
+        output.note(no_keys(&escape(prefix)))?;
+    }
+    Ok(if is_empty { Exit::Missing } else { Exit::Ok })
+}
+
+/// Explains an empty result for a prefix.
+fn no_keys(prefix: &str) -> String {
+    let what =
+        if prefix.is_empty() { "there are no keys".to_owned() } else { format!("no key begins with `{prefix}`") };
+    // Users of other stores expect glob patterns.
+    let why = if prefix.ends_with('*') { ": a prefix is no pattern, leave the * out" } else { "" };
+    format!("{what}{why}")
 }
 
 /// What was is asked for key by key: it changes no more.
@@ -152,11 +205,7 @@ pub(super) fn list(
         }
     }
     if is_empty && output.view.is_for_people() {
-        let what =
-            if prefix.is_empty() { "there are no keys".to_owned() } else { format!("no key begins with `{prefix}`") };
-        // Who knows patterns from other stores finds nothing here.
-        let why = if prefix.ends_with('*') { ": a prefix is no pattern, leave the * out" } else { "" };
-        output.note(format_args!("{what}{why}"))?;
+        output.note(no_keys(&prefix))?;
     }
     Ok(Exit::Ok)
 }

@@ -5,7 +5,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use kvd_client::{Command, Delete, Key, MultiGetAnswer, OpResult, Set, Txn};
 use kvd_wire::rest::body::{self, Format, Message};
 
-use super::{Connection, count_of_keys, nothing_to_do, read};
+use super::{Connection, count_of_keys, nothing_to_do, pattern_hint, read};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output, View};
@@ -90,10 +90,17 @@ pub(super) fn delete(
     if keys.is_empty() {
         return nothing_to_do(output);
     }
-    let answer = client.delete_many(keys.into_iter().map(Delete::new).collect(), require)?;
+    let hint = pattern_hint(keys.iter().map(|key| key.as_bytes()), "delete");
+    let answer = match client.delete_many(keys.into_iter().map(Delete::new).collect(), require) {
+        Err(error) if Exit::of(&error) == Exit::Missing => return Err(Failure { hint, ..error.into() }),
+        answer => answer?,
+    };
     match output.view {
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         _ => output.note(format_args!("deleted {}, missing {}", answer.deleted, answer.missing))?,
+    }
+    if let Some(hint) = hint.filter(|_| answer.deleted == 0) {
+        output.note(format_args!("hint: {hint}"))?;
     }
     Ok(Exit::Ok)
 }

@@ -44,7 +44,7 @@ pub use codec::InvalidMessage;
 pub use commit::{WatchCommit, WatchEvent, WatchLagged};
 pub use health::{HealthAlarm, HealthAnswer};
 pub use history::{HistoryAnswer, encode_rollback};
-pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer};
+pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_revisions};
 pub use record::ImportAnswer;
 pub use report::{
     ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits, MemoryStats,

@@ -1,6 +1,33 @@
-//! The answer to `GET /v1/partitions`: where the replicas of a store with partitions are.
+//! The answer to `GET /v1/partitions`: where the replicas of a store with partitions are. Also reads the `revisions` field
+//! of responses from several partitions.
 
+use std::collections::BTreeMap;
+
+use kvd_types::Revision;
 use serde::{Deserialize, Serialize};
+
+use super::Format;
+use super::codec::{InvalidMessage, decode_answer};
+
+/// Reads the `revisions` field of a response from several partitions. The map is empty if the response has no such field.
+///
+/// # Errors
+/// The body is not a valid response, or the field does not map partition numbers to revisions.
+pub fn decode_revisions(format: Format, body: &[u8]) -> Result<BTreeMap<u16, Revision>, InvalidMessage> {
+    #[derive(Deserialize)]
+    struct Response {
+        #[serde(default)]
+        revisions: BTreeMap<String, u64>,
+    }
+    let Response { revisions } = decode_answer(format, body)?;
+    let entry = |(partition, revision): (String, u64)| match partition.parse() {
+        Ok(partition) => Ok((partition, Revision(revision))),
+        Err(_) => {
+            Err(InvalidMessage::invalid("#/revisions", format!("expected a partition number, found `{partition}`")))
+        }
+    };
+    revisions.into_iter().map(entry).collect()
+}
 
 /// What the nodes have reported last. Both lists are empty for a store without partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

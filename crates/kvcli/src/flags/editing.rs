@@ -1,0 +1,67 @@
+//! The arguments and help texts of `copy`, `rename` and `edit`.
+
+use clap::Args;
+
+use crate::words::{OneKeyWords, TwoKeyWords};
+
+/// Copy a key, with its content type and expiry
+///
+/// The copy is atomic, also across partitions. If NEW_KEY exists and --force is not given, nothing changes and the exit code is
+/// 5. If KEY does not exist, the exit code is 1.
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "kvcli copy [OPTIONS] KEY NEW_KEY",
+    after_help = "\
+Examples:
+  kvcli copy config config.bak
+  kvcli copy config.bak config --force
+  kvcli copy -k 'a,b' -k 'c,d'"
+)]
+pub(crate) struct CopyKey {
+    #[command(flatten)]
+    pub(crate) arguments: TwoKeys,
+}
+
+/// Rename a key, keeping its content type and expiry
+///
+/// The rename is atomic, also across partitions. If NEW_KEY exists and --force is not given, nothing changes and the exit code is
+/// 5. If KEY does not exist, the exit code is 1.
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "kvcli rename [OPTIONS] KEY NEW_KEY",
+    after_help = "\
+Examples:
+  kvcli rename draft published
+  kvcli rename draft published --force"
+)]
+pub(crate) struct RenameKey {
+    #[command(flatten)]
+    pub(crate) arguments: TwoKeys,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TwoKeys {
+    #[command(flatten)]
+    pub(crate) words: TwoKeyWords,
+
+    /// Overwrite NEW_KEY if it exists
+    #[arg(short, long, aliases = ["overwrite", "replace"])]
+    pub(crate) force: bool,
+}
+
+/// Edit a value in $VISUAL or $EDITOR
+///
+/// The key keeps its content type and expiry, and a missing key is created. The text is stored only if the key has not changed
+/// since the editor opened; otherwise the exit code is 5. Whenever the text cannot be stored, it stays in a file, and kvcli
+/// prints the command that stores it.
+///
+/// The final newline that editors add is removed, unless the value already had one, or is new and has several lines.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  kvcli edit config.json
+  EDITOR='code --wait' kvcli edit config.json")]
+pub(crate) struct Edit {
+    #[command(flatten)]
+    pub(crate) words: OneKeyWords,
+}

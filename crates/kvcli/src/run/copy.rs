@@ -1,0 +1,80 @@
+//! The `copy` and `rename` commands. Both run in an interactive transaction, which makes them atomic on any kind of store and,
+//! unlike a one-shot transaction, can carry the source's exact expiry time.
+
+use kvd_client::blocking::Client;
+use kvd_client::{Error, Key, Set, Ttl};
+
+use super::{Connection, modify};
+use crate::escape::escape;
+use crate::exit::{Exit, Failure};
+use crate::render::{self, Output};
+
+/// What happens to the source key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Keep,
+    Delete,
+}
+
+enum Outcome {
+    Done { replaced: bool },
+    SourceMissing,
+    TargetExists,
+}
+
+pub(super) fn copy(
+    connection: &Connection,
+    output: &mut Output,
+    [from, to]: &[Key<'static>; 2],
+    source: Source,
+    force: bool,
+) -> Result<Exit, Failure> {
+    let attempt = |tx: &Client| execute(tx, from, to, source, force);
+    let outcome = match connection.tx {
+        Some(_) => attempt(connection).map_err(|error| {
+            Failure::from(error)
+                .hint("the transaction may contain a part of this command: roll it back, and begin again")
+        })?,
+        None => connection.client.update(|tx| attempt(tx)).map_err(|error| match error.is_conflict() {
+            true => {
+                Failure::from(error).hint("other clients keep changing these keys, and nothing was changed: try again")
+            }
+            false => Failure::from(error),
+        })?,
+    };
+    let (shown_from, shown_to) = (escape(from.as_bytes()), escape(to.as_bytes()));
+    match outcome {
+        Outcome::SourceMissing => return modify::missing(output, from),
+        Outcome::TargetExists => {
+            let error = anyhow::anyhow!("the key `{shown_to}` already exists; nothing was changed");
+            return Err(Failure::new(Exit::Conflict, error).hint("add --force to overwrite it"));
+        }
+        Outcome::Done { replaced } if output.view.is_json() => {
+            output.json(&render::key_with(to, "replaced", replaced.into())?)?;
+        }
+        Outcome::Done { replaced } if output.view.is_for_people() => {
+            let verb = if source == Source::Keep { "copied" } else { "renamed" };
+            let note = if replaced { ", replacing its value" } else { "" };
+            output.note(format_args!("ok: {verb} `{shown_from}` to `{shown_to}`{note}"))?;
+        }
+        Outcome::Done { .. } => {}
+    }
+    Ok(Exit::Ok)
+}
+
+/// Runs inside a transaction, whose commit fails if another client has changed either key.
+fn execute(tx: &Client, from: &Key<'_>, to: &Key<'_>, source: Source, force: bool) -> Result<Outcome, Error> {
+    let Some(value) = tx.get(from)? else { return Ok(Outcome::SourceMissing) };
+    let Some(expiry) = tx.ttl(from)? else { return Ok(Outcome::SourceMissing) };
+    let replaced = tx.head(to)?.is_some();
+    if replaced && !force {
+        return Ok(Outcome::TargetExists);
+    }
+    // `Ttl::Default` would give a permanent key the server's default time to live.
+    let ttl = expiry.expires_at_ms.map_or(Ttl::None, Ttl::At);
+    tx.set_with(Set { content_type: value.meta.content_type, ttl, ..Set::new(to.borrow(), value.bytes) })?;
+    if source == Source::Delete {
+        tx.delete(from)?;
+    }
+    Ok(Outcome::Done { replaced })
+}

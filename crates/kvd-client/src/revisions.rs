@@ -1,0 +1,61 @@
+//! Per-partition revisions. A response from several partitions has one revision for each, but the response types have no field
+//! for them, because programs construct and match those types. A [`RevisionLog`] collects them instead.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use kvd_types::Revision;
+use kvd_wire::rest::body::{Message, decode_revisions};
+
+use crate::answer::{self, Misread};
+use crate::transport::{Incoming, Outgoing};
+use crate::{Client, Error};
+
+/// Collects the revision of each partition from the responses to a client; see [`Client::logging_revisions`].
+///
+/// Clones share their contents. If several responses name a partition, as the pages of a list can, the first one counts.
+#[derive(Clone, Debug, Default)]
+pub struct RevisionLog(Arc<Mutex<BTreeMap<u16, Revision>>>);
+
+impl RevisionLog {
+    /// Returns the revisions by partition number, and empties the log. A store without partitions reports none.
+    pub fn take(&self) -> BTreeMap<u16, Revision> {
+        std::mem::take(&mut *self.lock())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u16, Revision>> {
+        // The map is valid after every insertion, so a panic cannot corrupt it.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Client {
+    /// Returns a client that records in `log` the per-partition revisions of batches, one-shot transactions, lists, imports and
+    /// deletes by prefix. It parses each of these responses twice.
+    #[must_use]
+    pub fn logging_revisions(&self, log: &RevisionLog) -> Client {
+        let mut client = self.clone();
+        client.revisions = Some(log.clone());
+        client
+    }
+
+    /// Sends a request that several partitions may execute.
+    pub(crate) async fn call_merged<M: Message>(&self, outgoing: Outgoing) -> Result<M, Error> {
+        self.call(outgoing, |response| self.read_merged(response)).await
+    }
+
+    /// Decodes a response that may come from several partitions, and logs its revisions.
+    pub(crate) fn read_merged<M: Message>(&self, response: Incoming) -> Result<M, Misread> {
+        let (Some(log), Some(format)) = (&self.revisions, answer::format_of(&response.headers)) else {
+            return answer::document(response);
+        };
+        let body = response.body.clone();
+        let message = answer::document(response)?;
+        let revisions = decode_revisions(format, &body).map_err(|error| Misread::NotUnderstood(error.to_string()))?;
+        let mut logged = log.lock();
+        for (partition, revision) in revisions {
+            logged.entry(partition).or_insert(revision);
+        }
+        Ok(message)
+    }
+}
