@@ -9,6 +9,7 @@
 //!  follower   log, synced -> decided -> the store applies it -> readers see it
 //! ```
 
+mod acknowledgements;
 mod catch_up;
 mod changes;
 mod checksums;

@@ -35,6 +35,11 @@ impl AccessLog {
         AccessLog(None)
     }
 
+    #[inline]
+    pub(crate) fn is_recording(&self) -> bool {
+        self.0.is_some()
+    }
+
     pub(crate) fn new() -> (AccessLog, Taker) {
         let slots = std::array::from_fn(|_| AtomicU64::new(0));
         let ring = Arc::new(Ring { noted: Padded(AtomicU64::new(0)), slots });

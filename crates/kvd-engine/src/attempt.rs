@@ -128,6 +128,7 @@ impl Attempt {
     /// The store is closed.
     pub fn begin(&mut self, scope: Scope) -> Result<(), Abort> {
         self.discard();
+        self.worker.follow_memory_policy();
         let store = self.engine.parts();
         store.check_open()?;
         let sequence = &store.sequence;

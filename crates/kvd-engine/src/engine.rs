@@ -184,6 +184,17 @@ impl Engine {
         self.0.memory_max.set(bytes_max);
     }
 
+    /// Returns the policy for writes at the memory limit, even if no limit is set.
+    pub fn memory_policy(&self) -> MemoryPolicy {
+        self.0.eviction.policy()
+    }
+
+    /// Changes the policy for writes at the memory limit.
+    /// See [`Worker::follow_memory_policy`](crate::Worker::follow_memory_policy).
+    pub fn set_memory_policy(&self, policy: MemoryPolicy) {
+        self.0.eviction.set_policy(policy);
+    }
+
     /// Whether the last [`sweep`](Engine::sweep) came to the end of the last database: the next begins at the front.
     pub fn has_swept_all(&self) -> bool {
         *self.0.sweep_from() == (Database::ZERO, 0)

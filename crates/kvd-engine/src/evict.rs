@@ -156,7 +156,7 @@ fn least_useful(mut candidates: Vec<Candidate<'_>>) -> impl Iterator<Item = Cand
 /// # Errors
 /// Why the store takes no commit.
 pub(crate) fn step(store: &Store, worker: &mut Worker) -> Result<bool, Error> {
-    let Some(chooser) = &store.eviction.chooser else { return Ok(false) };
+    let Some(chooser) = store.eviction.chooser() else { return Ok(false) };
     let victims = loop {
         let mut chooser = store.eviction.learn(store.sequence.enter().totals().0.keys, chooser);
         let chosen = chooser.choose(store, worker);
@@ -198,7 +198,7 @@ fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), 
 /// For a thread that serves no one: counts what was used, and evicts until some memory is free, so that writers need not. Returns
 /// whether there is more to do.
 pub(crate) fn ahead(store: &Store, worker: &mut Worker) -> bool {
-    let Some(chooser) = &store.eviction.chooser else { return false };
+    let Some(chooser) = store.eviction.chooser() else { return false };
     if store.sequence.follows() {
         return false;
     }

@@ -1,6 +1,8 @@
 //! What happens when memory is full, and what is known of the use of keys where some are evicted then. Which keys go is decided
 //! by `evict`.
 
+use std::sync::atomic::AtomicBool;
+
 use kvd_types::Database;
 
 use crate::access_log::{AccessLog, Taker};
@@ -23,8 +25,10 @@ const SLACK_BYTES_MAX: u64 = 64 << 20;
 
 /// What a store needs to evict.
 pub(crate) struct Eviction {
-    /// None where nothing is evicted. Its lock is taken while no other is held.
-    pub(crate) chooser: Option<Mutex<Chooser>>,
+    /// Whether the policy is [`MemoryPolicy::Evict`]. It orders nothing, so the model checkers need not see it.
+    evicts: AtomicBool,
+    /// Its lock is taken while no other is held.
+    chooser: Mutex<Chooser>,
     /// Memory of the frequencies, for callers without the lock.
     bytes: AtomicU64,
 }
@@ -40,24 +44,37 @@ pub(crate) struct Chooser {
 
 impl Eviction {
     pub(crate) fn new(policy: MemoryPolicy) -> Eviction {
-        let chooser = || {
-            Mutex::new(Chooser { takers: Vec::new(), frequency: Frequency::new(), from: [Some(0); Database::COUNT] })
-        };
-        Eviction { chooser: (policy == MemoryPolicy::Evict).then(chooser), bytes: AtomicU64::new(0) }
+        let chooser = Chooser { takers: Vec::new(), frequency: Frequency::new(), from: [Some(0); Database::COUNT] };
+        let evicts = AtomicBool::new(policy == MemoryPolicy::Evict);
+        Eviction { evicts, chooser: Mutex::new(chooser), bytes: AtomicU64::new(0) }
     }
 
     pub(crate) fn policy(&self) -> MemoryPolicy {
-        if self.chooser.is_some() { MemoryPolicy::Evict } else { MemoryPolicy::Reject }
+        if self.evicts() { MemoryPolicy::Evict } else { MemoryPolicy::Reject }
+    }
+
+    pub(crate) fn set_policy(&self, policy: MemoryPolicy) {
+        self.evicts.store(policy == MemoryPolicy::Evict, Ordering::Relaxed); // no partner: an independent setting
+    }
+
+    #[inline]
+    pub(crate) fn evicts(&self) -> bool {
+        self.evicts.load(Ordering::Relaxed) // no partner: an independent setting
+    }
+
+    /// Returns `None` while the policy is to reject writes.
+    pub(crate) fn chooser(&self) -> Option<&Mutex<Chooser>> {
+        self.evicts().then_some(&self.chooser)
     }
 
     /// Memory that is kept free by evicting ahead.
     pub(crate) fn slack(&self, max: u64) -> u64 {
-        if self.chooser.is_some() { (max / SLACK_SHARE).min(SLACK_BYTES_MAX) } else { 0 }
+        if self.evicts() { (max / SLACK_SHARE).min(SLACK_BYTES_MAX) } else { 0 }
     }
 
     /// For a new worker: where it notes what it uses.
     pub(crate) fn join(&self) -> AccessLog {
-        let Some(chooser) = &self.chooser else { return AccessLog::unnoted() };
+        let Some(chooser) = self.chooser() else { return AccessLog::unnoted() };
         let (uses, taker) = AccessLog::new();
         let mut chooser = lock(chooser);
         // Or those of workers that are gone would gather where nothing is evicted for long.

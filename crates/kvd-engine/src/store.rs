@@ -127,6 +127,15 @@ impl MemoryMax {
 }
 
 impl Worker {
+    /// Starts or stops recording key accesses after [`Engine::set_memory_policy`]. Call this before each use of a long-lived
+    /// worker, or eviction treats the keys that it reads as unused.
+    #[inline]
+    pub fn follow_memory_policy(&mut self) {
+        if self.uses.is_recording() != self.store.eviction.evicts() {
+            self.uses = self.store.eviction.join();
+        }
+    }
+
     /// What the answer to the last command must wait for.
     pub fn position(&self) -> Position {
         self.position

@@ -1,8 +1,9 @@
 //! What COMMAND, COMMAND INFO, COMMAND DOCS and HELP say: all of it from the table. Clients find a command's keys by it, and
 //! redis-cli shows its hints from it.
 
-use super::commands::{Flags, Group, KeyArguments, RECORDS, Record, lookup};
+use super::commands::{CommandFilter, Flags, Group, KeyArguments, RECORDS, Record, lookup};
 use super::encode::Output;
+use super::glob;
 use super::syntax::{self, Argument, Kind};
 
 /// The commands that are not part of another.
@@ -21,6 +22,22 @@ fn named(name: &[u8]) -> Option<&'static Record> {
 /// COMMAND COUNT.
 pub fn count(output: &mut Output) {
     output.count(commands().count());
+}
+
+/// COMMAND LIST, which includes subcommands.
+pub fn list(output: &mut Output, filter: CommandFilter<'_>) {
+    let pattern = if let CommandFilter::Pattern(pattern) = filter { pattern.to_ascii_lowercase() } else { Vec::new() };
+    let is_listed = |record: &&Record| match filter {
+        CommandFilter::All => true,
+        CommandFilter::Module => false,
+        CommandFilter::Category(name) => {
+            categories(record).iter().any(|one| name.eq_ignore_ascii_case(&one.as_bytes()[1..]))
+        }
+        CommandFilter::Pattern(_) => glob::matches(&pattern, record.name.as_bytes()),
+    };
+    let listed: Vec<_> = RECORDS.iter().filter(is_listed).collect();
+    output.array(listed.len());
+    listed.iter().for_each(|record| output.bulk(record.name.as_bytes()));
 }
 
 /// COMMAND, COMMAND INFO: of all, or of these; a name that is none has nothing.
@@ -45,11 +62,9 @@ fn one_info(output: &mut Output, record: &'static Record) {
     output.integer(record.arity.into());
     // redis-py's cluster client finds a node for PUBLISH only with this flag.
     let is_about_messages = record.group == Group::PubSub && !record.flags.has(Flags::CONTAINER);
-    simple_set(
-        output,
-        &is_about_messages.then_some("pubsub").into_iter().chain(record.flags.names()).collect::<Vec<_>>(),
-    );
-    for number in [first, last, step] {
+    let flags = is_about_messages.then_some("pubsub").into_iter().chain(record.flags.names());
+    simple_set(output, &flags.chain(record.keys.is_counted().then_some("movablekeys")).collect::<Vec<_>>());
+    for number in if record.keys.is_counted() { [0; 3] } else { [first, last, step] } {
         output.integer(number.into());
     }
     simple_set(output, &categories(record));
@@ -96,23 +111,23 @@ fn categories(record: &Record) -> Vec<&'static str> {
 /// Where the keys are, in the words that came with Redis 7.
 fn key_specification(output: &mut Output, record: &Record) {
     let KeyArguments { first, last, step } = record.keys;
-    let is_counted = record.flags.has(Flags::MOVABLE_KEYS);
-    if first == 0 && !is_counted {
+    let is_script = record.flags.has(Flags::MOVABLE_KEYS);
+    if first == 0 && !is_script {
         return output.array(0);
     }
     output.array(1);
     output.map(3);
     output.bulk(b"flags");
-    let may_write = record.flags.has(Flags::WRITE) || is_counted && !record.flags.has(Flags::READ);
+    let may_write = record.flags.has(Flags::WRITE) || is_script && !record.flags.has(Flags::READ);
     let flags: &[&str] = if may_write { &["RW", "update"] } else { &["RO", "access"] };
     simple_set(output, flags);
     output.bulk(b"begin_search");
     pair(output, "type", "index");
-    numbers(output, &[("index", if is_counted { 2 } else { first })]);
+    numbers(output, &[("index", if is_script { 2 } else { first - i8::from(record.keys.is_counted()) })]);
     output.bulk(b"find_keys");
-    if is_counted {
+    if is_script || record.keys.is_counted() {
         pair(output, "type", "keynum");
-        return numbers(output, &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
+        return numbers(output, &[("keynumidx", 0), ("firstkey", 1), ("keystep", step.max(1))]);
     }
     pair(output, "type", "range");
     // Counted from the first one.

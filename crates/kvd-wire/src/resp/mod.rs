@@ -9,6 +9,7 @@
 //! | `reply`, `error` | the store's replies and refusals, as Redis would give them |
 //! | `encode`, `answers` | the shapes of RESP2 and RESP3: written, and taken apart again |
 //! | `glob`, `number` | patterns and numbers, as Redis reads them |
+//! | `compare` | value digests, and the comparisons of SET and DELEX |
 //! | `events` | keyspace notifications |
 //! | `bits`, `lcs` | the bits of values; what two values have in common |
 //!
@@ -18,6 +19,7 @@
 pub mod answers;
 pub mod bits;
 pub mod commands;
+pub mod compare;
 pub mod docs;
 pub mod encode;
 pub mod error;

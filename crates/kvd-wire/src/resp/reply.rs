@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use kvd_types::{Entry, Error, Expiry, Now, RECORD_OVERHEAD_BYTES, Reply, Transferred};
 
+use super::compare::digest;
 use super::encode::Output;
 use super::error::{self, refusal};
 use super::number;
@@ -24,6 +25,10 @@ pub enum Shape {
     Set,
     /// 1, or 0 when the condition did not hold.
     SetIfAbsent,
+    /// 1 if a key was deleted, or 0 if it was absent or the condition did not hold.
+    Deleted,
+    /// The value's digest, or null.
+    Digest,
     /// The value's length.
     Length,
     /// Part of the value; negative places count from its end.
@@ -104,7 +109,7 @@ pub fn write(output: &mut Output, shape: Shape, now: Now, mut next: impl FnMut()
 fn refuse(output: &mut Output, shape: Shape, error: &Error) {
     match (shape, error) {
         (Shape::Set, Error::PreconditionFailed { .. }) => output.null(),
-        (Shape::SetIfAbsent, Error::PreconditionFailed { .. }) => output.integer(0),
+        (Shape::SetIfAbsent | Shape::Deleted, Error::PreconditionFailed { .. }) => output.integer(0),
         (Shape::Float, Error::Overflow) => output.error(error::NOT_FINITE),
         _ => output.error(&refusal(error)),
     }
@@ -136,7 +141,8 @@ fn tell(output: &mut Output, shape: Shape, now: Now, reply: Reply) {
             output.value(&entry.map_or(Bytes::new(), |entry| range(&entry.value, start, end)))
         }
         Shape::Integer => output.integer_text(entry.map_or(b"0", |entry| &entry.value)),
-        Shape::Count => output.count(count(&reply)),
+        Shape::Count | Shape::Deleted => output.count(count(&reply)),
+        Shape::Digest => of_key(output, entry, |output, entry| output.bulk(digest(&entry.value).as_bytes())),
         Shape::Changed => output.integer(i64::from(matches!(reply, Reply::Modified { changed: true, .. }))),
         Shape::Expiry { in_seconds, is_absolute } => {
             let told = if is_absolute { Now::wall_ms_at } else { Now::left_ms };

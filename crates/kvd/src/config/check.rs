@@ -27,7 +27,7 @@ const HEADER_BYTES_MIN: usize = 8 << 10;
 const SNAPSHOT_BYTES_MIN: usize = 1 << 20;
 
 /// Room for an index, and for some keys.
-const MEMORY_BYTES_MIN: usize = 1 << 20;
+pub(crate) const MEMORY_BYTES_MIN: usize = 1 << 20;
 
 /// Below it watches would lose their place while they are being written to.
 const WATCH_BYTES_MIN: usize = 1 << 20;

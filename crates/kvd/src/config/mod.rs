@@ -40,7 +40,7 @@ use toml::{Table, Value};
 pub(crate) use address::Address;
 pub(crate) use advertised::Advertised;
 pub(crate) use available_memory::AvailableMemory;
-pub(crate) use check::no_member;
+pub(crate) use check::{MEMORY_BYTES_MIN, no_member};
 pub(crate) use layer::{Layers, known_keys};
 pub(crate) use locate::in_memory_dir;
 pub(crate) use paths::{DataDir, data_dir};
@@ -77,6 +77,8 @@ pub(crate) struct Config {
     pub(crate) default_ttl_ms: Option<u64>,
     /// The bounds of what comes from outside. Request bodies together take no more than the memory limit leaves to them.
     pub(crate) limits: Limits,
+    /// `limits.inbound_bytes_max` as configured, before the memory limit caps it.
+    pub(crate) uncapped_inbound_bytes_max: usize,
     /// Where journal, snapshots, pid file and log are. Absolute; need not exist.
     pub(crate) data_dir: PathBuf,
     /// What the user should know of how that directory was found, if anything.
@@ -255,6 +257,7 @@ pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError
         stop_timeout: settings.server.stop_timeout,
         allowed_hosts: settings.http.allowed_hosts,
         default_ttl_ms: settings.expiry.default_ttl.map(|ttl| ttl.as_millis() as u64),
+        uncapped_inbound_bytes_max: settings.limits.inbound_bytes_max,
         limits: Limits {
             inbound_bytes_max: settings.limits.inbound_bytes_max.min(settings.memory.inbound_bytes_max()),
             ..settings.limits

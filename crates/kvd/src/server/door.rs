@@ -175,7 +175,8 @@ impl Known {
             Request::Publish(channel) if channel.starts_with(events::CHANNEL_PREFIX) => judge(grant.is_admin, true),
             Request::Publish(channel) => judge(grant.writes(channel), true),
             Request::Subscribe(naming, names) => names.iter().try_for_each(|&name| {
-                let is_about_keys = name.starts_with(events::CHANNEL_PREFIX) || name == events::INVALIDATE_CHANNEL;
+                let is_about_keys = *naming != Naming::Shard
+                    && (name.starts_with(events::CHANNEL_PREFIX) || name == events::INVALIDATE_CHANNEL);
                 let prefix = if *naming == Naming::Pattern { glob::literal_prefix(name) } else { name };
                 judge(grant.reads(prefix) || is_about_keys && grant.reads_any(), false)
             }),

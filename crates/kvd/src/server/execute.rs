@@ -328,7 +328,10 @@ impl Executor {
 
     /// Does work with the engine's worker of this thread.
     pub(super) fn with_worker<R>(&self, engine: &Engine, work: impl FnOnce(&mut Worker) -> R) -> R {
-        work(self.worker.borrow_mut().get_or_insert_with(|| engine.worker()))
+        let mut worker = self.worker.borrow_mut();
+        let worker = worker.get_or_insert_with(|| engine.worker());
+        worker.follow_memory_policy();
+        work(worker)
     }
 
     /// Whether the store is there, and decides. That of a cluster's member may leave it to another one.

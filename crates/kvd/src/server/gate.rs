@@ -110,7 +110,7 @@ impl Shared {
         let mut agreed = self.agreed.lock().unwrap_or_else(PoisonError::into_inner);
         self.gate.set(self.gate.newest().with(tokens));
         agreed.clone_from(tokens);
-        self.channels.agree(tokens);
+        self.override_settings(tokens);
     }
 
     /// The same client with the rights that it has by now.

@@ -24,6 +24,7 @@ mod inside;
 mod listener;
 mod member;
 mod member_store;
+mod memory_settings;
 mod network_wait;
 mod outbound;
 mod pace;
@@ -196,6 +197,8 @@ fn serve(
             partitions::avoid_huge_pages(opened.node.is_some());
         }
         shared.inside.set_opened(opened);
+        // The cluster may have overridden the configured values while the store was loading.
+        shared.change_memory(|_| {});
         let threads = Threads::start(&shared, config.durability)?;
         let peers = tokio::select! {
             peers = network_wait::bind_peers(config, &shared, &*show) => peers,

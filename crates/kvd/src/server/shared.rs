@@ -3,7 +3,7 @@
 //! `Arc` with its node.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use kvd_cluster::Tokens as Agreed;
@@ -20,6 +20,7 @@ use super::failures::Failures;
 use super::gate::Gate;
 use super::inside::Inside;
 use super::member::Member;
+use super::memory_settings::MemorySettings;
 use super::outbound::Outbound;
 use super::pace::Turn;
 use super::partitions::{Node, Partition};
@@ -56,6 +57,8 @@ pub(super) struct Shared {
     pub(super) resp: Vec<Address>,
     /// What is allowed to come in.
     pub(super) limits: Limits,
+    /// The memory limit and policy. A replica does not use them, because its node assigns it a share.
+    memory: Mutex<MemorySettings>,
     /// Who may come in.
     pub(super) gate: Arc<Current<Gate>>,
     /// What a cluster's members know of tokens. Locked while the gate is changed.
@@ -136,6 +139,7 @@ impl Shared {
             lanes: Lanes::default(),
             resp: resp.to_vec(),
             limits: config.limits.clone(),
+            memory: Mutex::new(MemorySettings::new(config)),
             gate: Arc::new(Current::new(Gate::new(&own_hosts, tls.as_ref(), config, &Agreed::default())?)),
             agreed: Mutex::default(),
             tls: Current::new(tls),
@@ -177,6 +181,7 @@ impl Shared {
             lanes: Lanes::default(),
             resp: self.resp.clone(),
             limits: self.limits.clone(),
+            memory: Mutex::new(MemorySettings::new(config)),
             gate: Arc::clone(&self.gate),
             agreed: Mutex::default(),
             tls: Current::new(None),
@@ -211,22 +216,42 @@ impl Shared {
         drop(agreed);
         tls.iter().for_each(Tls::log_warnings);
         self.tls.set(tls);
-        self.inbound.set_bytes_max(config.limits.inbound_bytes_max);
-        self.outbound.set_memory_max(config.memory.max);
-        self.channels.set_memory_bytes_max(config.memory.bytes_max());
-        self.inside.transactions.set_memory_bytes_max(config.memory.max);
-        let engine = &self.inside.opened().engine;
-        let before = engine.memory_limit().map_or(u64::MAX, |(max, _)| max);
-        engine.set_memory_limit(config.memory.bytes_max());
+        self.change_memory(|settings| settings.reload(config, self.member().is_some()));
         if let Some(member) = self.member() {
             // The other shared settings only change at a restart.
             let reloaded = config.shared_settings.clone().into_iter().filter(|(name, _)| name == "memory.max");
             member.cluster().set_shared_settings(reloaded);
         }
-        if config.memory.bytes_max() < before {
+        Ok(())
+    }
+
+    /// Applies the CONFIG SET values among `entries`.
+    pub(super) fn override_settings(&self, entries: &Agreed) {
+        self.channels.agree(entries);
+        self.change_memory(|settings| settings.adopt(entries));
+    }
+
+    pub(super) fn memory_settings(&self) -> MutexGuard<'_, MemorySettings> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the memory settings, and applies them to the store and to all budgets that derive from them.
+    pub(super) fn change_memory(&self, change: impl FnOnce(&mut MemorySettings)) {
+        // Held to the end, so that concurrent changes reach all budgets in the same order.
+        let mut settings = self.memory_settings();
+        change(&mut settings);
+        let memory = settings.current();
+        self.inbound.set_bytes_max(settings.inbound_bytes_max());
+        self.outbound.set_memory_max(memory.max);
+        self.channels.set_memory_bytes_max(memory.bytes_max());
+        self.inside.transactions.set_memory_bytes_max(memory.max);
+        let Some(engine) = self.inside.loaded() else { return };
+        let before = engine.memory_limit().map_or(u64::MAX, |(max, _)| max);
+        engine.set_memory_policy(memory.policy.into());
+        engine.set_memory_limit(memory.bytes_max());
+        if memory.bytes_max() < before {
             self.inside.snapshots.limit_is_lowered();
         }
-        Ok(())
     }
 
     /// What becomes of the data, in a word.

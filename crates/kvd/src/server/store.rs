@@ -17,7 +17,7 @@ use super::member::Member;
 use super::member_store::{Beginning, refuse_wiped_member};
 use super::partitions::{Node, PARTITIONS_DIR};
 use super::shared::Shared;
-use crate::config::{Config, Durability, Fsync, MemoryPolicy};
+use crate::config::{Config, Durability, Fsync};
 use crate::damage::explain;
 
 /// Bytes of a journal's segment where the disk has plenty: so many that a new one is rare.
@@ -176,10 +176,7 @@ pub(super) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Resul
         history: config.history.versions,
         history_deleted_max: config.history.deleted_keys,
         memory_bytes_max: config.memory.bytes_max(),
-        memory_policy: match config.memory.policy {
-            MemoryPolicy::Reject => kvd_engine::MemoryPolicy::Reject,
-            MemoryPolicy::Evict => kvd_engine::MemoryPolicy::Evict,
-        },
+        memory_policy: config.memory.policy.into(),
         buffers: buffers.clone(),
         watch_bytes: config.watch_bytes,
         transactions_max: config.limits.transactions_max,

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
+use futures_util::FutureExt as _;
 use rustls::pki_types::CertificateDer;
 use socket2::SockRef;
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, Interest, ReadBuf};
@@ -82,6 +83,16 @@ impl Stream {
             Stream::Unix(socket) => socket.ready(Interest::ERROR).await.map(drop),
             Stream::Tls(stream) => stream.get_ref().0.ready(Interest::ERROR).await.map(drop),
         }
+    }
+
+    /// Returns whether the client has closed its side of the connection, even if unread data precedes the end.
+    pub(super) fn is_read_closed(&self) -> bool {
+        let ready = match self {
+            Stream::Tcp(socket) => socket.ready(Interest::READABLE).now_or_never(),
+            Stream::Unix(socket) => socket.ready(Interest::READABLE).now_or_never(),
+            Stream::Tls(stream) => stream.get_ref().0.ready(Interest::READABLE).now_or_never(),
+        };
+        ready.is_some_and(|ready| ready.map_or(true, |ready| ready.is_read_closed()))
     }
 
     /// Whether some of what was written waits here for the socket.

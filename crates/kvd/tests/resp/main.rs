@@ -1,5 +1,6 @@
 //! The Redis protocol end to end: the real server, asked over plain sockets. One behaviour per file.
 
+mod deployments;
 mod durable;
 mod hostile;
 mod limits;

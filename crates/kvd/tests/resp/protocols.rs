@@ -107,9 +107,9 @@ fn config_tells_of_the_settings_that_clients_ask_for() {
     assert_eq!(connection.tell("CONFIG GET append*"), r#"["appendfsync", "always", "appendonly", "yes"]"#);
     assert_eq!(connection.tell("CONFIG GET databases MAXMEMORY"), r#"["databases", "16", "MAXMEMORY", "0"]"#);
     assert_eq!(connection.tell("CONFIG SET maxmemory 0 appendonly yes"), "OK");
-    let refused = connection.tell("CONFIG SET maxmemory 100mb");
+    let refused = connection.tell("CONFIG SET appendonly no");
     assert!(
-        refused.starts_with("(error) ERR CONFIG SET failed (possibly related to argument 'maxmemory')"),
+        refused.starts_with("(error) ERR CONFIG SET failed (possibly related to argument 'appendonly')"),
         "{refused}"
     );
 }

@@ -1,12 +1,13 @@
 //! What a request asks of the connection or the server, where it is no command for the store. Knows nothing of how it is done.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_types::{Database, Key};
 
-use super::messages::{Messages, Tracking};
-use super::{Cluster, Eval};
+use super::messages::{Messages, Naming, Tracking};
+use super::{Cluster, Conditional, Eval};
 use crate::resp::bits::{Bits, Operator};
 use crate::resp::encode::Protocol;
 use crate::resp::lcs::Lcs;
@@ -59,8 +60,10 @@ pub enum Action<'r> {
     Tracking(Tracking<'r>),
     /// The subscribe and unsubscribe commands, PUBSUB.
     Messages(Messages<'r>),
-    /// PUBLISH.
+    /// PUBLISH or SPUBLISH.
     Publish {
+        /// [`Naming::Channel`] or [`Naming::Shard`].
+        naming: Naming,
         /// Where to.
         channel: &'r [u8],
         /// What.
@@ -68,6 +71,8 @@ pub enum Action<'r> {
     },
     /// CLIENT NO-EVICT: nothing to do, connections are not evicted.
     ClientNoEvict,
+    /// CLIENT REPLY.
+    ClientReply(ReplyMode),
     /// CLUSTER, and ASKING.
     Cluster(Cluster),
     /// COMMAND, or COMMAND INFO of these names.
@@ -78,6 +83,12 @@ pub enum Action<'r> {
     CommandDocs(Option<Vec<&'r [u8]>>),
     /// COMMAND GETKEYS of a command with these keys.
     CommandKeys(Vec<&'r [u8]>),
+    /// COMMAND LIST.
+    CommandList(CommandFilter<'r>),
+    /// MODULE LIST.
+    ModuleList,
+    /// WAIT.
+    Wait(Wait),
     /// HELP of this command.
     Help(&'static str),
     /// INFO, of these sections or of the default ones.
@@ -120,6 +131,8 @@ pub enum Action<'r> {
     Bits(Key<'r>, Bits),
     /// BITOP: the key that gets the result, and the keys that it is made of.
     BitOp(Operator, Key<'r>, Vec<Key<'r>>),
+    /// SET or DELEX with IFNE, IFDEQ or IFDNE.
+    Conditional(Box<Conditional<'r>>),
     /// EVAL and its kin.
     Eval(Eval<'r>),
     /// SCRIPT LOAD of this text.
@@ -140,6 +153,40 @@ pub enum Action<'r> {
     Watch(Vec<Key<'r>>),
     /// UNWATCH.
     Unwatch,
+}
+
+/// Which replies a client receives.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplyMode {
+    /// All replies.
+    #[default]
+    On,
+    /// No replies.
+    Off,
+    /// All replies except the next.
+    Skip,
+}
+
+/// Selects the commands that COMMAND LIST returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandFilter<'r> {
+    /// All commands.
+    All,
+    /// The commands of a module. kvd has no modules.
+    Module,
+    /// The commands in an ACL category, which is given without `@`.
+    Category(&'r [u8]),
+    /// The commands whose names match a glob.
+    Pattern(&'r [u8]),
+}
+
+/// The arguments of WAIT.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Wait {
+    /// The number of replicas to wait for.
+    pub replicas: usize,
+    /// `None` waits without a time limit.
+    pub timeout: Option<Duration>,
 }
 
 /// What HELLO asks for.

@@ -23,7 +23,7 @@ const AT_SECONDS: Moment = Moment { unit_ms: 1_000, is_absolute: true };
 const AT_MILLISECONDS: Moment = Moment { unit_ms: 1, is_absolute: true };
 
 /// A time to live beyond it would end after the end of time, whenever it begins in this century.
-const TTL_MS_MAX: i64 = i64::MAX - (1 << 42);
+pub(super) const TTL_MS_MAX: i64 = i64::MAX - (1 << 42);
 
 impl Moment {
     /// The one that an option of SET or GETEX stands for.

@@ -14,19 +14,21 @@ pub enum Naming {
     Channel,
     /// All channels that match a glob.
     Pattern,
+    /// One shard channel, by its name. Shard channels have their own namespace, which no pattern matches.
+    Shard,
 }
 
 /// A change of subscriptions, or a question about them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Messages<'r> {
-    /// SUBSCRIBE, PSUBSCRIBE.
+    /// SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE.
     Subscribe(Naming, Vec<&'r [u8]>),
-    /// UNSUBSCRIBE, PUNSUBSCRIBE; without names, from all.
+    /// UNSUBSCRIBE, PUNSUBSCRIBE, SUNSUBSCRIBE; without names, from all.
     Unsubscribe(Naming, Vec<&'r [u8]>),
-    /// PUBSUB CHANNELS of a pattern.
-    Channels(&'r [u8]),
-    /// PUBSUB NUMSUB.
-    CountSubscribers(Vec<&'r [u8]>),
+    /// PUBSUB CHANNELS or SHARDCHANNELS of a pattern.
+    Channels(Naming, &'r [u8]),
+    /// PUBSUB NUMSUB or SHARDNUMSUB.
+    CountSubscribers(Naming, Vec<&'r [u8]>),
     /// PUBSUB NUMPAT.
     CountPatterns,
 }
@@ -73,9 +75,17 @@ pub struct TrackingOptions<'r> {
     pub no_loop: bool,
 }
 
-pub(super) fn subscribe<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+/// Returns the kind of channel that a command names.
+fn naming(record: &Record) -> Naming {
+    match record.name {
+        "ssubscribe" | "sunsubscribe" | "spublish" | "pubsub|shardchannels" | "pubsub|shardnumsub" => Naming::Shard,
+        _ => Naming::Channel,
+    }
+}
+
+pub(super) fn subscribe<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
     action(Action::Messages(Messages::Subscribe(
-        Naming::Channel,
+        naming(record),
         request.from(1).map(channel).collect::<Result<_, _>>()?,
     )))
 }
@@ -84,28 +94,28 @@ pub(super) fn psubscribe<'r>(_: &'static Record, request: &Request<'r>) -> Built
     action(Action::Messages(Messages::Subscribe(Naming::Pattern, request.from(1).collect())))
 }
 
-pub(super) fn unsubscribe<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    action(Action::Messages(Messages::Unsubscribe(Naming::Channel, request.from(1).collect())))
+pub(super) fn unsubscribe<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+    action(Action::Messages(Messages::Unsubscribe(naming(record), request.from(1).collect())))
 }
 
 pub(super) fn punsubscribe<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
     action(Action::Messages(Messages::Unsubscribe(Naming::Pattern, request.from(1).collect())))
 }
 
-pub(super) fn publish<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    action(Action::Publish { channel: channel(request.get(1))?, message: request.value(2) })
+pub(super) fn publish<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+    action(Action::Publish { naming: naming(record), channel: channel(request.get(1))?, message: request.value(2) })
 }
 
 pub(super) fn channels<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
     match request.len() {
-        2 => action(Action::Messages(Messages::Channels(b"*"))),
-        3 => action(Action::Messages(Messages::Channels(request.get(2)))),
+        2 => action(Action::Messages(Messages::Channels(naming(record), b"*"))),
+        3 => action(Action::Messages(Messages::Channels(naming(record), request.get(2)))),
         _ => Err(error::arity(record.name)),
     }
 }
 
-pub(super) fn numsub<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    action(Action::Messages(Messages::CountSubscribers(request.from(2).collect())))
+pub(super) fn numsub<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+    action(Action::Messages(Messages::CountSubscribers(naming(record), request.from(2).collect())))
 }
 
 pub(super) fn numpat<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {

@@ -5,7 +5,7 @@ use super::is;
 use crate::resp::error::Refusal;
 
 /// Each refusal, and its commands.
-const MISSING: [(&str, &str); 9] = [
+const MISSING: [(&str, &str); 8] = [
     (
         "kvd has no hashes yet; keep the fields in one value, or each under its own key",
         "hdel hexists hexpire hexpireat hexpiretime hget hgetall hgetdel hgetex hincrby hincrbyfloat hkeys hlen hmget hmset \
@@ -36,7 +36,6 @@ const MISSING: [(&str, &str); 9] = [
         "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
     ),
     ("kvd has no HyperLogLogs", "pfadd pfcount pfmerge"),
-    ("kvd has no shard channels; use SUBSCRIBE and PUBLISH", "spublish ssubscribe sunsubscribe"),
     ("kvd runs no functions; send the code as a script, by EVAL", "fcall fcall_ro function"),
 ];
 

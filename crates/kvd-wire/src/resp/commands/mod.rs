@@ -5,12 +5,14 @@
 //! |---|---|
 //! | `table` | one record for each command: COMMAND, its documentation and the dispatch come from it |
 //! | `strings`, `keys`, `expiry`, `bits`, `scripts`, `messages`, `cluster`, `others` | how arguments become a [`Plan`] |
+//! | `conditional` | the conditions of SET, DELEX and DELIFEQ |
 //! | `action` | what only a server can do |
 //! | `missing` | commands on types that kvd doesn't have |
 
 mod action;
 mod bits;
 mod cluster;
+mod conditional;
 mod expiry;
 mod keys;
 mod messages;
@@ -26,8 +28,9 @@ use super::error::{self, Refusal};
 use super::parse::Request;
 use super::reply::Shape;
 
-pub use action::{Action, ClientAttribute, Credentials, Hello, Kill, Scan};
+pub use action::{Action, ClientAttribute, CommandFilter, Credentials, Hello, Kill, ReplyMode, Scan, Wait};
 pub use cluster::Cluster;
+pub use conditional::Conditional;
 pub use messages::{Messages, Naming, Tracking, TrackingMode, TrackingOptions};
 pub use scripts::Eval;
 pub use table::RECORDS;
@@ -87,7 +90,7 @@ impl Flags {
     pub const NO_AUTH: Flags = Flags(1 << 8);
     /// It can't be queued.
     pub const NO_MULTI: Flags = Flags(1 << 9);
-    /// Its second argument says how many keys follow.
+    /// It runs a script. Its second argument says how many keys follow.
     pub const MOVABLE_KEYS: Flags = Flags(1 << 10);
     /// It is carried out at once after MULTI, too.
     pub const NOW: Flags = Flags(1 << 11);
@@ -128,7 +131,7 @@ impl Flags {
 pub struct KeyArguments {
     /// The first one; 0 if there is none.
     pub first: i8,
-    /// The last one; from the end, if negative.
+    /// The last one; from the end, if negative. It is 0 if the argument before the first key gives the number of keys.
     pub last: i8,
     /// From one to the next.
     pub step: i8,
@@ -138,8 +141,21 @@ impl KeyArguments {
     /// The keys of a request.
     pub fn of<'r>(self, request: &Request<'r>) -> impl Iterator<Item = &'r [u8]> + use<'r> {
         let [first, last, step] = [self.first, self.last, self.step].map(|at| usize::from(at.unsigned_abs()));
-        let last = if self.last < 0 { request.len().saturating_sub(last) } else { last };
+        let last = if self.is_counted() {
+            let count = request.from(first - 1).next().and_then(super::number::integer);
+            let count = count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0).min(request.len());
+            first + count * step - 1
+        } else if self.last < 0 {
+            request.len().saturating_sub(last)
+        } else {
+            last
+        };
         request.from(first).take(if first == 0 { 0 } else { (last + 1).saturating_sub(first) }).step_by(step.max(1))
+    }
+
+    /// Returns whether the argument before the first key gives the number of keys.
+    pub fn is_counted(self) -> bool {
+        self.first != 0 && self.last == 0
     }
 
     const NONE: KeyArguments = KeyArguments { first: 0, last: 0, step: 0 };
@@ -147,6 +163,7 @@ impl KeyArguments {
     const TWO: KeyArguments = KeyArguments { first: 1, last: 2, step: 1 };
     const ALL: KeyArguments = KeyArguments { first: 1, last: -1, step: 1 };
     const PAIRS: KeyArguments = KeyArguments { first: 1, last: -1, step: 2 };
+    const COUNTED_PAIRS: KeyArguments = KeyArguments { first: 2, last: 0, step: 2 };
     const FROM_SECOND: KeyArguments = KeyArguments { first: 2, last: -1, step: 1 };
     /// Behind a subcommand.
     const SECOND: KeyArguments = KeyArguments { first: 2, last: 2, step: 1 };
@@ -219,6 +236,16 @@ impl Record {
     /// [`Refusal`].
     pub fn plan<'r>(&'static self, request: &Request<'r>) -> Built<'r> {
         (self.build)(self, request)
+    }
+
+    /// Returns whether it is PUBLISH or SPUBLISH.
+    pub fn publishes(&self) -> bool {
+        matches!(self.name, "publish" | "spublish")
+    }
+
+    /// Returns whether it subscribes or unsubscribes.
+    pub fn changes_subscriptions(&self) -> bool {
+        self.group == Group::PubSub && self.flags.has(Flags::NO_MULTI)
     }
 
     /// The command it belongs to, if it is a subcommand.

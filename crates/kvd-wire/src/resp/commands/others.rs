@@ -1,8 +1,10 @@
 //! Commands on the connection, the server and transactions, and walks over the keys: how their arguments become an [`Action`].
 
+use std::time::Duration;
+
 use super::{
-    Action, Built, ClientAttribute, Credentials, Flags, Hello, Kill, Plan, Record, Scan, action, database, find,
-    integer, is, keys_from, lookup,
+    Action, Built, ClientAttribute, CommandFilter, Credentials, Flags, Hello, Kill, Plan, Record, ReplyMode, Scan,
+    Wait, action, database, find, integer, is, keys_from, lookup,
 };
 use crate::resp::encode::Protocol;
 use crate::resp::error;
@@ -37,6 +39,7 @@ plain! {
     discard Discard;
     exec Exec;
     lastsave LastSave;
+    module_list ModuleList;
     monitor Monitor;
     multi Multi;
     quit Quit;
@@ -243,6 +246,36 @@ pub(super) fn client_no_evict<'r>(_: &'static Record, request: &Request<'r>) -> 
     Err(error::SYNTAX.into())
 }
 
+pub(super) fn client_reply<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    let modes = [("on", ReplyMode::On), ("off", ReplyMode::Off), ("skip", ReplyMode::Skip)];
+    let (_, mode) = modes.into_iter().find(|(name, _)| is(request.get(2), name)).ok_or(error::SYNTAX)?;
+    action(Action::ClientReply(mode))
+}
+
+pub(super) fn wait<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    let replicas = usize::try_from(integer(request, 1)?).unwrap_or(0);
+    let timeout_ms = number::integer(request.get(2)).ok_or("ERR timeout is not an integer or out of range")?;
+    if timeout_ms > super::expiry::TTL_MS_MAX {
+        return Err("ERR timeout is out of range".into());
+    }
+    let timeout_ms = u64::try_from(timeout_ms).map_err(|_| "ERR timeout is negative")?;
+    action(Action::Wait(Wait { replicas, timeout: (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms)) }))
+}
+
+pub(super) fn command_list<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    let filter = match request.len() {
+        2 => CommandFilter::All,
+        5 if is(request.get(2), "filterby") => match request.get(3) {
+            kind if is(kind, "module") => CommandFilter::Module,
+            kind if is(kind, "aclcat") => CommandFilter::Category(request.get(4)),
+            kind if is(kind, "pattern") => CommandFilter::Pattern(request.get(4)),
+            _ => return Err(error::SYNTAX.into()),
+        },
+        _ => return Err(error::SYNTAX.into()),
+    };
+    action(Action::CommandList(filter))
+}
+
 /// The names after the subcommand; none for all.
 fn names<'r>(record: &'static Record, request: &Request<'r>) -> Result<Option<Vec<&'r [u8]>>, error::Refusal> {
     let count = request.len() - 2;
@@ -266,9 +299,9 @@ pub(super) fn command_getkeys<'r>(_: &'static Record, request: &Request<'r>) -> 
         Some(_) => "ERR Invalid number of arguments specified for command",
         None => "ERR Invalid command specified",
     })?;
-    let keys = match record.flags.has(Flags::MOVABLE_KEYS).then(|| record.plan(&inner)) {
+    let keys = match (record.flags.has(Flags::MOVABLE_KEYS) || record.keys.is_counted()).then(|| record.plan(&inner)) {
         None if record.keys.first == 0 => return Err("ERR The command has no key arguments".into()),
-        None => record.keys.of(&inner).collect(),
+        None | Some(Ok(Plan::Data(..))) => record.keys.of(&inner).collect(),
         Some(Ok(Plan::Action(Action::Eval(eval)))) => eval.keys().to_vec(),
         Some(_) => return Err("ERR Invalid arguments specified for command".into()),
     };

@@ -2,9 +2,11 @@
 //! is told first, follows Redis 7.
 
 use std::collections::HashSet;
+use std::ops::Range;
 
 use kvd_types::{Command, Condition, Delete, ExpiryCondition, Key, Modify, Rule, Set, Ttl};
 
+use super::conditional::{Conditional, Test};
 use super::expiry::{self, Moment};
 use super::{Action, Built, Commands, Plan, Record, action, integer, is, key, keys_from, one};
 use crate::resp::error::{self, Refusal};
@@ -46,19 +48,19 @@ pub(super) fn set<'r>(record: &'static Record, request: &Request<'r>) -> Built<'
     if request.len() == 3 {
         return one(Command::Set(set), Shape::Set);
     }
-    let (mut expiry, mut condition, mut wants_previous) = (None, None, false);
+    let (mut expiry, mut test, mut wants_previous) = (None, None, false);
+    // A condition may be repeated, but not combined with another condition.
+    let mut test_word: Option<&[u8]> = None;
     let mut at = 3;
     while at < request.len() {
         let word = request.get(at);
-        let has_value = at + 1 < request.len();
-        // The same word twice is no mistake in Redis.
-        if is(word, "nx") && matches!(condition, None | Some(Condition::Absent)) {
-            condition = Some(Condition::Absent);
-        } else if is(word, "xx") && matches!(condition, None | Some(Condition::Exists)) {
-            condition = Some(Condition::Exists);
-        } else if is(word, "ifeq") && condition.is_none() && has_value {
-            condition = Some(Condition::Value(request.value(at + 1)));
-            at += 1;
+        let existence = Test::existence(word).map(|condition| (Test::Native(condition), 0));
+        if let Some((parsed, operands)) = existence.or_else(|| Some((Test::parse(request, at)?, 1))) {
+            if test_word.replace(word).is_some_and(|before| !before.eq_ignore_ascii_case(word)) {
+                return Err(error::SYNTAX.into());
+            }
+            test = Some(parsed);
+            at += operands;
         } else if is(word, "get") {
             wants_previous = true;
         } else if let Some(said) = Expiry::said(request, at, &expiry, ("keepttl", Ttl::Keep)) {
@@ -70,7 +72,19 @@ pub(super) fn set<'r>(record: &'static Record, request: &Request<'r>) -> Built<'
         at += 1;
     }
     set.ttl = expiry.map_or(Ok(Ttl::Default), |expiry| expiry.ttl(record, request))?;
-    set.condition = condition.unwrap_or_default();
+    match test {
+        None => {}
+        Some(Test::Native(condition)) => set.condition = condition,
+        Some(Test::Compared(comparison)) => {
+            let (key, shape) = (set.key.clone(), if wants_previous { Shape::Previous } else { Shape::Set });
+            return action(Action::Conditional(Box::new(Conditional {
+                key,
+                comparison,
+                write: Command::Set(set),
+                shape,
+            })));
+        }
+    }
     if wants_previous {
         let key = set.key.clone();
         return with_previous(&key, Command::Set(set));
@@ -161,9 +175,14 @@ fn pairs<'r>(record: &'static Record, request: &Request<'r>, condition: &Conditi
     if request.len().is_multiple_of(2) {
         return Err(error::arity(record.name));
     }
-    let mut named = HashSet::with_capacity(request.len() / 2);
-    let mut sets = Vec::with_capacity(request.len() / 2);
-    for at in (1..request.len()).step_by(2).rev() {
+    pairs_in(request, 1..request.len(), condition)
+}
+
+/// Parses the key-value pairs at the positions in `range`, whose length is even.
+fn pairs_in<'r>(request: &Request<'r>, range: Range<usize>, condition: &Condition) -> Result<Vec<Set<'r>>, Refusal> {
+    let mut named = HashSet::with_capacity(range.len() / 2);
+    let mut sets = Vec::with_capacity(range.len() / 2);
+    for at in range.step_by(2).rev() {
         if named.insert(request.get(at)) {
             sets.push(Set { condition: condition.clone(), ..Set::new(key(request, at)?, request.value(at + 1)) });
         }
@@ -178,6 +197,30 @@ pub(super) fn mset<'r>(record: &'static Record, request: &Request<'r>) -> Built<
 
 pub(super) fn msetnx<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
     one(Command::MultiSet { sets: pairs(record, request, &Condition::Absent)? }, Shape::SetIfAbsent)
+}
+
+pub(super) fn msetex<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+    let count = number::integer(request.get(1)).filter(|count| (1..=i64::from(i32::MAX)).contains(count));
+    let end = 2 + 2 * count.ok_or("ERR invalid numkeys value")? as usize;
+    if end > request.len() {
+        return Err("ERR wrong number of key-value pairs".into());
+    }
+    let (mut expiry, mut condition, mut at) = (None, None, end);
+    while at < request.len() {
+        match Test::existence(request.get(at)) {
+            Some(parsed) if condition.as_ref().is_none_or(|before| *before == parsed) => condition = Some(parsed),
+            _ => {
+                let said = Expiry::said(request, at, &expiry, ("keepttl", Ttl::Keep)).ok_or(error::SYNTAX)?;
+                at += said.values();
+                expiry = Some(said);
+            }
+        }
+        at += 1;
+    }
+    let ttl = expiry.map_or(Ok(Ttl::Default), |expiry| expiry.ttl(record, request))?;
+    let mut sets = pairs_in(request, 2..end, &condition.unwrap_or_default())?;
+    sets.iter_mut().for_each(|set| set.ttl = ttl);
+    one(Command::MultiSet { sets }, Shape::SetIfAbsent)
 }
 
 pub(super) fn append<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {

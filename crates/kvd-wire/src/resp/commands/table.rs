@@ -1,7 +1,9 @@
 //! The table of commands, in order of their names: `name arity [flags] keys group since complexity`, then the syntax of the
 //! arguments, a summary, and who reads them. What is not here is an unknown command.
 
-use super::{Flags, Group, KeyArguments, Record, bits, cluster, expiry, keys, messages, others, scripts, strings};
+use super::{
+    Flags, Group, KeyArguments, Record, bits, cluster, conditional, expiry, keys, messages, others, scripts, strings,
+};
 
 macro_rules! records {
     ($($name:literal $arity:literal [$($flag:ident)*] $keys:ident $group:ident $since:literal $complexity:literal
@@ -69,6 +71,8 @@ pub static RECORDS: &[Record] = records! {
         "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID client-id...]" "Lists open connections." others::client_list;
     "client|no-evict" 3 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "7.0.0" "O(1)"
         "ON|OFF" "Sets the client eviction mode of the connection. No connection is evicted." others::client_no_evict;
+    "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI] NONE Connection "3.2.0" "O(1)"
+        "ON|OFF|SKIP" "Turns replies on or off, or skips the next reply." others::client_reply;
     "client|setinfo" 4 [NOSCRIPT LOADING STALE] NONE Connection "7.2.0" "O(1)"
         "LIB-NAME libname|LIB-VER libver" "Sets information specific to the client or connection." others::client_setinfo;
     "client|setname" 3 [NOSCRIPT LOADING STALE] NONE Connection "2.6.9" "O(1)"
@@ -106,6 +110,8 @@ pub static RECORDS: &[Record] = records! {
         "" "Returns helpful text about the different subcommands." others::help;
     "command|info" -2 [LOADING STALE] NONE Server "2.8.13" "O(N) where N is the number of commands to look up"
         "[command-name...]" "Returns information about one, multiple or all commands." others::command_info;
+    "command|list" -2 [LOADING STALE] NONE Server "7.0.0" "O(N) where N is the total number of commands"
+        "[FILTERBY filter value]" "Lists command names, filtered by MODULE, ACLCAT or PATTERN." others::command_list;
     "config" -2 [CONTAINER] NONE Server "2.0.0" "Depends on subcommand."
         "" "A container for server configuration commands." others::container;
     "config|get" -3 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.0.0" "O(N) where N is the number of settings"
@@ -124,6 +130,13 @@ pub static RECORDS: &[Record] = records! {
         "key decrement" "Decrements a number from the integer value of a key." strings::decrby;
     "del" -2 [WRITE] ALL Generic "1.0.0" "O(N) where N is the number of keys"
         "key..." "Deletes one or more keys, all or none." keys::del;
+    "delex" -2 [WRITE FAST] ONE String "8.4.0" "O(N) where N is the length of the value"
+        "key [IFEQ comparison-value|IFNE comparison-value|IFDEQ digest|IFDNE digest]"
+        "Deletes a key if its value passes a comparison." conditional::delex;
+    "delifeq" 3 [WRITE FAST] ONE String "9.0.0" "O(N) where N is the length of the value"
+        "key value" "Deletes a key if it has the given value." conditional::delifeq;
+    "digest" 2 [READ FAST] ONE String "8.4.0" "O(N) where N is the length of the value"
+        "key" "Returns the XXH3 hash of a value, for use with IFDEQ and IFDNE." conditional::digest;
     "discard" 1 [NOSCRIPT LOADING STALE FAST NOW] NONE Transactions "2.0.0" "O(N) where N is the number of queued commands"
         "" "Discards a transaction." others::discard;
     "echo" 2 [LOADING STALE FAST] NONE Connection "1.0.0" "O(1)"
@@ -187,12 +200,22 @@ pub static RECORDS: &[Record] = records! {
         "key [SAMPLES count]" "Estimates the memory usage of a key." keys::memory_usage;
     "mget" -2 [READ FAST] ALL String "1.0.0" "O(N) where N is the number of keys"
         "key..." "Returns the string values of one or more keys, all of one revision." strings::mget;
+    "module" -2 [CONTAINER] NONE Server "4.0.0" "Depends on subcommand."
+        "" "A container for module commands." others::container;
+    "module|help" 2 [LOADING STALE] NONE Server "5.0.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." others::help;
+    "module|list" 2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "4.0.0" "O(1)"
+        "" "Returns an empty list, because kvd has no modules." others::module_list;
     "monitor" 1 [ADMIN NOSCRIPT LOADING STALE NO_MULTI] NONE Server "1.0.0" "O(1)"
         "" "Shows the requests of all clients as they arrive." others::monitor;
     "move" 3 [WRITE FAST] ONE Generic "1.0.0" "O(1)"
         "key db" "Moves a key to a database that doesn't have it." keys::move_;
     "mset" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"
         "key value [key value...]" "Sets the string values of one or more keys, all or none." strings::mset;
+    "msetex" -4 [WRITE DENYOOM] COUNTED_PAIRS String "8.4.0" "O(N) where N is the number of keys"
+        "numkeys key value [key value...] [NX|XX] \
+         [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"
+        "Sets several keys atomically, with a shared expiration time." strings::msetex;
     "msetnx" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"
         "key value [key value...]" "Sets the string values of one or more keys, only when none of them exists." strings::msetnx;
     "multi" 1 [NOSCRIPT LOADING STALE FAST NOW] NONE Transactions "1.2.0" "O(1)"
@@ -238,6 +261,10 @@ pub static RECORDS: &[Record] = records! {
         "" "Returns how many patterns have subscribers." messages::numpat;
     "pubsub|numsub" -2 [LOADING STALE] NONE PubSub "2.8.0" "O(N) where N is the number of channels"
         "[channel...]" "Returns how many subscribers each channel has." messages::numsub;
+    "pubsub|shardchannels" -2 [LOADING STALE] NONE PubSub "7.0.0" "O(N) where N is the number of all shard channels"
+        "[pattern]" "Returns the shard channels that have subscribers." messages::channels;
+    "pubsub|shardnumsub" -2 [LOADING STALE] NONE PubSub "7.0.0" "O(N) where N is the number of shard channels"
+        "[shardchannel...]" "Returns how many subscribers each shard channel has." messages::numsub;
     "punsubscribe" -1 [NOSCRIPT LOADING STALE NO_MULTI] NONE PubSub "2.0.0" "O(N) where N is the number of patterns"
         "[pattern...]" "Ends the subscriptions to these patterns, or to all." messages::punsubscribe;
     "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH NOW] NONE Connection "1.0.0" "O(1)"
@@ -275,7 +302,7 @@ pub static RECORDS: &[Record] = records! {
     "select" 2 [LOADING STALE FAST] NONE Connection "1.0.0" "O(1)"
         "index" "Changes the selected database: 0 to 15." others::select;
     "set" -3 [WRITE DENYOOM] ONE String "1.0.0" "O(1)"
-        "key value [NX|XX|IFEQ comparison-value] [GET] \
+        "key value [NX|XX|IFEQ comparison-value|IFNE comparison-value|IFDEQ digest|IFDNE digest] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"
         "Sets the string value of a key, whatever it was." strings::set;
     "setbit" 4 [WRITE DENYOOM] ONE Bitmap "2.2.0" "O(N) with N being the length of the value"
@@ -298,12 +325,18 @@ pub static RECORDS: &[Record] = records! {
         "" "Returns the number of entries in the slow log." others::slowlog_len;
     "slowlog|reset" 2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
         "" "Clears all entries from the slow log." others::slowlog_reset;
+    "spublish" 3 [STALE FAST] NONE PubSub "7.0.0" "O(N) where N is the number of receivers"
+        "shardchannel message" "Sends a message to the subscribers of a shard channel." messages::publish;
+    "ssubscribe" -2 [NOSCRIPT STALE NO_MULTI] NONE PubSub "7.0.0" "O(N) where N is the number of shard channels"
+        "shardchannel..." "Subscribes to shard channels." messages::subscribe;
     "strlen" 2 [READ FAST] ONE String "2.2.0" "O(1)"
         "key" "Returns the length of a string value." strings::strlen;
     "subscribe" -2 [NOSCRIPT STALE NO_MULTI] NONE PubSub "2.0.0" "O(N) where N is the number of channels"
         "channel..." "Subscribes to channels." messages::subscribe;
     "substr" 4 [READ] ONE String "1.0.0" "O(N) where N is the length of the returned string"
         "key start end" "Returns a substring from a string value." strings::getrange;
+    "sunsubscribe" -1 [NOSCRIPT LOADING STALE NO_MULTI] NONE PubSub "7.0.0" "O(N) where N is the number of shard channels"
+        "[shardchannel...]" "Unsubscribes from the given shard channels, or from all." messages::unsubscribe;
     "swapdb" 3 [WRITE] NONE Server "4.0.0" "O(N) where N is the number of keys in both databases"
         "index1 index2" "Gives each of two databases the keys of the other." others::swapdb;
     "time" 1 [LOADING STALE FAST] NONE Server "2.6.0" "O(1)"
@@ -320,6 +353,8 @@ pub static RECORDS: &[Record] = records! {
         "[channel...]" "Ends the subscriptions to these channels, or to all." messages::unsubscribe;
     "unwatch" 1 [NOSCRIPT LOADING STALE FAST] NONE Transactions "2.2.0" "O(1)"
         "" "Forgets about watched keys of a transaction." others::unwatch;
+    "wait" 3 [] NONE Generic "3.0.0" "O(1)"
+        "numreplicas timeout" "Waits until followers have stored the connection's earlier writes." others::wait;
     "watch" -2 [NOSCRIPT LOADING STALE FAST NOW] ALL Transactions "2.2.0" "O(1) for every key"
         "key..." "Monitors changes to keys to determine the execution of a transaction." others::watch;
 };

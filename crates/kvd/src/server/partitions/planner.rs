@@ -67,6 +67,7 @@ fn share_memory(node: &Node) {
         max => max / most.unwrap_or(1).max(1) as u64,
     };
     for replica in node.replicas() {
+        replica.engine().set_memory_policy(node.cluster.engine().memory_policy());
         let before = replica.engine().memory_limit().map_or(u64::MAX, |(max, _)| max);
         if share != before {
             replica.engine().set_memory_limit(share);

@@ -16,7 +16,7 @@ use kvd_wire::resp::parse::Request;
 use kvd_wire::rest::reads::Reads;
 
 use super::connection::Connection;
-use super::{info, settings};
+use super::{info, settings, wait};
 use crate::server::blocking;
 use crate::server::body::Counted;
 use crate::server::door;
@@ -57,7 +57,10 @@ impl<'s> Connection<'s> {
                 self.ok();
                 self.is_ending = true;
             }
+            Action::ClientReply(mode) => self.set_reply_mode(mode).await?,
+            Action::Wait(wait) => Box::pin(self.wait_for_followers(wait)).await?,
             Action::Reset => {
+                self.reset_reply_mode().await?;
                 self.forget_transaction();
                 self.stop_listening();
                 self.select(Database::ZERO);
@@ -87,6 +90,7 @@ impl<'s> Connection<'s> {
             Action::Bits(key, bits) if bits.written().is_none() => Box::pin(self.read_bits(key, bits)).await,
             Action::Bits(..)
             | Action::BitOp(..)
+            | Action::Conditional(_)
             | Action::SwapDb(..)
             | Action::Eval(_)
             | Action::ScriptLoad(_)
@@ -180,9 +184,12 @@ impl<'s> Connection<'s> {
             }
             Action::Tracking(asked) => self.track(asked)?,
             Action::Messages(asked) => self.tell_subscriptions(asked)?,
-            Action::Publish { channel, message } => self.publish(channel, message)?,
+            Action::Publish { naming, channel, message } => self.publish(*naming, channel, message)?,
             Action::CommandInfo(names) => docs::info(&mut self.output, names.as_deref()),
             Action::CommandCount => docs::count(&mut self.output),
+            Action::CommandList(filter) => docs::list(&mut self.output, *filter),
+            Action::ModuleList => self.output.array(0),
+            Action::Wait(_) => self.output.count(wait::guaranteed_followers(shared)),
             Action::CommandDocs(names) => docs::docs(&mut self.output, names.as_deref()),
             Action::CommandKeys(keys) => {
                 self.output.array(keys.len());
@@ -237,6 +244,8 @@ impl<'s> Connection<'s> {
             | Action::Scan(_)
             | Action::RandomKey
             | Action::Lcs(..)
+            | Action::ClientReply(_)
+            | Action::Conditional(_)
             | Action::Bits(..)
             | Action::BitOp(..)
             | Action::SwapDb(..)

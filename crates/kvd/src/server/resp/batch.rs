@@ -103,6 +103,11 @@ impl Connection<'_> {
                 if self.waits_for_time(&request) {
                     self.session.executor.has_time().await;
                 }
+                let is_muted = self.replies.mutes(&request);
+                if is_muted != self.replies.is_muted {
+                    self.run_chunk(&mut chunk);
+                    Box::pin(self.set_muted(is_muted)).await?;
+                }
                 let screened = self.screen(&request);
                 if !matches!(screened, Screened::Run) {
                     self.run_chunk(&mut chunk);

@@ -19,7 +19,8 @@ use super::routed::Relay;
 use crate::config::Config;
 use crate::server::door::Principal;
 
-const SHARDS: usize = 64;
+/// The number of independently locked tables for each kind of channel.
+const STRIPES: usize = 64;
 
 /// Waiting messages, subscriptions and tracked keys may each take this part of `memory.max`,
 const MEMORY_SHARE: u64 = 16;
@@ -38,7 +39,8 @@ type Table = BTreeMap<Box<[u8]>, Vec<Arc<Receiver>>>;
 
 /// All subscriptions of a server.
 pub(in crate::server) struct Channels {
-    shards: [Mutex<Table>; SHARDS],
+    channels: [Mutex<Table>; STRIPES],
+    shard_channels: [Mutex<Table>; STRIPES],
     hasher: RandomState,
     patterns: RwLock<Table>,
     /// Spares publishers the lock of an empty table.
@@ -60,14 +62,15 @@ pub(in crate::server) struct Channels {
 
 /// Whether a subscription can get keyspace notifications.
 pub(super) fn hears_events(naming: Naming, name: &[u8]) -> bool {
-    name.starts_with(events::CHANNEL_PREFIX)
+    naming != Naming::Shard && name.starts_with(events::CHANNEL_PREFIX)
         || naming == Naming::Pattern && events::CHANNEL_PREFIX.starts_with(glob::literal_prefix(name))
 }
 
 impl Channels {
     pub(in crate::server) fn new(config: &Config) -> Channels {
         let channels = Channels {
-            shards: std::array::from_fn(|_| Mutex::default()),
+            channels: std::array::from_fn(|_| Mutex::default()),
+            shard_channels: std::array::from_fn(|_| Mutex::default()),
             hasher: RandomState::new(),
             patterns: RwLock::default(),
             has_patterns: AtomicBool::new(false),
@@ -93,8 +96,12 @@ impl Channels {
         self.share_bytes.load(Ordering::Relaxed) // no partner: a limit
     }
 
-    fn shard(&self, channel: &[u8]) -> &Mutex<Table> {
-        &self.shards[self.hasher.hash_one(channel) as usize % SHARDS]
+    fn stripes(&self, naming: Naming) -> &[Mutex<Table>; STRIPES] {
+        if naming == Naming::Shard { &self.shard_channels } else { &self.channels }
+    }
+
+    fn stripe(&self, naming: Naming, channel: &[u8]) -> &Mutex<Table> {
+        &self.stripes(naming)[self.hasher.hash_one(channel) as usize % STRIPES]
     }
 
     fn patterns(&self) -> Option<RwLockReadGuard<'_, Table>> {
@@ -103,8 +110,8 @@ impl Channels {
     }
 
     fn change(&self, naming: Naming, name: &[u8], change: impl FnOnce(&mut Table)) {
-        if naming == Naming::Channel {
-            return change(&mut locked(self.shard(name)));
+        if naming != Naming::Pattern {
+            return change(&mut locked(self.stripe(naming, name)));
         }
         let mut patterns = self.patterns.write().unwrap_or_else(PoisonError::into_inner);
         change(&mut patterns);
@@ -128,10 +135,13 @@ impl Channels {
     }
 
     /// Shows the subscribers of a channel, then those of each pattern that matches it.
-    fn matching(&self, channel: &[u8], mut see: impl FnMut(Option<&[u8]>, &[Arc<Receiver>])) {
-        let shard = locked(self.shard(channel));
-        if let Some(receivers) = shard.get(channel) {
+    fn matching(&self, naming: Naming, channel: &[u8], mut see: impl FnMut(Option<&[u8]>, &[Arc<Receiver>])) {
+        let stripe = locked(self.stripe(naming, channel));
+        if let Some(receivers) = stripe.get(channel) {
             see(None, receivers);
+        }
+        if naming == Naming::Shard {
+            return;
         }
         let Some(patterns) = self.patterns() else { return };
         for (pattern, receivers) in patterns.iter().filter(|(pattern, _)| glob::matches(pattern, channel)) {
@@ -140,22 +150,22 @@ impl Channels {
     }
 
     /// What PUBLISH answers: how many subscriptions match the channel.
-    pub(super) fn receivers(&self, channel: &[u8]) -> usize {
+    pub(super) fn receivers(&self, naming: Naming, channel: &[u8]) -> usize {
         let mut count = 0;
-        self.matching(channel, |_, receivers| count += receivers.len());
+        self.matching(naming, channel, |_, receivers| count += receivers.len());
         count
     }
 
     /// The same without patterns.
-    pub(super) fn subscribers(&self, channel: &[u8]) -> usize {
-        locked(self.shard(channel)).get(channel).map_or(0, Vec::len)
+    pub(super) fn subscribers(&self, naming: Naming, channel: &[u8]) -> usize {
+        locked(self.stripe(naming, channel)).get(channel).map_or(0, Vec::len)
     }
 
     /// The wanted channels that have subscribers, sorted.
-    pub(super) fn names(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<Box<[u8]>> {
+    pub(super) fn names(&self, naming: Naming, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<Box<[u8]>> {
         let mut names = Vec::new();
-        for shard in &self.shards {
-            names.extend(locked(shard).keys().filter(|name| is_wanted(name)).cloned());
+        for stripe in self.stripes(naming) {
+            names.extend(locked(stripe).keys().filter(|name| is_wanted(name)).cloned());
         }
         names.sort_unstable();
         names
@@ -164,7 +174,7 @@ impl Channels {
     /// How many channels, or patterns, have subscribers.
     pub(super) fn count(&self, naming: Naming) -> usize {
         match naming {
-            Naming::Channel => self.shards.iter().map(|shard| locked(shard).len()).sum(),
+            Naming::Channel | Naming::Shard => self.stripes(naming).iter().map(|stripe| locked(stripe).len()).sum(),
             Naming::Pattern => self.patterns().map_or(0, |patterns| patterns.len()),
         }
     }
@@ -175,16 +185,23 @@ impl Channels {
             let hearing = table.iter().filter(|(name, _)| hears_events(naming, name));
             hearing.flat_map(|(_, receivers)| receivers).for_each(|receiver| see(receiver));
         };
-        self.shards.iter().for_each(|shard| look(Naming::Channel, &locked(shard)));
+        self.channels.iter().for_each(|stripe| look(Naming::Channel, &locked(stripe)));
         self.patterns().iter().for_each(|patterns| look(Naming::Pattern, patterns));
     }
 }
 
 impl Post<'_> {
     /// Posts a message to the subscribers that may see it.
-    pub(super) fn publish(&mut self, channel: &[u8], message: &[u8], may_see: impl Fn(&Principal) -> bool) {
-        self.shared.channels.matching(channel, |pattern, receivers| {
+    pub(super) fn publish(
+        &mut self,
+        naming: Naming,
+        channel: &[u8],
+        message: &[u8],
+        may_see: impl Fn(&Principal) -> bool,
+    ) {
+        self.shared.channels.matching(naming, channel, |pattern, receivers| {
             let encode = || match pattern {
+                None if naming == Naming::Shard => Push::new(&[b"smessage", channel, message]),
                 None => Push::new(&[b"message", channel, message]),
                 Some(pattern) => Push::new(&[b"pmessage", pattern, channel, message]),
             };

@@ -61,6 +61,7 @@ pub(super) struct Client {
 pub(super) struct Listening {
     pub(super) channels: usize,
     pub(super) patterns: usize,
+    pub(super) shard_channels: usize,
     /// Empty without tracking.
     pub(super) tracking_flags: &'static str,
     /// The ID of the connection that gets its invalidations, or 0.
@@ -69,7 +70,7 @@ pub(super) struct Listening {
 
 impl Listening {
     pub(super) fn is_subscriber(self) -> bool {
-        self.channels + self.patterns > 0
+        self.channels + self.patterns + self.shard_channels > 0
     }
 
     pub(super) fn is_tracking(self) -> bool {
@@ -146,15 +147,15 @@ impl Client {
         let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
         let db = about.database;
         let multi = about.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
-        let Listening { channels, patterns, tracking_flags, redirect } = about.listening;
+        let Listening { channels, patterns, shard_channels, tracking_flags, redirect } = about.listening;
         let flag = |is_true, flag| if is_true { flag } else { "" };
         let flags =
             [flag(about.listening.is_subscriber(), "P"), flag(about.queued.is_some(), "x"), tracking_flags].concat();
         let flags = if flags.is_empty() { "N" } else { &flags };
         let redirect = if about.listening.is_tracking() { redirect } else { -1 };
         format!(
-            "id={id} addr={} laddr={} name={} age={} idle={} flags={flags} db={db} sub={channels} psub={patterns} ssub=0 \
-             multi={multi} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
+            "id={id} addr={} laddr={} name={} age={} idle={} flags={flags} db={db} sub={channels} psub={patterns} \
+             ssub={shard_channels} multi={multi} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
             shown(self.address),
             shown(self.local),
             about.name,

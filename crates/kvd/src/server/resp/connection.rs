@@ -11,7 +11,7 @@ use std::task::Poll;
 use bytes::Buf as _;
 use kvd_engine::{Awaited, Position};
 use kvd_types::{Database, RECORD_OVERHEAD_BYTES};
-use kvd_wire::resp::commands::Record;
+use kvd_wire::resp::commands::{Record, ReplyMode};
 use kvd_wire::resp::encode::{Output, Protocol};
 use kvd_wire::resp::error::{Refusal, never_fits};
 use kvd_wire::resp::parse::{LARGE_BYTES, Parser, ProtocolError};
@@ -24,6 +24,8 @@ use super::clients::{Client, Registered};
 use super::hand_on::Left;
 use super::login::Login;
 use super::pushes::{Listener, Outbox};
+use super::reply_mode::Replies;
+use super::routed::Written;
 use super::sending::Waiting;
 use super::transaction::{Queue, Watched};
 use super::{Buffers, Session, rights};
@@ -103,7 +105,10 @@ pub(super) struct Connection<'s> {
     pub(super) listener: Option<Box<Listener<'s>>>,
     /// What others are told when the answers leave.
     pub(super) outbox: Outbox,
-    /// It follows, is relaxed, listens, is monitored or may wait for time: one flag, so that others pay one branch.
+    pub(super) replies: Replies,
+    /// The partitions that WAIT asks.
+    pub(super) written: Written,
+    /// It follows, is relaxed, listens, is monitored, mutes replies or may wait for time: one flag, so others pay one branch.
     pub(super) is_unusual: bool,
     /// It ends when what is to be sent was sent.
     pub(super) is_ending: bool,
@@ -250,6 +255,8 @@ impl<'s> Connection<'s> {
             left: Left::default(),
             listener: None,
             outbox: Outbox::new(),
+            replies: Replies::default(),
+            written: Written::default(),
             is_unusual: false,
             is_ending: false,
             held: session.shared.inbound.reserve(),
@@ -325,6 +332,10 @@ impl<'s> Connection<'s> {
                 self.run(&buffers.requests).await?;
             }
             buffers.requests.clear();
+            if self.replies.is_restricted() {
+                // An error about the incomplete request that follows is that request's reply.
+                Box::pin(self.set_muted(self.replies.mode != ReplyMode::On)).await?;
+            }
             if !self.left.is_empty() {
                 // A request that has begun behind them is read anew: all of it is in the input.
                 *parser = Parser::new(&self.session.shared.limits);
@@ -378,6 +389,7 @@ impl<'s> Connection<'s> {
             || self.is_relaxed
             || self.is_member && self.session.executor.lacks_time()
             || self.listener.is_some()
+            || self.replies.is_restricted()
             || self.session.shared.clients.monitors.any();
     }
 
@@ -395,6 +407,7 @@ impl<'s> Connection<'s> {
             if value > most || is_over {
                 self.spoil_queue();
                 self.refuse(&never_fits(value, most));
+                self.replies.end_skip();
                 parser.skip();
                 bytes = 0;
             }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 
 use kvd_engine::{Change, Engine, Place, Watch};
 use kvd_types::{Effect, Revision};
+use kvd_wire::resp::commands::Naming;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tracing::warn;
@@ -62,7 +63,7 @@ impl Feed {
                     Effect::Clear(database) => self.keys.flush(&mut post, Some(*database), revision),
                 }
                 events.of(&effect, &mut channel, |key, channel, message| {
-                    post.publish(channel, message, |principal| principal.sees_key(key));
+                    post.publish(Naming::Channel, channel, message, |principal| principal.sees_key(key));
                 });
                 count += 1;
                 if count % EFFECTS_AT_ONCE == 0 {

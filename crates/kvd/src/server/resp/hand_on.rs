@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kvd_cluster::{Outgoing, Peer, Purpose};
 use kvd_types::Database;
-use kvd_wire::resp::commands::{self, Action, Credentials, Flags, Group, Hello, Plan, Tracking};
+use kvd_wire::resp::commands::{self, Action, Credentials, Flags, Group, Hello, Plan, ReplyMode, Tracking};
 use kvd_wire::resp::encode::Protocol;
 use kvd_wire::resp::parse::Request;
 use kvd_wire::rest::authorization::Claim;
@@ -193,6 +193,10 @@ impl Connection<'_> {
         if !about.name.is_empty() {
             push(&mut state, ["CLIENT", "SETNAME", &about.name].into_iter().map(str::as_bytes));
         }
+        if self.replies.mode != ReplyMode::On {
+            // An older leader rejects this. It would otherwise send replies that the client does not expect.
+            push(&mut state, ["CLIENT", "REPLY", "ON"].into_iter().map(str::as_bytes));
+        }
         state
     }
 
@@ -211,7 +215,7 @@ impl Connection<'_> {
         // The client says its token to that member.
         self.timer.is_known();
         self.timer.request_begins();
-        let requests = [&self.left.take(), read].concat();
+        let requests = [self.replies.restoring_request(), &self.left.take(), read].concat();
         let (reader, writer) = tokio::io::split(socket_of(&mut self.socket));
         let mut client = tokio::io::join(requests.chain(reader), writer);
         let copied = pin!(copy_bidirectional(&mut client, &mut upstream));

@@ -187,6 +187,7 @@ fn stats(lines: &mut Lines, about: &About<'_>) {
     let channels = &about.shared.channels;
     lines.field("pubsub_channels", channels.count(Naming::Channel));
     lines.field("pubsub_patterns", channels.count(Naming::Pattern));
+    lines.field("pubsubshard_channels", channels.count(Naming::Shard));
     let feed = locked(&channels.feed).upgrade();
     lines.field("tracking_total_keys", feed.map_or(0, |feed| feed.keys.count()));
     let disconnected = channels.disconnected.load(Ordering::Relaxed); // no partner: a count

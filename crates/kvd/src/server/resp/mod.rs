@@ -17,6 +17,7 @@
 //! | `subscriptions`, `channels` | SUBSCRIBE and PUBLISH: of one connection, and of all |
 //! | `tracking`, `tracked` | CLIENT TRACKING, likewise |
 //! | `feed`, `notify` | from commits to invalidations and keyspace notifications; which of those are sent |
+//! | `configure`, `reply_mode`, `wait` | CONFIG SET, CLIENT REPLY and WAIT |
 //! | `monitor` | MONITOR |
 //! | `mailbox`, `pushes` | what waits to be pushed to a connection, and when it leaves |
 //! | `hand_on` | connections that another member of the cluster serves |
@@ -29,6 +30,7 @@ mod batch;
 mod bits;
 mod channels;
 mod clients;
+mod configure;
 mod connection;
 mod cursors;
 mod feed;
@@ -41,6 +43,7 @@ mod monitor;
 mod notify;
 mod pages;
 mod pushes;
+mod reply_mode;
 mod rights;
 mod routed;
 mod scripts;
@@ -52,6 +55,7 @@ mod tracked;
 mod tracking;
 mod traffic;
 mod transaction;
+mod wait;
 mod walk;
 
 use std::cell::{OnceCell, RefCell};

@@ -4,10 +4,9 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kvd_engine::Position;
 use kvd_types::{Database, Key, Revision};
-use kvd_wire::resp::commands::{self, Flags, Group, Naming};
+use kvd_wire::resp::commands::{self, Naming};
 use kvd_wire::resp::encode::Protocol;
 use kvd_wire::resp::error::NO_AUTH;
 use kvd_wire::resp::parse::Request;
@@ -17,7 +16,7 @@ use super::clients::Listening;
 use super::connection::Connection;
 use super::mailbox::{Content, Post};
 use super::monitor::Monitor;
-use super::routed::OnNode;
+use super::routed::{Message, OnNode};
 use super::subscriptions::Subscriptions;
 use super::tracking::Tracking;
 
@@ -39,7 +38,7 @@ pub(super) struct Listener<'s> {
 
 /// What a connection has to tell others.
 pub(super) enum News {
-    Message { channel: Bytes, message: Bytes },
+    Message(Message),
     Changed(Key<'static>, Revision),
     Cleared(Database, Revision),
 }
@@ -82,6 +81,7 @@ impl<'s> Connection<'s> {
         self.client.about().listening = self.listener.as_ref().map_or_else(Listening::default, |listener| Listening {
             channels: listener.subscriptions.count(Naming::Channel),
             patterns: listener.subscriptions.count(Naming::Pattern),
+            shard_channels: listener.subscriptions.count(Naming::Shard),
             tracking_flags: listener.tracking.as_ref().map_or("", Tracking::flags),
             redirect: listener.tracking.as_ref().map_or(0, Tracking::redirect_id),
         });
@@ -127,7 +127,7 @@ impl<'s> Connection<'s> {
         match record.name {
             "ping" if request.len() <= 2 => Screened::Pong(request.from(1).next().unwrap_or_default()),
             "ping" | "quit" | "reset" => Screened::Run,
-            _ if record.group == Group::PubSub && record.flags.has(Flags::NO_MULTI) => Screened::Run,
+            _ if record.changes_subscriptions() => Screened::Run,
             name => Screened::NotNow(name),
         }
     }
@@ -154,8 +154,8 @@ impl<'s> Connection<'s> {
     }
 
     /// Publishes a message when the answer that was just begun may leave, and never if that answer is taken back.
-    pub(super) fn publish_later(&mut self, channel: Bytes, message: Bytes) {
-        self.outbox.push((News::Message { channel, message }, self.is_waiting()));
+    pub(super) fn publish_later(&mut self, message: Message) {
+        self.outbox.push((News::Message(message), self.is_waiting()));
     }
 
     /// Posts what is in the outbox. `is_reached`: the answers that waited may leave.
@@ -164,8 +164,9 @@ impl<'s> Connection<'s> {
         let (mut post, keys) = (Post::new(&self.session.shared), self.tracking().map(Tracking::keys));
         for (news, _) in outbox.into_iter().filter(|(_, has_waited)| is_reached || !has_waited) {
             match (news, keys) {
-                (News::Message { channel, message }, _) => {
-                    post.publish(&channel, &message, |principal| principal.sees_channel(&channel));
+                (News::Message(message), _) => {
+                    let Message { channel, text, .. } = &message;
+                    post.publish(message.naming(), channel, text, |principal| principal.sees_channel(channel));
                 }
                 (News::Changed(key, revision), Some(keys)) => keys.changed(&mut post, &key, revision),
                 (News::Cleared(database, revision), Some(keys)) => keys.flush(&mut post, Some(database), revision),
@@ -183,6 +184,9 @@ impl<'s> Connection<'s> {
     /// Sends all answers, then the letters that have come so far. Every read that was noted must have its answer in the output.
     pub(super) async fn deliver(&mut self) -> io::Result<()> {
         self.reach().await;
+        self.discard_muted();
+        // CLIENT REPLY does not mute pushes.
+        let was_muted = std::mem::take(&mut self.replies.is_muted);
         // Before the letters are counted: those up to this revision are among them.
         let told = self.tracking().map(|tracking| tracking.keys().told());
         let mailbox = self.client.mailbox();
@@ -210,6 +214,7 @@ impl<'s> Connection<'s> {
                 break;
             }
         }
+        self.replies.is_muted = was_muted;
         if let (Some(tracking), Some(told)) = (self.tracking_mut(), told) {
             tracking.forget_writes(told);
         }

@@ -30,6 +30,7 @@ pub(super) fn check(
         Plan::Action(action) => match action {
             Action::Bits(key, bits) if bits.written().is_some() => write(key),
             Action::Bits(key, _) => read(key),
+            Action::Conditional(conditional) => write(&conditional.key),
             Action::BitOp(_, target, sources) => write(target).and_then(|()| sources.iter().try_for_each(read)),
             Action::Eval(eval) if !eval.keys().is_empty() => ask(Request::Get(database, eval.keys())),
             Action::Keys(pattern) => walk(pattern),

@@ -48,6 +48,7 @@ impl Connection<'_> {
             }
             self.reach().await;
         }
+        self.discard_muted();
         // What a slow reader leaves with us is counted; what leaves at once is not worth a store that all workers share.
         let mut _counted = None;
         let socket = socket_of(&mut self.socket);

@@ -1,6 +1,7 @@
-//! CONFIG: the settings that clients of Redis ask for, told from the server's own configuration. Only
-//! `notify-keyspace-events` can change. Any other may be set to the value that it has.
+//! CONFIG GET, and the validation of CONFIG SET. `maxmemory`, `maxmemory-policy` and `notify-keyspace-events` can change. Any
+//! other setting can only be set to its current value.
 
+use kvd_cluster::Tokens as Agreed;
 use kvd_engine::{Engine, MemoryPolicy};
 use kvd_types::Database;
 use kvd_wire::resp::encode::Output;
@@ -8,14 +9,16 @@ use kvd_wire::resp::error::{self, Refusal};
 use kvd_wire::resp::events::Events;
 use kvd_wire::resp::glob;
 
+use super::notify;
 use crate::server::inside::Inside;
+use crate::server::memory_settings::{COMMENT, MAX_ENTRY, POLICY_ENTRY, parse_max, parse_policy};
 use crate::server::shared::Shared;
 
 /// What happens at the limit on memory, by the name of what comes nearest in Redis.
 pub(super) fn eviction_policy(inside: &Inside) -> &'static str {
-    match inside.loaded().and_then(Engine::memory_limit) {
-        Some((_, MemoryPolicy::Evict)) => "allkeys-lfu",
-        Some((_, MemoryPolicy::Reject)) | None => "noeviction",
+    match inside.loaded().map(Engine::memory_policy) {
+        Some(MemoryPolicy::Evict) => "allkeys-lfu",
+        Some(MemoryPolicy::Reject) | None => "noeviction",
     }
 }
 
@@ -64,28 +67,44 @@ pub(super) fn get(output: &mut Output, shared: &Shared, inside: &Inside, pattern
     }
 }
 
-/// Checks a CONFIG SET. Returns the keyspace notifications that it asks for.
+/// Checks a CONFIG SET. Returns an entry for each setting that it changes.
 ///
 /// # Errors
-/// A setting is not known, named twice, or would have to change.
-pub(super) fn set(shared: &Shared, inside: &Inside, pairs: &[(&[u8], &[u8])]) -> Result<Option<Events>, Refusal> {
-    let mut events = None;
+/// A setting is not known, is named twice, cannot change, or has an invalid value.
+pub(super) fn set(shared: &Shared, inside: &Inside, pairs: &[(&[u8], &[u8])]) -> Result<Agreed, Refusal> {
+    let mut entries = Agreed::new();
     let settings = settings(shared, inside);
     for (at, (name, value)) in pairs.iter().enumerate() {
         let shown = error::shown(name);
         let Some((_, now)) = settings.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) else {
             return Err(format!("ERR Unknown option or number of arguments for CONFIG SET - '{shown}'").into());
         };
-        let failed =
-            |why| Refusal::from(format!("ERR CONFIG SET failed (possibly related to argument '{shown}') - {why}"));
+        let failed = |why: &str| {
+            Refusal::from(format!("ERR CONFIG SET failed (possibly related to argument '{shown}') - {why}"))
+        };
         if pairs[..at].iter().any(|(earlier, _)| earlier.eq_ignore_ascii_case(name)) {
             return Err(failed("duplicate parameter"));
         }
-        if name.eq_ignore_ascii_case(b"notify-keyspace-events") {
-            events = Some(String::from_utf8_lossy(value).parse().map_err(failed)?);
-        } else if now.as_bytes() != *value {
-            return Err(failed("can't set immutable config"));
-        }
+        let text = String::from_utf8_lossy(value);
+        let changed = match &name.to_ascii_lowercase()[..] {
+            b"notify-keyspace-events" => {
+                let events: Events = text.parse().map_err(failed)?;
+                (events != shared.channels.events()).then_some(notify::ENTRY_NAME)
+            }
+            b"maxmemory" => {
+                let (max, memory) = (parse_max(&text).map_err(|why| failed(&why))?, shared.memory_settings());
+                max.map_or(memory.max.is_some(), |max| max != memory.current().max.unwrap_or(0)).then_some(MAX_ENTRY)
+            }
+            b"maxmemory-policy" => {
+                let (policy, memory) = (parse_policy(&text).map_err(|why| failed(&why))?, shared.memory_settings());
+                policy
+                    .map_or(memory.policy.is_some(), |policy| policy != memory.current().policy)
+                    .then_some(POLICY_ENTRY)
+            }
+            _ if now.as_bytes() == *value => None,
+            _ => return Err(failed("can't set immutable config")),
+        };
+        entries.extend(changed.map(|entry| (entry.to_owned(), Some(format!("{COMMENT}{text}")))));
     }
-    Ok(events)
+    Ok(entries)
 }

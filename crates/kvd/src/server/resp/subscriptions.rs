@@ -13,6 +13,7 @@ use kvd_wire::resp::glob;
 use super::channels::{Receiver, hears_events};
 use super::connection::Connection;
 use super::feed::Feed;
+use super::routed::Message;
 use crate::server::body::Counted;
 use crate::server::door;
 use crate::server::shared::Shared;
@@ -74,7 +75,7 @@ pub(super) struct Subscriptions<'s> {
     shared: &'s Shared,
     receiver: Arc<Receiver>,
     /// By `Naming`.
-    names: [BTreeSet<Box<[u8]>>; 2],
+    names: [BTreeSet<Box<[u8]>>; 3],
     memory: NameMemory,
     /// Held from the first subscription on that can get keyspace notifications.
     feed: Option<Arc<Feed>>,
@@ -98,7 +99,7 @@ impl<'s> Subscriptions<'s> {
         let new: BTreeSet<_> =
             names.iter().copied().filter(|name| !self.names[naming as usize].contains(*name)).collect();
         let (max, what) =
-            if naming == Naming::Channel { (CHANNELS_MAX, "channels") } else { (PATTERNS_MAX, "patterns") };
+            if naming == Naming::Pattern { (PATTERNS_MAX, "patterns") } else { (CHANNELS_MAX, "channels") };
         if self.count(naming) + new.len() > max {
             return Err(format!("ERR a connection subscribes to at most {max} {what}; open another one").into());
         }
@@ -111,7 +112,7 @@ impl<'s> Subscriptions<'s> {
 
 impl Drop for Subscriptions<'_> {
     fn drop(&mut self) {
-        for naming in [Naming::Channel, Naming::Pattern] {
+        for naming in [Naming::Channel, Naming::Pattern, Naming::Shard] {
             self.names[naming as usize]
                 .iter()
                 .for_each(|name| self.shared.channels.remove(naming, name, &self.receiver));
@@ -153,7 +154,7 @@ impl Connection<'_> {
                 own.memory.add(name);
                 session.shared.channels.add(naming, name, &own.receiver);
             }
-            self.confirm(if naming == Naming::Channel { "subscribe" } else { "psubscribe" }, Some(name));
+            self.confirm(naming, ["subscribe", "psubscribe", "ssubscribe"][naming as usize], Some(name));
         }
         Ok(())
     }
@@ -172,23 +173,26 @@ impl Connection<'_> {
         if self.client.has_letters() {
             self.deliver().await?;
         }
-        let word = if naming == Naming::Channel { "unsubscribe" } else { "punsubscribe" };
+        let word = ["unsubscribe", "punsubscribe", "sunsubscribe"][naming as usize];
         if names.is_empty() {
-            self.confirm(word, None);
+            self.confirm(naming, word, None);
         }
         for name in names {
             let own = &mut self.listen().subscriptions;
             if own.names[naming as usize].remove(&name) {
                 own.memory.set(own.memory.bytes - NameMemory::of(&name));
             }
-            self.confirm(word, Some(&name));
+            self.confirm(naming, word, Some(&name));
         }
         self.listener_changed();
         Ok(())
     }
 
-    fn confirm(&mut self, word: &str, name: Option<&[u8]>) {
-        let total = self.listen().subscriptions.total();
+    fn confirm(&mut self, naming: Naming, word: &str, name: Option<&[u8]>) {
+        let own = &self.listen().subscriptions;
+        // Shard channels are counted separately from channels and patterns.
+        let shard_channels = own.count(Naming::Shard);
+        let total = if naming == Naming::Shard { shard_channels } else { own.total() - shard_channels };
         self.begin_answer(Position::NONE);
         self.output.push(3);
         self.output.bulk(word.as_bytes());
@@ -200,11 +204,11 @@ impl Connection<'_> {
     }
 
     /// PUBLISH, whose answer was begun.
-    pub(super) fn publish(&mut self, channel: &[u8], message: &Bytes) -> Result<(), Refusal> {
+    pub(super) fn publish(&mut self, naming: Naming, channel: &[u8], message: &Bytes) -> Result<(), Refusal> {
         self.enter(&door::Request::Publish(channel))?;
-        self.output.count(self.session.shared.channels.receivers(channel));
+        self.output.count(self.session.shared.channels.receivers(naming, channel));
         // Even without receivers: a client may subscribe and read the old value before this client's writes are visible.
-        self.publish_later(Bytes::copy_from_slice(channel), message.clone());
+        self.publish_later(Message::new(naming, channel, message.clone()));
         Ok(())
     }
 
@@ -213,17 +217,22 @@ impl Connection<'_> {
         self.enter(&door::Request::Figures)?;
         let (channels, principal) = (&self.session.shared.channels, &self.login.principal);
         match asked {
-            Messages::Channels(pattern) => {
+            Messages::Channels(naming, pattern) => {
                 check_pattern(pattern)?;
-                let names = channels.names(|name| principal.sees_channel(name) && glob::matches(pattern, name));
+                let names =
+                    channels.names(*naming, |name| principal.sees_channel(name) && glob::matches(pattern, name));
                 self.output.array(names.len());
                 names.iter().for_each(|name| self.output.bulk(name));
             }
-            Messages::CountSubscribers(names) => {
+            Messages::CountSubscribers(naming, names) => {
                 self.output.array(2 * names.len());
                 for name in names {
                     self.output.bulk(name);
-                    self.output.count(if principal.sees_channel(name) { channels.subscribers(name) } else { 0 });
+                    self.output.count(if principal.sees_channel(name) {
+                        channels.subscribers(*naming, name)
+                    } else {
+                        0
+                    });
                 }
             }
             Messages::CountPatterns => self.output.count(channels.count(Naming::Pattern)),

@@ -154,6 +154,7 @@ fn needs_attempt(action: &Action<'_>) -> bool {
         action,
         Action::Bits(..)
             | Action::BitOp(..)
+            | Action::Conditional(_)
             | Action::DbSize
             | Action::Eval(_)
             | Action::Keys(_)

@@ -19,25 +19,6 @@ KNOWN = [
         "'bar' in [b'barbar'",
         ["test_get_from_given_cache"],
     ),
-    (
-        "kvd lacks the shard channels of Redis Cluster",
-        "SSUBSCRIBE",
-        [
-            "test_ignore_all_subscribe_messages",
-            "test_ignore_individual_subscribe_messages",
-            "test_published_message_to_shard_channel",
-            "test_pubsub_shardchannels",
-            "test_push_handler_sharded_pubsub",
-            "test_resubscribe_to_shard_channels_on_reconnection",
-            "test_shard_channel_message_handler",
-            "test_shard_channel_publish",
-            "test_shard_channel_subscribe_unsubscribe",
-            "test_sub_unsub_all_resub_shard_channels",
-            "test_sub_unsub_resub_shard_channels",
-            "test_subscribe_property_with_shard_channels",
-            "test_unicode_shard_channel_message_handler",
-        ],
-    ),
 ]
 
 

@@ -11,7 +11,8 @@ use kvd_engine::{Abort, Attempt, Engine, Position, Scope};
 use kvd_script::{Halt, Host};
 use kvd_types::{Command, Condition, Database, Delete, Error, Key, Modify, Reply, Rule, Set};
 use kvd_wire::resp::bits::{Bits, Operator, Patch};
-use kvd_wire::resp::commands::{self, Action, Commands, Flags, Plan, Record};
+use kvd_wire::resp::commands::{self, Action, Commands, Conditional, Flags, Plan, Record};
+use kvd_wire::resp::docs;
 use kvd_wire::resp::encode::{Output, Protocol};
 use kvd_wire::resp::error::{self, Refusal, refusal};
 use kvd_wire::resp::parse::{Request, Requests};
@@ -25,7 +26,7 @@ use crate::server::inside::Inside;
 use crate::server::outbound::FREE_BYTES;
 use crate::server::resp::cursors::Cursors;
 use crate::server::resp::pages::{self, Pages};
-use crate::server::resp::{actions, info, rights, routed};
+use crate::server::resp::{actions, info, rights, routed, wait};
 use crate::server::shared::Shared;
 
 /// What a message takes beside its bytes while it waits for the commit.
@@ -73,7 +74,7 @@ pub(super) struct Context {
     pub(super) asker: Asker,
     pub(super) limit: Limit,
     /// What is published after the commit.
-    pub(super) messages: Vec<(Bytes, Bytes)>,
+    pub(super) messages: Vec<routed::Message>,
     messages_bytes: usize,
     /// The script that runs must not write.
     pub(super) is_read_only: bool,
@@ -248,12 +249,12 @@ impl Context {
                 self.attempt.swap(one, other)?;
                 output.simple("OK");
             }
-            Action::Publish { channel, message } => {
+            Action::Publish { naming, channel, message } => {
                 self.messages_bytes += channel.len() + message.len() + MESSAGE_BYTES;
                 self.attempt.check_work(self.messages_bytes)?;
                 self.shared.limits.check_batch_bytes(self.messages_bytes).map_err(Error::from)?;
-                output.count(self.shared.channels.receivers(channel));
-                self.messages.push((Bytes::copy_from_slice(channel), message));
+                output.count(self.shared.channels.receivers(naming, channel));
+                self.messages.push(routed::Message::new(naming, channel, message));
             }
             Action::ScriptExists(digests) => {
                 output.array(digests.len());
@@ -263,6 +264,9 @@ impl Context {
                 self.shared.scripts.flush();
                 output.simple("OK");
             }
+            Action::CommandList(filter) => docs::list(output, filter),
+            Action::Wait(_) => output.count(wait::guaranteed_followers(&self.shared)),
+            Action::Conditional(conditional) => self.write_if(*conditional, output)?,
             Action::Bits(key, bits) => self.bits(key, &bits, output)?,
             Action::BitOp(operator, target, sources) => self.combine(operator, target, sources, output)?,
             Action::Keys(_) | Action::Scan(_) | Action::RandomKey => self.walk(&action, output)?,
@@ -297,6 +301,29 @@ impl Context {
             output.truncate(begin);
             output.error(&refusal(&error));
         }
+        Ok(())
+    }
+
+    /// Runs SET or DELEX with IFNE, IFDEQ or IFDNE.
+    fn write_if(&mut self, conditional: Conditional<'_>, output: &mut Output) -> Result<(), Abort> {
+        let Conditional { key, comparison, write, shape } = conditional;
+        let read =
+            self.execute(&if shape == Shape::Previous { Command::Get { key } } else { Command::Peek { key } })?;
+        let value = if let Ok(Reply::Got { entry: Some(entry), .. }) = &read { Some(&entry.value[..]) } else { None };
+        self.attempt.check_work(value.map_or(0, <[u8]>::len))?;
+        let written = match (&read, comparison.holds(value)) {
+            (Err(error), _) => Err(error.clone()),
+            (_, Ok(true)) => self.execute(&write)?,
+            (_, Ok(false)) => Err(Error::PreconditionFailed { failures: Vec::new(), total: 1 }),
+            (_, Err(text)) => {
+                output.error(text);
+                return Ok(());
+            }
+        };
+        let mut replies = (shape == Shape::Previous).then_some(read).into_iter().chain([written]);
+        reply::write(output, shape, self.attempt.now(), || {
+            replies.next().expect("the shape decides the number of replies")
+        });
         Ok(())
     }
 
@@ -357,7 +384,7 @@ impl Context {
         if record.flags.has(Flags::NOSCRIPT) {
             return Err(error::NOT_IN_SCRIPT.into());
         }
-        if self.is_read_only && (record.flags.has(Flags::WRITE) || record.name == "publish") {
+        if self.is_read_only && (record.flags.has(Flags::WRITE) || record.publishes()) {
             return Err(error::READ_ONLY_SCRIPT.into());
         }
         let plan = record.plan(request)?;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use bytes::Bytes;
 use kvd_engine::{Abort, Draft, Engine, Given, Position, Scope};
 use kvd_script::{Digest, Failure, Interpreter, Run, Script};
 use kvd_types::{Check, Database, Error, Key};
@@ -20,6 +19,7 @@ use super::commands::{Context, plan};
 use crate::server::door::Principal;
 use crate::server::outbound::{Claims, FREE_BYTES};
 use crate::server::resp::KEPT_BYTES_MAX;
+use crate::server::resp::routed::Message;
 use crate::server::resp::scripts::{Cache, Handle};
 use crate::server::resp::tracking::Tracker;
 use crate::server::shared::Shared;
@@ -65,8 +65,8 @@ pub(super) struct Done {
     pub(super) output: Output,
     /// Requests that only the connection can answer: the place of each answer in the output, and the request's index.
     pub(super) left: Vec<(usize, usize)>,
-    /// Channels, and what is to be published there.
-    pub(super) messages: Vec<(Bytes, Bytes)>,
+    /// The messages to publish after the commit.
+    pub(super) messages: Vec<Message>,
     /// The client's, from now on.
     pub(super) database: Database,
 }

@@ -76,7 +76,6 @@ impl Connection<'_> {
         let Done { draft, checks_hold, mut output, left, messages, .. } =
             self.finish(requests, checks, Some(given)).await?;
         assert!(left.is_empty(), "an attempt answers each command that names keys");
-        let messages = messages.into_iter().map(|(channel, text)| Message { channel, text }).collect();
         let len = output.len();
         let answers = output.copy_to_bytes(len);
         Ok((Drafted { checks_hold, answers, messages }, draft.expect("its keys were given")))
@@ -131,8 +130,8 @@ impl Connection<'_> {
         let rest = done.output.len();
         self.output.take_from(&mut done.output, rest);
         self.select(done.database);
-        for (channel, message) in done.messages {
-            self.publish_later(channel, message);
+        for message in done.messages {
+            self.publish_later(message);
         }
         if let Some(runner) = &mut *self.session.jobs.runner.borrow_mut() {
             runner.reuse(done.output);

@@ -63,6 +63,7 @@ impl Connection<'_> {
                 Ok(Plan::Get(key) | Plan::Action(Action::Bits(key, _))) => add(&key, true),
                 Ok(Plan::Data(Commands::One(command), _)) => each_need(&command, &mut add),
                 Ok(Plan::Data(Commands::Several(all), _)) => all.iter().for_each(|one| each_need(one, &mut add)),
+                Ok(Plan::Action(Action::Conditional(conditional))) => add(&conditional.key, true),
                 Ok(Plan::Action(Action::BitOp(_, target, sources))) => {
                     sources.iter().for_each(|key| add(key, true));
                     add(&target, false);
@@ -84,7 +85,9 @@ impl Connection<'_> {
             // Each request has a mistake in it.
             wanted.add(&Key::empty(), false);
         }
-        let writes = |record: &Record| !record.flags.has(Flags::READ) && !matches!(record.name, "select" | "publish");
+        let writes = |record: &Record| {
+            !record.flags.has(Flags::READ) && !matches!(record.name, "select" | "publish" | "spublish")
+        };
         let access = match requests {
             _ if requests.iter().any(|(record, _)| writes(record)) => Access::Write,
             [_] if !is_exec && self.reads.is_local() => Access::LocalRead,

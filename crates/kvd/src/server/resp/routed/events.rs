@@ -11,6 +11,7 @@ use futures_util::future::try_join_all;
 use kvd_atomic::cbor::SentKey;
 use kvd_engine::Place;
 use kvd_types::{Effect, Reason, Revision};
+use kvd_wire::resp::commands::Naming;
 use kvd_wire::resp::error::Refusal;
 use minicbor::{Decode, Encode};
 use tokio::task::JoinSet;
@@ -188,7 +189,7 @@ async fn follow(shared: Arc<Shared>, executor: Rc<Executor>, group: Group, mut p
             let mut post = Post::new(&shared);
             for change in changes.by_ref().take(CHANGES_AT_ONCE) {
                 events.of(&change.effect(), &mut channel, |key, channel, message| {
-                    post.publish(channel, message, |principal| principal.sees_key(key));
+                    post.publish(Naming::Channel, channel, message, |principal| principal.sees_key(key));
                 });
             }
             drop(post);

@@ -41,16 +41,18 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Publishes the messages of a commit. Returns what PUBLISH answers for each channel.
-    pub(super) async fn publish_all(&self, messages: &[Message]) -> HashMap<Bytes, Bytes> {
+    /// Publishes the messages of a commit. Returns the reply for each command name and channel.
+    pub(super) async fn publish_all(&self, messages: &[Message]) -> HashMap<(&'static str, Bytes), Bytes> {
         let (mut part, mut published) = (self.empty_part(Group::Nodes), HashMap::new());
-        let record = commands::lookup(b"publish", None).expect("the table has it");
-        for Message { channel, text } in messages {
-            part.unit.push(record, &Requests::default().only(&[b"publish", channel, text]));
+        let command = |message: &Message| if message.naming() == Naming::Shard { "spublish" } else { "publish" };
+        for message in messages {
+            let name = command(message).as_bytes();
+            let record = commands::lookup(name, None).expect("the table has it");
+            part.unit.push(record, &Requests::default().only(&[name, &message.channel, &message.text]));
         }
-        for Message { channel, .. } in messages {
+        for message in messages {
             part.ask(self.session).await;
-            published.insert(channel.clone(), answers::take(&mut part.done.answers));
+            published.insert((command(message), message.channel.clone()), answers::take(&mut part.done.answers));
         }
         // The answer of a script has no place for it.
         if let Some(why) = published.values().find_map(|answer| answers::refusal(answer)) {

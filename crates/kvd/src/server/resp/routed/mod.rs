@@ -12,6 +12,7 @@
 //! | `transaction` | WATCH and EXEC |
 //! | `scripts` | the scripts that nodes know |
 //! | `messages`, `events` | subscribers and PUBLISH; keyspace notifications |
+//! | `wait` | WAIT |
 //! | `layout` | CLUSTER and MOVED |
 
 mod across;
@@ -24,6 +25,7 @@ mod places;
 mod scripts;
 mod transaction;
 mod unit;
+mod wait;
 mod whole;
 
 use std::io;
@@ -43,6 +45,7 @@ pub(super) use self::places::check_call;
 pub(in crate::server) use self::scripts::ScriptOrder;
 pub(super) use self::unit::Message;
 pub(in crate::server) use self::unit::Unit;
+pub(super) use self::wait::Written;
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
 use super::info;
 use super::pushes::Screened;
@@ -65,6 +68,11 @@ impl<'s> Connection<'s> {
             if !self.left.is_empty() {
                 self.left.push(&request);
                 continue;
+            }
+            let is_muted = self.replies.mutes(&request);
+            if is_muted != self.replies.is_muted {
+                Box::pin(self.answer_pending(&mut pending)).await?;
+                Box::pin(self.set_muted(is_muted)).await?;
             }
             let screened = if self.is_unusual { self.screen(&request) } else { Screened::Run };
             let way = if matches!(screened, Screened::Run) { self.way(&request) } else { Ok(None) };
@@ -96,14 +104,16 @@ impl<'s> Connection<'s> {
     fn way(&mut self, request: &Request<'_>) -> Result<Option<(Group, &'static Record)>, Refusal> {
         let Ok(record) = commands::find(request) else { return Ok(None) };
         self.newest = Some(record);
+        let place = Place::of(self.router().node().partitions, record, request);
         if record.flags.has(Flags::WRITE) || record.flags.has(Flags::MOVABLE_KEYS) {
             // As on a member without partitions: a client reads what it has written.
             self.reads = Reads::Linearizable;
+            self.written.add(place);
         }
         if self.queue.is_some() || self.is_refused(record) || record.flags.has(Flags::NOW) {
             return Ok(None);
         }
-        let partition = match Place::of(self.router().node().partitions, record, request) {
+        let partition = match place {
             Place::One { partition, slot } => self.check_led(partition, slot, record).map(|()| partition)?,
             Place::Several if !self.redirects() || older::is_merged(record) => {
                 return Ok(None);
@@ -111,7 +121,7 @@ impl<'s> Connection<'s> {
             // What is wrong with its arguments comes first.
             Place::Several => return record.plan(request).and(Err(places::crossing(record))),
             Place::Nowhere if record.flags.has(Flags::MOVABLE_KEYS) => self.any_partition(),
-            Place::Nowhere => return Ok((record.name == "publish").then_some((Group::Nodes, record))),
+            Place::Nowhere => return Ok(record.publishes().then_some((Group::Nodes, record))),
         };
         self.learn_of(record, request)?;
         Ok(Some((Group::Partition(partition), record)))
@@ -167,6 +177,7 @@ impl<'s> Connection<'s> {
                 self.router().let_nodes_catch_up().await;
                 asked
             }
+            Action::Wait(wait) => Box::pin(self.wait_routed(record, wait)).await?,
             Action::Cluster(asked) => self.tell_layout(asked),
             Action::Tracking(Tracking::On(_)) => Err(NO_TRACKING.into()),
             action => match self.act_with_nodes(record, &request, &action).await {
@@ -185,7 +196,7 @@ impl<'s> Connection<'s> {
     ) -> Option<Result<(), Refusal>> {
         Some(match action {
             Action::Info(sections) => self.tell_info(sections).await,
-            Action::Messages(Messages::Channels(_) | Messages::CountSubscribers(_) | Messages::CountPatterns) => {
+            Action::Messages(Messages::Channels(..) | Messages::CountSubscribers(..) | Messages::CountPatterns) => {
                 self.ask_nodes_leader(record, request).await
             }
             Action::ScriptLoad(text) => {

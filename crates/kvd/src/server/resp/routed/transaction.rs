@@ -15,7 +15,7 @@ use crate::server::resp::connection::{Connection, OUTPUT_BYTES_MAX};
 
 /// Whether the partition runs a queued command. It needs SELECT for the keys behind it, and keeps messages in order.
 fn is_for_partition(record: &Record) -> bool {
-    record.keys.first != 0 || record.flags.has(Flags::MOVABLE_KEYS) || matches!(record.name, "select" | "publish")
+    record.keys.first != 0 || record.flags.has(Flags::MOVABLE_KEYS) || record.name == "select" || record.publishes()
 }
 
 impl Connection<'_> {
@@ -84,7 +84,8 @@ impl Connection<'_> {
                 self.select(database);
             }
             // The partition knows no subscribers.
-            let counted = (has_run && record.name == "publish").then(|| published.get(request.get(1))).flatten();
+            let counted =
+                (has_run && record.publishes()).then(|| published.get(&(record.name, request.value(1)))).flatten();
             self.pass(counted.cloned().unwrap_or(answer));
         }
         Ok(())

@@ -8,7 +8,7 @@ use ::bytes::{Buf as _, Bytes};
 use kvd_atomic::Footprint;
 use kvd_atomic::cbor::{SentKey, bytes};
 use kvd_types::{Check, Condition, Database, Error, Revision};
-use kvd_wire::resp::commands::{self, Flags, Record};
+use kvd_wire::resp::commands::{self, Flags, Naming, Record};
 use kvd_wire::resp::encode::Protocol;
 use kvd_wire::resp::error::refusal;
 use kvd_wire::resp::parse::{Request, Requests};
@@ -86,6 +86,19 @@ pub(in crate::server::resp) struct Message {
     pub(in crate::server::resp) channel: Bytes,
     #[cbor(n(1), with = "bytes")]
     pub(in crate::server::resp) text: Bytes,
+    /// `Some(true)` for SPUBLISH. It is absent for PUBLISH, as in the messages of older versions.
+    #[n(2)]
+    is_shard: Option<bool>,
+}
+
+impl Message {
+    pub(in crate::server::resp) fn new(naming: Naming, channel: &[u8], text: Bytes) -> Message {
+        Message { channel: Bytes::copy_from_slice(channel), text, is_shard: (naming == Naming::Shard).then_some(true) }
+    }
+
+    pub(in crate::server::resp) fn naming(&self) -> Naming {
+        if self.is_shard == Some(true) { Naming::Shard } else { Naming::Channel }
+    }
 }
 
 /// What a unit has come to.
@@ -148,7 +161,7 @@ impl Unit {
     pub(super) fn push(&mut self, record: &Record, request: &Request<'_>) {
         if !is_plain_read(record) {
             self.freshness = Freshness::Linearizable;
-            self.may_write |= !record.flags.has(Flags::READ) && record.name != "watch";
+            self.may_write |= !record.flags.has(Flags::READ) && !matches!(record.name, "watch" | "wait");
         }
         // A script may use keys that it has not declared.
         self.footprint.take_if(|_| record.flags.has(Flags::MOVABLE_KEYS));
@@ -213,7 +226,7 @@ impl Work for Unit {
     fn needs(&self) -> Needs {
         match self.freshness {
             Freshness::Local => Needs::Any,
-            // KEYS, SCAN, DBSIZE and RANDOMKEY.
+            // KEYS, SCAN, DBSIZE, RANDOMKEY and WAIT.
             _ if !self.may_write && self.footprint == Some(Footprint::NONE) => Needs::LeaderAfterHolds,
             _ => Needs::Leader,
         }
@@ -277,7 +290,7 @@ impl Work for Unit {
             Box::pin(connection.release(true)).await;
         }
         let messages = connection.outbox.drain(..).filter_map(|(news, _)| match news {
-            News::Message { channel, message } => Some(Message { channel, text: message }),
+            News::Message(message) => Some(message),
             News::Changed(..) | News::Cleared(..) => None,
         });
         let messages = messages.collect();

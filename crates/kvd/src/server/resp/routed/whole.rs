@@ -22,7 +22,7 @@ const AT_ONCE: usize = 16;
 /// What a key or a value takes in an answer beside its bytes, at most.
 const FRAME_BYTES: usize = 16;
 
-const OTHER_SHAPE: &str = "ERR a partition has answered in a shape that this version of kvd does not know";
+pub(super) const OTHER_SHAPE: &str = "ERR a partition has answered in a shape that this version of kvd does not know";
 
 /// The answer of each part, in their order.
 pub(super) fn ask_all(session: &Session, parts: Vec<Part>) -> impl Stream<Item = Result<Bytes, Refusal>> + Unpin {

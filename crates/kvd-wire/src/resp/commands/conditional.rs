@@ -1,0 +1,78 @@
+//! Parses the conditions of SET, DELEX and DELIFEQ. A condition that the engine knows becomes part of the command, and any other
+//! becomes a [`Conditional`].
+
+use kvd_types::{Command, Condition, Delete, Key};
+
+use super::{Action, Built, Record, action, is, key, one};
+use crate::resp::compare::Comparison;
+use crate::resp::error;
+use crate::resp::parse::Request;
+use crate::resp::reply::Shape;
+
+/// A write of one key that happens only if a comparison with the key's current value passes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Conditional<'r> {
+    /// The key that is compared and written.
+    pub key: Key<'r>,
+    /// The test that must pass.
+    pub comparison: Comparison,
+    /// The unconditional set or delete.
+    pub write: Command<'r>,
+    /// [`Shape::Set`], [`Shape::Deleted`], or [`Shape::Previous`] for SET with GET.
+    pub shape: Shape,
+}
+
+/// A parsed condition.
+pub(super) enum Test {
+    /// The engine evaluates it.
+    Native(Condition),
+    /// The server evaluates it.
+    Compared(Comparison),
+}
+
+impl Test {
+    /// Parses IFEQ, IFNE, IFDEQ or IFDNE at `at`, with the operand that follows it.
+    pub(super) fn parse(request: &Request<'_>, at: usize) -> Option<Test> {
+        let operand = || (at + 1 < request.len()).then(|| request.value(at + 1));
+        Some(match request.get(at) {
+            word if is(word, "ifeq") => Test::Native(Condition::Value(operand()?)),
+            word if is(word, "ifne") => Test::Compared(Comparison::ValueDiffers(operand()?)),
+            word if is(word, "ifdeq") => Test::Compared(Comparison::DigestEquals(operand()?)),
+            word if is(word, "ifdne") => Test::Compared(Comparison::DigestDiffers(operand()?)),
+            _ => return None,
+        })
+    }
+
+    /// Parses NX or XX.
+    pub(super) fn existence(word: &[u8]) -> Option<Condition> {
+        is(word, "nx").then_some(Condition::Absent).or_else(|| is(word, "xx").then_some(Condition::Exists))
+    }
+}
+
+fn delete_if<'r>(request: &Request<'r>, test: Test) -> Built<'r> {
+    let key = key(request, 1)?;
+    match test {
+        Test::Native(condition) => one(Command::Delete(Delete { key, condition }), Shape::Deleted),
+        Test::Compared(comparison) => {
+            let write = Command::Delete(Delete::new(key.clone()));
+            action(Action::Conditional(Box::new(Conditional { key, comparison, write, shape: Shape::Deleted })))
+        }
+    }
+}
+
+pub(super) fn delex<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+    let test = match request.len() {
+        2 => Test::Native(Condition::Always),
+        4 => Test::parse(request, 2).ok_or("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")?,
+        _ => return Err(error::arity(record.name)),
+    };
+    delete_if(request, test)
+}
+
+pub(super) fn delifeq<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    delete_if(request, Test::Native(Condition::Value(request.value(2))))
+}
+
+pub(super) fn digest<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+    one(Command::Get { key: key(request, 1)? }, Shape::Digest)
+}

@@ -1,0 +1,140 @@
+//! Conditional writes, shard channels, CLIENT REPLY, WAIT and CONFIG SET on a standalone server, a cluster and partitions.
+
+use std::time::{Duration, Instant};
+
+use kvd_testkit::{Answer, Nodes, RespConnection, Server, run_script};
+
+fn open(server: &Server) -> RespConnection {
+    RespConnection::open(server.resp_address())
+}
+
+/// Sends inline commands in one write, and checks the replies that arrive.
+#[track_caller]
+fn expect(client: &mut RespConnection, commands: &str, replies: &[&str]) {
+    client.send(format!("{}\r\n", commands.replace("; ", "\r\n")).as_bytes());
+    assert_eq!(Vec::from_iter(replies.iter().map(|_| client.read().to_string())), replies, "{commands}");
+}
+
+#[track_caller]
+fn eventually(mut is_true: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !is_true() {
+        assert!(Instant::now() < deadline, "timed out");
+    }
+}
+
+/// Each case starts on a new connection, so that a follower forwards the connection while it is muted.
+fn check_reply_modes(server: &Server) {
+    let client = &mut open(server);
+    expect(client, "PING; CLIENT REPLY OFF; SET n 1; NOSUCH; CLIENT REPLY SKIP; INCR n; GET n", &["PONG"]);
+    expect(client, "KEYS *; CLIENT REPLY ON; GET n", &["OK", "\"2\""]);
+    expect(client, "CLIENT REPLY OFF; RESET; CLIENT REPLY SKIP; RESET; PING", &["RESET", "PONG"]);
+
+    let client = &mut open(server);
+    expect(client, "PING; CLIENT REPLY SKIP", &["PONG"]);
+    expect(client, "INCR n; INCR n", &["(integer) 4"]);
+    expect(client, "CLIENT REPLY SKIP; CLIENT REPLY SKIP; PING; ECHO x", &["\"x\""]);
+
+    let client = &mut open(server);
+    expect(client, "CLIENT REPLY OFF; SSUBSCRIBE muted; PING", &[r#"["ssubscribe", "muted", (integer) 1]"#]);
+    let publish = "MULTI; SPUBLISH muted m; PUBLISH muted m; EXEC";
+    expect(&mut open(server), publish, &["OK", "QUEUED", "QUEUED", "[(integer) 1, (integer) 0]"]);
+    assert_eq!(client.read().to_string(), r#"["smessage", "muted", "m"]"#);
+    expect(client, "SUNSUBSCRIBE; PING; CLIENT REPLY ON", &[r#"["sunsubscribe", "muted", (integer) 0]"#, "OK"]);
+}
+
+/// Sets the limit through one server, and checks that it holds on all.
+fn check_memory_settings(servers: &[Server]) {
+    let client = &mut open(&servers[servers.len() - 1]);
+    let all_show = |settings: &str| {
+        for server in servers {
+            eventually(|| open(server).tell("CONFIG GET maxmemory*") == settings);
+        }
+    };
+    let (value, mut keys) = ("v".repeat(64 << 10), 0..);
+    let mut set = |client: &mut RespConnection| {
+        client.ask(&["SET", &format!("{{m}}{}", keys.next().unwrap()), &value]).to_string()
+    };
+
+    for invalid in ["maxmemory-policy volatile-lru", "maxmemory-policy other", "databases 1"] {
+        let reply = client.tell(&format!("CONFIG SET maxmemory 8mb {invalid}"));
+        assert!(reply.starts_with("(error) ERR CONFIG SET failed"), "{reply}");
+    }
+    all_show(r#"["maxmemory", "0", "maxmemory-policy", "noeviction"]"#);
+
+    assert_eq!(client.tell("CONFIG SET maxmemory 8mb"), "OK");
+    all_show(r#"["maxmemory", "8388608", "maxmemory-policy", "noeviction"]"#);
+    eventually(|| set(client).starts_with("(error) OOM"));
+
+    assert_eq!(client.tell("CONFIG SET maxmemory-policy allkeys-lru"), "OK");
+    all_show(r#"["maxmemory", "8388608", "maxmemory-policy", "allkeys-lfu"]"#);
+    eventually(|| set(client) == "OK" && !client.tell("INFO stats").contains("evicted_keys:0"));
+
+    assert_eq!(client.tell("CONFIG SET maxmemory default maxmemory-policy default"), "OK");
+    all_show(r#"["maxmemory", "0", "maxmemory-policy", "noeviction"]"#);
+}
+
+/// Runs all checks on three members, and then kills the last of them.
+fn check_cluster(mut nodes: Nodes, wait_in_multi: &str) {
+    run_script(nodes[1].resp_address(), include_str!("scripts/conditions.txt"), false);
+    nodes.iter().for_each(check_reply_modes);
+
+    let client = &mut open(&nodes[1]);
+    expect(client, "SET a 1; SET b 1; WAIT 2 0; WAIT 3 150", &["OK", "OK", "(integer) 2", "(integer) 2"]);
+    expect(client, "MULTI; WAIT 2 0; EXEC", &["OK", "QUEUED", wait_in_multi]);
+    check_memory_settings(&nodes);
+
+    nodes[2].kill();
+    // The killed member may have been a leader, so the first attempts can fail.
+    eventually(|| {
+        let client = &mut open(&nodes[0]);
+        client.send(b"SET a 2\r\nWAIT 1 0\r\nWAIT 2 150\r\n");
+        let replies: Vec<_> = (0..3).map_while(|_| client.wait_for_answer()).collect();
+        let is_written = replies.first() == Some(&Answer::Simple("OK".to_owned()));
+        assert!(!is_written || !replies.contains(&Answer::Integer(2)), "{replies:?}");
+        is_written && replies[1..] == [Answer::Integer(1), Answer::Integer(1)]
+    });
+}
+
+#[test]
+fn reply_modes_and_memory_settings_work_on_a_standalone_server() {
+    let server = [Server::start()];
+    check_reply_modes(&server[0]);
+    check_memory_settings(&server);
+}
+
+#[test]
+fn the_commands_work_in_a_cluster() {
+    check_cluster(Nodes::unpartitioned(3), "[(integer) 1]");
+}
+
+#[test]
+fn the_commands_work_with_partitions() {
+    check_cluster(Nodes::start(2, 3), "[(integer) 0]");
+}
+
+#[test]
+fn eviction_that_is_turned_on_later_keeps_a_key_that_is_often_read() {
+    let server = Server::start_with(&["--in-memory"]);
+    let (client, value) = (&mut open(&server), "v".repeat(16 << 10));
+    client.ask(&["SET", "hot", &value]);
+    assert_eq!(client.tell("CONFIG SET maxmemory 4mb maxmemory-policy allkeys-lfu"), "OK");
+    for number in 0..1_000 {
+        client.ask(&["SET", &format!("cold:{number}"), &value]);
+        assert_eq!(client.tell("STRLEN hot"), "(integer) 16384", "after {number} writes");
+    }
+    assert!(!client.tell("INFO stats").contains("evicted_keys:0"));
+}
+
+#[test]
+fn an_unlimited_wait_ends_with_its_client_or_the_server() {
+    let mut server = Server::start();
+    let mut waiting = [open(&server), open(&server)];
+    waiting.iter_mut().for_each(|client| expect(client, "PING; WAIT 1 0", &["PONG"]));
+    let [closed, mut remaining] = waiting;
+    drop(closed);
+    let mut observer = open(&server);
+    eventually(|| observer.tell("INFO clients").contains("connected_clients:2"));
+    assert!(server.stop().success());
+    assert_eq!(remaining.read(), Answer::Integer(0));
+}
