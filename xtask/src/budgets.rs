@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 /// The size budget of each program as `make install` installs it, without symbols.
 const BYTES_MAX: [(&str, u64); 2] = [("kvd", 24_000_000), ("kvcli", 11_000_000)];
 /// Most crates that both are made of. Lua and its binding take 11 of them.
-const CRATES_MAX: usize = 245;
+const CRATES_MAX: usize = 210;
 /// Most milliseconds from the start of `kvcli get` to its end, answer included.
 const START_MS_MAX: f64 = 5.0;
 
@@ -73,8 +73,12 @@ fn crates() -> anyhow::Result<usize> {
         .output()
         .context("cannot run cargo")?;
     ensure!(tree.status.success(), "cargo tree failed: {}", String::from_utf8_lossy(&tree.stderr));
-    let lines = String::from_utf8(tree.stdout)?;
-    Ok(lines.lines().filter(|line| !line.is_empty()).collect::<HashSet<_>>().len())
+    Ok(count_distinct(&String::from_utf8(tree.stdout)?))
+}
+
+/// Counts the crates in the output of `cargo tree`, which appends `(*)` to a crate whose dependencies it has already listed.
+fn count_distinct(tree: &str) -> usize {
+    tree.lines().map(|line| line.trim_end_matches(" (*)")).filter(|line| !line.is_empty()).collect::<HashSet<_>>().len()
 }
 
 fn start_ms(options: &Options) -> anyhow::Result<f64> {
@@ -97,4 +101,14 @@ fn start_ms(options: &Options) -> anyhow::Result<f64> {
     let mut times = (0..options.starts).map(|_| kvcli(&["get", "a"])).collect::<anyhow::Result<Vec<_>>>()?;
     times.sort_by(f64::total_cmp);
     Ok(times[times.len() / 2])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_version_of_a_crate_counts_once() {
+        assert_eq!(count_distinct("a v1.0.0\nb v1.0.0\n\na v1.0.0 (*)\nb v1.0.0\na v2.0.0\n"), 3);
+    }
 }

@@ -315,3 +315,28 @@ fn env_output_is_read_back_by_kvcli_and_by_a_shell() {
     assert!(code == 8 && output.is_empty() && said.contains("the value of `V9`"), "{said}");
     assert_eq!(shell(&server, path, "kvcli list -o env").0, 2);
 }
+
+#[test]
+fn relative_paths_quoted_rows_and_comments_are_not_stored_by_mistake() {
+    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let path = directory.path();
+    for (name, text, cause) in [
+        ("a.tsv", "a\t.\\temp\n", "Windows path"),
+        ("a.tsv", "a\t..\\new\n", "Windows path"),
+        ("a.tsv", "a\t%APP_DATA%\\temp\n", "Windows path"),
+        ("a.tsv", "key\tvalue\n\"a\"\t\"1\"\n\"b\"\t\"2\"\n", "in quotes"),
+        ("a.csv", "#exported, by hand\na,1\n", "looks like a comment"),
+        ("a.txt", "#exported,today\na,1\n", "looks like a comment"),
+    ] {
+        fs::write(path.join(name), text).unwrap();
+        let (code, _, said) = shell(&server, path, &format!("kvcli import {name}"));
+        assert!(code == 8 && said.contains(cause), "{text:?}: {said}");
+    }
+    assert_eq!(printed(&server, path, "kvcli list"), "");
+    fs::write(path.join("a.csv"), "#f00,red\n#00f,blue\n").unwrap();
+    fs::write(path.join("a.tsv"), "a\t.\\\\temp\n").unwrap();
+    assert_eq!(
+        printed(&server, path, "kvcli import a.csv && kvcli import a.tsv && kvcli get '#f00,a' -o raw"),
+        r"red.\temp"
+    );
+}

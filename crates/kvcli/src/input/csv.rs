@@ -9,7 +9,7 @@ use kvd_client::{ContentType, Set};
 use kvd_wire::rest::ttl;
 use kvd_wire::text::lines;
 
-use super::file::{Item, NOT_UTF8, bad};
+use super::file::{Item, NOT_UTF8, bad, is_comment};
 use super::{detect, key};
 use crate::exit::Failure;
 use crate::flags::FileFormat;
@@ -87,10 +87,11 @@ fn width(row: &ByteRecord, columns: usize) -> usize {
     (columns..row.len()).rfind(|column| !row[*column].is_empty()).map_or(row.len().min(columns), |last| last + 1)
 }
 
-/// Rejects a file whose first line looks like a comment, which would otherwise be stored as a pair.
+/// Rejects a file whose first line looks like a comment, which would otherwise be stored as a pair. Keys such as
+/// `#ff0000` are accepted if every line starts that way and the first has no space.
 pub(super) fn reject_comment(file: &str, head: &[u8]) -> Result<(), Failure> {
-    let first = head.trim_ascii_start();
-    if first.starts_with(b"# ") || first.starts_with(b"// ") {
+    let mut rows = lines(head).map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
+    if rows.next().is_some_and(|first| is_comment(first) && (first.contains(&b' ') || !rows.all(is_comment))) {
         return Err(bad(file, "the first line looks like a comment, but CSV has no comments")
             .hint("remove the line, or use --format csv to store it as a pair"));
     }

@@ -28,10 +28,12 @@ pub(super) fn has_quoted_cell(head: &[u8]) -> bool {
     lines(head).flat_map(cells).any(is_quoted)
 }
 
-/// Rejects a file in which every key is quoted. That includes files from programs that quote text but not numbers.
+/// Rejects a file in which every key is quoted. That includes files from programs that quote text but not numbers. The
+/// first row may be a header without quotes.
 pub(super) fn reject_quoted(file: &str, head: &[u8]) -> Result<(), Failure> {
-    let mut keys = lines(head).filter_map(|line| Some(&line[..line.iter().position(|byte| *byte == b'\t')?]));
-    if keys.find(|key| !key.is_empty()).is_some_and(is_quoted) && keys.all(|key| key.is_empty() || is_quoted(key)) {
+    let keys = lines(head).filter_map(|line| Some(&line[..line.iter().position(|byte| *byte == b'\t')?]));
+    let mut keys = keys.filter(|key| !key.is_empty());
+    if keys.by_ref().take(2).any(is_quoted) && keys.all(is_quoted) {
         return Err(bad(file, "every key is in quotes, which may or may not be part of the data").hint(BOTH_READINGS));
     }
     Ok(())
@@ -85,13 +87,26 @@ fn spreadsheet_syntax(cell: &[u8]) -> Option<&'static str> {
     let starts_path = |at: usize| {
         !cell[at - 1].is_ascii_alphanumeric() && cell[at].is_ascii_uppercase() && is_windows_path(&cell[at..])
     };
-    if is_windows_path(cell) || (1..cell.len()).any(starts_path) {
+    if is_windows_path(cell) || is_relative_windows_path(cell) || (1..cell.len()).any(starts_path) {
         Some("found a Windows path, whose backslashes would be read as escapes")
     } else if is_quoted(cell) && cell[1..cell.len() - 1].windows(2).any(|pair| pair == b"\"\"") {
         Some("found a cell that is quoted as a spreadsheet quotes it")
     } else {
         None
     }
+}
+
+/// Whether a cell starts with `.\`, `..\` or `%NAME%\`. A doubled backslash does not count, because `kvcli get` prints that.
+fn is_relative_windows_path(cell: &[u8]) -> bool {
+    let Some(at) = cell.iter().position(|byte| *byte == b'\\') else { return false };
+    let is_directory = match &cell[..at] {
+        b"." | b".." => true,
+        [b'%', name @ .., b'%'] => {
+            !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_()".contains(byte))
+        }
+        _ => false,
+    };
+    is_directory && cell.get(at + 1) != Some(&b'\\')
 }
 
 #[cfg(test)]

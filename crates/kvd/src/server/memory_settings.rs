@@ -97,7 +97,10 @@ pub(super) fn parse_max(text: &str) -> Result<Option<usize>, String> {
     let factor = UNITS.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name));
     let bytes = factor.and_then(|(_, factor)| digits.parse::<usize>().ok()?.checked_mul(*factor));
     match bytes.filter(|bytes| i64::try_from(*bytes).is_ok()) {
-        None => Err("argument must be a memory value".to_owned()),
+        None => Err(format!(
+            "argument must be a memory value: a whole number of bytes with an optional unit (k, kb, m, mb, g or gb), 0 for \
+             no limit, or {DEFAULT}; a percentage works only in memory.max and --max-memory"
+        )),
         Some(bytes @ 1..MEMORY_BYTES_MIN) => {
             Err(format!("expected at least 1mb, or 0 for no limit, found {bytes} bytes"))
         }

@@ -72,8 +72,10 @@ impl Place {
         let is_named = which.is_dir_named || !which.listen.is_empty();
         let running = if is_named || config.tokens.is_some() { Running::find(config, which)? } else { None };
         // A running server may have been started with other flags, or another configuration file, than this command.
-        let configured =
-            running.as_ref().and_then(|server| server.sources()?.tokens_file()).or_else(|| config.tokens.clone());
+        let configured = match running.as_ref().and_then(Running::sources) {
+            Some(sources) => sources.tokens_file(),
+            None => config.tokens.clone(),
+        };
         let is_stopped_member = running.is_none() && is_member(config);
         let (path, usage) = match (configured, running) {
             (Some(path), Some(member)) if member.is_member() => {
@@ -165,8 +167,10 @@ fn unconfigured(
     running: Option<&Running>,
     access: Access,
 ) -> anyhow::Result<(PathBuf, Usage)> {
-    let config_file = running.and_then(|server| server.sources()?.config_file());
-    let config_file = config_file.or(loaded.file.as_deref().filter(|file| file.is_file()));
+    let config_file = match running.and_then(Running::sources) {
+        Some(sources) => sources.config_file(),
+        None => loaded.file.as_deref().filter(|file| file.is_file()),
+    };
     let data_dir = running.map(Running::data_dir).or(which.is_dir_named.then_some(&*loaded.config.data_dir));
     if let (None, Some(dir)) = (config_file, data_dir) {
         let path = dir.join(FILE);

@@ -138,3 +138,25 @@ fn an_unlimited_wait_ends_with_its_client_or_the_server() {
     assert!(server.stop().success());
     assert_eq!(remaining.read(), Answer::Integer(0));
 }
+
+#[test]
+fn a_percentage_for_maxmemory_is_rejected_with_the_accepted_forms() {
+    let server = Server::start();
+    let reply = open(&server).tell("CONFIG SET maxmemory 75%");
+    assert!(reply.contains("- argument must be a memory value: ") && reply.contains("--max-memory"), "{reply}");
+}
+
+#[test]
+fn memory_settings_that_the_leader_already_has_reach_the_other_members() {
+    let mut nodes = Nodes::unpartitioned(2);
+    nodes[1].stop();
+    nodes[1].launch_mut().args.extend(["--max-memory", "64MiB", "--set", "memory.policy=evict"].map(str::to_owned));
+    nodes[1].restart();
+    eventually(|| {
+        let mut client = open(&nodes[0]);
+        client.send(b"CONFIG SET maxmemory 0 maxmemory-policy noeviction\r\n");
+        client.wait_for_answer() == Some(Answer::Simple("OK".to_owned()))
+    });
+    let expected = r#"["maxmemory", "0", "maxmemory-policy", "noeviction"]"#;
+    eventually(|| open(&nodes[1]).tell("CONFIG GET maxmemory*") == expected);
+}

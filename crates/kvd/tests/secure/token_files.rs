@@ -67,3 +67,15 @@ fn the_list_of_a_stopped_member_has_a_warning() {
         assert!(list.starts_with("me ") && warning.contains("tokens that have been revoked"), "{list}{warning}");
     }
 }
+
+#[test]
+fn a_running_server_without_tokens_does_not_get_the_files_of_another_configuration() {
+    let (server, other) = (Server::start(), tempfile::tempdir().unwrap());
+    let (config, other_tokens) = (other.path().join("kvd.toml"), other.path().join("tokens.toml"));
+    for (name, settings) in [("a", format!("security.tokens = '{}'", other_tokens.display())), ("b", String::new())] {
+        fs::write(&config, settings).unwrap();
+        kvd(&server.data_dir(), &["token", "create", name, "--admin", "--config", config.to_str().unwrap()]);
+        let tokens = fs::read_to_string(server.data_dir().join("tokens.toml")).unwrap();
+        assert!(tokens.contains(&format!("token.{name}")) && !other_tokens.exists(), "{tokens}");
+    }
+}

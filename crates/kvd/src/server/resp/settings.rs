@@ -74,6 +74,8 @@ pub(super) fn get(output: &mut Output, shared: &Shared, inside: &Inside, pattern
 pub(super) fn set(shared: &Shared, inside: &Inside, pairs: &[(&[u8], &[u8])]) -> Result<Agreed, Refusal> {
     let mut entries = Agreed::new();
     let settings = settings(shared, inside);
+    // Members can be configured differently, so only the replicated override shows that a value holds on all of them.
+    let is_member = shared.member().is_some();
     for (at, (name, value)) in pairs.iter().enumerate() {
         let shown = error::shown(name);
         let Some((_, now)) = settings.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) else {
@@ -93,13 +95,13 @@ pub(super) fn set(shared: &Shared, inside: &Inside, pairs: &[(&[u8], &[u8])]) ->
             }
             b"maxmemory" => {
                 let (max, memory) = (parse_max(&text).map_err(|why| failed(&why))?, shared.memory_settings());
-                max.map_or(memory.max.is_some(), |max| max != memory.current().max.unwrap_or(0)).then_some(MAX_ENTRY)
+                let is_in_effect = !is_member && max == Some(memory.current().max.unwrap_or(0));
+                (max != memory.max && !is_in_effect).then_some(MAX_ENTRY)
             }
             b"maxmemory-policy" => {
                 let (policy, memory) = (parse_policy(&text).map_err(|why| failed(&why))?, shared.memory_settings());
-                policy
-                    .map_or(memory.policy.is_some(), |policy| policy != memory.current().policy)
-                    .then_some(POLICY_ENTRY)
+                let is_in_effect = !is_member && policy == Some(memory.current().policy);
+                (policy != memory.policy && !is_in_effect).then_some(POLICY_ENTRY)
             }
             _ if now.as_bytes() == *value => None,
             _ => return Err(failed("can't set immutable config")),
