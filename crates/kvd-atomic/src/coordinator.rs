@@ -7,6 +7,7 @@ use futures_util::{Stream, StreamExt as _, stream};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, interval_at, timeout_at};
 
+use crate::admission::Offers;
 use crate::age::{Age, Ages};
 use crate::message::{Answer, Applied, Change, Found, Message, Name, Network, Parts, Refusal, Seen, Unanswered, Want};
 use crate::planted::{self, Bug};
@@ -16,6 +17,9 @@ const TIME_MAX: Duration = Duration::from_secs(10);
 
 /// How long the first attempt waits for its holds, and how long home waits for a word of the coordinator.
 const PATIENCE: Duration = Duration::from_secs(1);
+
+/// A request gets both of those timeouts once more for so many keys.
+const KEYS_PER_TIMEOUT: usize = 25_000;
 
 /// Whole partitions stand still while they are held, so an attempt waits so many times less for a further one.
 const WHOLE_HASTE: u32 = 4;
@@ -39,6 +43,14 @@ pub struct Plan {
     pub waits: bool,
     /// Whether a read may take each partition at a moment of its own.
     pub is_local: bool,
+}
+
+impl Plan {
+    /// Extends a timeout in proportion to the number of keys.
+    fn scaled(&self, timeout: Duration) -> Duration {
+        let keys: usize = self.parts.values().map(|want| want.keys.len()).sum();
+        timeout * (1 + keys / KEYS_PER_TIMEOUT) as u32
+    }
 }
 
 /// Why a request was not carried out.
@@ -93,7 +105,8 @@ pub async fn write<T>(
     mut plan: Plan,
     mut run: impl AsyncFnMut(Parts<Found>) -> (T, Parts<Change>),
 ) -> Result<(T, Parts<Applied>), Failure> {
-    let (mut age, mut patience, until) = (ages.next(), PATIENCE, Instant::now() + TIME_MAX);
+    let time_max = plan.scaled(TIME_MAX);
+    let (mut age, mut patience, until) = (ages.next(), plan.scaled(PATIENCE), Instant::now() + time_max);
     // Writes of the same keys from different nodes have different homes. After one refusal they all queue in one partition.
     let mut meeting = plan.parts.keys().next().copied().filter(|first| *first != plan.home);
     while Instant::now() < until {
@@ -101,7 +114,7 @@ pub async fn write<T>(
             Ok(done) => return Ok(done),
             Err(Stop::Failed(failure)) => return Err(failure),
             Err(Stop::Again(partition)) => plan.home = meeting.take().unwrap_or(partition),
-            Err(Stop::Late(partition)) => (plan.home, patience) = (partition, TIME_MAX.min(2 * patience)),
+            Err(Stop::Late(partition)) => (plan.home, patience) = (partition, time_max.min(2 * patience)),
         }
         if planted::is(Bug::NewAge) {
             age = ages.next();
@@ -131,15 +144,12 @@ async fn attempt<T>(
         let others = plan.parts.iter().filter(|(partition, _)| is_logged || **partition != home);
         let holds = others.map(|(partition, want)| (*partition, Message::Hold(name, age, want.clone())));
         let patience = if is_logged { patience / WHOLE_HASTE } else { patience };
-        let found = gather(network, plan, holds.collect(), Parts::from([(home, at_home)]), patience).await?;
+        let mut found = gather(network, plan, holds.collect(), Parts::from([(home, at_home)]), patience).await?;
         ages.saw(found.values().map(|found| found.count).max().unwrap_or(0));
-        let rooms: Parts<u64> = found.iter().map(|(partition, found)| (*partition, found.room)).collect();
+        let offers = Offers::take(&mut found);
         let (outcome, mut changes) = run(found).await;
-        if changes.iter().any(|(partition, change)| change.room() > rooms[partition]) {
+        if !offers.admit(&changes, &mut plan.parts) {
             // Each partition makes that room before the next attempt reads, or refuses.
-            changes
-                .iter()
-                .for_each(|(partition, change)| plan.parts.entry(*partition).or_default().room = change.room());
             return Err(Stop::Again(home));
         }
         let own = if is_logged { None } else { changes.remove(&home) };
@@ -242,7 +252,7 @@ pub async fn read(network: &impl Network, ages: &Ages, plan: Plan) -> Result<Par
 
 async fn read_twice(network: &impl Network, plan: &Plan) -> Result<Parts<Found>, Stop> {
     let looks = plan.parts.iter().map(|(partition, want)| (*partition, Message::Look(want.clone())));
-    let mut found = gather(network, plan, looks.collect(), Parts::new(), TIME_MAX).await?;
+    let mut found = gather(network, plan, looks.collect(), Parts::new(), plan.scaled(TIME_MAX)).await?;
     if plan.is_local {
         return Ok(found);
     }

@@ -23,10 +23,12 @@
 //! | `coordinator` | the steps of a write and of a read, and when they begin again |
 //! | `leader` | what a partition's leader does for each message |
 //! | `ledger`, `record` | what that leader remembers, and what its log has of it |
+//! | `admission` | whether the partitions have memory for a write |
 //! | `locks` | which request waits for which |
 
 #![expect(async_fn_in_trait, reason = "no future of this crate leaves its thread")]
 
+mod admission;
 mod age;
 pub mod cbor;
 mod coordinator;
@@ -46,6 +48,6 @@ pub use footprint::Footprint;
 pub use leader::{Leader, NotCommitted, Store, TEND_PERIOD};
 pub use ledger::{Ledger, Pass};
 pub use message::{
-    Answer, Applied, Change, Found, Message, Network, Parts, Refusal, Seen, Unanswered, Value, Version, Want,
+    Answer, Applied, Change, Credit, Found, Message, Network, Parts, Refusal, Seen, Unanswered, Value, Version, Want,
 };
 pub use record::Marks;

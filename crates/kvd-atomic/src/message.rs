@@ -92,6 +92,23 @@ pub struct Found {
     /// The count of the leader's ages.
     #[n(4)]
     pub count: u64,
+    /// None without a memory limit, if the disk is full, and from older versions.
+    #[n(5)]
+    pub credit: Option<Credit>,
+}
+
+/// Lets the coordinator admit a write that frees more memory than it takes.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct Credit {
+    /// The length of each stored value, in the order of the keys.
+    #[n(0)]
+    pub value_lens: Vec<Option<u64>>,
+    /// Overwritten values stay in memory.
+    #[n(1)]
+    pub keeps_history: bool,
+    /// Bytes that the partition may grow if the write frees more than that elsewhere.
+    #[n(2)]
+    pub overdraft: u64,
 }
 
 /// What a first reading has found: the revision of each key, or its absence.

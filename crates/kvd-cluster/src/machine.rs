@@ -20,6 +20,9 @@ use crate::note::{At, Known};
 use crate::offload::{offload, offload_if_large};
 use crate::types::{LogId, StoredMembership, Types, payload_bytes};
 
+/// Applying an entry of many small keys takes at least this many times as long as copying it.
+const APPLY_COST: usize = 16;
+
 /// How long entries are applied before other tasks have their turn. A member that catches up has thousands of them, and the
 /// members of other partitions answer their heartbeats on the same threads.
 const TURN: Duration = Duration::from_millis(1);
@@ -99,7 +102,7 @@ impl RaftStateMachine<Types> for Machine {
             if self.log.halt().is_some() {
                 continue;
             }
-            let outcome = match offload_if_large(payload_bytes(&entry), || self.helm.apply(&entry)) {
+            let outcome = match offload_if_large(APPLY_COST * payload_bytes(&entry), || self.helm.apply(&entry)) {
                 Ok(outcome) => outcome,
                 Err(error) => {
                     self.log.set_halt(Halt::of(&error).cloned().ok_or(error)?);

@@ -282,9 +282,11 @@ impl Attempt {
         Ok(worker.position)
     }
 
-    /// The place of a key in `keys`. The store is asked for each key once.
+    /// The place of a key in `keys`. The store is asked again only for a value that was dropped by a delete that was undone.
     fn know(&mut self, key: &Key<'_>) -> Result<usize, Abort> {
-        if let Some(at) = self.keys.find(key) {
+        let found_at = self.keys.find(key);
+        let is_complete = |known: &Known| !known.lacks_value || known.write.is_some();
+        if let Some(at) = found_at.filter(|at| is_complete(&self.keys.all()[*at])) {
             return Ok(at);
         }
         if self.is_given {
@@ -305,7 +307,13 @@ impl Attempt {
             return Err(Abort::Conflict(Some(key.borrow().into_owned())));
         }
         self.check_work(entry.as_ref().map_or(0, |entry| entry.value.len()))?;
-        let at = self.keys.add_named(key.borrow().into_owned(), entry);
+        let at = match found_at {
+            Some(at) => {
+                self.keys.restore_value(at, entry);
+                at
+            }
+            None => self.keys.add_named(key.borrow().into_owned(), entry),
+        };
         self.check_size().map(|()| at)
     }
 
@@ -399,6 +407,10 @@ impl Overlay for Attempt {
 
     fn put_on_top(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
         let at = self.know(key).map_err(|abort| self.give_up(abort))?;
+        // The pinned state still has the value, in case the delete is undone.
+        if matches!(write, Write::Delete) && self.pinned.is_some() && !self.is_given {
+            self.keys.drop_value(at);
+        }
         self.keys.write(at, write);
         self.check_size().map_err(|abort| self.give_up(abort))
     }

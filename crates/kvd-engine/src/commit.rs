@@ -33,7 +33,7 @@ use crate::queue::Batch;
 use crate::reclaim::{Guard, Trash};
 use crate::stats::Delta;
 use crate::store::{Store, Worker};
-use crate::{flusher, mistakes, rehash, version_gc};
+use crate::{flusher, large_commit, mistakes, rehash, version_gc};
 
 /// Keys that every commit settles beside its own, so that what transactions held back is freed in passing.
 const SETTLED_IN_PASSING: usize = 4;
@@ -113,16 +113,26 @@ pub(crate) fn many<'c>(
     let hashed: Vec<Hashed<'_>> = keys.iter().map(|key| store.hash(key)).collect();
     let database_of = |at: usize| keys[at].database();
     store.by_database(&hashed, database_of, |index, hashed| index.prefetch(hashed, &worker.reader.pin()));
+    let (mut presized, mut tries) = (Vec::new(), 0);
+    store.by_database(&hashed, database_of, |index, hashed| {
+        let new_keys = room.puts.min(hashed.len());
+        presized.extend(index.presize(new_keys, &worker.reader.pin(), &mut worker.trash).then_some((index, new_keys)));
+    });
     let outcome = attempt(store, worker, room, |worker, reservation| {
+        tries += 1;
+        large_commit::check_tries(worker, keys.len(), tries)?;
         try_many(store, worker, keys, &hashed, reservation, |current, moment| decide(current, moment, room))
-    })?;
-    if let Outcome::Done(committed) = &outcome {
+    });
+    for (index, new_keys) in presized {
+        index.end_presize(new_keys, &worker.reader.pin(), &mut worker.trash);
+    }
+    if let Ok(Outcome::Done(committed)) = &outcome {
         if committed.counted {
             store.by_database(&hashed, database_of, |index, hashed| resize(index, worker, hashed));
         }
         keep_house(store, worker);
     }
-    Ok(outcome)
+    outcome
 }
 
 /// A commit that changes nothing: a revision, and its place in the journal and in watches.
@@ -290,7 +300,8 @@ fn try_many<'c>(
     }
     let batch = is_queued.then(|| batch(&mut worker.space, time_ms, &effects, reservation).marked(&worker.mark));
 
-    let ends = current.iter().map(Current::expiry).fold(Ends::NEVER, Ends::or);
+    let judged = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
+    let ends = judged.iter().map(Current::expiry).fold(Ends::NEVER, Ends::or);
     let has_durations = targets.iter().any(|(_, expiry, _)| matches!(expiry, Some(Expiry::Elapsed(_))));
     let (is_applied, unchanged) = (worker.is_applying, worker.unchanged);
     let premise = Premise { store, roots, unchanged, guard: &guard, now, ends, has_durations, is_queued, is_applied };
@@ -302,7 +313,11 @@ fn try_many<'c>(
         return Err(stop);
     }
     let revision = seq.commit(&delta, batch, |revision| commit.store(revision));
+    let committed_at = seq.now();
     seq.read_points(&mut worker.points);
+    if let Some(expired) = &mut worker.expired_meanwhile {
+        *expired = large_commit::expired_by(committed_at, keys, &current);
+    }
     let mut counted = false;
     for (target, expiry, index) in &targets {
         target.set_revision(revision, &guard);

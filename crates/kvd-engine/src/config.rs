@@ -16,6 +16,8 @@ pub struct Config {
     pub hash_key: [u64; 2],
     /// Enforced on every command of a client.
     pub limits: Limits,
+    /// Most keys of an interactive transaction, if that is lower than [`Limits::batch_items_max`].
+    pub update_keys_max: usize,
     /// When readers see a commit.
     pub visibility: Visibility,
     /// Whether commits are queued for someone who takes them by [`Engine::seal`](crate::Engine::seal).
@@ -37,7 +39,7 @@ pub struct Config {
     /// to the index, what others bring at the same moment, and what a worker has retired and not handed over yet (256 KiB at
     /// most, and what one commit replaces) may exceed it. Data that takes an eighth more is not loaded.
     pub memory_bytes_max: u64,
-    /// What happens to a write that brings more, whatever it replaces.
+    /// What happens to a write that does not fit. One that frees more than it takes is never refused.
     pub memory_policy: MemoryPolicy,
     /// What surrounds the store and is inside its limit.
     pub buffers: Buffers,
@@ -54,6 +56,7 @@ impl Default for Config {
             epoch: Epoch(0),
             hash_key: [0; 2],
             limits: Limits::DEFAULT,
+            update_keys_max: usize::MAX,
             visibility: Visibility::Immediate,
             journal: false,
             watch_bytes: 64 << 20,

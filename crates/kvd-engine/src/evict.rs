@@ -180,7 +180,7 @@ fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), 
     // The answer of whoever makes room waits for its own commit, which comes after this one.
     let position = worker.position;
     // That is a condition of the writer's commit, not of this one.
-    let unchanged = worker.unchanged.take();
+    let (unchanged, expired) = (worker.unchanged.take(), worker.expired_meanwhile.take());
     let decide = &mut |current: &[Current<'_>], _, _: &_| {
         let is_judged = |(at, current): &(usize, &Current<'_>)| {
             current.newest.is_some_and(|newest| newest.revision == victims[*at].revision)
@@ -189,7 +189,7 @@ fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), 
         Ok(judged.map(|(at, _)| (at, Mutation::Delete(Reason::Evicted))).collect())
     };
     let outcome = commit::many(store, worker, &keys, &demand, decide);
-    (worker.position, worker.unchanged) = (position, unchanged);
+    (worker.position, worker.unchanged, worker.expired_meanwhile) = (position, unchanged, expired);
     let Outcome::Done(committed) = outcome? else { unreachable!("a delete takes no memory") };
     worker.counters.evicted(committed.changed);
     Ok(())

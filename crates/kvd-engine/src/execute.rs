@@ -4,7 +4,7 @@ use kvd_types::{Command, Database, Error, Reply};
 
 use crate::position::Position;
 use crate::store::{Engine, Store, Worker};
-use crate::{batch_transaction, clear, history, read, read_your_writes, rollback, sorted, write};
+use crate::{batch_transaction, clear, history, large_commit, read, read_your_writes, rollback, sorted, write};
 
 impl Engine {
     /// Carries out one command.
@@ -83,12 +83,18 @@ fn run_other(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Resul
         Command::List(list) => read::list(store, worker, list),
         Command::ListSorted(list) => sorted::list(store, worker, list),
         Command::Set(set) => write::set(store, worker, set),
-        Command::MultiSet { sets } => write::multi_set(store, worker, sets),
+        Command::MultiSet { sets } => {
+            large_commit::run(worker, command, |worker| write::multi_set(store, worker, sets))
+        }
         Command::Delete(delete) => write::delete(store, worker, delete),
-        Command::MultiDelete { deletes, require_all } => write::multi_delete(store, worker, deletes, *require_all),
+        Command::MultiDelete { deletes, require_all } => {
+            large_commit::run(worker, command, |worker| write::multi_delete(store, worker, deletes, *require_all))
+        }
         Command::Modify(modify) => write::modify(store, worker, modify),
         Command::Transfer(transfer) => batch_transaction::transfer(store, worker, transfer),
-        Command::Transaction(transaction) => batch_transaction::transaction(store, worker, transaction),
+        Command::Transaction(transaction) => {
+            large_commit::run(worker, command, |worker| batch_transaction::transaction(store, worker, transaction))
+        }
         Command::Clear => clear::clear(store, worker, Database::ZERO.into()),
         Command::ClearDatabases(databases) => clear::clear(store, worker, *databases),
         Command::GetAt { key, revision } => history::get_at(store, worker, key, *revision),

@@ -21,8 +21,9 @@ impl<V> KeyMap<V> {
         self.0.get(&key.database())?.get(key.as_bytes())
     }
 
-    pub(crate) fn get_mut(&mut self, key: &Key<'_>) -> Option<&mut V> {
-        self.0.get_mut(&key.database())?.get_mut(key.as_bytes())
+    /// Returns whether the key was present.
+    pub(crate) fn remove(&mut self, key: &Key<'_>) -> bool {
+        self.0.get_mut(&key.database()).is_some_and(|keys| keys.remove(key.as_bytes()).is_some())
     }
 
     pub(crate) fn entry(&mut self, key: Key<'static>) -> Entry<'_, Key<'static>, V> {

@@ -167,6 +167,7 @@ mod index;
 mod journal;
 mod key_map;
 mod known_past;
+mod large_commit;
 mod load;
 mod member;
 mod memory;

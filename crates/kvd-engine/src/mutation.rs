@@ -83,10 +83,13 @@ pub(crate) struct Demand {
     /// In the journal, at most.
     pub(crate) journal: BatchSize,
     pub(crate) purpose: Purpose,
+    /// Values that it writes, at most.
+    pub(crate) puts: usize,
 }
 
 impl Demand {
-    pub(crate) const NONE: Demand = Demand { memory_bytes: 0, journal: BatchSize::EMPTY, purpose: Purpose::Delete };
+    pub(crate) const NONE: Demand =
+        Demand { memory_bytes: 0, journal: BatchSize::EMPTY, purpose: Purpose::Delete, puts: 0 };
 
     /// With a set.
     pub(crate) fn set(self, set: &Set<'_>) -> Demand {
@@ -121,6 +124,7 @@ impl Demand {
             memory_bytes: self.memory_bytes.saturating_add(record_bytes),
             journal: self.journal.put(key_len, value_len, content_type_len),
             purpose: Purpose::Write,
+            puts: self.puts + 1,
         }
     }
 
@@ -145,6 +149,11 @@ impl Demand {
             && other.journal.bytes() <= self.journal.bytes()
             && (other.purpose == Purpose::Delete || self.purpose == Purpose::Write)
     }
+}
+
+/// The nominal size of a key with its value. It serves to compare what a commit frees with what it takes.
+pub(crate) fn nominal_bytes(key: &Key<'_>, value_len: usize, content_type: Option<&ContentType>) -> i64 {
+    Demand::NONE.put(key, value_len, content_type).memory_bytes as i64
 }
 
 impl DatabaseDelta {

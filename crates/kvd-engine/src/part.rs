@@ -15,6 +15,9 @@ use crate::position::Position;
 use crate::store::{Engine, Store, Worker};
 use crate::{apply, clear, flusher, memory_limit, read};
 
+/// A store may exceed its memory limit by this fraction of it. That is well within the excess that a restart still loads.
+const OVERDRAFT_SHARE: u64 = 32;
+
 impl Engine {
     /// What a key holds, by the newest commit or as readers see it. It is a use of the key, and is counted as nothing.
     pub fn look(&self, worker: &mut Worker, key: &Key<'_>, is_newest: bool) -> Option<Entry> {
@@ -52,6 +55,17 @@ impl Engine {
         Ok(free.max(bytes))
     }
 
+    /// Returns how many bytes this store may grow for a write that frees more memory in other stores. Returns `None` if there is
+    /// no memory limit, or if the disk is full.
+    pub fn overdraft(&self, worker: &mut Worker) -> Option<u64> {
+        let store = self.store(worker);
+        let max = store.memory_max.get();
+        if max == u64::MAX || store.durable.get().is_some_and(|journal| journal.room.is_full()) {
+            return None;
+        }
+        Some(max.saturating_add(max / OVERDRAFT_SHARE).saturating_sub(Memory::of(store, &mut worker.reader).used))
+    }
+
     /// Makes one commit of these effects, also if they change nothing. The limit on memory does not apply, and the commit may use
     /// the room that the disk keeps for deletes. Returns how many keys a clear has removed; the worker has the position.
     ///
@@ -65,11 +79,13 @@ impl Engine {
     ) -> Result<u64, Error> {
         let store = self.store(worker);
         worker.mark = mark.map(Arc::new);
+        // The effects are decided, so a key that expires during the commit changes nothing about them.
+        worker.expired_meanwhile = Some(Vec::new());
         let committed = change(store, worker, effects).and_then(|cleared| match cleared {
             Some(cleared) => Ok(cleared),
             None => commit::nothing(store, worker).map(|()| 0),
         });
-        worker.mark = None;
+        (worker.mark, worker.expired_meanwhile) = (None, None);
         worker.trash.tidy();
         committed
     }

@@ -45,6 +45,8 @@ pub(crate) struct Store {
     pub(crate) history: History,
     pub(crate) epoch: Epoch,
     pub(crate) limits: Limits,
+    /// See [`Config::update_keys_max`].
+    pub(crate) update_keys_max: usize,
     /// Where commits go; none where someone else takes them, or nobody. Set once, before anyone commits.
     pub(crate) durable: OnceLock<Journal>,
     /// Who waits for what is queued.
@@ -106,6 +108,8 @@ pub struct Worker {
     pub(crate) unchanged: Option<(Databases, Revision)>,
     /// What its next commit carries into the log.
     pub(crate) mark: Option<Mark>,
+    /// While this is set, a commit of many keys does not start again for keys that expire during it, and lists them here.
+    pub(crate) expired_meanwhile: Option<Vec<Key<'static>>>,
 }
 
 /// Most bytes of memory, `u64::MAX` for as many as there are. The standard library's atomic also under a model checker, as it
@@ -195,6 +199,7 @@ impl Engine {
             settling: Settling::default(),
             history: History::new(config.history > 0 && config.history_loaded, config.history_deleted_max),
             epoch: config.epoch,
+            update_keys_max: config.update_keys_max.min(config.limits.batch_items_max),
             limits: config.limits,
             durable: OnceLock::new(),
             waiting: Waiting::default(),
@@ -238,6 +243,7 @@ impl Engine {
             keeps_shown: false,
             unchanged: None,
             mark: None,
+            expired_meanwhile: None,
         }
     }
 

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use kvd_journal::Purpose;
-use kvd_types::{Check, Command, Condition, Delete, Entry, Error, Key, List, Page, Reply, Revision, Set};
+use kvd_types::{Check, Command, Condition, Delete, Entry, Error, Key, Limits, List, Page, Reply, Revision, Set};
 
 use crate::commit::Committed;
 use crate::current::Current;
 use crate::index::{At, Newest};
 use crate::key_map::KeyMap;
 use crate::moment::Moment;
-use crate::mutation::Demand;
+use crate::mutation::{Demand, nominal_bytes};
 use crate::overlay::{self, Overlay, Write};
 use crate::pinned::Pinned;
 use crate::planted::{self, Bug};
@@ -145,6 +145,8 @@ pub struct Update {
     memory: Memory,
     /// What the commit counts.
     tally: Tally,
+    /// The bytes that its writes would free, minus the bytes that they would take.
+    net_freed: i64,
 }
 
 /// What an update knows of a key.
@@ -156,6 +158,8 @@ struct Remembered {
     write: Option<Write>,
     /// It was deleted without a look: whether it was there shows at the commit.
     is_deleted_unseen: bool,
+    /// The nominal size of the version that was read.
+    stored_bytes: i64,
 }
 
 /// The lengths of the keys an update knows and of the values it is to write, together; the store counts them too.
@@ -181,7 +185,13 @@ impl Drop for Memory {
 impl Update {
     pub(crate) fn begin(store: &Arc<Store>) -> Result<Update, Error> {
         let memory = Memory { store: Arc::clone(store), bytes: 0 };
-        Ok(Update { point: Point::begin(store, true)?, keys: KeyMap::new(), memory, tally: Tally::default() })
+        Ok(Update {
+            point: Point::begin(store, true)?,
+            keys: KeyMap::new(),
+            memory,
+            tally: Tally::default(),
+            net_freed: 0,
+        })
     }
 
     /// The revision that is read.
@@ -225,15 +235,25 @@ impl Update {
     fn run(&mut self, store: &Store, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         store.limits.check(command)?;
         let demand = batch_transaction::demand(store, worker, std::slice::from_ref(command));
+        let (mut full, mut new_keys) = (None, Vec::new());
         if demand.purpose == Purpose::Write {
             // What is to be written is remembered whole, also what the store has by now: as the journal will have it.
             let needed = demand.memory_bytes.max(demand.journal.bytes() as u64);
-            memory_limit::make_beside(store, worker, needed, self.memory.bytes as u64)?;
+            match memory_limit::make_beside(store, worker, needed, self.memory.bytes as u64) {
+                Err(error @ Error::MemoryFull { .. }) => full = Some(error),
+                made => made?,
+            }
+        }
+        if full.is_some() {
+            command
+                .each_key(&mut |key| new_keys.extend(self.keys.get(key).is_none().then(|| key.borrow().into_owned())));
         }
         let tally = self.tally;
         let mut session = Session { update: self, worker, replaced: Vec::new() };
         let result = overlay::execute(&mut session, store, command);
         let replaced = session.replaced;
+        // When memory is full, a write is accepted only if the transaction so far frees more than it takes.
+        let result = result.and_then(|reply| full.filter(|_| self.net_freed <= 0).map_or(Ok(reply), Err));
         if result.is_ok() {
             let Tally { hits, misses, .. } = self.tally;
             worker.counters.gets(hits, misses);
@@ -242,6 +262,10 @@ impl Update {
         } else {
             self.tally = tally;
             replaced.into_iter().rev().for_each(|(key, write)| self.put_back(&key, write));
+        }
+        if matches!(result, Err(Error::MemoryFull { .. })) {
+            let forgotten: usize = new_keys.iter().filter(|key| self.keys.remove(key)).map(|key| key.len()).sum();
+            self.memory.set(self.memory.bytes - forgotten);
         }
         result
     }
@@ -302,14 +326,31 @@ impl Update {
         let before = self.own(key).map_or(0, Write::value_len);
         let bytes = self.room_for(key, before, write.value_len())?;
         self.memory.set(bytes);
-        Ok(self.keys.entry(key.borrow().into_owned()).or_default().write.replace(write))
+        Ok(self.remember(key, |remembered| remembered.write.replace(write)))
+    }
+
+    /// Changes what is remembered of a key, and keeps `net_freed` up to date.
+    fn remember<T>(&mut self, key: &Key<'_>, change: impl FnOnce(&mut Remembered) -> T) -> T {
+        let keeps_history = self.point.store.keeps_history();
+        let net_freed = |Remembered { write, stored_bytes, .. }: &Remembered| match write {
+            None => 0,
+            Some(Write::Delete) => *stored_bytes,
+            Some(Write::Put { value, content_type, .. }) => {
+                (if keeps_history { 0 } else { *stored_bytes }) - nominal_bytes(key, value.len(), content_type.as_ref())
+            }
+        };
+        let remembered = self.keys.entry(key.borrow().into_owned()).or_default();
+        self.net_freed -= net_freed(remembered);
+        let result = change(remembered);
+        self.net_freed += net_freed(remembered);
+        result
     }
 
     /// Takes an own write back.
     fn put_back(&mut self, key: &Key<'_>, write: Option<Write>) {
-        let remembered = self.keys.get_mut(key).expect("it was written");
         let after = write.as_ref().map_or(0, Write::value_len);
-        let before = std::mem::replace(&mut remembered.write, write).map_or(0, |write| write.value_len());
+        let replaced = self.remember(key, |remembered| std::mem::replace(&mut remembered.write, write));
+        let before = replaced.map_or(0, |write| write.value_len());
         self.memory.set(self.memory.bytes - before + after);
     }
 
@@ -318,7 +359,8 @@ impl Update {
     fn room_for(&self, key: &Key<'_>, before: usize, after: usize) -> Result<usize, Error> {
         let limits = &self.point.store.limits;
         let is_new = self.keys.get(key).is_none();
-        limits.check_batch_items(self.keys.len() + usize::from(is_new))?;
+        let own = Limits { batch_items_max: self.point.store.update_keys_max, ..*limits };
+        own.check_batch_items(self.keys.len() + usize::from(is_new))?;
         let bytes = self.memory.bytes - before + after + if is_new { key.len() } else { 0 };
         limits.check_batch_bytes(bytes)?;
         Ok(bytes)
@@ -348,7 +390,7 @@ impl Update {
         let revision = self.revision();
         worker.position = self.position();
         let readable = self.point.pinned.check();
-        let Update { point, keys, memory, mut tally } = self;
+        let Update { point, keys, memory, mut tally, .. } = self;
         // What was read is judged by its revision: nothing is read here any more, and nothing kept that the commit replaces.
         drop((point, memory));
         let has_writes = keys.iter().any(|(_, remembered)| remembered.write.is_some());
@@ -435,7 +477,8 @@ impl Overlay for Session<'_> {
         let entry = update.point.read(self.worker, key)?;
         let condition = entry.as_ref().map_or(Condition::Absent, |entry| Condition::Revision(entry.revision));
         if !(entry.is_none() && planted::is(Bug::AbsentNotRead)) {
-            update.keys.entry(key.borrow().into_owned()).or_default().read = Some(condition);
+            let stored = entry.as_ref().map_or(0, |one| nominal_bytes(key, one.value.len(), one.content_type.as_ref()));
+            update.remember(key, |remembered| (remembered.read, remembered.stored_bytes) = (Some(condition), stored));
             update.memory.set(bytes);
         }
         Ok(entry)

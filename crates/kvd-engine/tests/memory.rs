@@ -209,3 +209,101 @@ fn a_transaction_of_another_engine_is_refused() {
     let view = engine.view().unwrap();
     let _ = view.get(&other, &mut other.worker(), &key(1));
 }
+
+/// Returns a store that is far above its limit. Keys 0 to 39 have 50,000 bytes each.
+fn overfull(config: Config) -> (Engine, kvd_engine::Worker) {
+    let engine = Engine::open(config);
+    let mut worker = engine.worker();
+    for number in 0..40 {
+        engine.execute(&mut worker, &set(number, 50_000)).unwrap();
+    }
+    engine.set_memory_limit(1 << 20);
+    (engine, worker)
+}
+
+#[test]
+fn a_full_store_admits_only_commits_that_free_more_than_they_take() {
+    let delete = |number| Command::Delete(Delete::new(key(number)));
+    let together = |commands| {
+        Command::Transaction(Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort })
+    };
+    for history in [0, 2] {
+        let (engine, mut worker) = overfull(Config { history, ..Config::default() });
+        for (case, (command, is_admitted)) in [
+            (together(vec![set(100, 200), delete(0)]), true),
+            (together(vec![set(101, 50_001), delete(1)]), false),
+            (together(vec![set(102, 200), delete(999)]), false),
+            (set(2, 49_999), history == 0),
+            (set(3, 50_000), false),
+            (Command::MultiSet { sets: vec![Set::new(key(4), "v"), Set::new(key(103), "v")] }, history == 0),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            match engine.execute(&mut worker, &command) {
+                Ok(_) => assert!(is_admitted, "case {case}, history {history}"),
+                Err(error) => assert!(!is_admitted && matches!(error, Error::MemoryFull { .. }), "{case}: {error}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn an_update_of_a_full_store_may_write_less_than_it_has_deleted() {
+    let (engine, mut worker) = overfull(Config::default());
+    let mut update = engine.update().unwrap();
+    let mut is_full = |command| match update.execute(&engine, &mut worker, &command) {
+        Err(Error::MemoryFull { .. }) => true,
+        other => other.map(|_| false).unwrap(),
+    };
+    let commands =
+        [set(100, 200), Command::Delete(Delete::new(key(0))), set(101, 30_000), set(102, 30_000), set(1, 10)];
+    assert_eq!(commands.map(&mut is_full), [true, false, false, true, false]);
+    update.commit(&engine, &mut worker).unwrap();
+    assert_eq!(engine.stats().totals.value_bytes, 38 * 50_000 + 30_000 + 10);
+}
+
+fn without_count_limits() -> Engine {
+    let limits = Limits { batch_items_max: usize::MAX, transaction_ops_max: usize::MAX, ..Limits::DEFAULT };
+    Engine::open(Config { limits, ..Config::default() })
+}
+
+#[test]
+fn a_large_commit_that_fails_gives_its_share_of_the_index_back() {
+    let engine = without_count_limits();
+    let mut worker = engine.worker();
+    engine.execute(&mut worker, &set(0, 1)).unwrap();
+    let sets = |condition: Condition| Command::MultiSet {
+        sets: (0..20_000).map(|number| Set { condition: condition.clone(), ..Set::new(key(number), "v") }).collect(),
+    };
+    assert!(matches!(engine.execute(&mut worker, &sets(Condition::Absent)), Err(Error::PreconditionFailed { .. })));
+    assert!(engine.stats().totals.index_bytes < 4_096, "{:?}", engine.stats().totals);
+    assert!(matches!(engine.execute(&mut worker, &sets(Condition::Always)), Ok(Reply::MultiSet { replaced: 1, .. })));
+    assert!((0..20_000).all(|number| engine.get_with(&mut worker, key(number).as_bytes(), |found| found.is_some())));
+}
+
+#[test]
+fn a_large_delete_finishes_while_its_keys_expire_and_others_are_inserted() {
+    const KEYS: usize = 20_000;
+    let engine = without_count_limits();
+    let mut worker = engine.worker();
+    let expiring = |number: usize| Set { ttl: Ttl::Ms(1 + number as u64), ..Set::new(key(number), "v") };
+    engine.execute(&mut worker, &Command::MultiSet { sets: (0..KEYS).map(expiring).collect() }).unwrap();
+    let deletes = (0..KEYS).map(|number| Delete::new(key(number))).collect();
+    let delete = Command::MultiDelete { deletes, require_all: false };
+    std::thread::scope(|scope| {
+        let deleting = scope.spawn(|| engine.execute(&mut engine.worker(), &delete).unwrap());
+        // Each millisecond expires one key. The revision of the insert that follows tells whether the delete came later.
+        let mut revisions = Vec::new();
+        while !deleting.is_finished() && revisions.len() < KEYS / 2 {
+            engine.tick(revisions.len() as u64 + 1);
+            let inserted = engine.execute(&mut worker, &set(KEYS + revisions.len(), 1));
+            let Ok(Reply::Set { revision, .. }) = inserted else { panic!("{inserted:?}") };
+            revisions.push(revision);
+        }
+        let Reply::MultiDeleted { revision, deleted, missing } = deleting.join().unwrap() else { panic!("no count") };
+        let ticks = revisions.partition_point(|inserted| *inserted < revision);
+        assert!((ticks..=ticks + 1).contains(&missing), "{missing} keys were missing after {ticks} ticks");
+        assert_eq!(deleted + missing, KEYS);
+    });
+}

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use kvd_types::{Entry, Key};
 
 use crate::index::SHARED_BYTES;
@@ -19,6 +20,8 @@ pub(super) struct Known {
     pub(super) write: Option<Write>,
     /// `Keys::undo` has what `write` was at the mark.
     is_saved: bool,
+    /// The value of `below` was dropped, because the attempt deletes the key.
+    pub(super) lacks_value: bool,
 }
 
 /// All keys of an attempt, each once.
@@ -33,6 +36,11 @@ pub(super) struct Keys {
     named: usize,
     /// Of keys and values, without what the store shares.
     bytes: usize,
+}
+
+/// The length of a value, unless it is shared with the store.
+fn copied_bytes(entry: Option<&Entry>) -> usize {
+    entry.map(|entry| entry.value.len()).filter(|len| *len < SHARED_BYTES).unwrap_or(0)
 }
 
 impl Keys {
@@ -59,10 +67,24 @@ impl Keys {
         if at >= FEW {
             self.places.insert(key.clone(), at);
         }
-        let copied = below.as_ref().map(|entry| entry.value.len()).filter(|len| *len < SHARED_BYTES);
-        self.bytes += key.len() + copied.unwrap_or(0);
-        self.all.push(Known { key, below, write: None, is_saved: false });
+        self.bytes += key.len() + copied_bytes(below.as_ref());
+        self.all.push(Known { key, below, write: None, is_saved: false, lacks_value: false });
         at
+    }
+
+    /// Drops the stored value of a key, so that it no longer counts against the byte limits.
+    pub(super) fn drop_value(&mut self, at: usize) {
+        let known = &mut self.all[at];
+        self.bytes -= copied_bytes(known.below.as_ref());
+        if let Some(entry) = &mut known.below {
+            (entry.value, known.lacks_value) = (Bytes::new(), true);
+        }
+    }
+
+    /// Undoes [`drop_value`](Keys::drop_value).
+    pub(super) fn restore_value(&mut self, at: usize, below: Option<Entry>) {
+        self.bytes += copied_bytes(below.as_ref());
+        (self.all[at].below, self.all[at].lacks_value) = (below, false);
     }
 
     /// The same for a key that a command names.

@@ -19,6 +19,7 @@ mod clear;
 mod earliest;
 mod hash;
 mod history;
+mod presize;
 mod record;
 mod rehash;
 mod resize;
@@ -35,6 +36,7 @@ use bucket::{Bucket, Locked, Slot};
 pub(crate) use hash::Hashed;
 use hash::Hashing;
 pub(crate) use history::{Content, Depth, Kept, Past};
+use presize::ResizeSwitch;
 pub(crate) use record::{Draft, EXPIRES_AT_MS_MAX, Record, SHARED_BYTES};
 pub(crate) use resize::KEY_BYTES;
 use resize::Step;
@@ -66,6 +68,8 @@ pub(crate) struct Index {
     rekeyed: AtomicU64,
     /// The oldest read point when cleared roots were last settled.
     settled_at: AtomicU64,
+    /// Lets a large commit lock all its buckets while other writers insert keys.
+    resizing: ResizeSwitch,
 }
 
 /// A key's home: its bucket, locked, so that this thread alone may change the key.
@@ -111,6 +115,7 @@ impl Index {
             expires: AtomicBool::new(false),
             rekeyed: AtomicU64::new(0),
             settled_at: AtomicU64::new(u64::MAX),
+            resizing: ResizeSwitch::default(),
         }
     }
 
@@ -197,6 +202,7 @@ impl Index {
         keys: &[Hashed<'_>],
         guard: &'g Guard<'_>,
     ) -> (Vec<Home<'g>>, Vec<usize>) {
+        let mut pause = None;
         'again: loop {
             let places: Vec<_> = keys.iter().map(|key| root.place(*key, &self.hashing, guard)).collect();
             let mut order: Vec<usize> = (0..places.len()).collect();
@@ -208,6 +214,7 @@ impl Index {
                 if homes.last().is_none_or(|home| !std::ptr::eq(home.locked.bucket, bucket)) {
                     let locked = bucket.lock();
                     if bucket.is_moved() {
+                        pause = pause.or_else(|| self.resizing.pause_for(keys.len()));
                         continue 'again;
                     }
                     homes.push(Home { locked, segment, root });
@@ -245,6 +252,9 @@ impl Index {
     }
 
     fn resize_step(&self, root: &Root, hash: u64, guard: &Guard<'_>, trash: &mut Trash) -> Step {
+        if self.resizing.is_paused() {
+            return Step::Done;
+        }
         let hash_of = |record: Record<'_>| self.hashing.place(self.hash(record.key()), root.is_keyed);
         let step = root.table.resize(hash, &hash_of, guard, trash);
         if step == Step::Flooded && !root.is_keyed {

@@ -207,9 +207,55 @@ impl Table {
         SIZES[draw as usize].min(self.shape.buckets_max)
     }
 
-    /// A new segment with these keys.
-    fn fill(&self, prefix: u64, depth: u32, placed: &[Placed], guard: &Guard<'_>) -> SegmentWord {
-        let buckets = self.buckets_for(placed.len() as u64).min(self.shape.buckets_max);
+    /// Splits the segment of `hash` if its depth is `depth`. Each half gets capacity for `spare` more keys, and does not shrink
+    /// until [`allow_shrinking`](Table::allow_shrinking) is called. Returns whether the segment was split.
+    pub(super) fn split_ahead(
+        &self,
+        (hash, depth): (u64, u32),
+        spare: u64,
+        hash_of: &impl Fn(Record<'_>) -> u64,
+        guard: &Guard<'_>,
+        trash: &mut Trash,
+    ) -> bool {
+        let (old, locks) = loop {
+            let Some((old, _)) = self.place(hash, guard).filter(|(old, _)| old.depth() == depth) else { return false };
+            match lock_segments(&[old], guard) {
+                Some(locks) => break (old, locks),
+                // Another thread has resized the segment.
+                None if old.forward(hash, guard).is_some() => {}
+                None => return false,
+            }
+        };
+        let placed = placed_in(&[old], hash_of, guard);
+        let mut growth = lock(&self.growth);
+        if !self.has_room_for(depth + 1, &mut growth, guard, trash) {
+            return false;
+        }
+        let new = self.halves(old, &placed, spare, guard);
+        // Relaxed: published with the segment.
+        new.iter().for_each(|segment| segment.header(guard).shrink_below.store(0, Ordering::Relaxed));
+        self.publish(&[old], &new, &mut growth, &locks, guard, trash);
+        true
+    }
+
+    /// Restores the usual lower bound of the segment of `hash`.
+    pub(super) fn allow_shrinking(&self, hash: u64, guard: &Guard<'_>) {
+        let (segment, _) = self.last_place(hash, guard);
+        let fewest = bounds(segment.buckets(), segment.depth()).start;
+        segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // only a hint
+    }
+
+    /// The two segments that replace `old`, each with capacity for `spare` more keys.
+    fn halves(&self, old: SegmentWord, placed: &[Placed], spare: u64, guard: &Guard<'_>) -> [SegmentWord; 2] {
+        let (depth, prefix) = (old.depth(), old.header(guard).prefix);
+        let (upper, lower): (Vec<Placed>, Vec<Placed>) = placed.iter().partition(|(hash, _)| hash & bit(depth) != 0);
+        [(prefix, lower), (prefix | bit(depth), upper)]
+            .map(|(prefix, placed)| self.fill(prefix, depth + 1, &placed, spare, guard))
+    }
+
+    /// A new segment with these keys, and with capacity for `spare` more.
+    fn fill(&self, prefix: u64, depth: u32, placed: &[Placed], spare: u64, guard: &Guard<'_>) -> SegmentWord {
+        let buckets = self.buckets_for(placed.len() as u64 + spare).min(self.shape.buckets_max);
         let segment = SegmentWord::new(prefix, depth, buckets, bounds(buckets, depth));
         let mut bytes = segment.bytes();
         for (hash, word) in placed {
@@ -223,22 +269,14 @@ impl Table {
 
     /// What these segments hold, in one or two new ones. All their buckets are locked.
     fn copy(&self, old: &[SegmentWord], hash_of: &impl Fn(Record<'_>) -> u64, guard: &Guard<'_>) -> Vec<SegmentWord> {
-        let mut placed = Vec::new();
-        for segment in old {
-            for index in 0..segment.buckets() {
-                segment.bucket_at(index, guard).for_each_word(guard, |word| placed.push((0, word)));
-            }
-        }
-        hash_all(&mut placed, hash_of, guard);
+        let placed = placed_in(old, hash_of, guard);
         let (depth, prefix) = (old[0].depth(), old[0].header(guard).prefix);
         if old.len() == 2 {
-            vec![self.fill(prefix & !bit(depth - 1), depth - 1, &placed, guard)]
+            vec![self.fill(prefix & !bit(depth - 1), depth - 1, &placed, 0, guard)]
         } else if self.buckets_for(placed.len() as u64) <= self.buckets_max(prefix, depth) {
-            vec![self.fill(prefix, depth, &placed, guard)]
+            vec![self.fill(prefix, depth, &placed, 0, guard)]
         } else {
-            let is_upper = |(hash, _): &&Placed| hash & bit(depth) != 0;
-            let (upper, lower): (Vec<Placed>, Vec<Placed>) = placed.iter().partition(is_upper);
-            vec![self.fill(prefix, depth + 1, &lower, guard), self.fill(prefix | bit(depth), depth + 1, &upper, guard)]
+            self.halves(old[0], &placed, 0, guard).into()
         }
     }
 
@@ -351,6 +389,18 @@ fn lock_segments<'g>(segments: &[SegmentWord], guard: &'g Guard<'_>) -> Option<V
         (0..segment.buckets()).map(move |index| segment.bucket_at(index, guard))
     };
     bucket::lock_all(segments.iter().flat_map(buckets).collect())
+}
+
+/// The words of these locked segments, with their hashes.
+fn placed_in(segments: &[SegmentWord], hash_of: &impl Fn(Record<'_>) -> u64, guard: &Guard<'_>) -> Vec<Placed> {
+    let mut placed = Vec::new();
+    for segment in segments {
+        for index in 0..segment.buckets() {
+            segment.bucket_at(index, guard).for_each_word(guard, |word| placed.push((0, word)));
+        }
+    }
+    hash_all(&mut placed, hash_of, guard);
+    placed
 }
 
 /// Fills in the hashes. The records are asked for ahead, or each would cost a miss of its own.

@@ -33,8 +33,11 @@ const GROWTH_MAX: usize = 16;
 /// The system may back so many bytes of a large area at once.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
-/// Most arguments of a request, as in Redis.
-const ARGUMENTS_MAX: usize = 1 << 20;
+/// Most keys of a command, a transaction or a script, unless the user has set a limit.
+pub const KEYS_MAX_DEFAULT: usize = 1 << 21;
+
+/// Most arguments of a request: that many keys with their values, the command's name, and options.
+const ARGUMENTS_MAX: usize = 2 * KEYS_MAX_DEFAULT + 16;
 
 /// The same from a client that is not known, which has to say who it is and nothing else.
 const STRANGER_ARGUMENTS_MAX: usize = 10;
@@ -211,8 +214,9 @@ impl Parser {
         }
         requests.ends.clear();
         std::mem::swap(&mut self.ends, &mut requests.ends);
-        // What is left belongs to the request under way.
-        for argument in &mut self.arguments {
+        // The remaining arguments belong to an incomplete request. Visiting them after every read would take quadratic time.
+        let moved = if self.consumed > 0 { &mut self.arguments[..] } else { &mut [] };
+        for argument in moved {
             if let Argument::Here(range) = argument {
                 *range = range.start - self.consumed..range.end - self.consumed;
             }

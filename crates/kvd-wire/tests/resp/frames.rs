@@ -42,7 +42,7 @@ fn what_is_no_request_is_told_in_the_words_of_redis_after_what_came_before() {
         (b"*1\r\n$+1\r\n", "invalid bulk length"),
         (b"*1\r\n$4\nPING\r\n", "invalid bulk length"),
         (b"*x\r\n", "invalid multibulk length"),
-        (b"*1048577\r\n", "invalid multibulk length"),
+        (b"*4194321\r\n", "invalid multibulk length"),
         (b"*1\r\n$4\r\nPINGxx", "expected CRLF after a bulk string"),
         (b"GET \"a\r\n", "unbalanced quotes in request"),
         (b"GET 'a'b\r\n", "unbalanced quotes in request"),

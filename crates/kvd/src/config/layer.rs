@@ -304,9 +304,10 @@ mod tests {
         assert_eq!(settings_of(EXAMPLE), Settings::default());
         // What depends on the machine stands there as a comment, which must be valid too.
         let all = EXAMPLE.replace("\n#workers", "\nworkers").replace("\n#dir", "\ndir").replace("\n#max", "\nmax");
-        let all = ["tokens", "cert", "key", "client_ca", "address", "secret_file"]
-            .iter()
-            .fold(all, |all, key| all.replace(&format!("\n#{key} ="), &format!("\n{key} =")));
+        let all =
+            ["tokens", "cert", "key", "client_ca", "address", "secret_file", "batch_items_max", "transaction_ops_max"]
+                .iter()
+                .fold(all, |all, key| all.replace(&format!("\n#{key} ="), &format!("\n{key} =")));
         settings_of(&all);
         let document: Table = toml::from_str(&all).unwrap();
         for name in known_keys() {

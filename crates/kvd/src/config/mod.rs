@@ -34,6 +34,7 @@ use std::{env, fs};
 use kvd_files::expand_in;
 use kvd_types::Limits;
 use kvd_wire::resp::events::Events;
+use kvd_wire::resp::parse::KEYS_MAX_DEFAULT;
 use kvd_wire::text::decode_utf8;
 use toml::{Table, Value};
 
@@ -77,6 +78,8 @@ pub(crate) struct Config {
     pub(crate) default_ttl_ms: Option<u64>,
     /// The bounds of what comes from outside. Request bodies together take no more than the memory limit leaves to them.
     pub(crate) limits: Limits,
+    /// The limits for the Redis protocol. They allow more keys than `limits`, unless the user has set those counts.
+    pub(crate) resp_limits: Limits,
     /// `limits.inbound_bytes_max` as configured, before the memory limit caps it.
     pub(crate) uncapped_inbound_bytes_max: usize,
     /// Where journal, snapshots, pid file and log are. Absolute; need not exist.
@@ -243,6 +246,14 @@ pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError
         }
     }
     let table = Table::try_from(&settings).expect("settings are valid TOML");
+    let inbound_bytes_max = settings.limits.inbound_bytes_max.min(settings.memory.inbound_bytes_max());
+    let limits = Limits { inbound_bytes_max, ..settings.limits };
+    let if_set = |name, count| if layers.value(name).is_some() { count } else { KEYS_MAX_DEFAULT };
+    let resp_limits = Limits {
+        batch_items_max: if_set("limits.batch_items_max", limits.batch_items_max),
+        transaction_ops_max: if_set("limits.transaction_ops_max", limits.transaction_ops_max),
+        ..limits
+    };
     let config = Config {
         warnings: check::warnings(&settings),
         data_dir: data_dir.path,
@@ -257,11 +268,8 @@ pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError
         stop_timeout: settings.server.stop_timeout,
         allowed_hosts: settings.http.allowed_hosts,
         default_ttl_ms: settings.expiry.default_ttl.map(|ttl| ttl.as_millis() as u64),
+        limits,
         uncapped_inbound_bytes_max: settings.limits.inbound_bytes_max,
-        limits: Limits {
-            inbound_bytes_max: settings.limits.inbound_bytes_max.min(settings.memory.inbound_bytes_max()),
-            ..settings.limits
-        },
         durability: (!settings.storage.in_memory).then_some(Durability {
             fsync: settings.storage.fsync,
             interval: settings.storage.interval,
@@ -275,7 +283,8 @@ pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError
         tokens: settings.security.tokens,
         tls: settings.tls,
         cluster: settings.cluster,
-        shared_settings: shared::of(&table),
+        shared_settings: shared::of(&table, &resp_limits),
+        resp_limits,
         log: settings.log,
     };
     Ok(Loaded { config, file: file.map(|(path, _)| path), layers, settings: table })

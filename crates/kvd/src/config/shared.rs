@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kvd_types::Limits;
 use toml::Table;
 
 use super::layer::find;
@@ -24,7 +25,11 @@ const NAMES: [&str; 13] = [
 ];
 
 /// Returns their values among all `settings`.
-pub(super) fn of(settings: &Table) -> BTreeMap<String, String> {
+pub(super) fn of(settings: &Table, resp_limits: &Limits) -> BTreeMap<String, String> {
     let value = |name| find(settings, name).map_or("not set".to_owned(), ToString::to_string);
-    NAMES.iter().map(|name| ((*name).to_owned(), value(name))).collect()
+    // An explicit 10,000 differs from the default only for the Redis protocol.
+    let resp =
+        [("batch_items_max", resp_limits.batch_items_max), ("transaction_ops_max", resp_limits.transaction_ops_max)]
+            .map(|(name, count)| (format!("limits.{name} for the Redis protocol"), count.to_string()));
+    NAMES.iter().map(|name| ((*name).to_owned(), value(name))).chain(resp).collect()
 }

@@ -110,7 +110,7 @@ impl Executor {
         }
         let name = transaction.map(|id| Name { id, owner: principal.owner() });
         let (result, position) = self.with_worker(engine, |worker| {
-            let result = carry_out(engine, &self.shared, worker, name, &command);
+            let result = carry_out(engine, &self.shared, worker, name, &command, &answer);
             (result, worker.position())
         });
         let result = result?;
@@ -428,7 +428,7 @@ fn run_here(
     {
         return Err(Problem::busy());
     }
-    let result = carry_out(engine, shared, &mut worker, transaction, command)?;
+    let result = carry_out(engine, shared, &mut worker, transaction, command, answer)?;
     let result = result.map_err(|error| answer.refuse(command, error));
     let bytes = encoded_bytes(result.as_ref().map_or(0, batch_bytes));
     if is_read(command) && claims.is_some_and(|claims| !claims.claim(bytes)) {
@@ -445,7 +445,15 @@ fn carry_out(
     worker: &mut Worker,
     transaction: Option<Name>,
     command: &Command<'_>,
+    answer: &Answer,
 ) -> Result<Result<Reply, Error>, Problem> {
+    // The parser has limited each array of the body, but not their sum, and the engine has the higher limits of RESP.
+    if matches!(command, Command::Transaction(_))
+        && let Err(over) = shared.limits.check(command)
+    {
+        worker.count_refused(command);
+        return Err(answer.refuse(command, over.into()));
+    }
     if goes_by_time(command, shared.default_ttl_ms.is_some()) {
         shared.inside.opened().clock.tick_for(engine);
     }

@@ -57,6 +57,8 @@ pub(super) struct Shared {
     pub(super) resp: Vec<Address>,
     /// What is allowed to come in.
     pub(super) limits: Limits,
+    /// The same for the Redis protocol, which allows more keys by default.
+    pub(super) resp_limits: Limits,
     /// The memory limit and policy. A replica does not use them, because its node assigns it a share.
     memory: Mutex<MemorySettings>,
     /// Who may come in.
@@ -139,6 +141,7 @@ impl Shared {
             lanes: Lanes::default(),
             resp: resp.to_vec(),
             limits: config.limits.clone(),
+            resp_limits: config.resp_limits.clone(),
             memory: Mutex::new(MemorySettings::new(config)),
             gate: Arc::new(Current::new(Gate::new(&own_hosts, tls.as_ref(), config, &Agreed::default())?)),
             agreed: Mutex::default(),
@@ -181,6 +184,7 @@ impl Shared {
             lanes: Lanes::default(),
             resp: self.resp.clone(),
             limits: self.limits.clone(),
+            resp_limits: self.resp_limits.clone(),
             memory: Mutex::new(MemorySettings::new(config)),
             gate: Arc::clone(&self.gate),
             agreed: Mutex::default(),

@@ -172,7 +172,9 @@ pub(super) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Resul
     Ok(kvd_engine::Config {
         epoch: Epoch(getrandom::u32().context(NO_RANDOM)?),
         hash_key: [random()?, random()?],
-        limits: config.limits.clone(),
+        // These are never lower than REST's limits, which `execute` checks first.
+        limits: config.resp_limits.clone(),
+        update_keys_max: config.limits.batch_items_max,
         history: config.history.versions,
         history_deleted_max: config.history.deleted_keys,
         memory_bytes_max: config.memory.bytes_max(),

@@ -85,7 +85,8 @@ fn a_script_that_fails_leaves_neither_writes_nor_messages() {
         ("200ms", "while true do pcall(function() while true do end end) end", HANGS),
         ("200ms", "string.find(('a'):rep(60), ('a?'):rep(60) .. ('a'):rep(60) .. 'b')", HANGS),
     ] {
-        let server = Server::start_with(&["--set", &format!("script.time_max={time_max}")]);
+        let time_max = format!("script.time_max={time_max}");
+        let server = Server::start_with(&["--set", &time_max, "--set", "limits.batch_items_max=10000"]);
         let [mut client, mut subscriber] = [connect(&server), connect(&server)];
         subscriber.tell("SUBSCRIBE c");
         let answer = eval(&mut client, &format!("redis.call('set', 'k', 1) redis.call('publish', 'c', 'early') {end}"));

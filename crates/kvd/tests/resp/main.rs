@@ -3,6 +3,7 @@
 mod deployments;
 mod durable;
 mod hostile;
+mod large;
 mod limits;
 mod loading;
 mod lua;

@@ -207,7 +207,7 @@ impl<'s> Connection<'s> {
     }
 
     fn add(&mut self, record: &'static Record, request: &Request<'_>) -> Result<(), Refusal> {
-        let limits = &self.session.shared.limits;
+        let limits = &self.session.shared.resp_limits;
         let over = |error: LimitExceeded| refusal(&Error::LimitExceeded(error));
         let Some(queue) = &mut self.queue else { unreachable!("asked for between MULTI and EXEC alone") };
         if queue.is_spoilt {
@@ -283,7 +283,7 @@ impl<'s> Connection<'s> {
             if self.watched.conditions.contains_key(&key) {
                 continue;
             }
-            if let Err(refusal) = self.watched.make_room(&key, &session.shared.limits) {
+            if let Err(refusal) = self.watched.make_room(&key, &session.shared.resp_limits) {
                 return self.refuse(&refusal);
             }
             let peek = [Command::Peek { key: key.borrow() }];
@@ -367,7 +367,7 @@ impl<'s> Connection<'s> {
                 }
             };
             // One above a limit is refused by itself, as one that fails: the store would refuse all of them.
-            elements.push(match planned.iter().try_for_each(|command| session.shared.limits.check(command)) {
+            elements.push(match planned.iter().try_for_each(|command| session.shared.resp_limits.check(command)) {
                 Ok(()) => {
                     commands.extend(planned);
                     Element::Data(shape)

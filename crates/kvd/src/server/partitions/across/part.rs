@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvd_atomic::cbor::SentKey;
-use kvd_atomic::{Applied, Change, Found, Marks, NotCommitted, Refusal, Seen, Store, Want};
+use kvd_atomic::{Applied, Change, Credit, Found, Marks, NotCommitted, Refusal, Seen, Store, Want};
 use kvd_engine::{Engine, Place, Position, Worker};
 use kvd_types::{Database, Effect, Error, Key, Reason, Revision};
 use kvd_wire::rest::body::{Format, Message as _};
@@ -101,18 +101,31 @@ impl Store for Part {
         let reading = self.work(want.keys.len(), move |engine, worker| {
             // First: it may evict.
             let room = if is_held { engine.make_room(worker, want.room)? } else { 0 };
+            let overdraft = if is_held { engine.overdraft(worker) } else { None };
+            let keeps_history = engine.history_versions() > 0;
+            let mut credit = overdraft.map(|overdraft| Credit { value_lens: Vec::new(), keeps_history, overdraft });
             // Before the keys: all that are found are alive then.
             let (revision, now) =
                 if is_held { (engine.last(), engine.now()) } else { (engine.revision(), engine.readers_now()) };
             let (mut versions, mut bytes) = (Vec::with_capacity(want.keys.len()), 0);
             for (SentKey(key), needs_value) in &want.keys {
                 let mut entry = engine.look(worker, key, is_held);
+                if let Some(credit) = &mut credit {
+                    credit.value_lens.push(entry.as_ref().map(|entry| entry.value.len() as u64));
+                }
                 entry.iter_mut().filter(|_| !needs_value).for_each(|entry| entry.value.clear());
                 bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
                 limits.check_batch_bytes(bytes)?;
                 versions.push(entry.map(|entry| to_version(entry, now)));
             }
-            Ok(Found { versions, revision: revision.0, now_ms: has_time.then(|| now.wall_ms()), room, count: 0 })
+            Ok(Found {
+                versions,
+                revision: revision.0,
+                now_ms: has_time.then(|| now.wall_ms()),
+                room,
+                count: 0,
+                credit,
+            })
         });
         reading.await?.map_err(of_error)
     }

@@ -47,6 +47,9 @@ const CONFLICTS_BEFORE_LANE: u32 = 16;
 /// Conflicts after which it reads one pinned state: then it is in conflict only if it writes.
 const CONFLICTS_BEFORE_LONG: u32 = 64;
 
+/// A job without a script gets `script.time_max` once more for so many arguments.
+const ARGUMENTS_PER_TIME_MAX: usize = 25_000;
+
 /// What the connections of one worker share for their jobs.
 #[derive(Default)]
 pub(super) struct Jobs {
@@ -147,7 +150,7 @@ impl Connection<'_> {
     ) -> Result<Done, Refusal> {
         let engine = &self.enter(&door::Request::Transaction)?.opened().engine;
         let (shared, jobs) = (&self.session.shared, &self.session.jobs);
-        let time_max = shared.script.time_max;
+        let time_max = time_limit(shared.script.time_max, requests);
         let (mut end, mut lane) = (None, None);
         if shared.lanes.any_taken() {
             end = Some(Instant::now() + time_max);
@@ -245,6 +248,12 @@ impl Connection<'_> {
         let runner = runner.get_or_insert_with(|| Runner::new(&self.session.shared, engine, None));
         runner.run(job, asker, || true)
     }
+}
+
+/// Returns how long a job may run. Without a script, the work is proportional to the size of the requests, and so is the limit.
+fn time_limit(time_max: Duration, requests: &[Request<'_>]) -> Duration {
+    let extra = requests.iter().map(Request::len).sum::<usize>() / ARGUMENTS_PER_TIME_MAX;
+    if extra == 0 || job::has_script(requests) { time_max } else { time_max.saturating_mul(1 + extra as u32) }
 }
 
 /// The refusal of a job whose time is over.

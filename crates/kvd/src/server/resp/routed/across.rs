@@ -35,7 +35,7 @@ impl Connection<'_> {
         // Before any key is held. The attempt asks the door.
         rights::check(record, &plan, self.database, |request| self.login.principal.may(request))?;
         if let Plan::Data(Commands::One(command), _) = &plan {
-            self.session.shared.limits.check(command).map_err(|over| refusal(&over.into()))?;
+            self.session.shared.resp_limits.check(command).map_err(|over| refusal(&over.into()))?;
         }
         if let Plan::Action(Action::Lcs(keys, asked)) = plan {
             return self.compare_across(keys, asked).await;
@@ -80,7 +80,7 @@ impl Connection<'_> {
             }
         }
         let keys = wanted.parts.values().map(|want| want.keys.len()).sum();
-        self.session.shared.limits.check_batch_items(keys).map_err(|over| refusal(&over.into()))?;
+        self.session.shared.resp_limits.check_batch_items(keys).map_err(|over| refusal(&over.into()))?;
         if keys == 0 {
             // Each request has a mistake in it.
             wanted.add(&Key::empty(), false);
@@ -152,9 +152,9 @@ impl Connection<'_> {
             Failure::Busy => format!("TRYAGAIN {}", Problem::keys_held().detail()).into(),
             Failure::NoLeader(_) => NO_LEADER.into(),
             Failure::Refused(refusal) => refusal.text.into(),
-            Failure::TooLarge(bytes) => {
-                refusal(&Error::from(self.session.shared.limits.check_batch_bytes(bytes).expect_err("it is too much")))
-            }
+            Failure::TooLarge(bytes) => refusal(&Error::from(
+                self.session.shared.resp_limits.check_batch_bytes(bytes).expect_err("it is too much"),
+            )),
             Failure::OutcomeUnknown => format!("MISCONF {}", Problem::decision_unknown().detail()).into(),
         }
     }

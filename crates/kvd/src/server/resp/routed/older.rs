@@ -28,7 +28,7 @@ impl Connection<'_> {
         plan: &Plan<'_>,
     ) -> Result<(), Refusal> {
         if let Plan::Data(Commands::One(command), _) = plan {
-            self.session.shared.limits.check(command).map_err(|over| refusal(&Error::LimitExceeded(over)))?;
+            self.session.shared.resp_limits.check(command).map_err(|over| refusal(&Error::LimitExceeded(over)))?;
         }
         let partitions = self.router().node().partitions;
         let (asked, parts): (Vec<u16>, _) = self.split(record, request).into_iter().unzip();

@@ -37,7 +37,7 @@ impl Connection<'_> {
         let (mut parts, session) = (self.split(record, request), self.session);
         try_join_all(parts.values_mut().map(|part| part.answer(session))).await?;
         let mut versions = parts.values().flat_map(|part| &part.done.watched);
-        versions.try_for_each(|one| self.watched.add(one.check(), &session.shared.limits))?;
+        versions.try_for_each(|one| self.watched.add(one.check(), &session.shared.resp_limits))?;
         self.ok();
         Ok(())
     }

@@ -1,0 +1,53 @@
+//! Decides whether the partitions have memory for a write.
+//!
+//! A partition takes its change if the change fits, or if it frees more than it takes. If the whole write frees more than it
+//! takes, a full partition may also grow within its overdraft.
+
+use std::collections::BTreeMap;
+
+use kvd_types::RECORD_OVERHEAD_BYTES;
+
+use crate::message::{Change, Credit, Found, Parts, Want};
+
+/// The memory that each partition has offered.
+pub(crate) struct Offers(Parts<(u64, Option<Credit>)>);
+
+impl Offers {
+    pub(crate) fn take(found: &mut Parts<Found>) -> Offers {
+        Offers(found.iter_mut().map(|(partition, found)| (*partition, (found.room, found.credit.take()))).collect())
+    }
+
+    /// Returns whether all partitions can take their changes. Otherwise, records in `wants` how much memory each must find.
+    pub(crate) fn admit(&self, changes: &Parts<Change>, wants: &mut Parts<Want>) -> bool {
+        let fits = |partition: &u16| changes[partition].room() <= self.0[partition].0;
+        if changes.keys().all(fits) {
+            return true;
+        }
+        let credit = |partition: &u16| self.0[partition].1.as_ref();
+        let growth: Parts<i64> =
+            changes.iter().map(|(one, change)| (*one, net_growth(change, &wants[one], credit(one)))).collect();
+        let frees_overall = growth.values().sum::<i64>() < 0;
+        let is_admitted = |partition: &u16| {
+            let in_overdraft = |credit: &Credit| frees_overall && growth[partition].unsigned_abs() <= credit.overdraft;
+            fits(partition) || growth[partition] < 0 || credit(partition).is_some_and(in_overdraft)
+        };
+        if changes.keys().all(is_admitted) {
+            return true;
+        }
+        for (partition, change) in changes.iter().filter(|(partition, _)| growth[partition] >= 0) {
+            wants.entry(*partition).or_default().room = change.room();
+        }
+        false
+    }
+}
+
+/// The bytes that a change takes, minus the bytes that it is known to free.
+fn net_growth(change: &Change, want: &Want, credit: Option<&Credit>) -> i64 {
+    let (Change::Keys(keys), Some(credit)) = (change, credit) else { return change.room() as i64 };
+    let stored: BTreeMap<_, _> = want.keys.keys().zip(&credit.value_lens).collect();
+    let freed = keys
+        .iter()
+        .filter(|(_, value)| value.is_none() || !credit.keeps_history)
+        .filter_map(|(key, _)| Some(key.0.len() as u64 + (**stored.get(key)?)? + RECORD_OVERHEAD_BYTES));
+    change.room() as i64 - freed.sum::<u64>() as i64
+}

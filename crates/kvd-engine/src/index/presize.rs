@@ -1,0 +1,83 @@
+//! Prepares the index for a commit of very many keys.
+//!
+//! Segments cannot be resized while a commit has locked their buckets. A million new keys in a small table would form a few long
+//! chains and take quadratic time, so the table grows before the commit. The commit also needs a period without resizes to lock
+//! all its buckets, because it starts again whenever one of them has moved.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::Index;
+use super::record::Record;
+use super::resize::sized_for;
+use crate::reclaim::{Guard, Trash};
+
+/// Smaller commits need no preparation.
+const KEYS_MIN: usize = 2_048;
+
+/// Counts the threads that have paused resizing. Chains absorb new keys meanwhile, and the next insert resizes the segment.
+///
+/// Not replaced under a model checker, because it orders nothing.
+#[derive(Default)]
+pub(super) struct ResizeSwitch(AtomicUsize);
+
+/// Resizing resumes when this is dropped.
+pub(super) struct ResizePause<'i>(&'i ResizeSwitch);
+
+impl ResizeSwitch {
+    /// Pauses resizing if a commit of so many keys needs that.
+    pub(super) fn pause_for(&self, keys: usize) -> Option<ResizePause<'_>> {
+        (keys >= KEYS_MIN).then(|| {
+            self.0.fetch_add(1, Ordering::Relaxed); // no partner: a hint
+            ResizePause(self)
+        })
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > 0 // no partner: a hint
+    }
+}
+
+impl Drop for ResizePause<'_> {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::Relaxed); // no partner: a hint
+    }
+}
+
+/// The lowest hash of each of the segments that a table of uniform `depth` has.
+fn prefixes(depth: u32) -> impl Iterator<Item = u64> {
+    // Two shifts, because a shift by 64 overflows.
+    (0..1_u64 << depth).map(move |index| index << (63 - depth) << 1)
+}
+
+impl Index {
+    /// Splits every segment that is too shallow for its share of `keys` new keys. If this returns true, the caller must call
+    /// [`end_presize`](Index::end_presize) after its commit, successful or not. No lock may be held.
+    pub(crate) fn presize(&self, keys: usize, guard: &Guard<'_>, trash: &mut Trash) -> bool {
+        if keys < KEYS_MIN {
+            return false;
+        }
+        let (target, _) = sized_for(keys as u64, self.shape);
+        let (newest, mut has_split) = (self.newest(guard), false);
+        for root in [Some(newest), newest.next(guard)].into_iter().flatten() {
+            let hash_of = |record: Record<'_>| self.hashing.place(self.hash(record.key()), root.is_keyed);
+            // Level by level, because the directory does not double for a few deep segments.
+            for depth in 0..target {
+                let spare = if depth + 1 == target { keys as u64 >> target } else { 0 };
+                for hash in prefixes(depth) {
+                    has_split |= root.table.split_ahead((hash, depth), spare, &hash_of, guard, trash);
+                }
+            }
+        }
+        has_split
+    }
+
+    /// Frees the capacity that the commit has not used. No lock may be held.
+    pub(crate) fn end_presize(&self, keys: usize, guard: &Guard<'_>, trash: &mut Trash) {
+        let (depth, _) = sized_for(keys as u64, self.shape);
+        let newest = self.newest(guard);
+        for root in [Some(newest), newest.next(guard)].into_iter().flatten() {
+            prefixes(depth).for_each(|hash| root.table.allow_shrinking(hash, guard));
+            prefixes(depth).for_each(|hash| self.resize(root, hash, guard, trash));
+        }
+    }
+}

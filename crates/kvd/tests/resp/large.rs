@@ -1,0 +1,160 @@
+//! Commands, transactions and scripts with more keys than REST allows, and commits that free memory at the memory limit.
+
+use kvd_testkit::{Answer, Nodes, RawConnection, RespConnection, Server, resp_request};
+
+const KEYS: usize = 12_000;
+
+const PATIENT: [&str; 2] = ["--set", "script.time_max=60s"];
+
+const OOM: &str = "(error) OOM command not allowed when used memory > 'maxmemory'.";
+
+fn open(server: &Server) -> RespConnection {
+    RespConnection::open(server.resp_address())
+}
+
+fn keys() -> impl Iterator<Item = String> {
+    (0..KEYS).map(|number| format!("key:{number}"))
+}
+
+/// Sends the words of `head`, followed by all keys.
+fn with_keys(client: &mut RespConnection, head: &[&str]) -> Answer {
+    client.ask(&head.iter().map(|word| (*word).to_owned()).chain(keys()).collect::<Vec<_>>())
+}
+
+fn set_all(client: &mut RespConnection) -> String {
+    let pairs = keys().flat_map(|key| [key, "v".to_owned()]);
+    client.ask(&["MSET".to_owned()].into_iter().chain(pairs).collect::<Vec<_>>()).to_string()
+}
+
+fn check_many_keys(server: &Server) {
+    let (mut client, all) = (open(server), format!("(integer) {KEYS}"));
+    assert_eq!(set_all(&mut client), "OK");
+    for command in ["EXISTS", "TOUCH"] {
+        assert_eq!(with_keys(&mut client, &[command]).to_string(), all, "{command}");
+    }
+    let Answer::Array(values) = with_keys(&mut client, &["MGET"]) else { panic!("MGET returned no array") };
+    assert_eq!(values.iter().filter(|value| value.to_string() == r#""v""#).count(), KEYS);
+    assert_eq!(with_keys(&mut client, &["DEL"]).to_string(), all);
+
+    assert_eq!(with_keys(&mut client, &["WATCH"]).to_string(), "OK");
+    assert_eq!(client.tell("MULTI"), "OK");
+    assert_eq!(set_all(&mut client), "QUEUED");
+    assert_eq!(client.tell("EXEC"), "[OK]");
+
+    let script = "for _, key in ipairs(KEYS) do redis.call('unlink', key) end return #KEYS";
+    assert_eq!(with_keys(&mut client, &["EVAL", script, &KEYS.to_string()]).to_string(), all);
+    assert_eq!(client.tell("DBSIZE"), "(integer) 0");
+}
+
+#[test]
+fn a_standalone_server_takes_many_keys() {
+    check_many_keys(&Server::start_with(&PATIENT));
+}
+
+#[test]
+fn a_cluster_takes_many_keys() {
+    // An overloaded machine must not cause an election.
+    let args = [PATIENT, ["--set", "cluster.election_timeout=5s"]].concat();
+    check_many_keys(&Nodes::unpartitioned_with(2, &args)[1]);
+}
+
+#[test]
+fn partitions_take_many_keys() {
+    check_many_keys(&Nodes::start_with(4, 1, &PATIENT)[0]);
+}
+
+#[test]
+fn a_transaction_takes_many_commands() {
+    let server = Server::start_with(&[]);
+    let mut client = open(&server);
+    assert_eq!(client.tell("MULTI"), "OK");
+    for some in keys().collect::<Vec<_>>().chunks(500) {
+        client.send(&some.iter().flat_map(|key| resp_request(&["INCR", key])).collect::<Vec<_>>());
+        some.iter().for_each(|_| assert_eq!(client.read().to_string(), "QUEUED"));
+    }
+    assert!(matches!(client.ask(&["EXEC"]), Answer::Array(replies) if replies.len() == KEYS));
+    assert_eq!(client.tell("DBSIZE"), format!("(integer) {KEYS}"));
+}
+
+#[test]
+fn limits_that_are_set_to_their_defaults_bind_the_redis_protocol() {
+    let server =
+        Server::start_with(&["--set", "limits.batch_items_max=10000", "--set", "limits.transaction_ops_max=10000"]);
+    let mut client = open(&server);
+    assert_eq!(set_all(&mut client), "(error) ERR batch_items_max is 10000, this request comes to 12000");
+    let refused = with_keys(&mut client, &["WATCH"]).to_string();
+    assert_eq!(refused, "(error) ERR transaction_ops_max is 10000, this request comes to 10001");
+}
+
+#[test]
+fn rest_keeps_its_default_limits() {
+    let server = Server::start_with(&[]);
+    let ask = |request: &str, body: &str| {
+        let mut connection = RawConnection::open(server.address());
+        let head = format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+        connection.send(format!("{request} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes());
+        serde_json::from_slice::<serde_json::Value>(&connection.read_response().body).unwrap()
+    };
+    let limits = &ask("GET /v1/info", "")["limits"];
+    assert_eq!([&limits["batch_items_max"], &limits["transaction_ops_max"]], [10_000, 10_000]);
+    // Each branch alone is within the limit.
+    let ops = vec![r#"{"op":"get","key":"k"}"#; 6_000].join(",");
+    let refused = ask("POST /v1/txn", &format!(r#"{{"ops":[{ops}],"else":[{ops}]}}"#));
+    assert_eq!(refused["detail"], "transaction_ops_max is 10000, this request comes to 12000");
+}
+
+#[test]
+fn values_that_a_script_deletes_do_not_count_against_its_byte_limit() {
+    let limits = ["--set", "limits.value_bytes_max=64KiB", "--set", "limits.batch_bytes_max=64KiB"];
+    let server = Server::start_with(&[&limits[..], &PATIENT].concat());
+    let (mut client, value) = (open(&server), "v".repeat(1_000));
+    (0..1_000).for_each(|key| assert_eq!(client.tell(&format!("SET {key} {value}")), "OK"));
+    let delete = "for key = 0, 999 do redis.call('del', key) end";
+    // The deletes of a failed script are undone, and later commands of the transaction see the values.
+    client.tell("MULTI");
+    client.ask(&["EVAL", &format!("{delete} error('no')"), "0"]);
+    client.tell("STRLEN 7");
+    assert!(client.tell("EXEC").ends_with(", (integer) 1000]"));
+    assert_eq!(client.ask(&["EVAL", delete, "0"]).to_string(), "(nil)");
+    assert_eq!(client.tell("DBSIZE"), "(integer) 0");
+}
+
+/// Adds keys next to `key` until even a short value is refused.
+fn fill_beside(client: &mut RespConnection, key: &str, round: u32) {
+    for len in [100_000, 5_000, 50] {
+        let value = "v".repeat(len);
+        let mut answers = (0..).map(|n| client.tell(&format!("SET {{{key}}}{round}:{len}:{n} {value}")));
+        assert_eq!(answers.find(|answer| answer != "OK").unwrap(), OOM);
+    }
+}
+
+/// With 4 partitions, `a` and `b` are in different ones.
+fn check_freeing_commits(server: &Server) {
+    let (mut client, large, small) = (open(server), "v".repeat(50_000), "v".repeat(200));
+    let script = "redis.call('del', KEYS[1]) return redis.call('set', KEYS[2], ARGV[1])";
+    let cases: [&[&[&str]]; 4] = [
+        &[&["EVAL", script, "2", "{a}0", "{b}new", &small]],
+        &[&["MULTI"], &["SET", "{b}other", &small], &["DEL", "{a}1"], &["EXEC"]],
+        &[&["SET", "{a}2", &large[1_000..]]],
+        &[&["MSET", "{a}3", &small, "{b}third", &small]],
+    ];
+    (0..cases.len()).for_each(|key| assert_eq!(client.tell(&format!("SET {{a}}{key} {large}")), "OK"));
+    for (round, requests) in (0..).zip(cases) {
+        ["a", "b"].iter().for_each(|key| fill_beside(&mut client, key, round));
+        let last = requests.iter().fold(String::new(), |_, request| client.ask(request).to_string());
+        assert!(last == "OK" || last == "[OK, (integer) 1]", "case {round}: {last}");
+    }
+    ["a", "b"].iter().for_each(|key| fill_beside(&mut client, key, 9));
+    assert_eq!(client.ask(&["EVAL", script, "2", "{a}2", "{b}grown", &large.repeat(10)]).to_string(), OOM);
+    assert_eq!(client.tell("EXISTS {a}0 {a}1 {a}2 {b}grown"), "(integer) 1");
+}
+
+#[test]
+fn a_full_server_admits_commits_that_free_memory() {
+    check_freeing_commits(&Server::start_with(&["--max-memory", "4MiB", "--in-memory"]));
+}
+
+#[test]
+fn full_partitions_admit_commits_that_free_memory() {
+    check_freeing_commits(&Nodes::start_with(4, 1, &["--set", "memory.max=16MiB"])[0]);
+}
