@@ -34,6 +34,8 @@ pub(crate) struct Reload {
     read: Arc<Read>,
     /// All settings as the server was started with them.
     started: Table,
+    /// The Redis protocol's key limits at startup. They depend on whether a setting is explicit, which `started` does not show.
+    started_resp_counts: [(&'static str, usize); 2],
     /// The configuration that is in force.
     in_force: Mutex<Config>,
     logging: Logging,
@@ -44,7 +46,8 @@ pub(crate) struct Reload {
 impl Reload {
     pub(crate) fn new(read: Arc<Read>, loaded: &Loaded, logging: Logging, log: Option<PathBuf>) -> Reload {
         let in_force = Mutex::new(loaded.config.clone());
-        Reload { read, started: loaded.settings.clone(), in_force, logging, log }
+        let started_resp_counts = config::counts(&loaded.config.resp_limits);
+        Reload { read, started: loaded.settings.clone(), started_resp_counts, in_force, logging, log }
     }
 
     /// Reads the configuration and has `apply` put the server's part of it in force. Returns the settings that differ from those
@@ -76,8 +79,13 @@ impl Reload {
         if let Some(warning) = AvailableMemory::detect().warning(config.memory.max) {
             warn!("{warning}");
         }
-        *self.in_force() = config;
         let mut changed = config::differences(&self.started, &loaded.settings);
+        for count @ (name, _) in config::counts(&config.resp_limits) {
+            if !self.started_resp_counts.contains(&count) && !changed.iter().any(|listed| listed == name) {
+                changed.push(name.to_owned());
+            }
+        }
+        *self.in_force() = config;
         changed.retain(|name| !AT_ONCE.contains(&name.as_str()));
         changed.extend(kept.into_iter().map(str::to_owned));
         Ok(changed)

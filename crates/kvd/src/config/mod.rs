@@ -202,6 +202,21 @@ pub(crate) fn differences(one: &Table, other: &Table) -> Vec<String> {
     known_keys().filter(|name| layer::find(one, name) != layer::find(other, name)).collect()
 }
 
+/// Returns the limits that bind the Redis protocol only when they are set, with their names.
+pub(crate) fn counts(limits: &Limits) -> [(&'static str, usize); 2] {
+    [("limits.batch_items_max", limits.batch_items_max), ("limits.transaction_ops_max", limits.transaction_ops_max)]
+}
+
+/// Warns about counts that are set to their REST defaults, as they are in files from earlier versions of `kvd config init`.
+fn count_warnings(resp_limits: &Limits) -> impl Iterator<Item = String> {
+    counts(resp_limits).into_iter().filter(|count| counts(&Limits::DEFAULT).contains(count)).map(|(name, count)| {
+        format!(
+            "{name} is set to {count}, which also limits Redis clients; to lift the limit for them, remove the line \
+             and restart"
+        )
+    })
+}
+
 /// Reads all sources, lays them over each other, and checks the result.
 ///
 /// # Errors
@@ -255,7 +270,7 @@ pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError
         ..limits
     };
     let config = Config {
-        warnings: check::warnings(&settings),
+        warnings: check::warnings(&settings).into_iter().chain(count_warnings(&resp_limits)).collect(),
         data_dir: data_dir.path,
         data_dir_warning: data_dir.warning,
         is_listen_set: layers.value("server.listen").is_some(),

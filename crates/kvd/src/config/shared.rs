@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kvd_types::Limits;
 use toml::Table;
 
+use super::counts;
 use super::layer::find;
 
 /// Limits on a server's own connections and buffers are missing on purpose: they may depend on the machine.
@@ -28,8 +29,6 @@ const NAMES: [&str; 13] = [
 pub(super) fn of(settings: &Table, resp_limits: &Limits) -> BTreeMap<String, String> {
     let value = |name| find(settings, name).map_or("not set".to_owned(), ToString::to_string);
     // An explicit 10,000 differs from the default only for the Redis protocol.
-    let resp =
-        [("batch_items_max", resp_limits.batch_items_max), ("transaction_ops_max", resp_limits.transaction_ops_max)]
-            .map(|(name, count)| (format!("limits.{name} for the Redis protocol"), count.to_string()));
+    let resp = counts(resp_limits).map(|(name, count)| (format!("{name} for the Redis protocol"), count.to_string()));
     NAMES.iter().map(|name| ((*name).to_owned(), value(name))).chain(resp).collect()
 }

@@ -158,3 +158,24 @@ fn a_full_server_admits_commits_that_free_memory() {
 fn full_partitions_admit_commits_that_free_memory() {
     check_freeing_commits(&Nodes::start_with(4, 1, &["--set", "memory.max=16MiB"])[0]);
 }
+
+#[test]
+fn explicit_default_limits_cause_a_warning_and_removing_them_needs_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("kvd.toml");
+    std::fs::write(&file, "[limits]\nbatch_items_max = 10000\ntransaction_ops_max = 10000\n").unwrap();
+    let mut server = Server::start_with(&["--config", file.to_str().unwrap()]);
+    assert_eq!(server.log().matches("is set to 10000, which also limits Redis clients").count(), 2);
+    let reload = |server: &Server| {
+        let mut command = server.launch().command("kvd");
+        String::from_utf8(command.args(["reload", "--data-dir"]).arg(server.data_dir()).output().unwrap().stdout)
+            .unwrap()
+    };
+    assert!(reload(&server).contains("all of it is in force"));
+    std::fs::write(&file, "").unwrap();
+    let said = reload(&server);
+    assert!(said.ends_with("): limits.batch_items_max, limits.transaction_ops_max\n"), "{said}");
+    server.stop();
+    server.restart();
+    assert_eq!(set_all(&mut open(&server)), "OK");
+}
