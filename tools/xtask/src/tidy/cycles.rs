@@ -21,7 +21,7 @@ type Uses = BTreeMap<String, (String, usize)>;
 
 pub(super) fn cycles(tree: &Tree) -> Vec<Violation> {
     let alive = LAYERED.iter().flat_map(|folder| in_folder(tree, folder));
-    alive.chain(dead_folders(tree, "xtask/src/tidy/cycles.rs", LAYERED)).collect()
+    alive.chain(dead_folders(tree, "tools/xtask/src/tidy/cycles.rs", LAYERED)).collect()
 }
 
 fn in_folder(tree: &Tree, folder: &str) -> Vec<Violation> {

@@ -87,7 +87,7 @@ const BOUNDARIES: &[Boundary] = &[
 ];
 
 /// This file, in the tree that it checks.
-const RULES: &str = "xtask/src/tidy/layers.rs";
+const RULES: &str = "tools/xtask/src/tidy/layers.rs";
 
 pub(super) fn dependencies(tree: &Tree) -> Vec<Violation> {
     let graph: BTreeMap<_, _> = GRAPH.iter().copied().collect();
