@@ -2,9 +2,9 @@
 
 use kvd_types::{Epoch, Limits};
 
-use crate::buffers::Buffers;
-use crate::commit_order::Visibility;
-use crate::memory_policy::MemoryPolicy;
+use crate::commit::sequencer::Visibility;
+use crate::memory::buffers::Buffers;
+use crate::memory::policy::MemoryPolicy;
 
 /// What a store is opened with. The engine draws no random numbers of its own, so the same configuration and the same
 /// commands give the same store.

@@ -3,16 +3,17 @@
 
 use kvd_types::{Cursor, Database, Epoch, Error, Key, Now, Revision};
 
+use crate::command::read;
+use crate::command::read::Found;
+use crate::commit::queue::{Batch, Queue};
+use crate::commit::waiting::Halt;
 use crate::index::{Index, Newest};
-use crate::memory_policy::MemoryPolicy;
-use crate::queue::{Batch, Queue};
-use crate::read::Found;
+use crate::memory::policy::MemoryPolicy;
+use crate::memory::{expire, limit};
 use crate::stats::{DatabaseTotals, Stats};
 use crate::store::{Engine, Worker, watch_bytes};
 use crate::sync::Ordering;
-use crate::transaction::{Update, View};
-use crate::waiting::Halt;
-use crate::{expire, memory_limit, read};
+use crate::txn::interactive::{Update, View};
 
 impl Engine {
     /// Where a walk begins that is to see the keys from this hash on, in the order that the newest commit has. Hashes are spread
@@ -109,7 +110,7 @@ impl Engine {
     /// evicted, evicts before writers have to. A slice of some tens of milliseconds, for a thread that serves no one, which calls
     /// it several times a second. Returns whether there may be more.
     pub fn maintain(&self, worker: &mut Worker) -> bool {
-        memory_limit::maintain(self.store(worker), worker)
+        limit::maintain(self.store(worker), worker)
     }
 
     /// Places all keys by a hash that nobody can make them collide in. For callers that have reason to think that they were

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use kvd_types::{Command, Condition, Delete, Error, Key, Now, Reply, Set, Ttl};
 
-use crate::current::Current;
+use crate::command::current::Current;
 use crate::store::Worker;
 
 /// Commits of up to this many keys are short enough to start again without limit.

@@ -11,7 +11,7 @@
 use super::record::Record;
 use super::word::{View, Word};
 use super::{search, version};
-use crate::reclaim::Guard;
+use crate::memory::reclaim::Guard;
 use crate::sync::{AtomicU64, Ordering, yield_now};
 
 /// Slots of a bucket.

@@ -1,7 +1,7 @@
 //! Emptying indexes: each gets a new root, and all of them get it or none. Knows nothing of how a commit gets its revision.
 
 use super::{Index, Root, root};
-use crate::reclaim::{Guard, Trash};
+use crate::memory::reclaim::{Guard, Trash};
 use crate::sync::{Ordering, lock};
 
 impl Index {

@@ -11,7 +11,7 @@ use super::scan::Reordered;
 use super::version::{self, At, Change, Newest, Node};
 use super::word::{Removal, View, Word};
 use super::{Hashed, Home, Index, Root, Target, root};
-use crate::reclaim::{Guard, Trash};
+use crate::memory::reclaim::{Guard, Trash};
 
 /// How far a history goes.
 #[derive(Clone, Copy, Default)]

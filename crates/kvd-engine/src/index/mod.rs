@@ -48,8 +48,8 @@ pub(crate) use table::Shape;
 pub(crate) use version::{At, Change, Commit, Horizon, Newest, ReadPoints, Version};
 pub(crate) use word::{Removal, Word};
 
+use crate::memory::reclaim::{Guard, Trash};
 use crate::prefetch::prefetch;
-use crate::reclaim::{Guard, Trash};
 use crate::sync::{AtomicBool, AtomicPtr, AtomicU64, Mutex, Ordering, lock};
 use kvd_types::{Database, Expiry, Revision};
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::Index;
 use super::record::Record;
 use super::resize::sized_for;
-use crate::reclaim::{Guard, Trash};
+use crate::memory::reclaim::{Guard, Trash};
 
 /// Smaller commits need no preparation.
 const KEYS_MIN: usize = 2_048;

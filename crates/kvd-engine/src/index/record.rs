@@ -17,7 +17,7 @@ use std::ptr::NonNull;
 use bytes::Bytes;
 use kvd_types::{ContentType, Entry, Expiry, Now, Revision};
 
-use crate::reclaim::Garbage;
+use crate::memory::reclaim::Garbage;
 use crate::sync::{AtomicU64, Ordering};
 
 /// From this length on, in bytes, a value is shared instead of copied: a copy would cost more than counting its users.

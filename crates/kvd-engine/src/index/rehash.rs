@@ -19,7 +19,7 @@ use super::root::{self, Root};
 use super::segment::SegmentWord;
 use super::word::Word;
 use super::{Horizon, Index, version};
-use crate::reclaim::{Guard, Trash};
+use crate::memory::reclaim::{Guard, Trash};
 use crate::sync::{Ordering, lock};
 
 /// `moved_below` when no bucket is left.

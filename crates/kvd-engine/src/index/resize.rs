@@ -20,7 +20,7 @@ use super::segment::SegmentWord;
 use super::table::{Growth, Shape, Table};
 use super::version;
 use super::word::Word;
-use crate::reclaim::{Guard, Trash};
+use crate::memory::reclaim::{Guard, Trash};
 use crate::sync::{AtomicU64, MutexGuard, Ordering, lock};
 
 /// A segment grows when it has more keys than this for each of its buckets: of seven slots five are taken then, and one

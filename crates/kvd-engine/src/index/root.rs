@@ -25,7 +25,7 @@ use super::rehash;
 use super::segment::SegmentWord;
 use super::table::{Shape, Table};
 use super::version::{Horizon, Newest, ReadPoints};
-use crate::reclaim::{Garbage, Guard};
+use crate::memory::reclaim::{Garbage, Guard};
 use crate::stats::Totals;
 use crate::sync::{AtomicPtr, AtomicU64, Ordering};
 

@@ -9,7 +9,7 @@ use super::segment::SegmentWord;
 use super::version::{self, Horizon, Version};
 use super::word::Word;
 use super::{Hashed, Index};
-use crate::reclaim::Guard;
+use crate::memory::reclaim::Guard;
 use crate::sync::Ordering;
 
 /// The order of a walk is not that of the index any more.

@@ -17,7 +17,7 @@ use super::bucket::Bucket;
 use super::earliest::Earliest;
 use super::version;
 use super::word::Word;
-use crate::reclaim::{Garbage, Guard};
+use crate::memory::reclaim::{Garbage, Guard};
 use crate::sync::{AtomicU64, Ordering};
 
 /// Most buckets of a segment: it is copied as a whole when it grows. With the header that makes 4 KiB.

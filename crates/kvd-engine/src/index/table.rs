@@ -11,7 +11,7 @@
 use super::bucket::{Bucket, Locked};
 use super::resize::{bounds, sized_for};
 use super::segment::{BUCKETS_MAX, SegmentWord};
-use crate::reclaim::{Garbage, Guard};
+use crate::memory::reclaim::{Garbage, Guard};
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
 
 /// Segments that are freed in one go: some 2,000 keys, which a thread that serves can bear.

@@ -6,7 +6,7 @@ use kvd_types::Revision;
 use super::record::Record;
 use super::version::{self, Newest, ReadPoints};
 use super::{Index, Target, root};
-use crate::reclaim::{Guard, Trash};
+use crate::memory::reclaim::{Guard, Trash};
 use crate::stats::Totals;
 use crate::sync::{Ordering, lock};
 

@@ -17,7 +17,7 @@ use kvd_types::Revision;
 
 use super::record::{self, Draft, Record};
 use super::word::{Removal, View, Word};
-use crate::reclaim::{Garbage, Guard, Trash};
+use crate::memory::reclaim::{Garbage, Guard, Trash};
 use crate::sync::{AtomicU64, Ordering};
 
 /// A version of a key and what came before it.

@@ -12,7 +12,7 @@ use kvd_types::Reason;
 use super::bucket::Bucket;
 use super::record::Record;
 use super::version::Node;
-use crate::reclaim::Guard;
+use crate::memory::reclaim::Guard;
 
 /// A slot's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
     ("crates/kvd-engine/src/index/version.rs", "nodes are reached through words, and freed by epochs"),
     ("crates/kvd-engine/src/index/word.rs", "a word holds an address beside other bits"),
     ("crates/kvd-engine/src/prefetch.rs", "asking the processor to fetch a line"),
-    ("crates/kvd-engine/src/reclaim.rs", "frees what readers can no longer reach"),
+    ("crates/kvd-engine/src/memory/reclaim.rs", "frees what readers can no longer reach"),
 ];
 
 /// Files that may sleep, each with why nothing better than time can be waited for.

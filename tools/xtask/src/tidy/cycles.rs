@@ -16,6 +16,9 @@ const LAYERED: &[&str] = &[
     "crates/kvd-files/src/",
 ];
 
+/// Folders that only group modules by topic. Each file in them is a module of its own.
+const TOPICS: &[&str] = &["command", "commit", "durability", "memory", "txn"];
+
 /// A module's uses of others, each with the first place where it stands.
 type Uses = BTreeMap<String, (String, usize)>;
 
@@ -25,12 +28,13 @@ pub(super) fn cycles(tree: &Tree) -> Vec<Violation> {
 }
 
 fn in_folder(tree: &Tree, folder: &str) -> Vec<Violation> {
+    let topics = if folder.contains("kvd-engine") { TOPICS } else { &[] };
     let mut modules: BTreeMap<String, Uses> = BTreeMap::new();
     for (file, source) in tree.rust() {
         let Some(name) = file.path.strip_prefix(folder).filter(|name| *name != "lib.rs") else { continue };
-        let module = name.split('/').next().unwrap_or(name).trim_end_matches(".rs");
-        let uses = modules.entry(module.to_owned()).or_default();
-        for (used, line) in used_by(source) {
+        let uses = modules.entry(module_of(name.trim_end_matches(".rs").split('/'), topics)).or_default();
+        for (path, line) in used_by(source) {
+            let used = module_of(path.into_iter(), topics);
             uses.entry(used).or_insert_with(|| (file.path.clone(), line));
         }
     }
@@ -46,29 +50,43 @@ fn in_folder(tree: &Tree, folder: &str) -> Vec<Violation> {
     found
 }
 
-/// The modules behind `crate::`, outside of tests.
-fn used_by(source: &RustSource) -> Vec<(String, usize)> {
+/// Returns the module that a file path or a Rust path belongs to.
+fn module_of<'a>(mut segments: impl Iterator<Item = &'a str>, topics: &[&str]) -> String {
+    match (segments.next().unwrap_or_default(), segments.next()) {
+        (topic, Some(module)) if topics.contains(&topic) => format!("{topic}::{module}"),
+        (module, _) => module.to_owned(),
+    }
+}
+
+/// Returns every path that starts with `crate::` outside of tests, with its line.
+fn used_by(source: &RustSource) -> Vec<(Vec<&str>, usize)> {
     let mut used = Vec::new();
     for at in source.find(&["crate", ":", ":"]).filter(|at| !source.tokens[*at].test) {
-        let first = at + 3;
-        if source.text(first) != "{" {
-            used.push((source.text(first).to_owned(), source.tokens[at].line));
-            continue;
-        }
-        let mut depth = 0;
-        for (index, token) in source.tokens.iter().enumerate().skip(first) {
-            match token.text.as_str() {
-                "{" => depth += 1,
-                "}" if depth == 1 => break,
-                "}" => depth -= 1,
-                name if depth == 1 && matches!(source.text(index - 1), "{" | ",") => {
-                    used.push((name.to_owned(), token.line));
-                }
-                _ => {}
-            }
-        }
+        read_paths(source, at + 3, Vec::new(), &mut used);
     }
     used
+}
+
+/// Reads the path or the braced list of paths at token `at`, and returns the position after it.
+fn read_paths<'a>(
+    source: &'a RustSource,
+    mut at: usize,
+    mut prefix: Vec<&'a str>,
+    used: &mut Vec<(Vec<&'a str>, usize)>,
+) -> usize {
+    if source.text(at) == "{" {
+        at += 1;
+        while !matches!(source.text(at), "}" | "") {
+            at = if source.text(at) == "," { at + 1 } else { read_paths(source, at, prefix.clone(), used) };
+        }
+        return at + 1;
+    }
+    prefix.push(source.text(at));
+    if source.text(at + 1) == ":" && source.text(at + 2) == ":" {
+        return read_paths(source, at + 3, prefix, used);
+    }
+    used.push((prefix, source.tokens[at].line));
+    at + if source.text(at + 1) == "as" { 3 } else { 1 }
 }
 
 fn leads_to(modules: &BTreeMap<String, Uses>, from: &str, to: &str) -> bool {
@@ -103,6 +121,14 @@ mod tests {
         assert_eq!(lines(&circle), [("a.rs".to_owned(), 2), ("b.rs".to_owned(), 1)]);
         let long = [("a.rs", "use crate::b;\n"), ("b.rs", "use crate::c;\n"), ("c.rs", "use crate::a;\n")];
         assert_eq!(lines(&long).len(), 3);
+    }
+
+    #[test]
+    fn files_in_a_topic_folder_are_separate_modules() {
+        let user = ("txn/a.rs", "use crate::memory::{b, c};\n");
+        assert_eq!(lines(&[user, ("memory/b.rs", ""), ("memory/d.rs", "use crate::txn::a::A;\n")]), []);
+        assert_eq!(lines(&[user, ("memory/c.rs", "use crate::txn::a::A;\n")]).len(), 2);
+        assert_eq!(lines(&[("txn/a.rs", "use crate::txn::b;\n"), ("txn/b.rs", "use crate::txn::a;\n")]).len(), 2);
     }
 
     #[test]

@@ -214,14 +214,20 @@ mod tests {
         let lines = |path, text| -> Vec<usize> {
             boundaries(&Tree::of([(path, text)])).into_iter().map(|violation| violation.line).collect()
         };
-        assert_eq!(lines("crates/kvd-engine/src/read.rs", "use std::{\n    time::Instant,\n    env,\n};\n"), [2, 3]);
+        assert_eq!(
+            lines("crates/kvd-engine/src/command/read.rs", "use std::{\n    time::Instant,\n    env,\n};\n"),
+            [2, 3]
+        );
         assert_eq!(
             lines("crates/kvd-engine/src/index/scan.rs", "//! Knows no journal.\nuse kvd_journal::Entry;\n"),
             [2]
         );
         assert_eq!(lines(RULES, "").len(), BOUNDARIES.iter().map(|boundary| boundary.modules.len()).sum::<usize>());
-        assert_eq!(lines("crates/kvd-engine/src/write.rs", "use crate::{index, journal};\n"), [0; 0]);
-        assert_eq!(lines("crates/kvd-engine/src/read.rs", "#[cfg(test)]\nmod tests { use std::env; }\n"), [0; 0]);
+        assert_eq!(lines("crates/kvd-engine/src/command/write.rs", "use crate::{index, journal};\n"), [0; 0]);
+        assert_eq!(
+            lines("crates/kvd-engine/src/command/read.rs", "#[cfg(test)]\nmod tests { use std::env; }\n"),
+            [0; 0]
+        );
         assert_eq!(lines("crates/kvd-wire/src/rest/path.rs", "use std::net::{IpAddr, TcpStream};\n"), [1]);
     }
 }

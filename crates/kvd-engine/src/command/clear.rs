@@ -1,0 +1,73 @@
+//! Emptying databases: one commit on the roots of their indexes, the same few stores for ten keys or ten million. Knows nothing
+//! of what a root is.
+
+use kvd_journal::{BatchSize, Encoded, Purpose};
+use kvd_types::{Databases, Effect, Error, Reply, Revision};
+
+use crate::commit::position::Position;
+use crate::commit::protocol::Stop;
+use crate::commit::queue::Batch;
+use crate::durability::flusher;
+use crate::index::Index;
+use crate::memory::version_gc;
+use crate::planted::{self, Bug};
+use crate::store::{Store, Worker};
+
+/// All keys of these databases go, at one revision. A reader of an earlier revision goes on seeing them.
+pub(crate) fn clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result<Reply, Error> {
+    if worker.is_applying {
+        // The commit must have the same effects here as in the store that decided it.
+        databases.iter().for_each(|database| store.in_use.add(database));
+    }
+    let (revision, deleted) = loop {
+        match try_clear(store, worker, databases) {
+            Ok(cleared) => break cleared,
+            Err(Stop::Again) => {}
+            Err(Stop::Refused(error)) => return Err(error),
+            Err(Stop::Short(_)) => unreachable!("a clear takes no memory"),
+        }
+    };
+    worker.counters.deletes(usize::try_from(deleted).unwrap_or(usize::MAX), 0);
+    store.waiting.ring(&store.sequence);
+    version_gc::settle_due(store, worker, 0);
+    Ok(Reply::Cleared { revision, deleted })
+}
+
+/// Clears those of the databases that are in use; without any there is no commit. Returns how many keys went, too.
+fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result<(Revision, u64), Stop> {
+    let in_use = || store.indexes().filter(|index| databases.contains(index.database));
+    let indexes: Vec<&Index> = in_use().collect();
+    let effects: Vec<Effect<'_>> = indexes.iter().map(|index| Effect::Clear(index.database)).collect();
+    let size = effects.iter().fold(BatchSize::EMPTY, |size, _| size.clear());
+    let reservation = flusher::reserve(store, worker, size, Purpose::Delete)?;
+    // Made in any case: whether it is queued is known only inside SEQ, where there is no memory to be had.
+    let mut batch =
+        Some(Batch::new(Encoded::new(&effects).expect("a clear is small"), reservation).marked(&worker.mark));
+    store.sequence.make_place();
+    let reign = store.sequence.reign();
+    let guard = worker.reader.pin();
+    let (revision, deleted) = Index::clear(&indexes, &guard, &mut worker.trash, |roots| {
+        let mut seq = store.sequence.enter();
+        store.check_writable()?;
+        seq.check_own(worker.is_applying)?;
+        // Another database has got its first key meanwhile.
+        if in_use().count() != indexes.len() && !planted::is(Bug::NewDatabaseNotCleared) {
+            return Err(Stop::Again);
+        }
+        if indexes.is_empty() {
+            return Ok((seq.totals().1, 0));
+        }
+        if !worker.is_applying {
+            indexes.iter().try_for_each(|index| store.in_use.check_allowed(index.database))?;
+        }
+        let batch = if seq.queues() { batch.take() } else { None };
+        let cleared = indexes.iter().map(|index| index.database).collect();
+        Ok(seq.commit_clear(cleared, batch, |revision, sizes| {
+            for (index, root) in indexes.iter().zip(roots) {
+                root.set_since(revision, sizes[index.database.index()], &guard);
+            }
+        }))
+    })?;
+    worker.position = Position::new(reign, revision);
+    Ok((revision, deleted))
+}

@@ -1,0 +1,106 @@
+//! From a command to the file that carries it out. Owns which file that is, and how many commands of one client are carried out.
+
+use kvd_types::{Command, Database, Error, Reply};
+
+use crate::command::{clear, history, read, read_your_writes, rollback, sorted, write};
+use crate::commit::position::Position;
+use crate::large_commit;
+use crate::store::{Engine, Store, Worker};
+use crate::txn::batch_transaction;
+
+impl Engine {
+    /// Carries out one command.
+    ///
+    /// # Errors
+    /// A refusal: nothing of the command has happened.
+    pub fn execute(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+        let store = self.store(worker);
+        worker.position = Position::NONE;
+        let result = run(store, worker, command);
+        if result.is_err() {
+            worker.counters.rejected(command);
+        }
+        worker.trash.tidy();
+        result
+    }
+
+    /// Carries out a command that the server has made of stored data: the limits on requests of clients don't apply.
+    ///
+    /// # Errors
+    /// As `execute`.
+    pub fn execute_own(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+        let store = self.store(worker);
+        worker.position = Position::NONE;
+        let result = store.check_open().and_then(|()| run_other(store, worker, command));
+        if result.is_err() {
+            worker.counters.rejected(command);
+        }
+        worker.trash.tidy();
+        result
+    }
+
+    /// Carries out many commands of one client in order, each by itself, and hands each answer out with its position when it is
+    /// there. What they need of memory is asked for ahead, which makes short ones faster than one by one.
+    ///
+    /// `unanswered` is the position of this client's earlier answers that have not left. A client sees its own writes: a
+    /// get, a peek or a multi-get behind one that readers don't see yet looks at the newest commit. A list does not.
+    pub fn execute_batch(
+        &self,
+        worker: &mut Worker,
+        commands: &[Command<'_>],
+        mut unanswered: Position,
+        mut answer: impl FnMut(usize, Result<Reply, Error>, Position),
+    ) {
+        for (chunk, some) in commands.chunks(read::BATCH_KEYS).enumerate() {
+            read::prefetch(self.store(worker), worker, some.iter().filter_map(Command::single_key));
+            for (at, command) in some.iter().enumerate() {
+                let result = match read_your_writes::needed(self, unanswered, command) {
+                    false => self.execute(worker, command),
+                    true => read_your_writes::read(command, |transaction| self.execute(worker, transaction)),
+                };
+                unanswered = unanswered.and(worker.position);
+                answer(chunk * read::BATCH_KEYS + at, result, worker.position);
+            }
+        }
+        worker.position = unanswered;
+    }
+}
+
+fn run(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+    store.limits.check(command)?;
+    store.check_open()?;
+    match command {
+        Command::Get { key } => Ok(read::get(store, worker, key)),
+        _ => run_other(store, worker, command),
+    }
+}
+
+/// A function of its own, so that a get's has no locked instruction: `tests/assembly.rs` looks at it.
+#[inline(never)]
+fn run_other(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+    match command {
+        Command::Get { key } => Ok(read::get(store, worker, key)),
+        Command::Peek { key } => Ok(read::peek(store, worker, key)),
+        Command::MultiGet { keys, require_all } => read::multi_get(store, worker, keys, *require_all),
+        Command::List(list) => read::list(store, worker, list),
+        Command::ListSorted(list) => sorted::list(store, worker, list),
+        Command::Set(set) => write::set(store, worker, set),
+        Command::MultiSet { sets } => {
+            large_commit::run(worker, command, |worker| write::multi_set(store, worker, sets))
+        }
+        Command::Delete(delete) => write::delete(store, worker, delete),
+        Command::MultiDelete { deletes, require_all } => {
+            large_commit::run(worker, command, |worker| write::multi_delete(store, worker, deletes, *require_all))
+        }
+        Command::Modify(modify) => write::modify(store, worker, modify),
+        Command::Transfer(transfer) => batch_transaction::transfer(store, worker, transfer),
+        Command::Transaction(transaction) => {
+            large_commit::run(worker, command, |worker| batch_transaction::transaction(store, worker, transaction))
+        }
+        Command::Clear => clear::clear(store, worker, Database::ZERO.into()),
+        Command::ClearDatabases(databases) => clear::clear(store, worker, *databases),
+        Command::GetAt { key, revision } => history::get_at(store, worker, key, *revision),
+        Command::History { key } => history::history(store, worker, key),
+        Command::Rollback(rollback) => rollback::rollback(store, worker, rollback),
+    }
+}

@@ -1,0 +1,19 @@
+//! Executes commands: reads, writes, conditions and listings.
+
+pub(crate) mod clear;
+pub(crate) mod condition;
+pub(crate) mod current;
+pub(crate) mod decide;
+pub(crate) mod execute;
+pub(crate) mod fraction;
+pub(crate) mod history;
+pub(crate) mod modify;
+pub(crate) mod moment;
+pub(crate) mod names;
+pub(crate) mod read;
+pub(crate) mod read_your_writes;
+pub(crate) mod remainders;
+pub(crate) mod rollback;
+pub(crate) mod sorted;
+pub(crate) mod walk;
+pub(crate) mod write;

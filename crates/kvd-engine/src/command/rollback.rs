@@ -1,0 +1,53 @@
+//! Giving a key the value that it had at a revision, by a commit of its own. How long that is known is told in `history`.
+
+use kvd_types::{Entry, Error, Reply, Revision, Rollback};
+
+use crate::command::condition;
+use crate::command::current::Current;
+use crate::command::history::{depth_at, entry_at};
+use crate::commit::mutation::{Demand, Mutation};
+use crate::commit::protocol;
+use crate::index::{Content, Kept};
+use crate::memory::admit;
+use crate::store::{Store, Worker};
+
+/// A commit that gives a key what it had at a revision: a new version, with a copy of the old one's record.
+pub(crate) fn rollback(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> Result<Reply, Error> {
+    if !store.keeps_history() {
+        return Err(Error::HistoryOff);
+    }
+    let demand = demand(store, worker, rollback);
+    let committed = admit::one(store, worker, &rollback.key, demand, |current, _, demand| {
+        let mutation = restored(store, current, rollback.to)?;
+        condition::one(&rollback.condition, current.alive, store.epoch)?;
+        protocol::check_room(demand, Demand::NONE.mutation(&rollback.key, &mutation, current.gone(store)))?;
+        Ok(Some(mutation))
+    })?;
+    worker.counters.sets(1);
+    Ok(Reply::RolledBack { revision: committed.revision })
+}
+
+/// Room for what a look promises; under the lock it may turn out to be more.
+fn demand(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> Demand {
+    let seen = entry_at(store, worker, &rollback.key, rollback.to, || store.sequence.last());
+    match seen {
+        Ok(Some(entry)) => Demand::NONE.put(&rollback.key, entry.value.len(), entry.content_type.as_ref()),
+        Ok(None) | Err(_) => Demand::NONE,
+    }
+}
+
+/// What a key had at a revision, under the lock of its home: value and content type, without an expiry.
+fn restored(store: &Store, current: &Current<'_>, to: Revision) -> Result<Mutation<'static>, Error> {
+    let (newest, depth) = depth_at(store, store.sequence.last());
+    let (past, cleared) = current.past(depth);
+    store.check_known(to, newest, &past)?;
+    match past.at(to) {
+        Some(Kept { revision, content: Content::Value(record) }) => {
+            let entry = record.entry(*revision);
+            Ok(Mutation::to(Some(&Entry { expiry: None, ..entry })))
+        }
+        Some(Kept { content: Content::Gone(_), .. }) => Err(Error::NoVersion { revision: to }),
+        None if past.is_cut || to < store.history_begin(depth, cleared) => Err(Error::VersionDropped { revision: to }),
+        None => Err(Error::NoVersion { revision: to }),
+    }
+}

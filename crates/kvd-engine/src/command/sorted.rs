@@ -1,0 +1,157 @@
+//! Lists in the order of the keys' bytes, which the index does not have: a walk over all keys finds the names that come next
+//! (`names`), and those that a page has no room for stay for the pages after it (`remainders`). Owns what a page has.
+//!
+//! ```text
+//!  after < [ the page, at most `limit` and `PAGE_BYTES_MAX` ] < [ names for the next pages ] < what the next walk finds
+//! ```
+//!
+//! A name only says where to look: each page reads its keys as of its own revision, and passes over those that have gone. A key
+//! that was created after the walk may be missing from the pages that the walk serves. One that is there all the time never is.
+
+use kvd_types::{Error, Key, ListSorted, ListValues, PageItem, Reply, SortedPage};
+
+use crate::command::names::{self, PAGE_BYTES_MAX};
+use crate::command::read::{BATCH_KEYS, ReadPoint, get_in};
+use crate::command::remainders::{Name, Names, State};
+use crate::index::{At, Hashed, Index, SHARED_BYTES};
+use crate::store::{Engine, Store, Worker};
+use crate::txn::pinned::Pinned;
+
+/// The page that comes next, as of one revision.
+pub(crate) fn list(store: &Store, worker: &mut Worker, list: &ListSorted<'_>) -> Result<Reply, Error> {
+    let read_point = ReadPoint::new(store);
+    page(store, worker, list, read_point.pinned(), State::Newest).map(Reply::SortedPage)
+}
+
+/// The page that comes next, as of the revision and time of a view.
+pub(crate) fn list_at(
+    store: &Store,
+    worker: &mut Worker,
+    list: &ListSorted<'_>,
+    pinned: &Pinned,
+) -> Result<SortedPage, Error> {
+    page(store, worker, list, pinned, State::of_view(pinned))
+}
+
+fn page(
+    store: &Store,
+    worker: &mut Worker,
+    list: &ListSorted<'_>,
+    pinned: &Pinned,
+    state: State,
+) -> Result<SortedPage, Error> {
+    let shown = worker.keeps_shown.then(Vec::new);
+    let mut filling = Filling { list, page: SortedPage::default(), bytes: 0, gone: None, shown };
+    filling.page.revision = pinned.revision;
+    let mut names = store.remainders.take(list, state, worker.keeps_shown);
+    loop {
+        let mut next = match names.take() {
+            Some(names) if !names.are_used_up() => names,
+            used_up => names::find(store, worker, list, filling.place(), pinned, used_up)?,
+        };
+        let is_full = filling.fill(store, worker, &mut next, pinned);
+        // After the read: a version that had to go meanwhile must not look like a key that is missing.
+        pinned.check()?;
+        if let Some(shown) = filling.shown.take_if(|_| is_full || next.are_last()) {
+            next.put_back(shown);
+            let rest = store.remainders.keep(list, list.after.as_ref().map_or(&[], Key::as_bytes), state, next);
+            let after = last(&filling.page).filter(|_| is_full).cloned();
+            return Ok(SortedPage { after, rest: Some(rest), ..filling.page });
+        }
+        if is_full {
+            let after = last(&filling.page).expect("a full page has an item").clone();
+            let rest = store.remainders.keep(list, after.as_bytes(), state, next);
+            return Ok(SortedPage { after: Some(after), rest: Some(rest), ..filling.page });
+        }
+        if next.are_last() {
+            return Ok(filling.page);
+        }
+        names = Some(next);
+    }
+}
+
+/// The last item or folder of a page.
+fn last(page: &SortedPage) -> Option<&Key<'static>> {
+    page.items.last().map(|item| &item.key).max(page.prefixes.last())
+}
+
+/// A page that is being filled.
+struct Filling<'l> {
+    list: &'l ListSorted<'l>,
+    page: SortedPage,
+    /// Bytes of what it has.
+    bytes: usize,
+    /// The last name whose key has gone.
+    gone: Option<Key<'static>>,
+    /// The names of the page, where they are kept too.
+    shown: Option<Vec<Name>>,
+}
+
+impl Filling<'_> {
+    /// Up to where everything was looked at.
+    fn place(&self) -> Option<&[u8]> {
+        last(&self.page).max(self.gone.as_ref()).or(self.list.after.as_ref()).map(Key::as_bytes)
+    }
+
+    /// Takes what `names` lead to. Returns whether some of it has no room on this page.
+    fn fill(&mut self, store: &Store, worker: &mut Worker, names: &mut Names, pinned: &Pinned) -> bool {
+        let index = store.index_of(self.list.prefix.database());
+        for turn in 0_usize.. {
+            if turn % BATCH_KEYS == 0 {
+                prefetch(index, worker, names);
+            }
+            let Some((name, key, is_folder)) = names.first() else { break };
+            let guard = worker.reader.pin();
+            let Some(found) = get_in(index, key, At(pinned.revision), pinned.now, &guard) else {
+                if is_folder {
+                    // Other keys may lie in it, which only a walk finds.
+                    names.forget();
+                    break;
+                }
+                self.gone = names.take_first(index.database);
+                continue;
+            };
+            let cost = self.cost(name, found.value().len(), is_folder);
+            let count = self.page.items.len() + self.page.prefixes.len();
+            if count >= self.list.limit.max(1) || count > 0 && self.bytes + cost > PAGE_BYTES_MAX {
+                return true;
+            }
+            self.bytes += cost;
+            if let Some(shown) = &mut self.shown {
+                shown.push((name.into(), is_folder.then(|| key.into())));
+            }
+            let entry = (!is_folder).then(|| found.entry());
+            drop(guard);
+            match (names.take_first(index.database), entry) {
+                (Some(key), Some(entry)) => self.page.items.push(PageItem { key, entry }),
+                (folder, _) => self.page.prefixes.extend(folder),
+            }
+        }
+        false
+    }
+
+    /// What an item takes: a value that is not asked for is dropped with the page, and a large one is not copied.
+    fn cost(&self, name: &[u8], value: usize, is_folder: bool) -> usize {
+        let is_copied = !is_folder && (self.list.values == ListValues::Full || value < SHARED_BYTES);
+        name.len() + if is_copied { value } else { 0 }
+    }
+}
+
+/// Asks for the memory of the keys that are looked up next.
+fn prefetch(index: &Index, worker: &mut Worker, names: &Names) {
+    let mut hashed = [Hashed::NONE; BATCH_KEYS];
+    let mut count = 0;
+    for (hashed, key) in hashed.iter_mut().zip(names.keys()) {
+        *hashed = index.hash(key);
+        count += 1;
+    }
+    index.prefetch(&hashed[..count], &worker.reader.pin());
+}
+
+impl Engine {
+    /// What sorted lists have left for their next pages goes, unless it was left since this was called last. To be called now and
+    /// then: a client that does not come back says nothing.
+    pub fn forget_idle_lists(&self) {
+        self.parts().remainders.forget_idle();
+    }
+}

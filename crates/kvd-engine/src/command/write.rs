@@ -1,0 +1,125 @@
+//! Commands that change keys, one or many by a commit of their own, and what they answer. Owns neither the steps of a commit
+//! (`commit`) nor what is decided on the way (`decide`, `modify`).
+
+use kvd_types::{Delete, Entry, Error, Key, Modify, Reason, Reply, Revision, Rule, Set, Ttl};
+
+use crate::command::current::Current;
+use crate::command::decide::{Deletes, Sets};
+use crate::command::modify::{self, Held, Outcome};
+use crate::command::moment::Moment;
+use crate::command::{condition, decide, read};
+use crate::commit::mutation::{Demand, Mutation};
+use crate::commit::protocol;
+use crate::index::Version;
+use crate::memory::admit;
+use crate::planted::{self, Bug};
+use crate::store::{Store, Worker};
+
+pub(crate) fn set(store: &Store, worker: &mut Worker, set: &Set<'_>) -> Result<Reply, Error> {
+    let mut created = false;
+    let committed = admit::one(store, worker, &set.key, Demand::NONE.set(set), |current, moment, _| {
+        created = decide::set(set, current.alive, store.epoch)?;
+        Ok(Some(Mutation::set(set, current.alive, moment)))
+    })?;
+    worker.counters.sets(1);
+    Ok(Reply::Set { revision: committed.revision, created })
+}
+
+pub(crate) fn delete(store: &Store, worker: &mut Worker, delete: &Delete<'_>) -> Result<Reply, Error> {
+    let mut found = false;
+    let committed = admit::one(store, worker, &delete.key, Demand::NONE.delete(&delete.key), |current, _, _| {
+        found = decide::delete(delete, current.alive, store.epoch)?;
+        Ok(found.then_some(Mutation::Delete(Reason::Asked)))
+    })?;
+    worker.counters.deletes(1, usize::from(!found));
+    Ok(Reply::Deleted { revision: committed.revision, found })
+}
+
+pub(crate) fn multi_set(store: &Store, worker: &mut Worker, sets: &[Set<'_>]) -> Result<Reply, Error> {
+    let batch = Sets::new(sets)?;
+    let demand = sets.iter().fold(Demand::NONE, Demand::set);
+    let mut replaced = 0;
+    let committed = admit::many(store, worker, &batch.keys, demand, |current, moment, _| {
+        replaced = batch.replaced(current.iter().map(|current| current.alive), store.epoch)?;
+        let mutation = |(set, current): (_, &Current<'_>)| Mutation::set(set, current.alive, moment);
+        Ok(sets.iter().zip(current).map(mutation).enumerate().collect())
+    })?;
+    worker.counters.sets(sets.len());
+    Ok(Reply::MultiSet { revision: committed.revision, created: sets.len() - replaced, replaced })
+}
+
+pub(crate) fn multi_delete(
+    store: &Store,
+    worker: &mut Worker,
+    deletes: &[Delete<'_>],
+    require_all: bool,
+) -> Result<Reply, Error> {
+    let batch = Deletes::new(deletes, require_all)?;
+    let demand = batch.keys.iter().fold(Demand::NONE, |demand, key| demand.delete(key));
+    let committed = admit::many(store, worker, &batch.keys, demand, |current, _, _| {
+        let found = batch.found(current.iter().map(|current| current.alive), store.epoch)?;
+        Ok(found.into_iter().map(|at| (at, Mutation::Delete(Reason::Asked))).collect())
+    })?;
+    let (deleted, missing) = (committed.changed, deletes.len() - committed.changed);
+    worker.counters.deletes(deletes.len(), missing);
+    Ok(Reply::MultiDeleted { revision: committed.revision, deleted, missing })
+}
+
+/// Keys whose time has come are removed; those that were given a later one meanwhile stay. Returns how many went.
+pub(crate) fn expire(store: &Store, worker: &mut Worker, keys: &[&Key<'_>]) -> Result<usize, Error> {
+    let demand = keys.iter().fold(Demand::NONE, |demand, key| demand.delete(key));
+    let committed = admit::many(store, worker, keys, demand, |current, _, _| {
+        let has_ended = |(_, current): &(usize, &Current<'_>)| current.newest.is_some() && current.alive.is_none();
+        let ended = current.iter().enumerate().filter(has_ended);
+        Ok(ended.map(|(at, _)| (at, Mutation::Delete(Reason::Expired))).collect())
+    })?;
+    Ok(committed.changed)
+}
+
+/// The rule is applied under the lock of the key's home, to the newest commit: it is never in conflict with another.
+pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) -> Result<Reply, Error> {
+    // Room for what a look at the key promises; under the lock it may turn out to be more.
+    let value_len = || read::value_len(store, worker, &modify.key);
+    let demand = Demand::NONE.modify(modify, value_len, &store.limits);
+    let seen = planted::is(Bug::RuleBeforeLock).then(|| read::too_early(store, worker, &modify.key));
+    let mut entry = None;
+    let committed = admit::one(store, worker, &modify.key, demand, |current, moment, demand| {
+        condition::one(&modify.condition, current.alive, store.epoch)?;
+        let held = match &seen {
+            Some(seen) => seen.as_ref().map(Held::from),
+            None => current.alive.map(Held::from),
+        };
+        let outcome = modify::apply(&modify.rule, held, moment, &store.limits)?;
+        let is_changed = outcome != Outcome::Unchanged;
+        entry = after(outcome, current.alive, moment);
+        if !is_changed {
+            return Ok(None);
+        }
+        let mutation = Mutation::to(entry.as_ref());
+        protocol::check_room(demand, Demand::NONE.mutation(&modify.key, &mutation, current.gone(store)))?;
+        Ok(Some(mutation))
+    })?;
+    let changed = committed.changed > 0;
+    if let Some(entry) = entry.as_mut().filter(|_| changed) {
+        entry.revision = committed.revision;
+    }
+    if !matches!(modify.rule, Rule::Expire { .. }) {
+        worker.counters.sets(committed.changed);
+    }
+    Ok(Reply::Modified { revision: committed.revision, entry, changed })
+}
+
+/// What the key holds then; the commit gives it its revision.
+fn after(outcome: Outcome, alive: Option<Version<'_>>, moment: Moment) -> Option<Entry> {
+    let revision = Revision(0);
+    match outcome {
+        Outcome::Unchanged => alive.map(|version| version.record.entry(version.revision)),
+        Outcome::Value(value) => {
+            let content_type = alive.and_then(|version| version.record.content_type());
+            let before = alive.map(|version| version.record.expiry());
+            Some(Entry { value, content_type, expiry: moment.expiry(Ttl::Keep, before), revision })
+        }
+        Outcome::Expiry(expiry) => alive.map(|version| Entry { expiry, ..version.record.entry(revision) }),
+        Outcome::Delete => None,
+    }
+}

@@ -1,0 +1,140 @@
+//! Commits that another store has decided, applied while this one serves readers and watches. Nothing is judged, refused for want
+//! of memory or evicted: after each commit both stores hold the same at the same revision. A duration is a moment here, as after
+//! a restart: it follows the system clock if that is set.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use kvd_types::{Database, Effect, Error, Expiry, Key, Revision};
+
+use crate::command::clear;
+use crate::command::current::Current;
+use crate::commit::mutation::{Demand, Mutation};
+use crate::commit::protocol::{self, Outcome};
+use crate::store::{Engine, Store, Worker};
+
+/// Why a commit was not applied. No key has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NotApplied {
+    /// Another one comes next.
+    OutOfOrder {
+        /// The revision of that one.
+        next: Revision,
+    },
+    /// It deletes a key that is not here: the stores were not equal before.
+    Diverged,
+    /// The store takes no commit.
+    Refused(Error),
+}
+
+impl std::error::Error for NotApplied {}
+
+impl fmt::Display for NotApplied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            NotApplied::OutOfOrder { next } => write!(f, "commit {next} comes next"),
+            NotApplied::Diverged => {
+                f.write_str("it deletes a key that is not there: this store is no copy of the other")
+            }
+            NotApplied::Refused(error) => write!(f, "{error}"),
+        }
+    }
+}
+
+impl Engine {
+    /// Applies the commit with this revision and these effects, as a [`Watch`](crate::Watch) of the other store shows them. For
+    /// one thread. From the first call on this store's own writes are refused. [`Engine::tick_to`] tells the other store's time
+    /// before.
+    ///
+    /// # Errors
+    /// [`NotApplied`].
+    pub fn apply(&self, worker: &mut Worker, revision: Revision, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
+        let store = self.store(worker);
+        if !store.sequence.follows() {
+            store.sequence.follow();
+        }
+        let next = Revision(store.sequence.last().0 + 1);
+        if revision != next {
+            return Err(NotApplied::OutOfOrder { next });
+        }
+        worker.is_applying = true;
+        let applied = match effects {
+            [] => protocol::nothing(store, worker).map_err(NotApplied::Refused),
+            [Effect::Clear(_), ..] => clear::clear(store, worker, effects.iter().map(cleared).collect())
+                .map(drop)
+                .map_err(NotApplied::Refused),
+            _ => apply(store, worker, effects),
+        };
+        worker.is_applying = false;
+        worker.trash.tidy();
+        applied
+    }
+
+    /// Like [`Engine::apply`], but history records `time_ms`, if given, in place of this store's time.
+    ///
+    /// # Errors
+    /// [`NotApplied`].
+    pub fn apply_at(
+        &self,
+        worker: &mut Worker,
+        revision: Revision,
+        time_ms: Option<u64>,
+        effects: &[Effect<'_>],
+    ) -> Result<(), NotApplied> {
+        worker.applied_time_ms = time_ms;
+        let applied = self.apply(worker, revision, effects);
+        worker.applied_time_ms = None;
+        applied
+    }
+}
+
+fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
+    let keys: Vec<&Key<'_>> = effects.iter().map(key).collect();
+    let room = demand(effects);
+    let mut has_diverged = false;
+    let outcome = protocol::many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
+        let is_missing = |(effect, current): (&Effect<'_>, &Current<'_>)| {
+            matches!(effect, Effect::Delete { .. }) && current.newest.is_none()
+        };
+        has_diverged = effects.iter().zip(current).any(is_missing);
+        Ok(if has_diverged { Vec::new() } else { effects.iter().map(mutation).enumerate().collect() })
+    });
+    match outcome {
+        Ok(_) if has_diverged => Err(NotApplied::Diverged),
+        Ok(Outcome::Done(_)) => Ok(()),
+        Ok(Outcome::Short(_)) => unreachable!("what is decided already has the room that it asked for"),
+        Err(error) => Err(NotApplied::Refused(error)),
+    }
+}
+
+pub(crate) fn demand(effects: &[Effect<'_>]) -> Demand {
+    effects.iter().fold(Demand::NONE, |room, effect| match effect {
+        Effect::Put { key, value, content_type, .. } => room.put(key, value.len(), content_type.as_ref()),
+        Effect::Delete { key, .. } => room.delete(key),
+        Effect::Clear(_) => room,
+    })
+}
+
+pub(crate) fn cleared(effect: &Effect<'_>) -> Database {
+    let Effect::Clear(database) = effect else { unreachable!("a commit with a clear has clears alone") };
+    *database
+}
+
+pub(crate) fn key<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
+    match effect {
+        Effect::Put { key, .. } | Effect::Delete { key, .. } => key,
+        Effect::Clear(_) => unreachable!("a clear is a commit of its own"),
+    }
+}
+
+pub(crate) fn mutation<'e>(effect: &'e Effect<'_>) -> Mutation<'e> {
+    match effect {
+        Effect::Put { value, content_type, expires_at_ms, .. } => Mutation::Put {
+            value: Cow::Borrowed(value),
+            content_type: content_type.as_ref().map(Cow::Borrowed),
+            expiry: expires_at_ms.map(Expiry::Wall),
+        },
+        Effect::Delete { reason, .. } => Mutation::Delete(*reason),
+        Effect::Clear(_) => unreachable!("a clear is a commit of its own"),
+    }
+}

@@ -1,0 +1,16 @@
+//! The commit protocol: ordering, visibility, replication hooks and the change feed.
+
+pub(crate) mod apply;
+pub(crate) mod change_feed;
+pub(crate) mod clocks;
+pub(crate) mod discard;
+pub(crate) mod faulty_steps;
+pub(crate) mod history_range;
+pub(crate) mod mutation;
+pub(crate) mod position;
+pub(crate) mod protocol;
+pub(crate) mod queue;
+pub(crate) mod sequencer;
+pub(crate) mod visibility;
+pub(crate) mod waiting;
+pub(crate) mod watch;

@@ -1,0 +1,117 @@
+//! What SEQ keeps for each database: its sizes, and the last commit that changed it. Knows nothing of keys.
+
+use kvd_types::{Database, Databases, Error, Revision};
+
+use super::Seq;
+use crate::commit::queue::Batch;
+use crate::stats::{DatabaseDelta, Delta, Totals};
+use crate::sync::Ordering;
+
+/// What SEQ keeps for one database. The counts are those of [`Totals`].
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sizes {
+    keys: u64,
+    expiring: u64,
+    key_bytes: u64,
+    value_bytes: u64,
+    record_bytes: u64,
+    /// No later commit has changed the database.
+    pub(super) changed_at: Revision,
+}
+
+impl Sizes {
+    fn totals(self) -> Totals {
+        let Sizes { keys, expiring, key_bytes, value_bytes, record_bytes, .. } = self;
+        Totals { keys, expiring, key_bytes, value_bytes, record_bytes, ..Totals::default() }
+    }
+
+    fn apply(&mut self, delta: &DatabaseDelta) {
+        let add = |total: &mut u64, change: i64| {
+            *total = total.checked_add_signed(change).expect("nothing goes that did not come");
+        };
+        add(&mut self.keys, delta.keys);
+        add(&mut self.expiring, delta.expiring);
+        add(&mut self.key_bytes, delta.key_bytes);
+        add(&mut self.value_bytes, delta.value_bytes);
+        add(&mut self.record_bytes, delta.record_bytes);
+    }
+}
+
+impl Seq<'_> {
+    /// Changes the sizes.
+    pub(crate) fn count(&mut self, delta: &Delta) {
+        let mut used = self.sequence.used_bytes();
+        for part in delta.parts() {
+            self.state.databases[part.database.index()].apply(part);
+            used = used.wrapping_add_signed(part.key_bytes + part.value_bytes + part.record_bytes);
+        }
+        self.note_used(used);
+    }
+
+    /// Replaces the sizes of a database.
+    pub(super) fn set_sizes(&mut self, database: Database, sizes: Totals) {
+        let Totals { keys, expiring, key_bytes, value_bytes, record_bytes, .. } = sizes;
+        let own = &mut self.state.databases[database.index()];
+        *own = Sizes { keys, expiring, key_bytes, value_bytes, record_bytes, ..*own };
+        self.note_used(self.totals().0.data_bytes());
+    }
+
+    fn note_used(&self, bytes: u64) {
+        self.sequence.used.store(bytes, Ordering::Relaxed); // exact inside SEQ, a hint elsewhere
+    }
+
+    /// Sizes of what is stored, and the commit as of which.
+    pub(crate) fn totals(&self) -> (Totals, Revision) {
+        (self.databases().iter().fold(Totals::default(), Totals::and), Revision(self.state.last))
+    }
+
+    /// Sizes of each database.
+    pub(crate) fn databases(&self) -> [Totals; Database::COUNT] {
+        self.state.databases.map(Sizes::totals)
+    }
+
+    /// # Errors
+    /// [`Error::Conflict`] if one of the databases was changed after the revision.
+    pub(crate) fn check_unchanged(&self, (databases, since): (Databases, Revision)) -> Result<(), Error> {
+        let is_changed = databases.iter().any(|database| self.state.databases[database.index()].changed_at > since);
+        if is_changed { Err(Error::Conflict { keys: Vec::new() }) } else { Ok(()) }
+    }
+
+    /// The commit that empties databases: `publish` is told the sizes that each had, too. Returns how many keys went.
+    pub(crate) fn commit_clear(
+        &mut self,
+        databases: Databases,
+        batch: Option<Batch>,
+        publish: impl FnOnce(Revision, &[Totals; Database::COUNT]),
+    ) -> (Revision, u64) {
+        let sizes = self.databases();
+        databases.iter().for_each(|database| self.set_sizes(database, Totals::default()));
+        let revision = self.commit_batch(batch, |revision| publish(revision, &sizes));
+        databases.iter().for_each(|database| self.state.databases[database.index()].changed_at = revision);
+        (revision, databases.iter().map(|database| sizes[database.index()].keys).sum())
+    }
+}
+
+#[cfg(all(test, not(any(kvd_loom, kvd_shuttle))))]
+mod tests {
+    use kvd_types::{Command, Delete, Key, Set};
+
+    use super::*;
+    use crate::{Config, Engine};
+
+    #[test]
+    fn a_commit_is_refused_once_a_database_that_it_relies_on_has_changed() {
+        let engine = Engine::open(Config::default());
+        let (mut worker, mut other) = (engine.worker(), engine.worker());
+        let one = Database::new(1).unwrap();
+        let set = |database| Command::Set(Set::new(Key::empty().in_database(database), "v"));
+        for change in [set(one), set(one), Command::ClearDatabases(one.into())] {
+            worker.unchanged = Some((one.into(), engine.last()));
+            (0..2).for_each(|_| drop(engine.execute(&mut worker, &set(Database::ZERO)).unwrap()));
+            engine.execute(&mut other, &change).unwrap();
+            for refused in [set(Database::ZERO), Command::Delete(Delete::new(Key::new(b"absent").unwrap()))] {
+                assert_eq!(engine.execute(&mut worker, &refused), Err(Error::Conflict { keys: Vec::new() }));
+            }
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! A checksum of all keys at one revision, by which two stores can be compared. Members of different versions compare it, so its
+//! definition must not change.
+
+use std::hash::Hasher as _;
+
+use kvd_types::{Database, Now};
+use siphasher::sip::SipHasher13;
+
+use crate::index::{At, Version};
+use crate::rehash;
+use crate::store::{Store, Worker};
+use crate::txn::pinned::Pinned;
+
+/// The number of buckets between two calls of `proceeds`.
+const SLICE_BUCKETS: usize = 256;
+
+/// Sums the hashes of all keys, because each store scans them in an order of its own. Expired keys count until a commit removes
+/// them, so the result does not depend on the time.
+pub(crate) fn of(store: &Store, worker: &mut Worker, pinned: &Pinned, proceeds: impl Fn() -> bool) -> Option<u64> {
+    let (horizon, mut sum) = (At(pinned.revision), 0_u64);
+    for database in store.in_use.iter() {
+        rehash::move_all_at(store, worker, database, horizon);
+        let index = store.index_of(database);
+        let is_keyed = index.is_keyed(horizon, &worker.reader.pin());
+        let (mut from, mut buckets) = (Some(0), 0);
+        while let Some(hash) = from {
+            if buckets % SLICE_BUCKETS == 0 && !proceeds() {
+                return None;
+            }
+            let (guard, mut found) = (worker.reader.pin(), Vec::new());
+            from = index.walk(hash, is_keyed, horizon, &mut found, &guard).ok()?;
+            sum = found.iter().fold(sum, |sum, (_, version)| sum.wrapping_add(hash_of(database, version, pinned.now)));
+            buckets += 1;
+        }
+    }
+    pinned.check().is_ok().then_some(sum)
+}
+
+fn hash_of(database: Database, Version { record, revision, .. }: &Version<'_>, now: Now) -> u64 {
+    let mut hasher = SipHasher13::new();
+    let expires_at_ms = record.expiry().map_or(0, |expiry| now.wall_ms_at(expiry));
+    for number in [database.index() as u64, revision.0, expires_at_ms] {
+        hasher.write(&number.to_le_bytes());
+    }
+    let content_type = record.content_type();
+    for bytes in [record.key(), record.value(), content_type.as_ref().map_or(&[], |name| name.as_str().as_bytes())] {
+        hasher.write(&(bytes.len() as u64).to_le_bytes());
+        hasher.write(bytes);
+    }
+    hasher.finish()
+}

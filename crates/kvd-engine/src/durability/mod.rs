@@ -1,0 +1,12 @@
+//! The journal, snapshots and recovery, for standalone stores and cluster members.
+
+pub(crate) mod checksum;
+pub(crate) mod flusher;
+pub(crate) mod journal;
+pub(crate) mod load;
+pub(crate) mod member;
+pub(crate) mod pause;
+pub(crate) mod recover;
+pub(crate) mod replicated_log;
+pub(crate) mod schedule;
+pub(crate) mod snapshot;

@@ -1,0 +1,100 @@
+//! Admission: a commit gets its room in memory before it locks anything. How large a result is may show only under the locks; it
+//! must not wait there, so it begins again with the room that it needs.
+//!
+//! If there is no memory, the commit is still decided, and is admitted if it frees more than it takes.
+
+use kvd_types::{Error, Key};
+
+use crate::command::current::Current;
+use crate::command::moment::Moment;
+use crate::commit::mutation::{Demand, Mutation, nominal_bytes};
+use crate::commit::protocol::{self, Committed, Mutations, Outcome, Stop};
+use crate::durability::flusher;
+use crate::memory::limit;
+use crate::store::{Store, Worker};
+
+/// Above the memory limit, writers wait for the journal when its queue exceeds this fraction of the limit.
+const QUEUE_SHARE: u64 = 16;
+
+/// A commit of one key, as [`protocol::one`].
+pub(crate) fn one<'c>(
+    store: &Store,
+    worker: &mut Worker,
+    key: &'c Key<'_>,
+    room: Demand,
+    mut decide: impl FnMut(&Current<'_>, Moment, &Demand) -> Result<Option<Mutation<'c>>, Stop>,
+) -> Result<Committed, Error> {
+    admit(store, worker, room, |worker, room, full| {
+        protocol::one(store, worker, key, room, &mut |current, moment, room| {
+            let mutation = decide(current, moment, room)?;
+            if let (Some(full), Some(mutation)) = (full, &mutation) {
+                check_frees(net_freed(store, key, current, mutation), full)?;
+            }
+            Ok(mutation)
+        })
+    })
+}
+
+/// A commit of many keys, as [`protocol::many`].
+pub(crate) fn many<'c>(
+    store: &Store,
+    worker: &mut Worker,
+    keys: &[&'c Key<'_>],
+    room: Demand,
+    mut decide: impl FnMut(&[Current<'_>], Moment, &Demand) -> Result<Mutations<'c>, Stop>,
+) -> Result<Committed, Error> {
+    admit(store, worker, room, |worker, room, full| {
+        protocol::many(store, worker, keys, room, &mut |current, moment, room| {
+            let mutations = decide(current, moment, room)?;
+            if let Some(full) = full.filter(|_| !mutations.is_empty()) {
+                let freed = mutations.iter().map(|(at, mutation)| net_freed(store, keys[*at], &current[*at], mutation));
+                check_frees(freed.sum(), full)?;
+            }
+            Ok(mutations)
+        })
+    })
+}
+
+/// If memory is full, `commit` gets the error that it must return unless it frees memory.
+fn admit(
+    store: &Store,
+    worker: &mut Worker,
+    mut room: Demand,
+    mut commit: impl FnMut(&mut Worker, &Demand, Option<&Error>) -> Result<Outcome, Error>,
+) -> Result<Committed, Error> {
+    loop {
+        let full = match limit::make(store, worker, room.memory_bytes) {
+            Err(full @ Error::MemoryFull { max, .. }) => {
+                if store.sequence.queue_bytes() > max / QUEUE_SHARE && !flusher::catch_up(store)? {
+                    return Err(full);
+                }
+                Some(full)
+            }
+            made => made.map(|()| None)?,
+        };
+        match commit(worker, &room, full.as_ref())? {
+            Outcome::Done(committed) => return Ok(committed),
+            Outcome::Short(needed) => room = needed,
+        }
+    }
+}
+
+fn check_frees(net_freed: i64, full: &Error) -> Result<(), Stop> {
+    if net_freed > 0 { Ok(()) } else { Err(full.clone().into()) }
+}
+
+/// The bytes that a mutation frees, minus the bytes that it takes.
+///
+/// With history, an overwritten value stays and frees nothing. The history of a deleted key is dropped when memory is short.
+fn net_freed(store: &Store, key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> i64 {
+    let stored = current
+        .newest
+        .map_or(0, |version| nominal_bytes(key, version.record.value_len(), version.record.content_type().as_ref()));
+    match mutation {
+        Mutation::Delete(_) => stored,
+        Mutation::Put { value, content_type, .. } => {
+            let freed = if store.keeps_history() { 0 } else { stored };
+            freed - nominal_bytes(key, value.len(), content_type.as_deref())
+        }
+    }
+}

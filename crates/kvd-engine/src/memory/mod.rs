@@ -1,0 +1,14 @@
+//! Memory accounting, admission, eviction, expiry and reclamation.
+
+pub(crate) mod access_log;
+pub(crate) mod admit;
+pub(crate) mod buffers;
+pub(crate) mod evict;
+pub(crate) mod expire;
+pub(crate) mod frequency_sketch;
+pub(crate) mod limit;
+pub(crate) mod policy;
+pub(crate) mod reclaim;
+pub(crate) mod unsettled;
+pub(crate) mod usage;
+pub(crate) mod version_gc;

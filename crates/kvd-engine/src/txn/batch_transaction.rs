@@ -1,0 +1,300 @@
+//! Transactions of one request: all keys are named beforehand, so their homes are locked, the checks are judged, and the commands
+//! carried out in one commit that is never in conflict with another. Owns what a branch is and what is answered; what a command
+//! means is `overlay`'s, how a commit is made `commit`'s.
+//!
+//! The keys of both branches are locked, since which of them is taken shows only then. Without a change there is no commit, and
+//! what was read is the newest state all the same: nobody could change it in between.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvd_types::{
+    Check, Command, Entry, Error, ItemFailure, Key, Modify, OnFailure, Reply, Revision, Rule, Transaction, Transfer,
+};
+
+use crate::command::current::Current;
+use crate::command::moment::Moment;
+use crate::command::{condition, read};
+use crate::commit::mutation::Demand;
+use crate::commit::protocol::{self, Mutations};
+use crate::memory::admit;
+use crate::planted::{self, Bug};
+use crate::stats::{self, Tally};
+use crate::store::{Store, Worker};
+use crate::txn::overlay::{self, Overlay, PENDING, Write};
+
+/// What a transaction came to.
+struct Outcome {
+    failed_checks: Vec<ItemFailure>,
+    replies: Vec<Result<Reply, Error>>,
+    tally: Tally,
+}
+
+pub(crate) fn transaction(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<Reply, Error> {
+    let (revision, outcome) = run(store, worker, transaction)?;
+    let Outcome { failed_checks, replies, .. } = outcome;
+    Ok(Reply::Transaction { revision, failed_checks, replies })
+}
+
+/// A transfer is a transaction of one command.
+pub(crate) fn transfer(store: &Store, worker: &mut Worker, transfer: &Transfer<'_>) -> Result<Reply, Error> {
+    let commands = vec![Command::Transfer(transfer.clone())];
+    let transaction = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue };
+    let (_, mut outcome) = run(store, worker, &transaction)?;
+    outcome.replies.pop().expect("an answer to each command")
+}
+
+fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {
+    let Transaction { checks, commands, .. } = transaction;
+    let named = Named::by(transaction)?;
+    let seen = planted::is(Bug::ChecksBeforeLock).then(|| {
+        let current: Vec<_> = checks.iter().map(|check| read::too_early(store, worker, &check.key)).collect();
+        condition::failures(
+            checks.iter().map(|check| &check.condition),
+            current.iter().map(Option::as_ref),
+            store.epoch,
+        )
+    });
+    let demand = demand(store, worker, commands);
+    let mut outcome = None;
+    let committed = admit::many(store, worker, &named.keys, demand, |current, moment, demand| {
+        let failed_checks = seen.clone().unwrap_or_else(|| named.failures(checks, current, store));
+        let own = vec![None; current.len()];
+        let mut keys = Locked { named: &named, current, moment, own, tally: Tally::default() };
+        let replies = carry_out(&mut keys, store, transaction, &failed_checks)?;
+        let mutations = keys.mutations();
+        let needed = mutations.iter().fold(Demand::NONE, |needed, (at, mutation)| {
+            needed.mutation(named.keys[*at], mutation, current[*at].gone(store))
+        });
+        protocol::check_room(demand, needed)?;
+        outcome = Some(Outcome { failed_checks, replies, tally: keys.tally });
+        Ok(mutations)
+    })?;
+    let mut outcome = outcome.expect("a commit has decided");
+    outcome.replies.iter_mut().for_each(|reply| fill_in(reply, committed.revision));
+    worker.counters.tally(&outcome.tally);
+    let carried_out = transaction.branch(outcome.failed_checks.is_empty());
+    carried_out.iter().for_each(|command| note_reads(store, worker, command));
+    Ok((committed.revision, outcome))
+}
+
+/// What was read is used, as by a get alone; what was overwritten has been noted by the commit.
+pub(crate) fn note_reads(store: &Store, worker: &mut Worker, command: &Command<'_>) {
+    let mut note = |key: &Key<'_>| worker.uses.note(store.hash(key).fast());
+    match command {
+        Command::Get { key } => note(key),
+        Command::MultiGet { keys, .. } => keys.iter().for_each(note),
+        _ => {}
+    }
+}
+
+/// Each command in turn, of the branch that the checks have chosen.
+pub(crate) fn carry_out(
+    keys: &mut impl Overlay,
+    store: &Store,
+    Transaction { checks, commands, otherwise, on_failure }: &Transaction<'_>,
+    failed_checks: &[ItemFailure],
+) -> Result<Vec<Result<Reply, Error>>, Error> {
+    // `first` is the position of the branch's first command, for an error.
+    let (commands, first) = match otherwise {
+        _ if failed_checks.is_empty() => (commands, 0),
+        Some(otherwise) => (otherwise, commands.len()),
+        None => return Err(Error::PreconditionFailed { failures: failed_checks.to_vec(), total: checks.len() }),
+    };
+    let mut replies = Vec::with_capacity(commands.len());
+    let (mut values, mut bytes) = (0, 0);
+    for (index, command) in commands.iter().enumerate() {
+        let reply = overlay::execute(keys, store, command);
+        match &reply {
+            // The answer is built in memory.
+            Ok(reply) => {
+                let (more, more_bytes) = values_of(command, reply);
+                (values, bytes) = (values + more, bytes + more_bytes);
+            }
+            Err(_) if *on_failure == OnFailure::Continue => keys.tally().rejected += stats::keys_written(command),
+            Err(error) => {
+                return Err(Error::OperationFailed { index: first + index, error: Box::new(error.clone()) });
+            }
+        }
+        store.limits.check_answer(values, bytes)?;
+        replies.push(reply);
+    }
+    Ok(replies)
+}
+
+/// The keys that a transaction names, each once.
+struct Named<'c> {
+    keys: Vec<&'c Key<'c>>,
+    positions: BTreeMap<&'c Key<'c>, usize>,
+}
+
+impl<'c> Named<'c> {
+    /// # Errors
+    /// [`Error::NotInTransaction`] for commands that name none.
+    fn by(transaction: &'c Transaction<'c>) -> Result<Named<'c>, Error> {
+        let mut named = Named { keys: Vec::new(), positions: BTreeMap::new() };
+        transaction.checks.iter().for_each(|check| named.add(&check.key));
+        for command in transaction.commands.iter().chain(transaction.otherwise.iter().flatten()) {
+            match command {
+                Command::Get { key } | Command::Peek { key } => named.add(key),
+                Command::MultiGet { keys, .. } => keys.iter().for_each(|key| named.add(key)),
+                Command::Set(set) => named.add(&set.key),
+                Command::MultiSet { sets } => sets.iter().for_each(|set| named.add(&set.key)),
+                Command::Delete(delete) => named.add(&delete.key),
+                Command::MultiDelete { deletes, .. } => deletes.iter().for_each(|delete| named.add(&delete.key)),
+                Command::Modify(modify) => named.add(&modify.key),
+                Command::Transfer(transfer) => {
+                    named.add(&transfer.from);
+                    named.add(&transfer.to);
+                }
+                Command::Transaction(_)
+                | Command::List(_)
+                | Command::ListSorted(_)
+                | Command::Clear
+                | Command::ClearDatabases(_)
+                | Command::GetAt { .. }
+                | Command::History { .. }
+                | Command::Rollback(_) => {
+                    return Err(overlay::not_in_transaction(command));
+                }
+            }
+        }
+        Ok(named)
+    }
+
+    fn add(&mut self, key: &'c Key<'c>) {
+        self.positions.entry(key).or_insert_with(|| {
+            self.keys.push(key);
+            self.keys.len() - 1
+        });
+    }
+
+    fn position(&self, key: &Key<'_>) -> usize {
+        self.positions[key]
+    }
+
+    fn failures(&self, checks: &[Check<'_>], current: &[Current<'_>], store: &Store) -> Vec<ItemFailure> {
+        let held = checks.iter().map(|check| current[self.position(&check.key)].alive);
+        condition::failures(checks.iter().map(|check| &check.condition), held, store.epoch)
+    }
+}
+
+/// Keys whose homes are locked, with own writes on top.
+struct Locked<'a, 'c, 'g> {
+    named: &'a Named<'c>,
+    current: &'a [Current<'g>],
+    moment: Moment,
+    /// By position.
+    own: Vec<Option<Write>>,
+    tally: Tally,
+}
+
+impl Locked<'_, '_, '_> {
+    /// What differs in the end from what was there.
+    fn mutations(&self) -> Mutations<'static> {
+        let mutation =
+            |(own, current): (&Option<Write>, &Current<'_>)| own.as_ref()?.mutation(current.alive, self.moment);
+        let mutations = self.own.iter().zip(self.current).map(mutation).enumerate();
+        mutations.filter_map(|(at, mutation)| Some((at, mutation?))).collect()
+    }
+}
+
+impl Overlay for Locked<'_, '_, '_> {
+    fn moment(&self) -> Moment {
+        self.moment
+    }
+
+    fn revision(&self) -> Revision {
+        PENDING
+    }
+
+    fn below(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
+        let alive = self.current[self.named.position(key)].alive;
+        Ok(alive.map(|version| version.record.entry(version.revision)))
+    }
+
+    fn own(&self, key: &Key<'_>) -> Option<&Write> {
+        self.own[self.named.position(key)].as_ref()
+    }
+
+    fn put_on_top(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
+        self.own[self.named.position(key)] = Some(write);
+        Ok(())
+    }
+
+    fn tally(&mut self) -> &mut Tally {
+        &mut self.tally
+    }
+}
+
+/// Room for what a look at the keys promises; under the locks it may turn out to be more.
+pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>]) -> Demand {
+    let mut modified = BTreeSet::new();
+    commands.iter().fold(Demand::NONE, |demand, command| match command {
+        Command::Set(set) => demand.set(set),
+        Command::MultiSet { sets } => sets.iter().fold(demand, Demand::set),
+        Command::Delete(delete) => demand.delete(&delete.key),
+        Command::MultiDelete { deletes, .. } => {
+            deletes.iter().fold(demand, |demand, delete| demand.delete(&delete.key))
+        }
+        Command::Modify(modify) => {
+            // What the key holds already is counted once, however often it is added to.
+            let is_first = modified.insert(&modify.key);
+            let value_len = || if is_first { read::value_len(store, worker, &modify.key) } else { 0 };
+            demand.modify(modify, value_len, &store.limits)
+        }
+        Command::Transfer(Transfer { from, to, .. }) => {
+            demand.put_at_most(to, read::value_len(store, worker, from)).delete(from)
+        }
+        _ => demand,
+    })
+}
+
+/// How many values an answer shows, or has made, and their bytes.
+fn values_of(command: &Command<'_>, reply: &Reply) -> (usize, usize) {
+    let is_old = matches!(command, Command::Modify(Modify { rule: Rule::Expire { .. }, .. }));
+    let entries = match reply {
+        Reply::Got { entry, .. } | Reply::Modified { entry, .. } if !is_old => std::slice::from_ref(entry),
+        Reply::MultiGot { entries, .. } => entries,
+        _ => &[],
+    };
+    let found = entries.iter().flatten();
+    (found.clone().count(), found.map(|entry| entry.value.len()).sum())
+}
+
+/// Puts the commit's revision where the answer to a command of a transaction tells of it.
+pub fn fill_in(reply: &mut Result<Reply, Error>, committed: Revision) {
+    let fill = |revision: &mut Revision| {
+        if *revision == PENDING {
+            *revision = committed;
+        }
+    };
+    match reply {
+        Ok(Reply::Got { entry, revision } | Reply::Modified { entry, revision, .. }) => {
+            entry.iter_mut().for_each(|entry| fill(&mut entry.revision));
+            fill(revision);
+        }
+        Ok(Reply::MultiGot { entries, revision }) => {
+            entries.iter_mut().flatten().for_each(|entry| fill(&mut entry.revision));
+            fill(revision);
+        }
+        Ok(
+            Reply::Set { revision, .. }
+            | Reply::MultiSet { revision, .. }
+            | Reply::Deleted { revision, .. }
+            | Reply::MultiDeleted { revision, .. }
+            | Reply::Transferred { revision, .. },
+        ) => fill(revision),
+        Err(Error::PreconditionFailed { failures, .. }) => {
+            failures.iter_mut().filter_map(|failure| failure.have.as_mut()).for_each(|have| fill(&mut have.revision));
+        }
+        Ok(
+            Reply::Transaction { .. }
+            | Reply::Page(_)
+            | Reply::SortedPage(_)
+            | Reply::Cleared { .. }
+            | Reply::History { .. }
+            | Reply::RolledBack { .. },
+        ) => unreachable!("refused inside a transaction"),
+        Err(_) => {}
+    }
+}

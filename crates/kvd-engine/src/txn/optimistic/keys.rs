@@ -1,0 +1,128 @@
+//! What an attempt knows of its keys: what it has read, what it is to write, and how writes are taken back. Knows no store.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kvd_types::{Entry, Key};
+
+use crate::index::SHARED_BYTES;
+use crate::txn::overlay::Write;
+
+/// So many keys are found by comparing each. Most attempts have one or two, and need no map.
+const FEW: usize = 8;
+
+/// One key of an attempt.
+pub(super) struct Known {
+    pub(super) key: Key<'static>,
+    /// What the store had.
+    pub(super) below: Option<Entry>,
+    /// The newest own write.
+    pub(super) write: Option<Write>,
+    /// `Keys::undo` has what `write` was at the mark.
+    is_saved: bool,
+    /// The value of `below` was dropped, because the attempt deletes the key.
+    pub(super) lacks_value: bool,
+}
+
+/// All keys of an attempt, each once.
+#[derive(Default)]
+pub(super) struct Keys {
+    all: Vec<Known>,
+    /// The places of the keys after the first `FEW`.
+    places: BTreeMap<Key<'static>, usize>,
+    /// Writes as they were at the mark.
+    undo: Vec<(usize, Option<Write>)>,
+    /// How many keys commands have named. A walk has found the others.
+    named: usize,
+    /// Of keys and values, without what the store shares.
+    bytes: usize,
+}
+
+/// The length of a value, unless it is shared with the store.
+fn copied_bytes(entry: Option<&Entry>) -> usize {
+    entry.map(|entry| entry.value.len()).filter(|len| *len < SHARED_BYTES).unwrap_or(0)
+}
+
+impl Keys {
+    pub(super) fn all(&self) -> &[Known] {
+        &self.all
+    }
+
+    pub(super) fn named(&self) -> usize {
+        self.named
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn find(&self, key: &Key<'_>) -> Option<usize> {
+        let places: &BTreeMap<Key<'_>, usize> = &self.places;
+        self.all.iter().take(FEW).position(|known| known.key == *key).or_else(|| places.get(key).copied())
+    }
+
+    /// Adds a key that is not known yet. Returns its place.
+    pub(super) fn add(&mut self, key: Key<'static>, below: Option<Entry>) -> usize {
+        let at = self.all.len();
+        if at >= FEW {
+            self.places.insert(key.clone(), at);
+        }
+        self.bytes += key.len() + copied_bytes(below.as_ref());
+        self.all.push(Known { key, below, write: None, is_saved: false, lacks_value: false });
+        at
+    }
+
+    /// Drops the stored value of a key, so that it no longer counts against the byte limits.
+    pub(super) fn drop_value(&mut self, at: usize) {
+        let known = &mut self.all[at];
+        self.bytes -= copied_bytes(known.below.as_ref());
+        if let Some(entry) = &mut known.below {
+            (entry.value, known.lacks_value) = (Bytes::new(), true);
+        }
+    }
+
+    /// Undoes [`drop_value`](Keys::drop_value).
+    pub(super) fn restore_value(&mut self, at: usize, below: Option<Entry>) {
+        self.bytes += copied_bytes(below.as_ref());
+        (self.all[at].below, self.all[at].lacks_value) = (below, false);
+    }
+
+    /// The same for a key that a command names.
+    pub(super) fn add_named(&mut self, key: Key<'static>, below: Option<Entry>) -> usize {
+        self.named += 1;
+        self.add(key, below)
+    }
+
+    pub(super) fn write(&mut self, at: usize, write: Write) {
+        let before = self.replace(at, Some(write));
+        if !std::mem::replace(&mut self.all[at].is_saved, true) {
+            self.undo.push((at, before));
+        }
+    }
+
+    fn replace(&mut self, at: usize, write: Option<Write>) -> Option<Write> {
+        self.bytes += write.as_ref().map_or(0, Write::value_len);
+        let before = std::mem::replace(&mut self.all[at].write, write);
+        self.bytes -= before.as_ref().map_or(0, Write::value_len);
+        before
+    }
+
+    pub(super) fn mark(&mut self) {
+        self.undo.drain(..).for_each(|(at, _)| self.all[at].is_saved = false);
+    }
+
+    pub(super) fn back_to_mark(&mut self) {
+        while let Some((at, write)) = self.undo.pop() {
+            self.replace(at, write);
+            self.all[at].is_saved = false;
+        }
+    }
+
+    /// Keeps its memory for the next attempt.
+    pub(super) fn clear(&mut self) {
+        self.all.clear();
+        self.places.clear();
+        self.undo.clear();
+        (self.named, self.bytes) = (0, 0);
+    }
+}

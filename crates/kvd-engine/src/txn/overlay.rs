@@ -1,0 +1,311 @@
+//! Commands on keys that lie below, one after the other, each seeing what those before it did: own writes lie on top until all
+//! are committed together. Owns what each command means there; where the keys below come from, and how the writes are committed,
+//! is told by the [`Overlay`].
+//!
+//! | | below | on top becomes |
+//! |---|---|---|
+//! | one-shot transaction (`batch_transaction`) | the newest commits, locked | the commit that holds the locks |
+//! | interactive (`transaction`) | the state of its revision; every look is remembered | a commit that asks for it again |
+//! | `attempt` | the newest commits, or a pinned state; every look is remembered | the same |
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use kvd_types::{
+    Command, ContentType, Delete, Entry, Error, Key, Modify, Now, Reason, Reply, Revision, Rule, Set, Transfer,
+    Transferred, Ttl,
+};
+
+use crate::command::decide::{Deletes, Sets};
+use crate::command::modify::{self, Held, Outcome};
+use crate::command::moment::{End, Moment};
+use crate::command::{condition, decide};
+use crate::commit::mutation::Mutation;
+use crate::index::{SHARED_BYTES, Version};
+use crate::stats::Tally;
+use crate::store::Store;
+
+/// What stands for the revision of a commit that has none yet: no condition on a revision or a tag holds for it.
+pub(crate) const PENDING: Revision = Revision(0);
+
+/// A write that is not committed yet.
+#[derive(Clone)]
+pub(crate) enum Write {
+    Put {
+        value: Bytes,
+        content_type: Option<ContentType>,
+        /// `Keep` keeps what lies below.
+        end: End,
+        /// The value is the one that lies below: only the expiry changes.
+        is_stored: bool,
+    },
+    Delete,
+}
+
+impl Write {
+    pub(crate) fn set(set: &Set<'_>) -> Write {
+        let (value, content_type) = (set.value.clone(), set.content_type.clone());
+        Write::Put { value, content_type, end: End::Said(set.ttl), is_stored: false }
+    }
+
+    /// How much of its value is remembered here: nothing of a large one that is shared with the store.
+    pub(crate) fn value_len(&self) -> usize {
+        match self {
+            Write::Put { value, is_stored: true, .. } if value.len() >= SHARED_BYTES => 0,
+            Write::Put { value, .. } => value.len(),
+            Write::Delete => 0,
+        }
+    }
+
+    /// What it comes to at the commit, for a key that is in the state `alive`. None where nothing is there to delete.
+    pub(crate) fn mutation(&self, alive: Option<Version<'_>>, moment: Moment) -> Option<Mutation<'static>> {
+        match self.clone() {
+            Write::Put { value, content_type, end, .. } => Some(Mutation::Put {
+                value: Cow::Owned(value),
+                content_type: content_type.map(Cow::Owned),
+                expiry: end.expiry(moment, alive.map(|version| version.record.expiry())),
+            }),
+            Write::Delete => alive.is_some().then_some(Mutation::Delete(Reason::Asked)),
+        }
+    }
+
+    /// The command that does the same.
+    pub(crate) fn into_command(self, key: Key<'static>, now: Now) -> Command<'static> {
+        let Write::Put { value, content_type, end, .. } = self else { return Command::Delete(Delete::new(key)) };
+        let ttl = match end {
+            End::Said(ttl) => ttl,
+            End::Copied(expiry) => expiry.map_or(Ttl::None, |expiry| Ttl::At(now.wall_ms_at(expiry))),
+        };
+        Command::Set(Set { content_type, ttl, ..Set::new(key, value) })
+    }
+
+    /// As it is when it comes after `before`: a set that says `Keep` keeps what that leaves.
+    pub(crate) fn after(self, before: Option<&Write>, moment: Moment) -> Write {
+        match (self, before) {
+            (Write::Put { value, content_type, end, is_stored }, Some(before)) if end.is_kept() => {
+                let end = match before {
+                    Write::Put { end, .. } if before.is_alive(moment) => *end,
+                    // Nothing is there any more that could be kept.
+                    Write::Put { .. } | Write::Delete => End::Said(Ttl::Default),
+                };
+                Write::Put { value, content_type, end, is_stored }
+            }
+            (write, _) => write,
+        }
+    }
+
+    /// Whether the key has a value by it.
+    pub(crate) fn is_alive(&self, moment: Moment) -> bool {
+        match self {
+            // What lies below is alive when its expiry is kept.
+            Write::Put { end, .. } => end.is_kept() || moment.is_before(end.expiry(moment, None)),
+            Write::Delete => false,
+        }
+    }
+}
+
+/// Keys, with own writes on top of what lies below.
+pub(crate) trait Overlay {
+    /// When this is.
+    fn moment(&self) -> Moment;
+
+    /// What answers have for a revision that tell of no own write; those that do have [`PENDING`].
+    fn revision(&self) -> Revision;
+
+    /// What the key holds below.
+    fn below(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error>;
+
+    /// The newest own write of the key.
+    fn own(&self, key: &Key<'_>) -> Option<&Write>;
+
+    /// A write to come on top.
+    fn put_on_top(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error>;
+
+    /// What has been done so far.
+    fn tally(&mut self) -> &mut Tally;
+
+    /// What the key holds, own writes included.
+    fn look(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
+        let moment = self.moment();
+        let Some(own) = self.own(key).cloned() else { return self.below(key) };
+        let Write::Put { value, content_type, end, .. } = own else { return Ok(None) };
+        let before = if end.is_kept() { self.below(key)?.map(|entry| entry.expiry) } else { None };
+        let expiry = end.expiry(moment, before);
+        let entry = Entry { value, content_type, expiry, revision: PENDING };
+        Ok(moment.is_before(expiry).then_some(entry))
+    }
+
+    /// What the answer to a command has for a revision that was to write.
+    fn revision_after(&self, has_written: bool) -> Revision {
+        if has_written { PENDING } else { self.revision() }
+    }
+
+    fn write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
+        let write = write.after(self.own(key), self.moment());
+        self.put_on_top(key, write)
+    }
+}
+
+/// Carries out one command.
+///
+/// # Errors
+/// As outside a transaction; [`Error::NotInTransaction`] for what has no keys to look at.
+pub(crate) fn execute(keys: &mut impl Overlay, store: &Store, command: &Command<'_>) -> Result<Reply, Error> {
+    match command {
+        Command::Get { key } => {
+            let entry = keys.look(key)?;
+            keys.tally().get(entry.is_some());
+            Ok(Reply::Got { entry, revision: keys.revision() })
+        }
+        Command::Peek { key } => Ok(Reply::Got { entry: keys.look(key)?, revision: keys.revision() }),
+        Command::MultiGet { keys: names, require_all } => multi_get(keys, store, names, *require_all),
+        Command::Set(set) => {
+            let before = keys.look(&set.key)?;
+            let created = decide::set(set, before.as_ref(), store.epoch)?;
+            self::set(keys, set)?;
+            Ok(Reply::Set { revision: PENDING, created })
+        }
+        Command::MultiSet { sets } => multi_set(keys, store, sets),
+        Command::Delete(delete) => {
+            let before = keys.look(&delete.key)?;
+            let found = decide::delete(delete, before.as_ref(), store.epoch)?;
+            self::delete(keys, &delete.key, found)?;
+            Ok(Reply::Deleted { revision: keys.revision_after(found), found })
+        }
+        Command::MultiDelete { deletes, require_all } => multi_delete(keys, store, deletes, *require_all),
+        Command::Modify(modify) => self::modify(keys, store, modify),
+        Command::Transfer(transfer) => self::transfer(keys, transfer),
+        Command::Transaction(_)
+        | Command::List(_)
+        | Command::ListSorted(_)
+        | Command::Clear
+        | Command::ClearDatabases(_)
+        | Command::GetAt { .. }
+        | Command::History { .. }
+        | Command::Rollback(_) => Err(not_in_transaction(command)),
+    }
+}
+
+/// The refusal of a command that has no place in a read-write transaction.
+pub(crate) fn not_in_transaction(command: &Command<'_>) -> Error {
+    let what = match command {
+        Command::List(_) | Command::ListSorted(_) => {
+            "a list inside a read-write transaction is refused: what it doesn't show can't be checked at the commit; list \
+             in a read-only one"
+        }
+        Command::GetAt { .. } | Command::History { .. } | Command::Rollback(_) => {
+            "old versions inside a transaction are refused: read them before it begins"
+        }
+        Command::Clear | Command::ClearDatabases(_) => {
+            "a clear inside a transaction is refused: it is a commit of its own"
+        }
+        _ => "a transaction inside a transaction is refused: name its commands in this one",
+    };
+    Error::NotInTransaction { what }
+}
+
+fn look_all<'c, 'k: 'c>(
+    keys: &mut impl Overlay,
+    names: impl Iterator<Item = &'c Key<'k>>,
+) -> Result<Vec<Option<Entry>>, Error> {
+    names.map(|key| keys.look(key)).collect()
+}
+
+fn set(keys: &mut impl Overlay, set: &Set<'_>) -> Result<(), Error> {
+    keys.write(&set.key, Write::set(set))?;
+    keys.tally().sets += 1;
+    Ok(())
+}
+
+fn delete(keys: &mut impl Overlay, key: &Key<'_>, is_there: bool) -> Result<(), Error> {
+    if is_there {
+        keys.write(key, Write::Delete)?;
+    }
+    keys.tally().deletes += 1;
+    keys.tally().delete_misses += usize::from(!is_there);
+    Ok(())
+}
+
+fn multi_get(keys: &mut impl Overlay, store: &Store, names: &[Key<'_>], require_all: bool) -> Result<Reply, Error> {
+    let entries = look_all(keys, names.iter())?;
+    let found = entries.iter().flatten();
+    store.limits.check_answer(found.clone().count(), found.map(|entry| entry.value.len()).sum())?;
+    let missing: Vec<usize> = (0..entries.len()).filter(|item| entries[*item].is_none()).collect();
+    if require_all && !missing.is_empty() {
+        return Err(Error::Missing { missing, total: entries.len() });
+    }
+    entries.iter().for_each(|entry| keys.tally().get(entry.is_some()));
+    Ok(Reply::MultiGot { revision: keys.revision(), entries })
+}
+
+fn multi_set(keys: &mut impl Overlay, store: &Store, sets: &[Set<'_>]) -> Result<Reply, Error> {
+    let batch = Sets::new(sets)?;
+    let before = look_all(keys, batch.keys.iter().copied())?;
+    let replaced = batch.replaced(before.iter().map(Option::as_ref), store.epoch)?;
+    sets.iter().try_for_each(|set| self::set(keys, set))?;
+    Ok(Reply::MultiSet { revision: PENDING, created: sets.len() - replaced, replaced })
+}
+
+fn multi_delete(
+    keys: &mut impl Overlay,
+    store: &Store,
+    deletes: &[Delete<'_>],
+    require_all: bool,
+) -> Result<Reply, Error> {
+    let batch = Deletes::new(deletes, require_all)?;
+    let before = look_all(keys, batch.keys.iter().copied())?;
+    let found = batch.found(before.iter().map(Option::as_ref), store.epoch)?;
+    found.iter().try_for_each(|at| keys.write(batch.keys[*at], Write::Delete))?;
+    let (deleted, missing) = (found.len(), deletes.len() - found.len());
+    keys.tally().deletes += deletes.len();
+    keys.tally().delete_misses += missing;
+    Ok(Reply::MultiDeleted { revision: keys.revision_after(deleted > 0), deleted, missing })
+}
+
+fn modify(keys: &mut impl Overlay, store: &Store, modify: &Modify<'_>) -> Result<Reply, Error> {
+    let before = keys.look(&modify.key)?;
+    condition::one(&modify.condition, before.as_ref(), store.epoch)?;
+    let outcome = modify::apply(&modify.rule, before.as_ref().map(Held::from), keys.moment(), &store.limits)?;
+    let write = match outcome {
+        Outcome::Unchanged => {
+            return Ok(Reply::Modified { revision: keys.revision(), entry: before, changed: false });
+        }
+        Outcome::Value(value) => {
+            let content_type = before.and_then(|entry| entry.content_type);
+            Write::Put { value, content_type, end: End::Said(Ttl::Keep), is_stored: false }
+        }
+        Outcome::Expiry(_) => {
+            let entry = before.expect("only what is there has an expiry");
+            let Rule::Expire { ttl, .. } = modify.rule else { unreachable!("no other rule changes an expiry") };
+            // As it was asked for: a time to live counts from the commit, which may come much later.
+            let is_stored = !matches!(keys.own(&modify.key), Some(Write::Put { is_stored: false, .. }));
+            Write::Put { value: entry.value, content_type: entry.content_type, end: End::Said(ttl), is_stored }
+        }
+        Outcome::Delete => Write::Delete,
+    };
+    keys.write(&modify.key, write)?;
+    keys.tally().sets += usize::from(!matches!(modify.rule, Rule::Expire { .. }));
+    Ok(Reply::Modified { revision: PENDING, entry: keys.look(&modify.key)?, changed: true })
+}
+
+fn transfer(keys: &mut impl Overlay, transfer: &Transfer<'_>) -> Result<Reply, Error> {
+    let Transfer { from, to, replace, keep } = transfer;
+    let source = keys.look(from)?;
+    let target_exists = !replace && keys.look(to)?.is_some();
+    let outcome = match source {
+        None => Transferred::NoSource,
+        Some(_) if target_exists => Transferred::TargetExists,
+        // It has what it had.
+        Some(_) if from == to => Transferred::Done,
+        Some(Entry { value, content_type, expiry, .. }) => {
+            keys.write(to, Write::Put { value, content_type, end: End::Copied(expiry), is_stored: false })?;
+            keys.tally().sets += 1;
+            if !keep {
+                delete(keys, from, true)?;
+            }
+            Transferred::Done
+        }
+    };
+    let has_written = outcome == Transferred::Done && from != to;
+    Ok(Reply::Transferred { revision: keys.revision_after(has_written), outcome })
+}

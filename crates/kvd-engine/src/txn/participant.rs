@@ -1,0 +1,127 @@
+//! This store's part in a write that several stores share. Its caller keeps other writers from the keys, and has decided what
+//! becomes of them. Such a commit carries a *mark*: bytes that the log keeps with it, and that mean nothing here.
+
+use std::sync::Arc;
+
+use kvd_journal::{BatchSize, Purpose};
+use kvd_types::{Databases, Effect, Entry, Error, Key, Reply};
+
+use crate::command::current::Current;
+use crate::command::{clear, read};
+use crate::commit::apply;
+use crate::commit::position::Position;
+use crate::commit::protocol::{self, Outcome};
+use crate::commit::sequencer::Visible;
+use crate::durability::flusher;
+use crate::index::Newest;
+use crate::memory::limit;
+use crate::memory::usage::Memory;
+use crate::store::{Engine, Store, Worker};
+
+/// A store may exceed its memory limit by this fraction of it. That is well within the excess that a restart still loads.
+const OVERDRAFT_SHARE: u64 = 32;
+
+impl Engine {
+    /// What a key holds, by the newest commit or as readers see it. It is a use of the key, and is counted as nothing.
+    pub fn look(&self, worker: &mut Worker, key: &Key<'_>, is_newest: bool) -> Option<Entry> {
+        let store = self.store(worker);
+        worker.uses.note(store.hash(key).fast());
+        let guard = worker.reader.pin();
+        let found = match is_newest {
+            true => read::get_at(store, key, Newest, store.sequence.now(), &guard),
+            false => read::get_at(store, key, Visible(&store.sequence), store.sequence.clocks.readers(), &guard),
+        };
+        found.map(|found| found.entry())
+    }
+
+    /// What an answer waits for that tells of all commits so far.
+    pub fn newest_position(&self) -> Position {
+        let sequence = &self.parts().sequence;
+        Position::new(sequence.reign(), sequence.last())
+    }
+
+    /// Makes room for a write of so many bytes, and reserves none. Returns the bytes that there is room for.
+    ///
+    /// # Errors
+    /// Memory or disk is full.
+    pub fn make_room(&self, worker: &mut Worker, bytes: u64) -> Result<u64, Error> {
+        let store = self.store(worker);
+        if bytes > 0 {
+            limit::make(store, worker, bytes)?;
+            flusher::reserve(store, worker, BatchSize::EMPTY.put(0, bytes as usize, 0), Purpose::Write)?;
+        }
+        let free = match store.memory_max.get() {
+            _ if store.durable.get().is_some_and(|journal| journal.room.is_full()) => 0,
+            u64::MAX => u64::MAX,
+            max => max.saturating_sub(Memory::of(store, &mut worker.reader).used),
+        };
+        Ok(free.max(bytes))
+    }
+
+    /// Returns how many bytes this store may grow for a write that frees more memory in other stores. Returns `None` if there is
+    /// no memory limit, or if the disk is full.
+    pub fn overdraft(&self, worker: &mut Worker) -> Option<u64> {
+        let store = self.store(worker);
+        let max = store.memory_max.get();
+        if max == u64::MAX || store.durable.get().is_some_and(|journal| journal.room.is_full()) {
+            return None;
+        }
+        Some(max.saturating_add(max / OVERDRAFT_SHARE).saturating_sub(Memory::of(store, &mut worker.reader).used))
+    }
+
+    /// Makes one commit of these effects, also if they change nothing. The limit on memory does not apply, and the commit may use
+    /// the room that the disk keeps for deletes. Returns how many keys a clear has removed; the worker has the position.
+    ///
+    /// # Errors
+    /// Nothing has happened.
+    pub fn commit_marked(
+        &self,
+        worker: &mut Worker,
+        effects: &[Effect<'_>],
+        mark: Option<Vec<u8>>,
+    ) -> Result<u64, Error> {
+        let store = self.store(worker);
+        worker.mark = mark.map(Arc::new);
+        // The effects are decided, so a key that expires during the commit changes nothing about them.
+        worker.expired_meanwhile = Some(Vec::new());
+        let committed = change(store, worker, effects).and_then(|cleared| match cleared {
+            Some(cleared) => Ok(cleared),
+            None => protocol::nothing(store, worker).map(|()| 0),
+        });
+        (worker.mark, worker.expired_meanwhile) = (None, None);
+        worker.trash.tidy();
+        committed
+    }
+}
+
+/// None if there was nothing to commit.
+fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<Option<u64>, Error> {
+    match effects {
+        [] => Ok(None),
+        [Effect::Clear(_), ..] => {
+            let databases: Databases = effects.iter().map(apply::cleared).collect();
+            if !store.in_use.iter().any(|database| databases.contains(database)) {
+                return Ok(None);
+            }
+            let Reply::Cleared { deleted, .. } = clear::clear(store, worker, databases)? else {
+                unreachable!("a clear is answered as one")
+            };
+            Ok(Some(deleted))
+        }
+        _ => {
+            let keys: Vec<&Key<'_>> = effects.iter().map(apply::key).collect();
+            let mut room = apply::demand(effects);
+            room.purpose = Purpose::Delete;
+            let outcome = protocol::many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
+                // The key may have expired or been evicted since it was read.
+                let is_change = |(at, effect): &(usize, &Effect<'_>)| {
+                    matches!(effect, Effect::Put { .. }) || current[*at].alive.is_some()
+                };
+                let changes = effects.iter().enumerate().filter(is_change);
+                Ok(changes.map(|(at, effect)| (at, apply::mutation(effect))).collect())
+            })?;
+            let Outcome::Done(committed) = outcome else { unreachable!("it has the room that it asked for") };
+            Ok((committed.changed > 0).then_some(0))
+        }
+    }
+}
