@@ -1,6 +1,5 @@
 //! A second engine follows the first by its commits: under load it equals it at every revision, and its readers see each commit
 //! whole.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,6 +1,5 @@
 //! Emptying a large store: one commit, whatever it holds. What was there goes on being shown to readers that began before, is
 //! counted, and its memory comes back in slices; when there is no room for it the reader is told.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Visibility, Worker};

@@ -1,6 +1,5 @@
 //! A store that is full and evicts: every write that can fit succeeds, what goes is gone by a commit that the journal knows, the
 //! sizes are exact and memory stays in its limit. What is used stays, and a scan takes away little but itself.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -1,7 +1,6 @@
 //! A storm: very many keys that expire together. To readers all are missing at once; they are removed a segment at a time, each
 //! by one short commit, with reads and writes in between. In the end all are gone, the journal has been told of each once, and
 //! the counters are exact.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use std::collections::BTreeSet;
 use std::thread;

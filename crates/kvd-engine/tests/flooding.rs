@@ -1,7 +1,6 @@
 //! Keys that were chosen to fall together: they are noticed, placed by a hash that nobody can choose for, and found all the
 //! while; keys that nobody chose never raise that alarm. Who chooses is taken to know the order of the fast hash, and in one
 //! test even its secrets.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use std::hash::Hasher;
 

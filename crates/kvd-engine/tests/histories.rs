@@ -1,7 +1,6 @@
 //! The promises about what many threads see together, held by recorded histories: each thread notes what it asked and what it
 //! was told, and a checker searches for one order of all of it that explains every answer. Single keys must be linearizable,
 //! transactions strictly serialisable. Segments are tiny, so that keys move while they are read.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use std::thread;
 

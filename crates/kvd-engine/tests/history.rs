@@ -2,7 +2,6 @@
 //! keep versions of their own and growing segments, each key's history and its value at each revision are what the commits
 //! say, as far back as they are kept; a rollback is a new version; and history takes as much memory as it says. The commits are
 //! told by the journal's queue, which knows nothing of versions.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, View, Visibility, Worker};

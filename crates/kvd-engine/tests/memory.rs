@@ -1,7 +1,6 @@
 //! Memory: a write that does not fit is refused and nothing of it happens, deletes still work, and room comes back. When what
 //! transactions keep takes too much, the oldest is told so; it never mistakes a version that had to go for a missing key. Large
 //! values are shared, not copied, and what goes is freed.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, MemoryPolicy};

@@ -1,6 +1,5 @@
 //! Who holds a read point: transactions, which are bounded, and commands for the length of one call, which are not. However many
 //! there are, each keeps the state it reads, and nothing is kept when they are gone.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use std::sync::mpsc;
 use std::thread;

@@ -1,6 +1,5 @@
 //! A store that is full and refuses: whatever writes come, of a refused one nothing has happened, deletes are always carried out,
 //! memory stays in its limit, and what fits is taken. Times to live, history and readers come in between.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,6 @@
 //! Lists in the order of the keys' bytes: the index has no such order, so names are found by walks over all keys, and serve many
 //! pages. However a list is cut into pages, each key or folder comes once and in order; what others do meanwhile moves nothing
 //! that stays. What is left for the next page is counted, and the list is the same without it.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

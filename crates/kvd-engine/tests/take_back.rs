@@ -1,6 +1,5 @@
 //! Random commits, of which only a beginning was decided: when the rest is taken back, the store is the same as one that never
 //! had it, in every key, size and older version, and goes on as that does. `tests/shuttle` has readers and writers beside it.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use kvd_engine::{Batch, Config, Engine, Visibility, Worker};
 use kvd_types::*;

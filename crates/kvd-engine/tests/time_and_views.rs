@@ -1,7 +1,6 @@
 //! Time, versions and transactions against a model: whatever sets with an expiry, deletes, ticks, sweeps, views and updates come,
 //! one after the other, every view keeps showing the state it began with, an expired key is missing at once and counted until
 //! it is swept, and the journal's queue replays to what is stored. Segments are tiny, so that keys move in between.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use std::collections::BTreeMap;
 

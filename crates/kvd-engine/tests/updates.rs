@@ -1,6 +1,5 @@
 //! What an update remembers, and what it says of itself: it is bounded as a batch is, reads its own writes as they will be when
 //! it has committed, is counted as a batch is, and keeps no version that its own commit replaces.
-#![cfg(not(any(kvd_loom, kvd_shuttle)))]
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Update, Worker};

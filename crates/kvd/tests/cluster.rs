@@ -1,11 +1,8 @@
 //! Three members of a cluster on machines of their own, started once, by the commands of docs/cluster.md as they are printed: a
 //! store that was one by itself before, and two that join it. And what is left of them goes on by those of docs/operations.md.
 
-#[path = "cluster/addresses.rs"]
 mod addresses;
-#[path = "cluster/trio.rs"]
 mod trio;
-#[path = "cluster/watches.rs"]
 mod watches;
 
 use std::io::{self, Write as _};

@@ -14,9 +14,9 @@ use rand::{RngExt, SeedableRng};
 use tokio::runtime::Builder;
 use tokio::sync::RwLock;
 
-use crate::group::{Group, read, read_at, write};
-use crate::network::Network;
-use crate::time::pass;
+use crate::members::group::{Group, read, read_at, write};
+use crate::members::network::Network;
+use crate::members::time::pass;
 
 /// A mistake is planted in the whole process: no other test runs beside that.
 pub(crate) static PLANTING: RwLock<()> = RwLock::const_new(());

@@ -11,8 +11,8 @@ use kvd_journal::{Disk, Error, Options, Policy};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::{Command, Database, Epoch, Key, Reply, Revision, Set};
 
-use crate::network::{Network, address};
-use crate::time;
+use crate::members::network::{Network, address};
+use crate::members::time;
 
 /// Short, so that leaders change often.
 const PATIENCE: Duration = Duration::from_millis(150);

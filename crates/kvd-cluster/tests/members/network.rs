@@ -10,7 +10,7 @@ use kvd_cluster::{Asked, Carrier, Cluster, Kind, Peer};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::time;
+use crate::members::time;
 
 /// The members, and what becomes of a message. Clones are the same network.
 #[derive(Clone)]

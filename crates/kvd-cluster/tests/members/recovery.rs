@@ -10,9 +10,9 @@ use kvd_journal::Disk;
 use kvd_testkit::disk::{Call, SimDisk};
 use kvd_types::{Command, Key, Set};
 
-use crate::faults::PLANTING;
-use crate::group::{Group, config, options, read, write};
-use crate::time::until;
+use crate::members::faults::PLANTING;
+use crate::members::group::{Group, config, options, read, write};
+use crate::members::time::until;
 
 async fn group_of(size: u64) -> Group {
     let mut group = Group::found_with(size, SimDisk::new(), Duration::from_secs(1)).await;
@@ -49,7 +49,7 @@ impl Group {
 
     fn has_alarm(&self, machine: u64, code: &str) -> bool {
         let health = self.running.values().find_map(|member| member.cluster.health());
-        let address = crate::network::address(machine);
+        let address = crate::members::network::address(machine);
         health.is_some_and(|health| health.alarms.iter().any(|alarm| alarm.address == address && alarm.code == code))
     }
 

@@ -4,7 +4,7 @@
 use kvd_testkit::crash::workload;
 use kvd_testkit::sweep::sweep;
 
-use crate::life::Workload;
+use crate::durable::life::Workload;
 
 #[test]
 fn what_was_answered_survives_every_crash() {

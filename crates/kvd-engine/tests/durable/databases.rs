@@ -13,7 +13,7 @@ use kvd_types::*;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::life::{open, open_with, options};
+use crate::durable::life::{open, open_with, options};
 
 const KEYS: u8 = 12;
 

@@ -14,7 +14,7 @@ use kvd_types::*;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::life::{options, replica};
+use crate::durable::life::{options, replica};
 
 const KEYS: u64 = 24;
 

@@ -14,7 +14,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-use crate::life::options;
+use crate::durable::life::options;
 
 const KEYS: u8 = 6;
 

@@ -14,8 +14,8 @@ use kvd_testkit::disk::{Call, SimDisk};
 use kvd_types::*;
 use rustix::io::Errno;
 
-use crate::life::{compare, key, open, options, replica};
-use crate::start::Busy;
+use crate::durable::life::{compare, key, open, options, replica};
+use crate::durable::start::Busy;
 
 fn set(engine: &Engine, worker: &mut Worker, name: &str, len: usize) -> Result<Revision, Error> {
     let command = Command::Set(Set::new(key(name), vec![7; len]));

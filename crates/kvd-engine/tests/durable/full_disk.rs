@@ -14,7 +14,7 @@ use kvd_types::*;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::life::{key, open_with, options};
+use crate::durable::life::{key, open_with, options};
 
 /// Looks at the schedule, a second apart, while writes are refused.
 const LOOKS_MAX: usize = 5;

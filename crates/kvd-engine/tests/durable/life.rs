@@ -20,7 +20,7 @@ use kvd_types::*;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::model::{Expected, Model, is_alive};
+use crate::durable::model::{Expected, Model, is_alive};
 
 /// The first few are used most, so that they meet; all of them are some buckets of one segment.
 pub(crate) const KEYS: [&str; 21] =

@@ -12,7 +12,7 @@ use kvd_types::*;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::life::{open, options, replica};
+use crate::durable::life::{open, options, replica};
 
 fn numbered(number: u64) -> Key<'static> {
     Key::new(number.to_le_bytes().to_vec()).unwrap()

@@ -11,7 +11,7 @@ use kvd_journal::{Disk, Options, Policy, RealDisk};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::*;
 
-use crate::life::{KEYS, key, open_with, options};
+use crate::durable::life::{KEYS, key, open_with, options};
 
 /// A store with this history, in a directory.
 fn start(disk: &SimDisk, history: usize, history_deleted_max: usize) -> (Engine, Worker) {

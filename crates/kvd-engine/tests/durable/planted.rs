@@ -3,7 +3,7 @@
 use kvd_engine::{Bug, plant};
 use kvd_testkit::crash::explore;
 
-use crate::life::Workload;
+use crate::durable::life::Workload;
 
 /// Images after which a mistake counts as missed.
 const IMAGES: u64 = 50_000;

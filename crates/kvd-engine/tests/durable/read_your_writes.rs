@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvd_engine::{Bug, Config, Engine, Visibility, Worker, plant};
 use kvd_types::*;
 
-use crate::life::key;
+use crate::durable::life::key;
 
 /// A store in which commits are visible when someone says so.
 fn open() -> (Engine, Worker) {

@@ -10,7 +10,7 @@ use kvd_journal::{Disk, DiskFile, DiskLock, Options, Policy, RealDisk};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::*;
 
-use crate::life::{key, open, options};
+use crate::durable::life::{key, open, options};
 
 const KEYS: u64 = 20_000;
 

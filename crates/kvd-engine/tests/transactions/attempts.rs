@@ -6,7 +6,7 @@ use kvd_types::{Command, Entry, Limits, OnFailure, Revision, Transaction};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::strategies::{KEYS, VALUE_BYTES_MAX, command, key_of};
+use crate::transactions::strategies::{KEYS, VALUE_BYTES_MAX, command, key_of};
 
 /// What the keys hold, without revisions.
 fn contents(engine: &Engine) -> Vec<Option<Entry>> {

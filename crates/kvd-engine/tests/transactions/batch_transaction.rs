@@ -6,8 +6,8 @@ use kvd_types::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::model::{Model, State};
-use crate::strategies::{KEYS, VALUE_BYTES_MAX, command, key_of, transaction};
+use crate::transactions::model::{Model, State};
+use crate::transactions::strategies::{KEYS, VALUE_BYTES_MAX, command, key_of, transaction};
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -9,8 +9,8 @@ use kvd_types::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::model::{Model, keys_written};
-use crate::strategies::{KEYS, VALUE_BYTES_MAX, command, key_of};
+use crate::transactions::model::{Model, keys_written};
+use crate::transactions::strategies::{KEYS, VALUE_BYTES_MAX, command, key_of};
 
 /// Keys whose version is another than it was, if it is there in either.
 fn changed(before: &Model, after: &Model) -> BTreeSet<Vec<u8>> {

@@ -7,7 +7,7 @@ use kvd_types::{
 use kvd_wire::resp::commands::{self, Action, Plan};
 use kvd_wire::resp::reply::Shape;
 
-use crate::support::{data, refused, requests};
+use crate::resp::support::{data, refused, requests};
 
 fn key(text: &str) -> Key<'static> {
     Key::new(text.as_bytes().to_vec()).unwrap()

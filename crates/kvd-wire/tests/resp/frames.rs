@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proptest::test_runner::RngSeed;
 
-use crate::support::{bytes, limits, read};
+use crate::resp::support::{bytes, limits, read};
 
 /// The words of all requests, and the error.
 fn shown(input: &[u8]) -> (Vec<String>, Option<String>) {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvd_types::{Entry, Error, Expiry, ItemFailure, Limit, LimitExceeded, Reply, Revision, Transferred};
 use kvd_wire::resp::reply::Shape;
 
-use crate::support::told;
+use crate::resp::support::told;
 
 const REVISION: Revision = Revision(7);
 

@@ -12,7 +12,7 @@ use kvd_wire::rest::body::{
 use kvd_wire::rest::request::{Operation, Request};
 use kvd_wire::rest::response::{Answer, Store};
 
-use crate::support::{EPOCH, STORE, batch, etag, key, refusal, run, status_and_code, with_request};
+use crate::rest::support::{EPOCH, STORE, batch, etag, key, refusal, run, status_and_code, with_request};
 
 /// Status, headers and body as they would be read off the wire.
 fn written(response: &Response<Bytes>) -> String {
@@ -301,7 +301,7 @@ fn stats_have_every_field_of_the_contract() {
     assert_eq!(response.body(), expected);
     for accept in ["application/json", "application/cbor"] {
         let response = report("GET /v1/stats", &[("accept", accept)]);
-        assert_eq!(crate::support::decode::<StatsAnswer>(&response), stats());
+        assert_eq!(crate::rest::support::decode::<StatsAnswer>(&response), stats());
     }
 }
 
@@ -319,7 +319,7 @@ fn info_tells_version_and_limits() {
     assert_eq!(report("GET /v1/info", &[]).body(), expected);
     for accept in ["application/json", "application/cbor"] {
         let response = report("GET /v1/info", &[("accept", accept)]);
-        assert_eq!(crate::support::decode::<InfoAnswer>(&response), info());
+        assert_eq!(crate::rest::support::decode::<InfoAnswer>(&response), info());
     }
 }
 

@@ -9,7 +9,7 @@ use kvd_wire::rest::body::encode_request;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::{Operation, parse};
 
-use crate::support::{batch, etag, headers, key, refusal, status_and_code, with_request};
+use crate::rest::support::{batch, etag, headers, key, refusal, status_and_code, with_request};
 
 fn command(line: &str, format: Format, body: &[u8]) -> Command<'static> {
     batch(line, format, body).unwrap_or_else(|problem| panic!("{line} {}: {problem:?}", body.escape_ascii())).0

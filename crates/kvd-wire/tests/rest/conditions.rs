@@ -6,7 +6,7 @@ use kvd_types::{Command, Condition, Entry, Reply, Revision};
 use kvd_wire::rest::condition::to_header;
 use kvd_wire::rest::request::Operation;
 
-use crate::support::{STORE, etag, refusal, run, status_and_code, with_request};
+use crate::rest::support::{STORE, etag, refusal, run, status_and_code, with_request};
 
 fn condition_of(command: Command<'_>) -> Condition {
     match command {

@@ -5,7 +5,7 @@ use kvd_wire::rest::body::Format;
 use kvd_wire::rest::database::{Selection, of_command};
 use kvd_wire::rest::request::Operation;
 
-use crate::support::{batch, refusal, status_and_code, with_request};
+use crate::rest::support::{batch, refusal, status_and_code, with_request};
 
 const ROUTES: [(&str, &str); 23] = [
     ("GET /v1/keys/a?", ""),

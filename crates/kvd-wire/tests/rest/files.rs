@@ -10,8 +10,8 @@ use kvd_wire::rest::request::Operation;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::strategies::{entries, formats, keys};
-use crate::support::{EPOCH, key, refusal, status_and_code, with_request};
+use crate::rest::strategies::{entries, formats, keys};
+use crate::rest::support::{EPOCH, key, refusal, status_and_code, with_request};
 
 fn written(items: &[(Key<'static>, Entry)], sorted: bool, format: Format) -> Vec<u8> {
     let (export, mut file) = (Export { prefix: Key::empty(), all_databases: false, sorted, format }, Vec::new());

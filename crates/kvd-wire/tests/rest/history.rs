@@ -9,7 +9,7 @@ use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::{Operation, Request};
 use kvd_wire::rest::response::Answer;
 
-use crate::support::{STORE, decode, etag, key, refusal, run, status_and_code, with_request};
+use crate::rest::support::{STORE, decode, etag, key, refusal, run, status_and_code, with_request};
 
 /// The command of a rollback with this body, and how it is to be answered.
 fn rollback(line: &str, lines: &[(&str, &str)], body: &[u8]) -> Result<(Command<'static>, Answer), Problem> {

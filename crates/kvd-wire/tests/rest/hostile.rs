@@ -16,8 +16,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use crate::strategies::{commands, formats};
-use crate::support::{STORE, batch};
+use crate::rest::strategies::{commands, formats};
+use crate::rest::support::{STORE, batch};
 
 proptest! {
     #[test]

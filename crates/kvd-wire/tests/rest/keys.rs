@@ -6,8 +6,8 @@ use kvd_types::{Command, Key};
 use kvd_wire::rest::path::{KeyForm, decode_base64url, form_for};
 use proptest::prelude::*;
 
-use crate::strategies::keys;
-use crate::support::run;
+use crate::rest::strategies::keys;
+use crate::rest::support::run;
 
 proptest! {
     #[test]

@@ -8,7 +8,7 @@ use kvd_wire::rest::body::ListAnswer;
 use kvd_wire::rest::query::{for_deletion, for_list, for_sorted_list};
 use kvd_wire::rest::request::Operation;
 
-use crate::support::{STORE, decode, key, refusal, run, status_and_code, with_request};
+use crate::rest::support::{STORE, decode, key, refusal, run, status_and_code, with_request};
 
 fn list(target: &str) -> List<'static> {
     match run(&format!("GET {target}"), &[]).0 {

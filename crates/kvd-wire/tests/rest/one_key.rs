@@ -13,7 +13,7 @@ use kvd_wire::rest::request::Operation;
 use kvd_wire::rest::response::Answer;
 use kvd_wire::rest::ttl;
 
-use crate::support::{STORE, etag, key, refusal, run, status_and_code, with_request};
+use crate::rest::support::{STORE, etag, key, refusal, run, status_and_code, with_request};
 
 /// The command of a PUT with the value `1`.
 fn put(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, Answer) {

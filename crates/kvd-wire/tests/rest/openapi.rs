@@ -9,7 +9,7 @@ use kvd_wire::rest::code::CODES;
 use kvd_wire::rest::openapi;
 use serde_json::{Map, Value, json};
 
-use crate::support::{batch, operation_name, refusal, with_request};
+use crate::rest::support::{batch, operation_name, refusal, with_request};
 
 const METHODS: [Method; 7] =
     [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE, Method::PATCH, Method::OPTIONS];

@@ -4,7 +4,7 @@
 use http::{Method, Uri, Version};
 use kvd_wire::rest::origin::{Access, Admission};
 
-use crate::support::{headers, status_and_code};
+use crate::rest::support::{headers, status_and_code};
 
 /// 0 when the request is let in, else the status.
 fn check(access: &Access, method: &str, target: &str, lines: &[(&str, &str)]) -> u16 {

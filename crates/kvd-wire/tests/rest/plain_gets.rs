@@ -15,8 +15,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use crate::strategies::entries;
-use crate::support::{EPOCH, STORE, key};
+use crate::rest::strategies::entries;
+use crate::rest::support::{EPOCH, STORE, key};
 
 const HOST: &str = "Host: localhost\r\n";
 

@@ -9,7 +9,7 @@ use kvd_wire::rest::code::CODES;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::response::Answer;
 
-use crate::support::{batch, etag, key, run, status_and_code};
+use crate::rest::support::{batch, etag, key, run, status_and_code};
 
 fn limit(limit: Limit, item: Option<usize>) -> LimitExceeded {
     LimitExceeded { limit, max: 10, actual: Some(11), item }

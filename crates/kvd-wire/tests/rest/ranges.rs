@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use kvd_types::{Entry, Reply, Revision};
 
-use crate::support::{STORE, run, status_and_code};
+use crate::rest::support::{STORE, run, status_and_code};
 
 fn entry(value: &'static [u8]) -> Reply {
     let entry = Entry { value: Bytes::from_static(value), content_type: None, expiry: None, revision: Revision(42) };

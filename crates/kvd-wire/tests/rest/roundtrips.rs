@@ -11,8 +11,8 @@ use kvd_wire::rest::query::for_list;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::strategies::{commands, deletes, entries, formats, keys, sets};
-use crate::support::{EPOCH, STORE, batch, decode, run};
+use crate::rest::strategies::{commands, deletes, entries, formats, keys, sets};
+use crate::rest::support::{EPOCH, STORE, batch, decode, run};
 
 proptest! {
     #[test]

@@ -6,7 +6,7 @@ use kvd_types::{Command, Delete, Limit};
 use kvd_wire::rest::path::{BadKey, decode};
 use kvd_wire::rest::request::{Operation, check_idle_body};
 
-use crate::support::{key, operation_name, refusal, run, status_and_code, with_request};
+use crate::rest::support::{key, operation_name, refusal, run, status_and_code, with_request};
 
 #[test]
 fn a_key_in_a_path_is_decoded_once_and_kept_as_it_is() {

@@ -13,7 +13,7 @@ use kvd_wire::rest::request::{Operation, parse};
 use kvd_wire::rest::response::Answer;
 use kvd_wire::rest::transaction::{Mode, TransactionId};
 
-use crate::support::{STORE, batch, etag, headers, key, refusal, run, status_and_code, with_request};
+use crate::rest::support::{STORE, batch, etag, headers, key, refusal, run, status_and_code, with_request};
 
 const ID: &str = "00112233445566778899aabbccddeeff";
 

@@ -10,7 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use crate::support::{EPOCH, etag, key, refusal, status_and_code, with_request};
+use crate::rest::support::{EPOCH, etag, key, refusal, status_and_code, with_request};
 
 fn watch(line: &str, lines: &[(&str, &str)]) -> Watch<'static> {
     with_request(line, lines, |request| {

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use kvd_testkit::{not_tested, wait_for_exit};
 
-use crate::place::{Outcome, Place, kill};
+use crate::process::place::{Outcome, Place, kill};
 
 #[test]
 fn a_server_that_is_in_no_network_is_found_all_the_same() {

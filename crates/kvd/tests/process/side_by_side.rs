@@ -7,7 +7,7 @@ use std::{fs, process};
 use rustix::process::Pid;
 use serde_json::Value;
 
-use crate::place::{self, Outcome, Place};
+use crate::process::place::{self, Outcome, Place};
 
 /// `kvd` without a data directory on its command line, as its users type it.
 fn kvd(place: &Place, args: &[&str]) -> Outcome {

@@ -6,7 +6,7 @@ use std::fs;
 use kvd_testkit::binary;
 use serde_json::Value;
 
-use crate::place::{Outcome, Place};
+use crate::process::place::{Outcome, Place};
 
 /// `kvd` in a folder that is not the home directory.
 fn kvd(place: &Place, args: &[&str]) -> Outcome {

@@ -18,7 +18,7 @@ use std::path::Path;
 use kvd_testkit::{RawResponse, Server};
 use serde_json::{Value, json};
 
-use crate::support::{Session, json as json_of};
+use crate::rest::support::{Session, json as json_of};
 
 /// The clients of one script, each with a transaction of its own.
 struct Clients {

@@ -6,7 +6,7 @@ use std::thread;
 use kvd_client::{Condition, Key, Set};
 use kvd_testkit::Server;
 
-use crate::support::{ask, client, code, json};
+use crate::rest::support::{ask, client, code, json};
 
 #[test]
 fn ten_thousand_sets_with_one_that_fails_change_nothing() {

@@ -4,7 +4,7 @@ use std::fs;
 
 use kvd_testkit::{RawConnection, Server};
 
-use crate::support::{ask, client, code, request};
+use crate::rest::support::{ask, client, code, request};
 
 const MIB: usize = 1 << 20;
 

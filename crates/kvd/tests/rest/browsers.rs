@@ -2,7 +2,7 @@
 
 use kvd_testkit::{RawConnection, RawResponse, Server};
 
-use crate::support::code;
+use crate::rest::support::code;
 
 fn raw(server: &Server, request: &str) -> RawResponse {
     let mut connection = RawConnection::open(server.address());

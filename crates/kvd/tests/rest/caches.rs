@@ -3,7 +3,7 @@
 
 use kvd_testkit::Server;
 
-use crate::support::{ask, begin};
+use crate::rest::support::{ask, begin};
 
 #[test]
 fn every_answer_to_a_get_says_what_a_cache_may_keep() {

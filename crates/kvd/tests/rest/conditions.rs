@@ -6,7 +6,7 @@ use std::thread;
 use kvd_client::{Condition, Key, Set};
 use kvd_testkit::Server;
 
-use crate::support::{ask, client, code};
+use crate::rest::support::{ask, client, code};
 
 #[test]
 fn of_two_clients_with_one_etag_exactly_one_wins() {

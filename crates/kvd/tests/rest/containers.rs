@@ -5,7 +5,7 @@ use std::fs;
 use kvd_testkit::{Faults, Launch, Nodes, RawConnection, RawResponse, Server};
 use serde_json::Value;
 
-use crate::support::{ask, json};
+use crate::rest::support::{ask, json};
 
 fn get(server: &Server, host: &str, path: &str) -> RawResponse {
     let mut connection = RawConnection::open(server.address());

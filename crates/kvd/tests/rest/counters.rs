@@ -4,7 +4,7 @@ use std::thread;
 
 use kvd_testkit::Server;
 
-use crate::support::{Session, ask, code, json};
+use crate::rest::support::{Session, ask, code, json};
 
 #[test]
 fn increments_of_many_clients_add_up() {

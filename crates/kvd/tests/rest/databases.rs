@@ -8,7 +8,7 @@ use kvd_client::{Command, Delete, Error, ExportOptions, Format, Import, Key, Lis
 use kvd_testkit::{EventStream, Server};
 use serde_json::{Value, json};
 
-use crate::support::{Session, ask, begin, client, code, json as body};
+use crate::rest::support::{Session, ask, begin, client, code, json as body};
 
 /// Clients of databases 0, 1 and 15. In each, the key `a` holds the database's number.
 fn three(server: &Server) -> [Client; 3] {

@@ -3,7 +3,7 @@
 use kvd_testkit::Server;
 use serde_json::json;
 
-use crate::support::{ask, code, json as json_of};
+use crate::rest::support::{ask, code, json as json_of};
 
 fn fill(server: &Server, prefix: &str, count: usize) {
     let items: Vec<_> = (0..count).map(|n| json!({"key": format!("{prefix}{n}"), "value": "1"})).collect();

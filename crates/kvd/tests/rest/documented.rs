@@ -15,7 +15,7 @@ use kvd_wire::rest::watch::{write_lagged, write_lagged_in};
 use serde_json::json;
 
 use self::checker::Checker;
-use crate::support::{ask, json};
+use crate::rest::support::{ask, json};
 
 /// Errors that only a race provokes: `tx-busy`, and an export that loses its snapshot before the first byte. Their definitions
 /// are shared with operations that the test does cover.

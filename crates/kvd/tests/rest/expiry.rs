@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use kvd_testkit::Server;
 use serde_json::{Value, json};
 
-use crate::support::{ask, code, json as json_of};
+use crate::rest::support::{ask, code, json as json_of};
 
 #[test]
 fn a_value_goes_when_its_time_has_come() {

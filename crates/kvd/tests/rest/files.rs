@@ -4,7 +4,7 @@
 use kvd_client::{Bytes, Error, ExportOptions, Format, Import, ImportMode};
 use kvd_testkit::{RawConnection, Server};
 
-use crate::support::{ask, client, code, json, request};
+use crate::rest::support::{ask, client, code, json, request};
 
 /// Enough for more pieces than sockets and buffers take.
 const VALUES: usize = 400;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kvd_testkit::Server;
 use serde_json::{Value, json};
 
-use crate::support::{ask, json as json_of};
+use crate::rest::support::{ask, json as json_of};
 
 /// Items and folders of a walk in pages of `limit`, in the order in which they came.
 fn walk(server: &Server, query: &str, limit: usize) -> Vec<String> {

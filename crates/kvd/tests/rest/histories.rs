@@ -11,7 +11,7 @@ use kvd_testkit::history::{LogicalClock, Process, Record, Version, merge};
 use kvd_testkit::{RawResponse, Server};
 use serde_json::{Value, json};
 
-use crate::support::{Session, code, json as json_of};
+use crate::rest::support::{Session, code, json as json_of};
 
 const CLIENTS: u64 = 4;
 

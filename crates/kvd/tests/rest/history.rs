@@ -4,7 +4,7 @@
 use kvd_testkit::{RawResponse, Server};
 use serde_json::{Value, json};
 
-use crate::support::{ask, code, json};
+use crate::rest::support::{ask, code, json};
 
 const JSON: &str = "Content-Type: application/json\n";
 

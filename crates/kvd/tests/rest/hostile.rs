@@ -3,7 +3,7 @@
 
 use kvd_testkit::{RawConnection, Server};
 
-use crate::support::{ask, client};
+use crate::rest::support::{ask, client};
 
 /// Request heads by themselves: what the HTTP parser must refuse.
 const BROKEN_FRAMES: &[&[u8]] = &[
@@ -164,9 +164,9 @@ fn pipelined_requests_are_answered_in_order() {
     let mut connection = RawConnection::open(server.address());
     let mut bytes = Vec::new();
     for n in 0..100 {
-        bytes.extend(crate::support::request(&format!("PUT /v1/keys/k{n}"), n.to_string().as_bytes()));
-        bytes.extend(crate::support::request(&format!("GET /v1/keys/k{n}"), b""));
-        bytes.extend(crate::support::request("GET /v1/keys/%zz", b""));
+        bytes.extend(crate::rest::support::request(&format!("PUT /v1/keys/k{n}"), n.to_string().as_bytes()));
+        bytes.extend(crate::rest::support::request(&format!("GET /v1/keys/k{n}"), b""));
+        bytes.extend(crate::rest::support::request("GET /v1/keys/%zz", b""));
     }
     connection.send(&bytes);
     for n in 0..100 {

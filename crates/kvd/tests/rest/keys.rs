@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use kvd_client::{Delete, Key, ListOptions, ListValues, Set};
 use kvd_testkit::Server;
 
-use crate::support::{ask, client, json};
+use crate::rest::support::{ask, client, json};
 
 /// Keys that clients, proxies or frameworks are known to change or refuse.
 fn odd_keys() -> Vec<Vec<u8>> {

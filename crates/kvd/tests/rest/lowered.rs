@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvd_client::{Bytes, ExportOptions, Format, Import, ListOptions, Revision, WatchOptions};
 use kvd_testkit::{Answer, RespConnection, Server};
 
-use crate::support::{Session, ask, begin, client, code, json};
+use crate::rest::support::{Session, ask, begin, client, code, json};
 
 /// More than fits a URL.
 const KEY_BYTES: usize = 60_000;

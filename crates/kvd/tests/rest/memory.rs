@@ -5,7 +5,7 @@ use kvd_client::blocking::Client;
 use kvd_client::{Key, Set, StatsAnswer};
 use kvd_testkit::{RawConnection, RawResponse, Server};
 
-use crate::support::{ask, client, code, json, request};
+use crate::rest::support::{ask, client, code, json, request};
 
 const LIMIT: u64 = 4 << 20;
 
@@ -141,7 +141,7 @@ fn a_server_that_evicts_takes_every_write_that_fits() {
     let before = is_there(&client);
     server.kill();
     server.restart();
-    let after = is_there(&crate::support::client(&server));
+    let after = is_there(&crate::rest::support::client(&server));
     assert!(before.iter().zip(&after).all(|(before, after)| *before || !after), "an evicted key came back");
     assert!(after.iter().filter(|there| **there).count() >= 250);
 }

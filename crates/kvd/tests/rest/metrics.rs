@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use kvd_testkit::{RawResponse, Server};
 
-use crate::support::{ask, code, json};
+use crate::rest::support::{ask, code, json};
 
 /// Samples by name and labels. Holds the format's rules: HELP and TYPE once before the samples of their name, no sample twice.
 fn samples(response: &RawResponse) -> BTreeMap<String, f64> {

@@ -3,7 +3,7 @@
 
 use kvd_testkit::{RawConnection, Server};
 
-use crate::support::{client, request};
+use crate::rest::support::{client, request};
 
 #[test]
 fn answers_of_all_sizes_come_whole_and_in_order() {

@@ -3,7 +3,7 @@
 
 use kvd_testkit::{Faults, RawConnection, Server};
 
-use crate::support::{ask, client, code};
+use crate::rest::support::{ask, client, code};
 
 const SHORT: &[&str] = &[
     "--set",

@@ -6,7 +6,7 @@ use std::thread;
 use kvd_testkit::{RawConnection, Server};
 use rustix::process::Signal;
 
-use crate::support::client;
+use crate::rest::support::client;
 
 #[test]
 fn a_request_under_way_is_finished_and_idle_connections_end() {

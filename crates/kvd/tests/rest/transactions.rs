@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use kvd_testkit::{RawConnection, RawResponse, Server};
 
-use crate::support::{Session, Transaction, ask, begin, code, json, request};
+use crate::rest::support::{Session, Transaction, ask, begin, code, json, request};
 
 fn status_and_code(response: &RawResponse) -> (u16, String) {
     (response.status, code(response))

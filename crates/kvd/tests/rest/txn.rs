@@ -5,7 +5,7 @@ use std::thread;
 use kvd_testkit::Server;
 use serde_json::{Value, json};
 
-use crate::support::{Session, ask, code, json as json_of};
+use crate::rest::support::{Session, ask, code, json as json_of};
 
 fn txn(server: &Server, body: &Value) -> (u16, Value) {
     let answer = ask(server.address(), "POST /v1/txn", body.to_string().as_bytes());

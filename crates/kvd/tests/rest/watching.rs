@@ -8,7 +8,7 @@ use kvd_client::{Key, Set};
 use kvd_testkit::{Block, EventStream, RawConnection, Server};
 use serde_json::{Value, json};
 
-use crate::support::{ask, client, code, json as body};
+use crate::rest::support::{ask, client, code, json as body};
 
 /// Little is kept: a megabyte. Who doesn't read is left alone for as long as the test takes.
 const SHORT: &[&str] = &["--set", "watch.retain_bytes=1MiB", "--set", "limits.body_idle_timeout=10m"];

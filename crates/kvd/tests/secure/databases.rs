@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::guarded::{Guarded, bearer};
+use crate::secure::guarded::{Guarded, bearer};
 
 #[test]
 fn a_token_that_names_databases_reaches_no_other() {

@@ -1,7 +1,7 @@
 //! No command shows or changes a key outside of a token's rights: thousands of them, in both protocols, by a client that tries
 //! all it can think of.
 
-use crate::guarded::{Guarded, bearer};
+use crate::secure::guarded::{Guarded, bearer};
 
 /// What keys of others hold, and no answer may have in it.
 const MARK: &str = "not-for-you";

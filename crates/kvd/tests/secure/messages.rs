@@ -2,7 +2,7 @@
 
 use kvd_testkit::Answer;
 
-use crate::guarded::Guarded;
+use crate::secure::guarded::Guarded;
 
 #[test]
 fn a_token_hears_of_its_own_keys_alone_until_it_is_revoked() {

@@ -6,8 +6,8 @@ use std::net::TcpListener;
 use kvd_cluster::{Links, Purpose};
 use kvd_testkit::Server;
 
-use crate::certificates::{error_of, kvd, serve, succeeds};
-use crate::guarded::Guarded;
+use crate::secure::certificates::{error_of, kvd, serve, succeeds};
+use crate::secure::guarded::Guarded;
 
 /// Returns `text` with CRLF in UTF-8, UTF-16LE and UTF-16BE, each with a byte order mark.
 fn encodings(text: &str) -> [Vec<u8>; 3] {

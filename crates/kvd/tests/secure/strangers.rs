@@ -2,7 +2,7 @@
 
 use kvd_testkit::{RawConnection, RespConnection};
 
-use crate::guarded::{Guarded, bearer};
+use crate::secure::guarded::{Guarded, bearer};
 
 #[test]
 fn a_body_without_a_token_is_not_waited_for() {

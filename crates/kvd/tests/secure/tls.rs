@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::guarded::{Guarded, bearer};
+use crate::secure::guarded::{Guarded, bearer};
 
 type Tls = StreamOwned<ClientConnection, TcpStream>;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kvd_testkit::{Launch, Server};
 
-use crate::guarded::Guarded;
+use crate::secure::guarded::Guarded;
 
 /// Runs `kvd` with `--data-dir` and without a configuration file. Returns standard output and standard error.
 #[track_caller]

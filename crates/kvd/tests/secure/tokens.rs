@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kvd_testkit::{EventStream, Launch, RawConnection};
 
-use crate::guarded::{Guarded, bearer};
+use crate::secure::guarded::{Guarded, bearer};
 
 #[test]
 fn one_secret_works_in_every_client_until_it_is_revoked() {

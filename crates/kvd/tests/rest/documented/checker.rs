@@ -9,7 +9,7 @@ use kvd_testkit::{Block, EventStream, RawConnection, RawResponse};
 use serde_json::{Value, json};
 
 use super::schema::{from_cbor, resolve, validate};
-use crate::support::request;
+use crate::rest::support::request;
 
 /// Headers that belong to HTTP itself, and that OpenAPI does not list.
 const FRAMING: [&str; 5] = ["connection", "content-length", "content-type", "date", "transfer-encoding"];

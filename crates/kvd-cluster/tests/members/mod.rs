@@ -9,7 +9,7 @@ mod time;
 use kvd_testkit::disk::SimDisk;
 use kvd_types::Revision;
 
-use crate::group::{Group, read, read_at, write};
+use crate::members::group::{Group, read, read_at, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_becomes_a_cluster_and_keeps_what_it_has() {

@@ -1,0 +1,5 @@
+//! Tests of Raft groups in one process, and models of their protocols.
+
+mod members;
+mod moves;
+mod replacement;

@@ -1,0 +1,25 @@
+//! Tests of the engine's public interface. The loom and shuttle tests are separate binaries.
+
+#![cfg(not(any(kvd_loom, kvd_shuttle)))]
+
+mod apply;
+mod assembly;
+mod clear;
+mod concurrency;
+mod durable;
+mod eviction;
+mod expiry;
+mod flooding;
+mod histories;
+mod history;
+mod memory;
+mod model;
+mod pins;
+mod refusal;
+mod rekeying;
+mod sorted;
+mod take_back;
+mod time_and_views;
+mod transactions;
+mod updates;
+mod watch;

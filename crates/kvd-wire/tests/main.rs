@@ -1,0 +1,4 @@
+//! Tests of the REST and RESP codecs.
+
+mod resp;
+mod rest;

@@ -1,0 +1,20 @@
+//! Integration tests that run the real `kvd` binary.
+
+mod client;
+mod clock;
+mod cluster;
+mod config;
+mod disk_errors;
+mod durability;
+mod injected_bugs;
+mod late_network;
+mod member_data;
+mod mounts;
+mod partitions;
+mod process;
+mod resp;
+mod rest;
+mod secure;
+mod service;
+mod stalled_clients;
+mod unix_socket;
