@@ -1,6 +1,8 @@
-//! Where the server is, and in which transaction to work there: `--url` or `--profile`, `KVD_URL`, `KVD_PROFILE`, the `listen` of
-//! `KVD_CONFIG` or ./kvd.toml, the profile `default`, other files that kvd would read, or the default; the first that says
-//! something. What it says is believed: no fallback behind a file that can't be read or understood.
+//! Resolves the server URL, the database and the transaction for a command.
+//!
+//! The URL comes from the first of these that is set: `--url` or `--profile`, `KVD_URL`, `KVD_PROFILE`, the `listen`
+//! setting in `KVD_CONFIG` or ./kvd.toml, the profile `default`, kvd's other configuration files, and the default URL.
+//! An unreadable or invalid file is an error and is not skipped.
 
 use std::ffi::OsString;
 use std::io;
@@ -19,11 +21,10 @@ use crate::profile::{self, DEFAULT, Profile};
 use crate::urls::{UNIX, are_among, complete, complete_with, each};
 
 const DEFAULT_URL: &str = "http://127.0.0.1:7480";
-/// What stands before an address with TLS.
 const TLS: &str = "tls:";
-const HINT: &str = "say where the server is with --url or KVD_URL";
+const HINT: &str = "specify the server with --url or KVD_URL";
 
-/// What of kvd.toml matters here; the rest is kvd's business.
+/// The settings of kvd.toml that kvcli reads. All others are ignored.
 #[derive(Debug, Default, Deserialize)]
 struct Config {
     #[serde(default)]
@@ -42,15 +43,14 @@ enum Listen {
     Many(Vec<String>),
 }
 
-/// Where the server is, and what is known of it.
 #[derive(Debug)]
 pub(crate) struct Found {
-    /// Several have commas between: see `urls`.
+    /// One URL, or several separated by commas.
     pub(crate) url: String,
     pub(crate) profile: Option<Profile>,
 }
 
-/// The server to talk to. `variable` looks up the environment, so that tests have their own.
+/// Resolves the server URL and profile. `variable` reads an environment variable, so that tests can supply their own.
 pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>) -> Result<Found, Failure> {
     let set = |name: &str| variable(name).filter(|value| !value.is_empty());
     let profiles = own_directory(set).map(|directory| directory.join("cli.toml"));
@@ -58,7 +58,7 @@ pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>)
         (Some(_), ..) | (None, None, Some(_), _) => None,
         (None, Some(name), ..) => Some(of_profile(profiles.as_deref(), name)?),
         (None, None, None, Some(name)) => Some(of_profile(profiles.as_deref(), &name.to_string_lossy())?),
-        // A configuration that is named, or at hand, is nearer than a login.
+        // `KVD_CONFIG` and ./kvd.toml take precedence over the default profile.
         (None, None, None, None) if set("KVD_CONFIG").is_some() || Path::new("kvd.toml").exists() => None,
         (None, None, None, None) => match &profiles {
             Some(path) => profile::find(path, |name, _| name == DEFAULT)?,
@@ -76,12 +76,11 @@ pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>)
         // Several profiles may share a server, so a URL chooses no database.
         Some(Found { url: url.to_owned(), profile: Some(Profile { db: None, ..profile }) })
     };
-    // An address without a scheme means https if that is how it was logged in to.
+    // An address without a scheme uses https if a saved login for that address does.
     let found = login_for(&url).or_else(|| login_for(&complete_with(&written, "https")));
     Ok(found.unwrap_or(Found { url, profile: None }))
 }
 
-/// What is written, in full.
 fn url(written: &str) -> Result<String, Failure> {
     let urls = complete(written);
     let urls: Result<Vec<_>, _> = each(&urls).map(with_home).collect();
@@ -89,7 +88,6 @@ fn url(written: &str) -> Result<String, Failure> {
 }
 
 fn with_home(url: &str) -> Result<String, Failure> {
-    // The path of a socket is a path as any other.
     let socket = url.strip_prefix(UNIX).map(|path| path.strip_prefix("//").unwrap_or(path));
     match socket.filter(|path| path.starts_with('~')) {
         Some(path) => Ok(format!("{UNIX}//{}", expand(Path::new(path))?.display())),
@@ -102,7 +100,8 @@ fn as_written(global: &Global, set: impl Fn(&str) -> Option<OsString>) -> Result
         return Ok(url.clone());
     }
     if let Some(url) = set("KVD_URL") {
-        return url.into_string().map_err(|_| Failure::usage("KVD_URL is no text").hint("write http://HOST:PORT"));
+        return url.into_string().map_err(|_| Failure::usage("KVD_URL is not valid UTF-8").hint("use the form \
+             http://HOST:PORT"));
     }
     if let Some(path) = set("KVD_CONFIG") {
         let path = expand(Path::new(&path))?;
@@ -119,14 +118,14 @@ fn as_written(global: &Global, set: impl Fn(&str) -> Option<OsString>) -> Result
     Ok(DEFAULT_URL.to_owned())
 }
 
-/// The database to work in, if `--db`, `KVD_DB` or the profile names one.
+/// Returns the database selected by `--db`, `KVD_DB` or the profile, if any.
 pub(crate) fn database(
     global: &Global,
     profile: Option<&Profile>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Option<Selection>, Failure> {
     let (source, text) = match (global.db, variable("KVD_DB"), profile.and_then(|profile| profile.db)) {
-        // An empty one is refused: a script that lost its number must not work in database 0.
+        // An empty `KVD_DB` is an error, so that a script with an unset variable does not use database 0 by accident.
         (None, Some(text), _) => ("KVD_DB", text.to_string_lossy().into_owned()),
         (None, None, Some(number)) => ("`db` of the profile in cli.toml", number.to_string()),
         (flag, ..) => return Ok(flag),
@@ -134,7 +133,7 @@ pub(crate) fn database(
     text.parse().map(Some).map_err(|why| Failure::usage(format!("{source} is {text:?}, but {why}")))
 }
 
-/// The transaction to work in, if one is named.
+/// Returns the transaction ID from `--tx` or `KVD_TX`, if any.
 pub(crate) fn transaction(
     flag: Option<&str>,
     variable: impl Fn(&str) -> Option<OsString>,
@@ -144,14 +143,14 @@ pub(crate) fn transaction(
     }
     match variable("KVD_TX") {
         None => Ok(None),
-        // What was meant to be done in one must not be done outside of it.
-        Some(id) if id.is_empty() => Err(Failure::usage("KVD_TX is set and empty: no transaction was begun")
-            .hint("unset KVD_TX to do without one, or begin it: export KVD_TX=$(kvcli tx begin)")),
-        Some(id) => id.into_string().map(Some).map_err(|_| Failure::usage("KVD_TX is no text")),
+        // An empty ID usually means that `tx begin` failed. The command must not run outside the intended transaction.
+        Some(id) if id.is_empty() => Err(Failure::usage("KVD_TX is set but empty: no transaction was started")
+            .hint("unset KVD_TX to run without a transaction, or start one: export KVD_TX=$(kvcli tx begin)")),
+        Some(id) => id.into_string().map(Some).map_err(|_| Failure::usage("KVD_TX is not valid UTF-8")),
     }
 }
 
-/// Where the user keeps the configuration of kvd and of kvcli.
+/// Returns the user's configuration directory for kvd and kvcli.
 pub(crate) fn own_directory(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let directory = variable("XDG_CONFIG_HOME")
         .map(PathBuf::from)
@@ -166,13 +165,13 @@ fn of_profile(profiles: Option<&Path>, name: &str) -> Result<Profile, Failure> {
     profile::named(path, name)
 }
 
-/// Where kvd looks for its configuration when nobody names it.
+/// Returns kvd's default configuration file paths, in search order.
 fn usual_paths(variable: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
     let own = own_directory(variable).map(|directory| directory.join("kvd.toml"));
     [PathBuf::from("kvd.toml")].into_iter().chain(own).chain([PathBuf::from("/etc/kvd/kvd.toml")]).collect()
 }
 
-/// The URL a configuration file stands for; none when there is no such file.
+/// Returns the server URL derived from a configuration file, or `None` if the file does not exist.
 fn from_file(path: &Path) -> Result<Option<String>, Failure> {
     let text = match read_utf8(path) {
         Ok(text) => text,
@@ -180,12 +179,12 @@ fn from_file(path: &Path) -> Result<Option<String>, Failure> {
         Err(error) => {
             return Err(Failure::new(
                 Exit::Usage,
-                anyhow::Error::new(error).context(format!("can't read {}", path.display())),
+                anyhow::Error::new(error).context(format!("cannot read {}", path.display())),
             )
             .hint(HINT));
         }
     };
-    let url = parse(&text).with_context(|| format!("can't use {}", path.display()));
+    let url = parse(&text).with_context(|| format!("cannot use {}", path.display()));
     url.map(Some).map_err(|error| Failure::new(Exit::Usage, error).hint(HINT))
 }
 
@@ -196,27 +195,28 @@ fn parse(text: &str) -> anyhow::Result<String> {
         Some(Listen::One(listen)) => vec![listen],
         Some(Listen::Many(listens)) => listens,
     };
-    // Whoever may read the file need not be one who may use the socket.
+    // Prefer TCP, because a user who can read the file may lack permission to use the Unix socket.
     let of = |is_meant: fn(&str) -> bool| listens.iter().find(|listen| is_meant(listen));
     let tcp =
         of(|listen| !listen.starts_with(UNIX) && !listen.starts_with(TLS)).or(of(|listen| listen.starts_with(TLS)));
-    let listen = tcp.or(listens.first()).context("it names no address to listen on")?;
+    let listen = tcp.or(listens.first()).context("`listen` contains no address")?;
     if let Some(path) = listen.strip_prefix(UNIX) {
         anyhow::ensure!(
             path.starts_with(['/', '~']),
-            "the path of its socket begins at the directory in which kvd was started"
+            "the socket path is relative to the directory in which kvd was started"
         );
         return Ok(format!("{UNIX}//{path}"));
     }
     let url = reachable(listen);
-    anyhow::ensure!(!url.ends_with(":0"), "its server listens on a port that the system picks");
+    anyhow::ensure!(!url.ends_with(":0"), "`listen` uses port 0, so the actual port is unknown");
     Ok(url)
 }
 
-/// The URL under which a listening address is reached from this machine: `0.0.0.0` is every address, not one to connect to.
+/// Converts a listen address to a URL for local connections. Wildcard addresses such as `0.0.0.0` become loopback
+/// addresses.
 fn reachable(listen: &str) -> String {
     let (scheme, listen) = listen.strip_prefix(TLS).map_or(("http", listen), |address| ("https", address));
-    // A port alone is one of this machine.
+    // A port without a host refers to the loopback address.
     if let Ok(port) = listen.strip_prefix(':').unwrap_or(listen).parse::<u16>() {
         return format!("{scheme}://127.0.0.1:{port}");
     }
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_flag_wins_over_the_environment_and_that_over_files() {
+    fn flag_overrides_environment_which_overrides_files() {
         let directory = tempfile::tempdir().unwrap();
         let named = directory.path().join("named.toml");
         fs::write(&named, "[server]\nlisten = '127.0.0.1:1003'").unwrap();
@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(find(&["--url", "http://localhost:1001"], &all), "http://localhost:1001");
         assert_eq!(find(&[], &all), "http://localhost:1002");
         let empty = [("KVD_URL", Path::new("")), all[1]];
-        assert_eq!(find(&[], &empty), "http://127.0.0.1:1003", "empty is unset");
+        assert_eq!(find(&[], &empty), "http://127.0.0.1:1003", "an empty variable counts as unset");
         assert_eq!(find(&[], &all[1..]), "http://127.0.0.1:1003");
         assert_eq!(find(&[], &all[2..]), "http://127.0.0.1:1004");
 
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_may_be_written_as_people_type_it() {
+    fn urls_are_normalized() {
         for (typed, url) in [
             ("localhost:8000", "http://localhost:8000"),
             ("HTTP://localhost:8000", "http://localhost:8000"),
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_in_the_home_directory_may_be_written_with_a_tilde() {
+    fn tilde_in_socket_path_is_expanded() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("kvd.toml");
         fs::write(&file, "server.listen = ['unix:~/kvd.sock']").unwrap();
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_named_by_the_flag_or_the_environment() {
+    fn transaction_comes_from_flag_or_environment() {
         let variables = [("KVD_TX", Path::new("1f"))];
         let named = environment(&variables);
         assert_eq!(transaction(Some("2e"), &named).unwrap().as_deref(), Some("2e"));
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_looked_for_where_kvd_looks() {
+    fn config_search_paths_match_the_server() {
         let paths = |variables: &[(&str, &Path)]| usual_paths(environment(variables));
         let (own, home) = (("XDG_CONFIG_HOME", Path::new("/x")), ("HOME", Path::new("/me")));
         let expected = |own: &str| ["kvd.toml", own, "/etc/kvd/kvd.toml"].map(PathBuf::from).to_vec();
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn the_listening_address_becomes_one_to_connect_to() {
+    fn listen_address_is_converted_to_a_url() {
         for (text, url) in [
             ("", DEFAULT_URL),
             ("[server]\nworkers = 2", DEFAULT_URL),
@@ -373,20 +373,20 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_says_nothing_usable_is_an_error_not_skipped() {
+    fn unusable_config_file_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("kvd.toml");
         for (text, part) in [
             ("[server", "TOML parse error at line 1"),
             ("[server]\nlisten = 7480", "listen"),
             ("server.listen = ['unix:kvd.sock']", "the directory in which kvd was started"),
-            ("server.listen = []", "it names no address"),
-            ("server.listen = '127.0.0.1:0'", "a port that the system picks"),
+            ("server.listen = []", "contains no address"),
+            ("server.listen = '127.0.0.1:0'", "uses port 0"),
         ] {
             fs::write(&path, text).unwrap();
             let failure = from_file(&path).unwrap_err();
             let message = format!("{:#}", failure.error.unwrap());
-            assert!(message.starts_with(&format!("can't use {}: ", path.display())), "{message}");
+            assert!(message.starts_with(&format!("cannot use {}: ", path.display())), "{message}");
             assert!(message.contains(part), "{message}");
             assert_eq!(failure.exit, Exit::Usage);
         }

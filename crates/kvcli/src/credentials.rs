@@ -1,5 +1,5 @@
-//! The secret by which a server knows who asks: from a variable, a file, or a command. Never from a flag, which others see in the
-//! list of processes.
+//! Loads the authentication token from an environment variable, a file or a command. There is no flag for the token,
+//! because other users can see arguments in the process list.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -12,14 +12,14 @@ use crate::exit::{Exit, Failure};
 use crate::input::read_utf8;
 use crate::profile::Profile;
 
-/// The secret to say, if one is configured: `KVD_TOKEN`, `KVD_TOKEN_FILE`, or what the profile has.
+/// Returns the token from `KVD_TOKEN`, `KVD_TOKEN_FILE` or the profile, in that order.
 pub(crate) fn secret(
     profile: Option<&Profile>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Option<String>, Failure> {
     let set = |name: &str| variable(name).filter(|value| !value.is_empty());
     if let Some(secret) = set("KVD_TOKEN") {
-        let secret = secret.into_string().map_err(|_| Failure::usage("KVD_TOKEN is no text"))?;
+        let secret = secret.into_string().map_err(|_| Failure::usage("KVD_TOKEN is not valid UTF-8"))?;
         return Ok(Some(secret.trim().to_owned()));
     }
     if let Some(path) = set("KVD_TOKEN_FILE") {
@@ -33,7 +33,7 @@ pub(crate) fn secret(
 }
 
 fn from_file(path: &Path) -> Result<String, Failure> {
-    let text = read_utf8(path).with_context(|| format!("can't read the token of {}", path.display()));
+    let text = read_utf8(path).with_context(|| format!("cannot read the token file {}", path.display()));
     text.map(|text| text.trim().to_owned()).map_err(|error| Failure::new(Exit::Usage, error))
 }
 
@@ -41,9 +41,9 @@ fn from_command(command: &str) -> Result<String, Failure> {
     let run = || {
         let output =
             Command::new("sh").args(["-c", command]).stdin(Stdio::inherit()).stderr(Stdio::inherit()).output()?;
-        ensure!(output.status.success(), "it ended with {}", output.status);
+        ensure!(output.status.success(), "the command failed with {}", output.status);
         let secret = kvd_wire::text::decode_utf8(&output.stdout).ok().map(|text| text.trim().to_owned());
-        secret.filter(|secret| !secret.is_empty()).context("it printed no token")
+        secret.filter(|secret| !secret.is_empty()).context("the command printed no token")
     };
     let secret = run().with_context(|| format!("token_command `{command}`"));
     secret.map_err(|error| Failure::new(Exit::Usage, error))
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_comes_from_the_first_place_that_has_one() {
+    fn token_comes_from_the_first_configured_source() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("token");
         fs::write(&file, "\u{feff}of file\r\n").unwrap();
@@ -71,7 +71,7 @@ mod tests {
         let of_file = Profile { token_file: Some(file.clone()), ..Profile::default() };
         assert_eq!(found(Some(&of_file), &[]).unwrap().unwrap(), "of file");
         assert_eq!(found(Some(&Profile::default()), &[]).unwrap(), None);
-        for (profile, said) in [(of_command("exit 3"), "exit status: 3"), (of_command("true"), "it printed no token")] {
+        for (profile, said) in [(of_command("exit 3"), "exit status: 3"), (of_command("true"), "printed no token")] {
             let failure = found(Some(&profile), &[]).unwrap_err();
             let error = format!("{:#}", failure.error.unwrap());
             assert!(failure.exit == Exit::Usage && error.contains(said), "{error}");

@@ -1,30 +1,30 @@
-//! Backslash escapes: bytes as one line of visible text, and back.
-//! Knows nothing of commas, `=` signs or tabs as separators; what may stand behind a backslash depends on the [`Form`].
+//! Converts between bytes and single-line text with backslash escapes. The [`Form`] determines which escapes are valid.
+//! Splitting at separators is left to the caller.
 
 use std::fmt::Write as _;
 
-/// The two texts that carry escapes.
+/// The context of escaped text, which determines the valid escapes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// An argument on the command line.
+    /// A command-line argument.
     Argument,
-    /// A field of a line with tabs.
+    /// A field of a tab-separated line.
     Tsv,
 }
 
-/// A backslash that begins none of the escapes of its form.
+/// An invalid escape sequence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadEscape {
-    #[error("it ends in a single backslash; a backslash is written \\\\")]
+    #[error("trailing backslash; write \\\\ for a literal backslash")]
     AtTheEnd,
     #[error("\\x needs two hexadecimal digits")]
     NotHex,
-    #[error("\\{letter} is no escape; known are {}, and a backslash is written \\\\", form.known())]
+    #[error("unknown escape \\{letter}; expected one of {}; write \\\\ for a literal backslash", form.known())]
     Unknown { letter: String, form: Form },
 }
 
 impl Form {
-    /// What a backslash and `letter` stand for.
+    /// Returns the byte that the escape `\letter` represents, if the escape is valid.
     fn meaning(self, letter: u8) -> Option<u8> {
         match (self, letter) {
             (_, b'\\') => Some(b'\\'),
@@ -44,7 +44,7 @@ impl Form {
     }
 }
 
-/// The bytes that `text` stands for.
+/// Decodes the escape sequences in `text`.
 pub(crate) fn unescape(text: &[u8], form: Form) -> Result<Vec<u8>, BadEscape> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -69,22 +69,22 @@ fn hex([high, low]: [u8; 2]) -> Option<u8> {
     u8::try_from(digit(high)? * 16 + digit(low)?).ok()
 }
 
-/// Names the whole character behind the backslash, which may be longer than a byte.
+/// Builds the error for an unknown escape. The character after the backslash may span several bytes.
 fn unknown(letter: u8, after: &[u8], form: Form) -> BadEscape {
     let text = [&[letter], after].concat();
     let letter = String::from_utf8_lossy(&text).chars().next().map(String::from).unwrap_or_default();
     BadEscape::Unknown { letter, form }
 }
 
-/// `bytes` as one line of text without a tab, as [`unescape`] reads it back in [`Form::Tsv`].
+/// Encodes `bytes` as a single line without tabs, which [`unescape`] decodes with [`Form::Tsv`].
 ///
-/// Text stays as it is; control characters and bytes that are no UTF-8 are escaped, so that a terminal obeys none of them.
+/// Control characters and invalid UTF-8 are escaped, so that a terminal does not interpret them.
 pub(crate) fn escape(bytes: &[u8]) -> String {
     escape_as(bytes, Form::Tsv)
 }
 
-/// A key as [`escape`] has it, to stand at the beginning of a line: in the first one of a file a byte order mark is none of the
-/// key, so that one that belongs to it is escaped.
+/// Escapes a key like [`escape`], and also escapes a leading byte order mark, which a reader would strip from the start
+/// of a file.
 pub(crate) fn escape_key(key: &[u8]) -> String {
     match key.strip_prefix("\u{feff}".as_bytes()) {
         Some(rest) => format!(r"\xef\xbb\xbf{}", escape(rest)),
@@ -92,7 +92,7 @@ pub(crate) fn escape_key(key: &[u8]) -> String {
     }
 }
 
-/// As [`escape`], in either form.
+/// Escapes `bytes` for the given form.
 pub(crate) fn escape_as(bytes: &[u8], form: Form) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -114,7 +114,7 @@ pub(crate) fn escape_as(bytes: &[u8], form: Form) -> String {
 
 fn push_hex(text: &mut String, bytes: &[u8]) {
     for byte in bytes {
-        write!(text, "\\x{byte:02x}").expect("a String takes any text");
+        write!(text, "\\x{byte:02x}").expect("writing to a String cannot fail");
     }
 }
 
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_order_mark_is_escaped_where_a_key_begins_with_it() {
+    fn leading_byte_order_mark_in_a_key_is_escaped() {
         for (key, text) in [("\u{feff}a\u{feff}", "\\xef\\xbb\\xbfa\u{feff}"), ("a\u{feff}", "a\u{feff}")] {
             assert_eq!(escape_key(key.as_bytes()), text);
             assert_eq!(unescape(text.as_bytes(), Form::Tsv).unwrap(), key.as_bytes());
@@ -158,14 +158,14 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_escape_is_named() {
+    fn invalid_escapes_are_reported() {
         for (text, message) in [
-            ("a\\", r"it ends in a single backslash; a backslash is written \\"),
+            ("a\\", r"trailing backslash; write \\ for a literal backslash"),
             (r"\x1", r"\x needs two hexadecimal digits"),
             (r"\x1g", r"\x needs two hexadecimal digits"),
             (r"\x+1", r"\x needs two hexadecimal digits"),
-            (r"\q", r"\q is no escape; known are \, \= \\ \n \t \xHH, and a backslash is written \\"),
-            (r"\ü", r"\ü is no escape; known are \, \= \\ \n \t \xHH, and a backslash is written \\"),
+            (r"\q", r"unknown escape \q; expected one of \, \= \\ \n \t \xHH; write \\ for a literal backslash"),
+            (r"\ü", r"unknown escape \ü; expected one of \, \= \\ \n \t \xHH; write \\ for a literal backslash"),
         ] {
             assert_eq!(unescape(text.as_bytes(), Form::Argument).unwrap_err().to_string(), message);
         }
@@ -173,7 +173,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_come_back_from_one_line_without_a_tab(bytes: Vec<u8>) {
+        fn escaping_round_trips(bytes: Vec<u8>) {
             let text = escape(&bytes);
             prop_assert!(!text.contains(char::is_control));
             prop_assert_eq!(&unescape(text.as_bytes(), Form::Tsv).unwrap(), &bytes);
@@ -182,7 +182,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read_or_refused_without_a_panic(text: Vec<u8>) {
+        fn unescape_never_panics(text: Vec<u8>) {
             let _ = unescape(&text, Form::Argument);
             let _ = unescape(&text, Form::Tsv);
         }

@@ -1,5 +1,4 @@
-//! How kvcli ends: the exit codes scripts rely on, and what is said when something failed. Maps the client library's causes
-//! and HTTP's status codes onto them; knows nothing of commands.
+//! Defines kvcli's exit codes, and maps client errors and HTTP statuses to an exit code, a message and a hint.
 
 use std::fmt::Display;
 use std::io;
@@ -11,28 +10,27 @@ use kvd_types::Limit;
 
 use crate::escape::escape;
 
-/// The exit codes.
+/// The process exit codes. Scripts rely on these values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// Done.
     Ok = 0,
-    /// A key is missing.
     Missing = 1,
-    /// The command line, or something else that was asked for, makes no sense.
+    /// The command line or the request is invalid.
     Usage = 2,
-    /// No server there, or it didn't answer, or can't do this now.
+    /// The server is unreachable, did not respond, or is temporarily unavailable.
     NotReachable = 3,
-    /// The server failed, or it is no kvd.
+    /// The server reported an internal error, or is not a kvd server.
     Server = 4,
-    /// A condition did not hold, or another change was in the way.
+    /// A precondition failed, or the write conflicted with another write.
     Conflict = 5,
-    /// The server doesn't let us.
+    /// Authentication or authorization failed.
     NotAuthorised = 6,
-    /// Too much, too long, or no room.
+    /// A size, rate or capacity limit was exceeded.
     Limit = 7,
-    /// A file could not be read or makes no sense, or the output could not be written.
+    /// An input file is unreadable or invalid, or the output could not be written.
     BadFile = 8,
-    /// Somebody pressed Ctrl-C. Outside of `kvcli shell` the signal itself ends us, and this is the shell's word for it.
+    /// The user pressed Ctrl-C in `kvcli shell`. Elsewhere SIGINT terminates the process, which shells also report
+    /// as 130.
     Interrupted = 130,
 }
 
@@ -43,7 +41,7 @@ impl From<Exit> for ExitCode {
 }
 
 impl Exit {
-    /// What an error of the client library means.
+    /// Returns the exit code for a client error.
     pub(crate) fn of(error: &Error) -> Exit {
         match error {
             Error::BadUrl { .. } | Error::NotExpressible(_) | Error::BadTransactionId { .. } | Error::EmptyPrefix => {
@@ -74,14 +72,12 @@ impl Exit {
     }
 }
 
-/// Why a command was not carried out.
+/// The error of a failed command, with its exit code and an optional hint.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// The exit code.
     pub(crate) exit: Exit,
-    /// What is said on standard error; nothing when nobody reads our output any more.
+    /// The message for standard error, or `None` to exit silently, as after a broken pipe.
     pub(crate) error: Option<anyhow::Error>,
-    /// What to do about it.
     pub(crate) hint: Option<String>,
 }
 
@@ -90,12 +86,12 @@ impl Failure {
         Failure { exit, error: Some(error.into()), hint: None }
     }
 
-    /// The command line makes no sense.
+    /// Creates an error for an invalid command line.
     pub(crate) fn usage(message: impl Display) -> Self {
         Failure::new(Exit::Usage, anyhow::anyhow!("{message}"))
     }
 
-    /// What a refusal says, here or on the server: `detail`, and the parts of the request that are at fault.
+    /// Creates an error from `detail` and the per-item errors of a rejected request.
     pub(crate) fn refused(problem: &Problem, detail: &str) -> Self {
         let error = anyhow::anyhow!("{detail}{}", items(problem.errors()));
         Failure::new(Exit::of_status(problem.status()), error)
@@ -109,7 +105,7 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        // Who pressed the key knows it.
+        // An interrupted read needs no message, because the user caused the interruption.
         if matches!(error, Error::Interrupted { is_write: false }) {
             return Failure { exit: Exit::Interrupted, error: None, hint: None };
         }
@@ -128,58 +124,64 @@ impl From<TildeError> for Failure {
     }
 }
 
-/// From writing to standard output; reading is reported by those who know what was read.
+/// Treats an I/O error as a failure to write to standard output. Callers report read errors themselves, with the file
+/// name.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Failure { exit: Exit::Ok, error: None, hint: None };
         }
-        Failure::new(Exit::BadFile, anyhow::Error::new(error).context("can't write the output"))
+        Failure::new(Exit::BadFile, anyhow::Error::new(error).context("cannot write the output"))
     }
 }
 
 fn hint(error: &Error) -> Option<&'static str> {
     let limit = error.problem().and_then(|problem| problem.limit()).map(|limit| &*limit.name);
     match error {
-        _ if limit == Some(Limit::BatchBytes.name()) => Some("name fewer keys in one command"),
+        _ if limit == Some(Limit::BatchBytes.name()) => Some("use fewer keys per command"),
         _ if limit == Some(Limit::BatchItems.name()) => {
-            Some("name fewer keys in one command; `kvcli import FILE` sets those of a file in several changes")
+            Some("use fewer keys per command, or use `kvcli import FILE`, which writes in batches")
         }
-        // What to do stands in the message.
+        // The error message already says what to do.
         _ if error.is_disagreement() => None,
-        // Begun in another directory, a server would be empty.
+        // The hint asks for the same options because a server started in another directory would have no data.
         Error::NotReachable { .. } => Some(
-            "start the server again as it was started (a first one: `kvd start`), or say where it is with --url or KVD_URL",
+            "restart the server with its original directory and options (`kvd start` starts a new one), or specify \
+             the server with --url or KVD_URL",
         ),
-        _ if error.outcome_is_unknown() => Some("look with `kvcli get` or `kvcli head` before you repeat it"),
+        _ if error.outcome_is_unknown() => Some("check with `kvcli get` or `kvcli head` whether the write was \
+             applied before you retry"),
         _ if error.code() == Some("transaction-ended") => {
-            Some("begin another one: export KVD_TX=$(kvcli tx begin), or unset KVD_TX to do without")
+            Some("start a new transaction with export KVD_TX=$(kvcli tx begin), or unset KVD_TX to run without one")
         }
-        _ if error.is_conflict() => Some("begin the transaction again, and do the same in it"),
+        _ if error.is_conflict() => Some("start a new transaction and repeat its commands"),
         _ if error.code() == Some("not-an-integer") => {
-            Some("`kvcli get KEY --json` shows it exactly: what `echo` or an editor wrote ends in a newline")
+            Some("`kvcli get KEY --json` shows the exact value; a value written by `echo` or an editor usually ends \
+                 in a newline")
         }
-        Error::OtherStore { .. } => Some("read what is there, and watch from the revision after it"),
-        Error::BadAnswer { .. } => Some("is it kvd that listens there?"),
+        Error::OtherStore { .. } => Some("read the current data, then watch from the next revision"),
+        Error::BadAnswer { .. } => Some("check that the URL points to a kvd server"),
         Error::ConnectionLost { .. } => Some(
-            "try again; if it happens each time, REST is served on another port: 7480, unless kvd.toml says otherwise",
+            "try again; if the error persists, check that the URL uses the REST port (7480 by default)",
         ),
         _ if error.code() == Some("unauthenticated") => Some(
-            "`kvcli login URL` keeps a token for later; KVD_TOKEN_FILE names a file with one. `kvd token create` on the server \
-             makes it",
+            "save a token with `kvcli login URL`, or set KVD_TOKEN_FILE; to create a token, run `kvd token create` \
+             on the server",
         ),
-        Error::BadUrl { reason, .. } if reason.ends_with("`plain`") => Some("`kvcli login URL --plain` allows it"),
+        Error::BadUrl { reason, .. } if reason.ends_with("`plain`") => Some("use `kvcli login URL --plain` to allow \
+             sending the token unencrypted"),
         _ if error.code() == Some("journal-failed") => {
-            Some("save what it has by `kvcli export -f FILE`, with the same --url, see to its disk, then restart it")
+            Some("back up the data with `kvcli export -f FILE` and the same --url, fix the server's disk, then \
+                 restart the server")
         }
-        // What is to be done about it stands in the message; to try again alone helps nobody.
+        // The error message says what to do, and a retry alone would not help.
         _ if matches!(error.code(), Some("memory-full" | "disk-full" | "no-snapshot")) => None,
         _ if error.is_retryable() => Some("try again"),
         _ => None,
     }
 }
 
-/// The parts of a request that are at fault, a line each.
+/// Formats the per-item errors of a request, one per line.
 fn items(errors: &[ItemProblem]) -> String {
     const LINES_MAX: usize = 10;
     let mut lines: String = errors.iter().take(LINES_MAX).map(|item| format!("\n  {}", line(item))).collect();
@@ -211,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_status_has_the_exit_code_of_the_contract() {
+    fn http_statuses_map_to_documented_exit_codes() {
         for (statuses, exit) in [
             (&[404][..], 1),
             (&[400, 405, 406, 415, 416, 422], 2),
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_reached_a_server_has_its_own_exit_code() {
+    fn client_errors_map_to_exit_codes() {
         let address = || "http://127.0.0.1:1".to_owned();
         let too_long = kvd_client::Key::new(vec![0; 70_000]).unwrap_err();
         for (error, exit) in [
@@ -256,16 +258,16 @@ mod tests {
     }
 
     #[test]
-    fn a_write_whose_outcome_is_unknown_says_so() {
+    fn unknown_write_outcome_is_reported() {
         let error = Error::ConnectionLost { address: "http://h:1".into(), is_write: true, source: "reset".into() };
         let failure = Failure::from(error);
         let message = failure.error.unwrap().to_string();
         assert!(message.ends_with("whether the change was made is not known"), "{message}");
-        assert!(failure.hint.unwrap().contains("before you repeat it"));
+        assert!(failure.hint.unwrap().contains("before you retry"));
     }
 
     #[test]
-    fn a_broken_pipe_ends_quietly() {
+    fn broken_pipe_exits_silently() {
         let failure = Failure::from(io::Error::from(io::ErrorKind::BrokenPipe));
         assert!(failure.error.is_none() && failure.exit == Exit::Ok);
         let failure = Failure::from(io::Error::from(io::ErrorKind::StorageFull));

@@ -1,8 +1,8 @@
-//! kvcli, the command line client of kvd.
+//! kvcli, the command-line client for kvd.
 //!
-//! `flags` and `words` are what can be typed, `syntax` and `input` what it means, `address`, `profile` and
-//! `credentials` where the server is and who asks,
-//! `run` what is done, `shell` how one after the other is, `render` how results look, `exit` how it ends.
+//! `flags` and `words` define the command line, and `syntax` and `input` parse keys and values. `address`, `profile`
+//! and `credentials` select the server and the token. `run` executes a command, `shell` is the interactive shell,
+//! `render` formats results, and `exit` defines the exit codes.
 
 mod address;
 mod credentials;

@@ -1,5 +1,5 @@
-//! Profiles: servers by name, in `cli.toml` beside the user's kvd.toml, with what it takes to talk to each. `kvcli login` writes
-//! them.
+//! Reads and writes profiles: named connection settings in `cli.toml` in the user's configuration directory. `kvcli
+//! login` creates them.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -13,48 +13,47 @@ use serde::{Deserialize, Serialize};
 use crate::exit::{Exit, Failure};
 use crate::input::read_utf8;
 
-/// The profile that is meant where nobody names one.
+/// The profile that is used when none is specified.
 pub(crate) const DEFAULT: &str = "default";
 
-/// The whole file.
+/// The contents of `cli.toml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    /// `[profile.NAME]`
+    /// The `[profile.NAME]` tables.
     #[serde(default)]
     profile: BTreeMap<String, Profile>,
 }
 
-/// A server or a cluster, and what it takes to talk to it.
+/// The connection settings for a server or a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Profile {
-    /// Several of a cluster have commas between.
+    /// One URL, or the comma-separated URLs of cluster members.
     pub(crate) url: String,
-    /// The database that commands work in.
+    /// The default database.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) db: Option<u8>,
-    /// The authority of its certificate, in PEM. Relative paths begin beside the file.
+    /// The CA certificate in PEM format. Relative paths in a profile are resolved against the directory of `cli.toml`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cacert: Option<PathBuf>,
-    /// What this client shows a server that asks for a certificate, and its private key; likewise.
+    /// The client certificate for mutual TLS. `key` is its private key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cert: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) key: Option<PathBuf>,
-    /// Where the secret of the token is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token_file: Option<PathBuf>,
-    /// A command for the shell that prints it.
+    /// A shell command that prints the token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token_command: Option<String>,
-    /// The token is sent without TLS, too.
+    /// Whether the token may be sent without TLS.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) plain: bool,
 }
 
 impl Profile {
-    /// What it says of certificates, and of a secret without TLS.
+    /// Applies the profile's TLS settings to a client builder.
     pub(crate) fn apply(&self, mut builder: Builder) -> Builder {
         builder = builder.plain(self.plain);
         if let Some(path) = &self.cacert {
@@ -67,13 +66,13 @@ impl Profile {
     }
 }
 
-/// All profiles of a file; none where there is no file.
+/// Reads all profiles. A missing file has no profiles.
 fn read(path: &Path) -> Result<BTreeMap<String, Profile>, Failure> {
     let text = match read_utf8(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
-        text => text.with_context(|| format!("can't read {}", path.display())),
+        text => text.with_context(|| format!("cannot read {}", path.display())),
     };
-    let file = text.and_then(|text| toml::from_str(&text).with_context(|| format!("can't use {}", path.display())));
+    let file = text.and_then(|text| toml::from_str(&text).with_context(|| format!("cannot use {}", path.display())));
     let File { mut profile } = file.map_err(|error| Failure::new(Exit::Usage, error))?;
     let beginning = path.parent().unwrap_or(Path::new(""));
     for profile in profile.values_mut() {
@@ -85,33 +84,34 @@ fn read(path: &Path) -> Result<BTreeMap<String, Profile>, Failure> {
     Ok(profile)
 }
 
-/// The profile of this name.
+/// Returns the profile called `name`, or an error that lists the available profiles.
 pub(crate) fn named(path: &Path, name: &str) -> Result<Profile, Failure> {
     let mut profiles = read(path)?;
     if let Some(found) = profiles.remove(name) {
         return Ok(found);
     }
     let known: Vec<_> = profiles.keys().map(String::as_str).collect();
-    let hint = if known.is_empty() { example(name) } else { format!("there is {}", known.join(", ")) };
+    let hint = if known.is_empty() { example(name) } else { format!("available profiles: {}", known.join(", ")) };
     let missing = if path.exists() { "" } else { ", which does not exist" };
-    let error = anyhow::anyhow!("there is no profile `{name}` in {}{missing}", path.display());
+    let error = anyhow::anyhow!("profile `{name}` not found in {}{missing}", path.display());
     Err(Failure::new(Exit::Usage, error).hint(hint))
 }
 
-/// The first profile that `is_meant`, if there is one.
+/// Returns the first profile that matches the predicate.
 pub(crate) fn find(path: &Path, is_meant: impl Fn(&str, &Profile) -> bool) -> Result<Option<Profile>, Failure> {
     Ok(read(path)?.into_iter().find(|(name, profile)| is_meant(name, profile)).map(|(_, profile)| profile))
 }
 
 fn example(name: &str) -> String {
     format!(
-        "`kvcli login URL --profile {name}` makes one, or write there: [profile.{name}] and below it: url = \"http://HOST:PORT\""
+        "`kvcli login URL --profile {name}` creates the profile; or add a [profile.{name}] table with url = \
+         \"http://HOST:PORT\""
     )
 }
 
-/// Writes a profile in the place of the one that has this name. What else is in the file stays as it is.
+/// Adds or replaces the profile called `name`, and preserves the rest of the file.
 pub(crate) fn write(path: &Path, name: &str, profile: &Profile) -> Result<(), Failure> {
-    // Else what is there would be lost, or stay in the way.
+    // Validate the file first. Rewriting an invalid file could lose its contents or leave it unusable.
     read(path)?;
     let before = if path.exists() { read_utf8(path)? } else { String::new() };
     let text = replaced(&before, name, profile).map_err(|error| Failure::new(Exit::BadFile, error))?;
@@ -121,7 +121,7 @@ pub(crate) fn write(path: &Path, name: &str, profile: &Profile) -> Result<(), Fa
         draft.write_all(text.as_bytes())?;
         draft.replace()
     };
-    let written = written().with_context(|| format!("can't write {}", path.display()));
+    let written = written().with_context(|| format!("cannot write {}", path.display()));
     written.map_err(|error| Failure::new(Exit::BadFile, error))
 }
 
@@ -137,8 +137,8 @@ fn replaced(text: &str, name: &str, profile: &Profile) -> anyhow::Result<String>
     let others: String = others.flat_map(|line| [line, "\n"]).collect();
     let text = format!("{}\n\n{header}\n{}", others.trim_end(), toml::to_string(profile)?);
     let text = text.trim_start().to_owned();
-    let read: File = toml::from_str(&text).context("the file has a profile of this name in another spelling")?;
-    anyhow::ensure!(read.profile.get(name) == Some(profile), "the name can't stand in the file");
+    let read: File = toml::from_str(&text).context("the file already defines this profile in a different TOML syntax")?;
+    anyhow::ensure!(read.profile.get(name) == Some(profile), "the profile name is not a plain TOML key");
     Ok(text)
 }
 
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_names_a_server_or_says_why_it_does_not() {
+    fn profiles_are_found_by_name() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cli.toml");
         let found = |name| {
@@ -164,14 +164,14 @@ mod tests {
             .unwrap();
         assert_eq!(found("a").unwrap().url, "http://a:1");
         assert_eq!(found("b").unwrap().cacert, Some(directory.path().join("ca.pem")));
-        assert!(found("c").unwrap_err().ends_with("; there is a, b"));
+        assert!(found("c").unwrap_err().ends_with("; available profiles: a, b"));
         fs::write(&path, "[profile.a]\nurl = 'http://a:1'\nuser = 'me'").unwrap();
         let error = found("a").unwrap_err();
         assert!(error.contains("line 3") && error.contains("`user`"), "{error}");
     }
 
     #[test]
-    fn a_profile_is_replaced_and_the_rest_of_the_file_stays() {
+    fn replacing_a_profile_preserves_the_others() {
         let profile = |url: &str| Profile { url: url.to_owned(), plain: true, ..Profile::default() };
         let before = "# mine\n[profile.a]\nurl = 'http://a:1' # old\n\n# other\n[profile.b]\nurl = 'http://b:1'\n";
         let after = replaced(before, "a", &profile("http://c:1")).unwrap();

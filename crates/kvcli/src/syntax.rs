@@ -1,54 +1,54 @@
-//! The comma syntax of arguments: `key1=val,key2=123`. Splits at commas and at the first `=`, then undoes escapes.
-//! Knows bytes, not commands: whether a key may occur twice, or how many there may be, is decided elsewhere.
+//! Parses comma-separated arguments such as `key1=val,key2=123`: splits at unescaped commas and at the first `=`, then
+//! decodes the escapes.
 
 use crate::escape::{BadEscape, Form, unescape};
 
-/// An argument that isn't written in the comma syntax.
+/// An invalid comma-separated argument.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SyntaxError {
-    #[error("`{argument}` has an empty piece between its commas")]
+    #[error("`{argument}` has an empty item next to a comma")]
     EmptyPiece { argument: String },
-    #[error("an empty argument names no key")]
+    #[error("expected a key, found an empty argument")]
     EmptyArgument,
-    #[error("`{piece}` has no key before its =")]
+    #[error("`{piece}` has no key before the =")]
     EmptyKey { piece: String },
-    #[error("`{piece}` is no KEY=VALUE")]
+    #[error("expected KEY=VALUE, found `{piece}`")]
     NoEquals { piece: String },
-    #[error("`{argument}` holds more than one key")]
+    #[error("`{argument}` contains more than one key")]
     MoreThanOne { argument: String },
     #[error("`{piece}`: {reason}")]
     BadEscape { piece: String, reason: BadEscape },
-    #[error("`{argument}` may be one value with a comma in it, or several pairs")]
+    #[error("`{argument}` is ambiguous: it could be one value that contains a comma, or several pairs")]
     Ambiguous { argument: String, hint: String },
-    #[error("`{piece}` looks like a path of Windows, but a single backslash begins an escape")]
+    #[error("`{piece}` looks like a Windows path, but a backslash starts an escape")]
     WindowsPath { piece: String, hint: String },
 }
 
 impl SyntaxError {
-    /// How to write what was probably meant.
+    /// Returns a hint on how to fix the argument.
     pub(crate) fn hint(&self) -> &str {
         match self {
             SyntaxError::Ambiguous { hint, .. } | SyntaxError::WindowsPath { hint, .. } => hint,
             SyntaxError::EmptyPiece { .. } => {
-                "quote the pair; a comma in it is written \\, or taken as it is by -f KEY=VALUE; the empty key is -k ''"
+                "quote the pair and write \\, for a literal comma, or use -f KEY=VALUE; for the empty key, use -k ''"
             }
-            SyntaxError::EmptyArgument => "the empty key is -k ''",
-            SyntaxError::EmptyKey { .. } => "the empty key is written -k '' --value VALUE",
+            SyntaxError::EmptyArgument => "for the empty key, use -k ''",
+            SyntaxError::EmptyKey { .. } => "for the empty key, use -k '' --value VALUE",
             SyntaxError::NoEquals { .. } => {
-                "write KEY=VALUE, a comma inside a value as \\, or use -f KEY=VALUE, which takes commas as they are"
+                "write KEY=VALUE with \\, for a comma inside the value, or use -f KEY=VALUE, which keeps commas"
             }
-            SyntaxError::MoreThanOne { .. } => "a comma inside it is written \\,",
-            SyntaxError::BadEscape { .. } => "-k KEY and -f KEY=VALUE take backslashes as they are",
+            SyntaxError::MoreThanOne { .. } => "write \\, for a comma inside a key",
+            SyntaxError::BadEscape { .. } => "use -k KEY or -f KEY=VALUE to keep backslashes",
         }
     }
 }
 
-/// The keys of an argument: `key1,key2`.
+/// Parses a list of keys such as `key1,key2`.
 pub(crate) fn keys(argument: &[u8]) -> Result<Vec<Vec<u8>>, SyntaxError> {
     pieces(argument)?.into_iter().map(|piece| plain(piece, piece)).collect()
 }
 
-/// The only key of an argument; also a prefix.
+/// Parses an argument that must be a single key or prefix.
 pub(crate) fn key(argument: &[u8]) -> Result<Vec<u8>, SyntaxError> {
     match pieces(argument)?[..] {
         [piece] => plain(piece, piece),
@@ -59,7 +59,7 @@ pub(crate) fn key(argument: &[u8]) -> Result<Vec<u8>, SyntaxError> {
 /// A key and its value.
 pub(crate) type Pair = (Vec<u8>, Vec<u8>);
 
-/// The keys and values of an argument: `key1=val,key2=123`.
+/// Parses a list of pairs such as `key1=val,key2=123`.
 pub(crate) fn pairs(argument: &[u8]) -> Result<Vec<Pair>, SyntaxError> {
     let pieces = pieces(argument)?;
     let pairs = pieces.iter().map(|piece| pair(piece)).collect::<Result<_, _>>()?;
@@ -67,10 +67,10 @@ pub(crate) fn pairs(argument: &[u8]) -> Result<Vec<Pair>, SyntaxError> {
     Ok(pairs)
 }
 
-/// Refuses commas that more probably belong to a value than between pairs: those of a URL's query, of a sentence and of JSON.
-/// What they would cut off becomes another key, and may replace one.
+/// Rejects commas that probably belong to a value, as in a URL query, a sentence or JSON. Splitting there would create
+/// an unintended key, or overwrite an existing one.
 fn check_commas(argument: &[u8], pieces: &[&[u8]]) -> Result<(), SyntaxError> {
-    let (last, followed) = pieces.split_last().expect("an argument has a piece");
+    let (last, followed) = pieces.split_last().expect("an argument has at least one item");
     let has_space = pieces[1..].iter().any(|piece| without_space(piece).len() < piece.len());
     let plain: Vec<Vec<u8>> = followed.iter().map(|piece| with_plain_value(piece)).collect();
     let is_inside = !is_open(argument) && followed.iter().any(|piece| is_open(piece));
@@ -80,15 +80,15 @@ fn check_commas(argument: &[u8], pieces: &[&[u8]]) -> Result<(), SyntaxError> {
     let mut several: Vec<&[u8]> = plain.iter().map(Vec::as_slice).chain([*last]).collect();
     several[1..].iter_mut().for_each(|piece| *piece = without_space(piece));
     let hint = match (spelling(argument), spelling(&several.join(&b','))) {
-        (Some(one), _) if is_inside => format!("for one value write -f {one}, for several pairs an -f for each"),
+        (Some(one), _) if is_inside => format!("for one value write -f {one}, for several pairs use one -f per pair"),
         (Some(one), Some(several)) => format!("for one value write -f {one}, for several pairs {several}"),
-        _ => r"for one value write -f KEY=VALUE, for several pairs \= inside a value and no space behind a comma"
+        _ => r"for one value write -f KEY=VALUE; for several pairs write \= inside values and omit spaces after commas"
             .to_owned(),
     };
     Err(SyntaxError::Ambiguous { argument: quoted(argument), hint })
 }
 
-/// Whether a quote, a brace or a bracket is not closed.
+/// Returns whether `text` has an unclosed quote, brace or bracket.
 fn is_open(text: &[u8]) -> bool {
     let (mut depth, mut is_quoted) = (0_isize, false);
     for byte in text {
@@ -102,13 +102,13 @@ fn is_open(text: &[u8]) -> bool {
     is_quoted || depth > 0
 }
 
-/// Without white space at the beginning; a page of the web may have had a no-break space there.
+/// Strips leading Unicode whitespace, including the no-break spaces of text copied from web pages.
 fn without_space(piece: &[u8]) -> &[u8] {
     let text = piece.utf8_chunks().next().map_or("", |chunk| chunk.valid());
     &piece[text.len() - text.trim_start().len()..]
 }
 
-/// A pair whose value has no bare `=`, but at its end: there base64 has them.
+/// Escapes each `=` in the value of a pair, except for trailing ones, which may be base64 padding.
 fn with_plain_value(pair: &[u8]) -> Vec<u8> {
     let value_at = unescaped(pair, b'=').map_or(pair.len(), |equals| equals + 1);
     let (mut plain, mut rest) = (pair[..value_at].to_vec(), &pair[value_at..]);
@@ -123,7 +123,7 @@ fn with_plain_value(pair: &[u8]) -> Vec<u8> {
     plain
 }
 
-/// Whether a value is `C:\temp` or `\\host\share`, typed without regard to escapes.
+/// Returns whether a value looks like a Windows path with unescaped backslashes, such as `C:\temp` or `\\host\share`.
 pub(crate) fn is_windows_path(value: &[u8]) -> bool {
     let is_single = |rest: &[u8]| rest.first() == Some(&b'\\') && !matches!(rest.get(1), Some(b'\\' | b',' | b'='));
     match value {
@@ -136,20 +136,20 @@ pub(crate) fn is_windows_path(value: &[u8]) -> bool {
     }
 }
 
-/// A word as it is to be typed into a shell; none where it is too long for a message, or no text.
+/// Shell-quotes a word for a hint. Returns `None` if the word is too long or is not UTF-8.
 fn spelling(word: &[u8]) -> Option<String> {
     const BYTES_MAX: usize = 300;
     let word = std::str::from_utf8(word).ok().filter(|word| word.len() <= BYTES_MAX)?;
-    // In single quotes nothing is to be escaped.
+    // Prefer single quotes, inside which nothing needs escaping.
     if word.contains('\'') { shlex::try_quote(word).ok().map(String::from) } else { Some(format!("'{word}'")) }
 }
 
-/// Whether `argument` has the shape of a key alone: one piece, no `=`.
+/// Returns whether `argument` has no unescaped comma or `=`.
 pub(crate) fn is_key_alone(argument: &[u8]) -> bool {
     unescaped(argument, b',').is_none() && unescaped(argument, b'=').is_none()
 }
 
-/// What stands behind the last comma of an argument that is still being typed.
+/// Returns the text after the last unescaped comma, for tab completion.
 pub(crate) fn last_piece(argument: &[u8]) -> &[u8] {
     let mut rest = argument;
     while let Some(comma) = unescaped(rest, b',') {
@@ -164,8 +164,8 @@ fn pair(piece: &[u8]) -> Result<Pair, SyntaxError> {
         Some(0) => Err(SyntaxError::EmptyKey { piece: quoted(piece) }),
         Some(at) if is_windows_path(&piece[..at]) || is_windows_path(&piece[at + 1..]) => {
             let hint = match spelling(piece) {
-                Some(pair) => format!("write -f {pair}, which takes backslashes as they are"),
-                None => "write -f KEY=VALUE, which takes backslashes as they are".to_owned(),
+                Some(pair) => format!("use -f {pair} to keep backslashes"),
+                None => "use -f KEY=VALUE to keep backslashes".to_owned(),
             };
             Err(SyntaxError::WindowsPath { piece: quoted(piece), hint })
         }
@@ -173,7 +173,7 @@ fn pair(piece: &[u8]) -> Result<Pair, SyntaxError> {
     }
 }
 
-/// What `text` stands for; it is all or part of `piece`.
+/// Decodes the escapes in `text`. `piece` is the enclosing item, for the error message.
 fn plain(text: &[u8], piece: &[u8]) -> Result<Vec<u8>, SyntaxError> {
     unescape(text, Form::Argument).map_err(|reason| SyntaxError::BadEscape { piece: quoted(piece), reason })
 }
@@ -195,7 +195,7 @@ fn pieces(argument: &[u8]) -> Result<Vec<&[u8]>, SyntaxError> {
     Ok(pieces)
 }
 
-/// The text as it was typed, short enough for a message.
+/// Truncates an argument for use in an error message.
 fn quoted(text: &[u8]) -> String {
     const CHARS_MAX: usize = 60;
     let text = String::from_utf8_lossy(text);
@@ -205,7 +205,7 @@ fn quoted(text: &[u8]) -> String {
     }
 }
 
-/// Where `wanted` first stands without a backslash before it.
+/// Returns the position of the first unescaped `wanted` byte.
 fn unescaped(text: &[u8], wanted: u8) -> Option<usize> {
     let mut escaped = false;
     text.iter().position(|byte| {
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn an_argument_is_split_at_commas_that_no_backslash_escapes() {
+    fn arguments_are_split_at_unescaped_commas() {
         for (argument, expected) in [
             ("key1,key2,key3", &["key1", "key2", "key3"][..]),
             ("a", &["a"]),
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_of_set_is_split_at_its_first_equals_sign() {
+    fn pairs_are_split_at_the_first_equals_sign() {
         for (argument, expected) in [
             ("key1=val,key2=123,key3=xyz", &[("key1", "val"), ("key2", "123"), ("key3", "xyz")][..]),
             ("a=", &[("a", "")]),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comma_that_may_belong_to_a_value_is_refused_with_both_spellings() {
+    fn ambiguous_commas_are_rejected_with_both_alternatives() {
         for (argument, one, several) in [
             ("url=http://h/?a=1,b=2", "'url=http://h/?a=1,b=2'", r"'url=http://h/?a\=1,b=2'"),
             ("x=1,url=h?a=1&b=2,c=3", "'x=1,url=h?a=1&b=2,c=3'", r"'x=1,url=h?a\=1&b\=2,c=3'"),
@@ -277,7 +277,7 @@ mod tests {
             let error = pairs(argument.as_bytes()).unwrap_err();
             assert_eq!(
                 error.to_string(),
-                format!("`{argument}` may be one value with a comma in it, or several pairs")
+                format!("`{argument}` is ambiguous: it could be one value that contains a comma, or several pairs")
             );
             assert_eq!(error.hint(), format!("for one value write -f {one}, for several pairs {several}"));
             let advised = shlex::split(several).unwrap().remove(0);
@@ -286,15 +286,16 @@ mod tests {
     }
 
     #[test]
-    fn a_comma_inside_of_json_is_refused() {
+    fn commas_inside_json_are_rejected() {
         for argument in [r#"cfg={"name":"anna","link":"http://h/?q=2"}"#, "a=[1,b=2]", r#"msg="one,two=3""#] {
             let error = pairs(argument.as_bytes()).unwrap_err();
-            assert_eq!(error.hint(), format!("for one value write -f '{argument}', for several pairs an -f for each"));
+            assert_eq!(error.hint(), format!("for one value write -f '{argument}', for several pairs use one -f per \
+                 pair"));
         }
     }
 
     #[test]
-    fn commas_and_equals_signs_that_say_what_is_meant_are_taken() {
+    fn unambiguous_commas_and_equals_signs_are_accepted() {
         for (argument, expected) in [
             ("name=x,url=http://h/?a=1", &[("name", "x"), ("url", "http://h/?a=1")][..]),
             ("k1=aGVsbG8=,k2=d29ybGQ=", &[("k1", "aGVsbG8="), ("k2", "d29ybGQ=")]),
@@ -315,35 +316,35 @@ mod tests {
     }
 
     #[test]
-    fn a_path_of_windows_with_single_backslashes_is_refused() {
+    fn unescaped_windows_paths_are_rejected() {
         for argument in [r"path=C:\temp\new", r"path=c:\", r"path=\\host\share", r"c:\temp\new=1"] {
             let error = pairs(argument.as_bytes()).unwrap_err();
-            assert_eq!(error.hint(), format!("write -f '{argument}', which takes backslashes as they are"));
+            assert_eq!(error.hint(), format!("use -f '{argument}' to keep backslashes"));
         }
     }
 
     #[test]
-    fn what_is_not_written_in_the_syntax_is_refused_with_its_piece() {
+    fn syntax_errors_quote_the_invalid_item() {
         for (argument, message) in [
-            ("", "an empty argument names no key"),
-            ("a=1,,b=2", "`a=1,,b=2` has an empty piece between its commas"),
-            ("a=1,", "`a=1,` has an empty piece between its commas"),
-            (",", "`,` has an empty piece between its commas"),
-            ("=v", "`=v` has no key before its ="),
-            ("a=1,=v", "`=v` has no key before its ="),
-            ("a=hello, world", "` world` is no KEY=VALUE"),
-            ("a", "`a` is no KEY=VALUE"),
-            (r"a\=b", r"`a\=b` is no KEY=VALUE"),
+            ("", "expected a key, found an empty argument"),
+            ("a=1,,b=2", "`a=1,,b=2` has an empty item next to a comma"),
+            ("a=1,", "`a=1,` has an empty item next to a comma"),
+            (",", "`,` has an empty item next to a comma"),
+            ("=v", "`=v` has no key before the ="),
+            ("a=1,=v", "`=v` has no key before the ="),
+            ("a=hello, world", "expected KEY=VALUE, found ` world`"),
+            ("a", "expected KEY=VALUE, found `a`"),
+            (r"a\=b", r"expected KEY=VALUE, found `a\=b`"),
             (r"a=\x0", r"`a=\x0`: \x needs two hexadecimal digits"),
-            ("a=\\", r"`a=\`: it ends in a single backslash; a backslash is written \\"),
+            ("a=\\", r"`a=\`: trailing backslash; write \\ for a literal backslash"),
         ] {
             assert_eq!(pairs(argument.as_bytes()).unwrap_err().to_string(), message);
         }
-        assert_eq!(pairs(&[b'x'; 100]).unwrap_err().to_string(), format!("`{}...` is no KEY=VALUE", "x".repeat(60)));
-        assert_eq!(key(b"a,b").unwrap_err().to_string(), "`a,b` holds more than one key");
+        assert_eq!(pairs(&[b'x'; 100]).unwrap_err().to_string(), format!("expected KEY=VALUE, found `{}...`", "x".repeat(60)));
+        assert_eq!(key(b"a,b").unwrap_err().to_string(), "`a,b` contains more than one key");
     }
 
-    /// Any bytes as the syntax has to write them: the separators and backslashes escaped, nothing else.
+    /// Escapes only the separators and backslashes in `bytes`.
     fn written(bytes: &[u8]) -> Vec<u8> {
         bytes.iter().flat_map(|byte| if b",=\\".contains(byte) { vec![b'\\', *byte] } else { vec![*byte] }).collect()
     }
@@ -357,7 +358,8 @@ mod tests {
 
         #[test]
         fn any_pairs_can_be_written(expected in vec((vec(any::<u8>(), 1..20), any::<Vec<u8>>()), 1..5)) {
-            // A key's first byte is escaped, as it may be a space. So are quotes and braces: one pair may close another's.
+            // Escape the first byte of a key, which may be a space. Also escape quotes and brackets, which could match
+            // across pairs.
             let written = |bytes: &[u8]| match bytes.iter().any(|byte| b"\"{}[]".contains(byte)) {
                 true => bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect(),
                 false => written(bytes),
@@ -368,7 +370,7 @@ mod tests {
         }
 
         #[test]
-        fn any_argument_is_read_or_refused_without_a_panic(argument: Vec<u8>) {
+        fn parsing_never_panics(argument: Vec<u8>) {
             let _ = (keys(&argument), pairs(&argument), key(&argument), is_key_alone(&argument));
         }
     }

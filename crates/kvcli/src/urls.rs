@@ -1,13 +1,13 @@
-//! The text that names a server, or several of a cluster with commas between. Knows nothing of where the text comes from.
+//! Parses, normalizes and compares comma-separated lists of server URLs.
 
 use std::iter::from_fn;
 
 use kvd_client::{Builder, Client};
 
-/// What stands before the path of a Unix socket.
+/// The prefix of a Unix socket address.
 pub(crate) const UNIX: &str = "unix:";
 
-/// URLs as people type them: without what stands before the host, in capitals, with a space that came along.
+/// Normalizes a URL list: trims whitespace, lowercases schemes, and adds missing schemes.
 pub(crate) fn complete(urls: &str) -> String {
     complete_with(urls, "http")
 }
@@ -23,14 +23,14 @@ pub(crate) fn complete_with(urls: &str, scheme: &str) -> String {
                 format!("{scheme}://{rest}")
             }
             None if url.is_empty() || url.starts_with(UNIX) => url.to_owned(),
-            // Behind an address with TLS, one without it would be a surprise.
+            // An address without a scheme inherits the previous one, so that TLS is not dropped unexpectedly.
             None => format!("{scheme}://{url}"),
         }
     };
     each(urls).map(complete).collect::<Vec<_>>().join(",")
 }
 
-/// The URLs of a text. The path of a socket may have commas: it is the last one.
+/// Splits a URL list at commas. A socket path may contain commas, so it extends to the end of the list.
 pub(crate) fn each(urls: &str) -> impl Iterator<Item = &str> {
     let mut rest = Some(urls);
     from_fn(move || {
@@ -50,14 +50,14 @@ fn is_socket(url: &str) -> bool {
     url.starts_with(UNIX) || url.split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("unix"))
 }
 
-/// Whether every server that is `asked` is one of those `known`.
+/// Returns whether every server in `asked` is also in `known`.
 pub(crate) fn are_among(asked: &str, known: &str) -> bool {
     let known = complete(known);
     let known: Vec<_> = each(&known).map(server).collect();
     each(&complete(asked)).all(|url| known.contains(&server(url)))
 }
 
-/// The same text for each URL of a server: this machine has three usual names.
+/// Returns a canonical form of a URL for comparison, in which `localhost`, `[::1]` and `127.0.0.1` are equal.
 fn server(url: &str) -> String {
     let url = url.trim_end_matches('/');
     // Host names are case-insensitive, and paths are not.
@@ -70,7 +70,7 @@ fn server(url: &str) -> String {
     of_here.unwrap_or_else(|| url.clone())
 }
 
-/// A client of these servers, to be completed.
+/// Returns a client builder for the listed servers.
 pub(crate) fn client(urls: &str) -> Builder {
     let mut urls = each(urls);
     let first = Client::builder(urls.next().unwrap_or_default());
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commas_stand_between_addresses_but_not_in_the_path_of_a_socket() {
+    fn commas_separate_addresses_except_in_socket_paths() {
         for (typed, urls) in [
             ("a:1", &["http://a:1"][..]),
             ("a:1, HTTP://b:2 ,[::1]:3", &["http://a:1", "http://b:2", "http://[::1]:3"]),
@@ -97,11 +97,11 @@ mod tests {
         }
         assert!(client("http://a:1,http://b:2").build().is_ok());
         let error = client(&complete("a:1,b")).build().unwrap_err().to_string();
-        assert!(error.starts_with("`http://b` is no address"), "{error}");
+        assert!(error.starts_with("`http://b` is"), "{error}");
     }
 
     #[test]
-    fn a_login_to_a_cluster_is_one_to_each_member() {
+    fn cluster_login_applies_to_each_member() {
         let known = "https://a:1,https://localhost:2/";
         for (asked, is_known) in [
             ("https://a:1", true),

@@ -1,19 +1,19 @@
-//! The words of a command line that name keys and values, in the order in which they were typed: `-k a --value 1 -k b --value 2`
-//! has a meaning only in order, which clap's derive drops. Knows their spelling and help; what they mean is `input`'s business.
+//! Collects key and value arguments in command-line order. `-k a --value 1 -k b --value 2` depends on that order, which
+//! clap's derive API does not preserve. The `input` module interprets the arguments.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
 
-/// How a word was given.
+/// The flag or position through which an argument was passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// A positional argument: keys in the comma syntax.
+    /// A positional argument with comma-separated keys.
     Keys,
     /// The positional argument of a command that takes one key.
     OneKey,
-    /// A positional argument: `KEY=VALUE` in the comma syntax.
+    /// A positional argument with comma-separated `KEY=VALUE` pairs.
     Pairs,
     /// `-k KEY`
     Key,
@@ -39,12 +39,10 @@ pub(crate) enum Form {
     PairFile,
 }
 
-/// One word.
+/// A key or value argument, before unescaping.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Word {
-    /// Which argument it belongs to.
     pub(crate) form: Form,
-    /// Its bytes, as the shell passed them.
     pub(crate) text: Vec<u8>,
 }
 
@@ -70,78 +68,76 @@ impl Form {
 
     fn arg(self) -> Arg {
         let arg = Arg::new(self.id()).value_parser(value_parser!(OsString)).action(ArgAction::Append);
-        // An exact form takes whatever follows it, a value that begins with a dash too.
+        // These options take the next argument literally, even if it starts with a dash.
         let option = |value| arg.clone().long(self.id()).value_name(value).allow_hyphen_values(true);
         match self {
             Form::Keys => arg
                 .value_name("KEY[,KEY...]")
                 .num_args(0..)
-                .help(r"Keys; in them a comma is written \, and other bytes \\ \n \t \xHH"),
+                .help(r"The keys, separated by commas; escapes: \, \\ \n \t \xHH"),
             Form::OneKey => arg
                 .value_name("KEY")
                 .action(ArgAction::Set)
-                .help(r"The key; in it a comma is written \, and other bytes \\ \n \t \xHH"),
+                .help(r"The key; escapes: \, \\ \n \t \xHH"),
             Form::Pairs => arg.value_name("KEY=VALUE[,KEY=VALUE...]").num_args(0..).allow_negative_numbers(true).help(concat!(
-                r"Pairs; in them a comma is written \, a = in a key \= and other bytes \\ \n \t \xHH. ",
+                r"Key-value pairs, separated by commas; escapes: \, \= \\ \n \t \xHH. ",
                 "KEY - reads the value from standard input",
             )),
             Form::KeyBy => arg.value_names(["KEY", "BY"]).num_args(0..=2).allow_negative_numbers(true).help(
-                "The key, escapes as in other commands, and what is added to its value: 1 if it is not said, less than 0 to \
-                 subtract",
+                "The key and the amount to add, which defaults to 1 and may be negative; the key accepts backslash \
+                 escapes",
             ),
             Form::KeyValue => arg.value_names(["KEY", "VALUE"]).num_args(0..=2).allow_negative_numbers(true).help(
-                r"The key and what is added to its value; in both \\ \n \t \, \= \xHH are escapes. - reads standard input",
+                r"The key and the text to append, or - to read standard input; escapes: \, \= \\ \n \t \xHH",
             ),
             Form::KeyDuration => arg
                 .value_names(["KEY", "DURATION"])
                 .num_args(0..=2)
-                .help("The key, escapes as in other commands, and how long its value stays: 500ms, 30s, 5m, 12h, 7d"),
+                .help("The key and its time to live, such as 500ms, 30s, 5m, 12h or 7d; the key accepts backslash \
+                     escapes"),
             Form::TwoKeys => arg
                 .value_names(["KEY", "NEW_KEY"])
                 .num_args(0..=2)
                 .help(r"The source key and the destination key; both take the escapes \, \\ \n \t \xHH"),
-            Form::Key => option("KEY").short('k').help("A key exactly as it is, without escapes; '' is the empty key"),
+            Form::Key => option("KEY").short('k').help("A literal key, without escapes; '' is the empty key"),
             Form::KeyB64 => option("BASE64").help("A key in base64"),
-            Form::Value => option("VALUE").help("The value, exactly as it is, of the key before it"),
+            Form::Value => option("VALUE").help("A literal value for the preceding key, without escapes"),
             Form::ValueFile => {
-                option("PATH").help("The file that is the value of the key before it; - is standard input")
+                option("PATH").help("Read the value for the preceding key from a file; - is standard input")
             }
-            Form::ValueB64 => option("BASE64").help("The value, in base64, of the key before it"),
+            Form::ValueB64 => option("BASE64").help("A value in base64 for the preceding key"),
             Form::Pair => {
-                option("KEY=VALUE").short('f').help("A pair exactly as it is, split at the first =, without escapes")
+                option("KEY=VALUE").short('f').help("A literal pair, split at the first =, without escapes")
             }
             Form::PairFile => {
-                option("KEY=PATH").short('F').help("A key and the file that is its value; - is standard input")
+                option("KEY=PATH").short('F').help("Set KEY to the contents of a file; - is standard input")
             }
         }
     }
 }
 
-/// The words of `get`, `delete` and `exists`.
+/// The key arguments of `get`, `delete` and `exists`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyWords(pub(crate) Vec<Word>);
 
-/// The words of commands that take one key and nothing else, such as `head`.
+/// The arguments of commands that take only one key, such as `head`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OneKeyWords(pub(crate) Vec<Word>);
 
-/// The words of `incr`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct IncrWords(pub(crate) Vec<Word>);
 
-/// The words of `append`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AppendWords(pub(crate) Vec<Word>);
 
-/// The words of `expire`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ExpireWords(pub(crate) Vec<Word>);
 
-/// The words of `copy` and `rename`.
+/// The arguments of `copy` and `rename`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TwoKeyWords(pub(crate) Vec<Word>);
 
-/// The words of `set`.
+/// The key and value arguments of `set`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PairWords(pub(crate) Vec<Word>);
 

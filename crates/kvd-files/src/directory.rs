@@ -1,4 +1,4 @@
-//! Directories that are made for users, and names in them that outlive a power cut.
+//! Creates directories durably, so that they survive a power failure.
 
 use std::fs::{DirBuilder, File, Permissions, remove_dir, set_permissions};
 use std::io;
@@ -7,19 +7,13 @@ use std::path::Path;
 
 use rustix::io::Errno;
 
-/// Makes a directory and those above it that are missing, with the permissions `mode`, less the umask. All of them are on disk
-/// then: else a power cut may take the new one, with all that is durable in it.
-///
-/// # Errors
-/// The system refuses, or the disk did not take the names.
+/// Creates a directory and its missing parents with `mode`, minus the umask. Syncs the parent of each new directory,
+/// since a power failure could otherwise lose the directory and the files in it.
 pub fn make_dir(directory: &Path, mode: u32) -> io::Result<()> {
     make(directory, mode, sync_dir)
 }
 
-/// The same for what other users are to read, whatever the umask is.
-///
-/// # Errors
-/// As [`make_dir`].
+/// Like [`make_dir`], but gives the new directories mode 755 regardless of the umask.
 pub fn make_shared_dir(directory: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
     let missing: Vec<&Path> = directory.ancestors().take_while(is_missing).collect();
@@ -27,13 +21,10 @@ pub fn make_shared_dir(directory: &Path) -> io::Result<()> {
     missing.iter().try_for_each(|dir| set_permissions(dir, Permissions::from_mode(0o755)))
 }
 
-/// Puts the names in a directory on disk: a file that is synced can still lose its name in a power cut.
-///
-/// # Errors
-/// The disk did not take them.
+/// Syncs a directory's entries to disk. Without this, a synced file can still disappear after a power failure.
 pub fn sync_dir(directory: &Path) -> io::Result<()> {
     match rustix::fs::fsync(File::open(directory)?) {
-        // Network file systems without this operation have the name at their server already.
+        // Some network file systems cannot sync a directory. They store the entry on the server when it is created.
         Err(Errno::INVAL | Errno::NOTSUP) => Ok(()),
         synced => Ok(synced?),
     }
@@ -44,22 +35,23 @@ fn make(directory: &Path, mode: u32, sync: impl Fn(&Path) -> io::Result<()>) -> 
     DirBuilder::new().recursive(true).mode(mode).create(directory)?;
     for parent in &parents {
         if let Err(error) = sync(parent) {
-            // What is there next time would be relied on. It is empty, or somebody else's by now.
+            // Remove the new directories, or a retry would assume that they are durable. `remove_dir` spares any that
+            // are no longer empty.
             directory.ancestors().take(parents.len()).take_while(|new| remove_dir(new).is_ok()).for_each(drop);
-            let what = format!("can't make the names in {} durable: {error}", parent.display());
+            let what = format!("cannot sync the directory {}: {error}", parent.display());
             return Err(io::Error::new(error.kind(), what));
         }
     }
     Ok(())
 }
 
-/// Where names come to be when `directory` is made.
+/// Returns the directories that gain an entry when `directory` is created.
 fn parents_of_missing(directory: &Path) -> Vec<&Path> {
     let missing = directory.ancestors().take_while(|parent| !parent.as_os_str().is_empty() && !parent.exists());
     missing.filter_map(parent_of).collect()
 }
 
-/// The directory in which a path is a name.
+/// Returns the parent directory of a path, which is `.` for a bare file name.
 pub(crate) fn parent_of(path: &Path) -> Option<&Path> {
     path.parent().map(|parent| if parent.as_os_str().is_empty() { Path::new(".") } else { parent })
 }
@@ -71,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_directory_that_is_made_is_a_new_name_in_its_parent() {
+    fn parents_of_all_new_directories_are_found() {
         let there = tempfile::tempdir().unwrap();
         let (there, new) = (there.path(), there.path().join("new"));
         assert_eq!(parents_of_missing(&new.join("data")), [&new, there]);
@@ -80,13 +72,13 @@ mod tests {
     }
 
     #[test]
-    fn a_new_directory_whose_name_may_be_lost_is_none() {
+    fn new_directory_is_removed_if_sync_fails() {
         let there = tempfile::tempdir().unwrap();
         let (there, new) = (there.path(), there.path().join("new"));
         let fail = |parent: &Path| if parent == there { Err(ErrorKind::Other.into()) } else { Ok(()) };
         make(&new.join("data"), 0o700, fail).unwrap_err();
         assert!(!new.exists() && there.exists());
         make(&new.join("data"), 0o700, |_| Ok(())).unwrap();
-        make(&new.join("data"), 0o700, |_| panic!("its name is on disk")).unwrap();
+        make(&new.join("data"), 0o700, |_| panic!("an existing directory needs no sync")).unwrap();
     }
 }

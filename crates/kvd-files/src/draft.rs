@@ -1,5 +1,4 @@
-//! A file that a user asked for. It appears under its name when it is whole, and once that is reported no power cut takes it
-//! back. Knows nothing of what is in it.
+//! Atomic, durable file writes: write to a temporary file, fsync it, rename it, then fsync the directory.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -11,28 +10,26 @@ use tempfile::{Builder, NamedTempFile};
 use crate::Unfinished;
 use crate::directory::{make_dir, parent_of, sync_dir};
 
-/// What the system gives to new files, less the umask.
+/// The default mode of new files, before the umask is applied.
 const NEW_FILE_MODE: u32 = 0o666;
 
-/// What the names of unfinished files and directories begin with.
+/// The name prefix of temporary files and directories.
 const PREFIX: &str = ".kvd-unfinished-";
 
-/// A file that is being written. Until it is finished there is what was there before. Dropping it removes it, and so does a
-/// signal that ends the program.
+/// A temporary file that atomically replaces its target when finished. It is removed on drop, and when a signal
+/// terminates the process.
 #[derive(Debug)]
 pub struct Draft {
-    // Dropped in this order: the file is gone before a signal no longer looks for it.
+    // Field order matters: the file must be removed before it is unregistered from signal cleanup.
     file: NamedTempFile,
     _unfinished: Unfinished,
-    /// Its name to be.
+    /// The final path.
     target: PathBuf,
 }
 
 impl Draft {
-    /// Begins a file that is to become `target`. It has the permissions of the file that it replaces.
-    ///
-    /// # Errors
-    /// No file can be made in the directory of `target`.
+    /// Creates a temporary file for `target` in the same directory. It takes the permissions of an existing target,
+    /// minus the umask.
     pub fn new(target: &Path) -> io::Result<Draft> {
         let permissions = match fs::metadata(target) {
             Ok(existing) => existing.permissions(),
@@ -41,10 +38,7 @@ impl Draft {
         Draft::with_permissions(target, permissions)
     }
 
-    /// The same with exactly these permissions, whatever the umask is.
-    ///
-    /// # Errors
-    /// As [`new`](Draft::new).
+    /// Like [`new`](Draft::new), but sets exactly `mode`, regardless of the umask.
     pub fn with_mode(target: &Path, mode: u32) -> io::Result<Draft> {
         let draft = Draft::with_permissions(target, Permissions::from_mode(mode))?;
         draft.file.as_file().set_permissions(Permissions::from_mode(mode))?;
@@ -61,18 +55,14 @@ impl Draft {
         Ok(Draft { file, _unfinished: unfinished, target: target.to_owned() })
     }
 
-    /// Gives the file its name, in the place of whatever has it.
-    ///
-    /// # Errors
-    /// The disk did not take all of it. The file may have its name then, if only the directory is at fault.
+    /// Syncs the file and renames it to its target, replacing any existing file. If only the directory sync fails,
+    /// returns an error although the target was replaced.
     pub fn replace(self) -> io::Result<()> {
         self.finish(|file, target| file.persist(target), sync_name)
     }
 
-    /// Gives the file its name, if no other file has it.
-    ///
-    /// # Errors
-    /// [`AlreadyExists`](io::ErrorKind::AlreadyExists), or as [`replace`](Draft::replace).
+    /// Like [`replace`](Draft::replace), but fails with [`AlreadyExists`](io::ErrorKind::AlreadyExists) if the target
+    /// exists.
     pub fn keep_existing(self) -> io::Result<()> {
         self.finish(|file, target| file.persist_noclobber(target), sync_name)
     }
@@ -82,7 +72,7 @@ impl Draft {
         name: impl FnOnce(NamedTempFile, &Path) -> Result<File, tempfile::PersistError>,
         sync_name: impl FnOnce(&File, &Path) -> io::Result<()>,
     ) -> io::Result<()> {
-        // The name must never stand for less than the whole file.
+        // Sync before the rename, so that a crash cannot leave a partial file under the final name.
         self.file.as_file().sync_all()?;
         let file = name(self.file, &self.target)?;
         sync_name(&file, directory_of(&self.target))
@@ -99,11 +89,8 @@ impl Write for Draft {
     }
 }
 
-/// Makes a directory if it isn't there, has `write` fill an empty one, and moves the files from there to `directory`, each of
-/// them whole. Files of the same names are replaced.
-///
-/// # Errors
-/// Of `write`, or the disk did not take all of it.
+/// Creates `directory` if needed, lets `write` fill a temporary directory, then moves each file into `directory`
+/// atomically. Existing files with the same names are replaced.
 pub(crate) fn fill(directory: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     make_dir(directory, 0o777)?;
     let make = || {
@@ -122,17 +109,17 @@ pub(crate) fn fill(directory: &Path, write: impl FnOnce(&Path) -> io::Result<()>
     sync_dir(directory)
 }
 
-/// Puts the name of a new file on disk.
+/// Makes the directory entry of a new file durable.
 fn sync_name(file: &File, directory: &Path) -> io::Result<()> {
     match sync_dir(directory) {
-        // A user may write to a directory and not open it: then the whole file system is synced.
+        // A directory can be writable but not readable. In that case, sync the entire file system.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(rustix::fs::syncfs(file)?),
         synced => synced,
     }
 }
 
 fn directory_of(path: &Path) -> &Path {
-    // Only `/` is in none, which is no file.
+    // Only `/` has no parent, and it cannot be a file.
     parent_of(path).unwrap_or(path)
 }
 
@@ -156,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_there_when_it_is_whole_and_not_before() {
+    fn target_changes_only_when_the_draft_is_finished() {
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("file");
         fs::write(&target, "old").unwrap();
@@ -176,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_reported_as_written_before_its_name_is_on_disk() {
+    fn directory_sync_failure_is_reported() {
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("file");
         let persist = |file: NamedTempFile, target: &Path| file.persist(target);
@@ -189,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_filled_with_whole_files_or_not_at_all() {
+    fn failed_fill_leaves_the_directory_unchanged() {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("a"), "old").unwrap();
         let refused = fill(directory.path(), |new| fs::write(new.join("a"), "half").and(Err(ErrorKind::Other.into())));

@@ -1,14 +1,14 @@
-//! Paths and files that users name, on the command line, in variables and in kvd.toml.
+//! Helpers for the paths and files that users specify on the command line, in environment variables and in kvd.toml.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `tilde` | what `~` at the beginning of a path stands for |
-//! | `directory` | directories and names that are on disk |
-//! | `draft` | a file that appears when it is whole, and is then safe from a power cut |
-//! | `manual` | manual pages, in a directory that users name |
-//! | `unfinished` | what is removed when a signal ends the program |
+//! | `tilde` | expands a leading `~` |
+//! | `directory` | creates and syncs directories |
+//! | `draft` | writes files atomically and durably |
+//! | `manual` | generates manual pages |
+//! | `unfinished` | removes temporary files when a signal terminates the process |
 //!
-//! Knows nothing of what is in the files. The store's own files are the journal's.
+//! The journal crate manages the store's data files.
 
 mod directory;
 mod draft;

@@ -1,4 +1,4 @@
-//! Manual pages of a program, one for each of its commands. Knows nothing of what they say.
+//! Generates manual pages from clap command definitions.
 
 use std::io;
 use std::path::Path;
@@ -9,11 +9,8 @@ use clap_mangen::Man;
 
 use crate::draft::fill;
 
-/// Writes the pages of `program` to a directory: each with the program's version, and the date on which they are made. Who makes
-/// packages that are the same every time sets `SOURCE_DATE_EPOCH`.
-///
-/// # Errors
-/// The system's.
+/// Writes one manual page per command of `program` into `directory`. The pages carry the current date, or
+/// `SOURCE_DATE_EPOCH` if it is set for a reproducible build.
 pub fn write_manual(program: Command, directory: &Path) -> io::Result<()> {
     let made = std::env::var("SOURCE_DATE_EPOCH").ok().and_then(|seconds| seconds.parse().ok());
     let made = made.and_then(|seconds| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds)));
@@ -27,7 +24,7 @@ pub fn write_manual(program: Command, directory: &Path) -> io::Result<()> {
     fill(directory, |new| about.write(program, new))
 }
 
-/// What stands around each page.
+/// The header and footer fields of every page.
 struct About {
     date: String,
     source: String,
@@ -44,7 +41,7 @@ impl About {
     }
 }
 
-/// As in 2026-12-31.
+/// Formats a date as YYYY-MM-DD.
 fn day(time: SystemTime) -> String {
     let time = humantime::format_rfc3339_seconds(time).to_string();
     time.split('T').next().unwrap_or_default().to_owned()
@@ -55,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_page_has_date_and_version_in_their_places() {
+    fn pages_include_date_and_version() {
         let dir = tempfile::tempdir().unwrap();
         let program = Command::new("kv").version("1.2.3").subcommand(Command::new("get"));
         let today = day(SystemTime::now());

@@ -1,40 +1,36 @@
-//! The tilde at the beginning of a path. A shell expands `--data-dir ~/data`, but not `--data-dir=~/data`, and nobody does in a
-//! file. Taken literally, such a path makes a folder named `~`, and `rm -r ~` removes another one.
+//! Expands a leading `~` in paths. Shells expand `--data-dir ~/data`, but not `--data-dir=~/data` or paths in
+//! configuration files. Without expansion, kvd would create a directory named `~`, and an attempt to remove it with `rm
+//! -r ~` would delete the home directory.
 
 use std::env;
 use std::path::{Path, PathBuf};
 
-/// A path that begins with a tilde and can't be expanded.
+/// An error from expanding a leading `~`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TildeError {
-    /// `~user`: only the user's own home directory is looked up.
+    /// The path starts with `~user`. Only the current user's home directory is supported.
     #[error(
-        "`{path}` begins with the home directory of another user: write that directory out, or ./{path} for a file of this name"
+        "cannot expand `{path}`: ~user is not supported; use the full path, or ./{path} for a file with this name"
     )]
     OtherUser {
-        /// As it was written.
         path: String,
     },
-    /// The system names no home directory.
-    #[error("`{path}` begins with your home directory, and the system names none: set HOME, or write the whole path")]
+    /// The home directory is unknown.
+    #[error("cannot expand `{path}`: the home directory is unknown; set HOME, or use the full path")]
     NoHome {
-        /// As it was written.
         path: String,
     },
 }
 
-/// The path with the user's home directory in the place of a `~` at its beginning. Any other path stays as it is.
+/// Replaces a leading `~` with the user's home directory, and returns other paths unchanged.
 ///
-/// # Errors
-/// The path begins with `~user`, and there is no file of this name; or there is no home directory.
+/// Fails if the home directory is unknown, or if the path starts with `~user` and no such file exists.
 pub fn expand(path: &Path) -> Result<PathBuf, TildeError> {
     expand_in(Path::new(""), path)
 }
 
-/// The same for a path that, if it is relative, begins at `beginning`: that is not added to it.
-///
-/// # Errors
-/// As [`expand`].
+/// Like [`expand`], for a path that is relative to `beginning`. The base is used only to check whether a `~user` path
+/// exists, and is not prepended to the result.
 pub fn expand_in(beginning: &Path, path: &Path) -> Result<PathBuf, TildeError> {
     expand_with(path, env::home_dir(), |path| beginning.join(path).exists())
 }
@@ -59,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tilde_stands_for_the_home_directory_at_the_beginning_alone() {
+    fn only_a_leading_tilde_is_expanded() {
         for (path, expanded) in [
             ("~", "/me"),
             ("~/", "/me"),
@@ -76,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_tilde_can_not_stand_for_is_refused() {
+    fn unexpandable_paths_are_rejected() {
         let home = || Some(PathBuf::from("/me"));
         let other = TildeError::OtherUser { path: "~you/data".to_owned() };
         assert_eq!(expand_with(Path::new("~you/data"), home(), |_| false), Err(other));

@@ -1,5 +1,4 @@
-//! Files that are not whole when a signal ends the program: they are removed, and then the signal does what it always does.
-//! Knows nothing of how a file becomes whole.
+//! Removes incomplete files when SIGINT, SIGTERM or SIGHUP arrives, then runs the signal's default action.
 
 use std::fs;
 use std::io;
@@ -11,45 +10,40 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-/// Something on disk that a signal removes. Dropping this leaves it to the caller.
+/// A guard that registers a path for removal on a fatal signal. Dropping it unregisters the path without removing it.
 #[derive(Debug)]
 pub struct Unfinished {
     path: PathBuf,
 }
 
-/// How something is removed.
+/// A function that removes a registered path.
 pub(crate) type Remove = fn(&Path) -> io::Result<()>;
 
-/// What there is to remove.
+/// The paths to remove on a fatal signal.
 struct Registry {
-    /// Whether a thread waits for signals.
+    /// Whether the signal thread has been started.
     is_watched: bool,
     paths: Vec<(PathBuf, Remove)>,
 }
 
 static REGISTRY: Mutex<Registry> = Mutex::new(Registry { is_watched: false, paths: Vec::new() });
 
-/// Says that the program catches a Ctrl-C, drops what is not finished, and goes on: only other signals end it. To be called
-/// before anything is begun.
-///
-/// # Errors
-/// The system refuses to watch for signals.
+/// Limits signal cleanup to SIGTERM and SIGHUP, for programs that handle Ctrl-C themselves. Must be called before any
+/// path is registered.
 pub fn leave_interrupts() -> io::Result<()> {
     registry().watch(&[SIGTERM, SIGHUP])
 }
 
 impl Unfinished {
-    /// Has the files in a directory removed by a signal, but not the directory.
-    ///
-    /// # Errors
-    /// The system refuses to watch for signals.
+    /// Registers the files in `directory` for removal on a fatal signal. The directory itself is kept.
     pub fn files_in(directory: &Path) -> io::Result<Unfinished> {
         let remove = |directory: &Path| fs::read_dir(directory)?.try_for_each(|entry| fs::remove_file(entry?.path()));
         let ((), unfinished) = Unfinished::made_by(remove, || Ok(((), directory.to_owned())))?;
         Ok(unfinished)
     }
 
-    /// Runs `make`, which returns what it has made and its path. No signal ends the program between the two.
+    /// Calls `make` to create a file or directory, and registers the path that it returns. The registry lock is held
+    /// throughout, so signal cleanup cannot run between the two steps.
     pub(crate) fn made_by<T>(
         remove: Remove,
         make: impl FnOnce() -> io::Result<(T, PathBuf)>,
@@ -69,24 +63,24 @@ impl Drop for Unfinished {
 }
 
 fn registry() -> MutexGuard<'static, Registry> {
-    // A list of paths is never half changed.
+    // A panic cannot leave the path list inconsistent, so poisoning is ignored.
     REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Registry {
-    /// Waits for signals on a thread of its own, for the rest of the program's life: a signal that was caught once has no default
-    /// action any more. The first call decides which.
+    /// Starts the signal thread on the first call; later calls have no effect. The thread runs until the process exits,
+    /// because removing a handler would not restore the default action.
     fn watch(&mut self, ending: &[i32]) -> io::Result<()> {
         if self.is_watched {
             return Ok(());
         }
-        // A handler would undo what `nohup` is for.
+        // Do not handle signals that the process ignores, or `nohup` would stop working.
         let ignored = ignored();
         let mut signals = Signals::new(ending.iter().filter(|signal| ignored & (1 << (**signal - 1)) == 0))?;
         let wait = move || {
             if let Some(signal) = signals.forever().next() {
                 let registry = registry();
-                // Nobody is left to be told of an error, neither of this nor of a signal without a default action.
+                // The process is terminating, so errors cannot be reported.
                 registry.paths.iter().for_each(|(path, remove)| drop(remove(path)));
                 drop(emulate_default_handler(signal));
             }
@@ -97,9 +91,10 @@ impl Registry {
     }
 }
 
-/// The signals that this process ignores, a bit for each from 1 on. Whoever starts a program may have it begin like that.
+/// Returns the mask of ignored signals, in which bit 0 is signal 1. A process can inherit ignored signals from its
+/// parent.
 fn ignored() -> u64 {
-    // Where there is no /proc, programs go by the defaults.
+    // Without /proc, assume that no signal is ignored.
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()

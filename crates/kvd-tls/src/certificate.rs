@@ -19,15 +19,15 @@ const SERVER_AUTH: &[u64] = &[1, 3, 6, 1, 5, 5, 7, 3, 1];
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Certificate {
-    /// The whole certificate.
+    /// The complete certificate in DER.
     pub der: CertificateDer<'static>,
     /// The issuer's distinguished name.
     pub issuer: Vec<NameAttribute>,
     /// The subject's distinguished name.
     pub subject: Vec<NameAttribute>,
-    /// The first second of the validity period, since 1970.
+    /// The start of the validity period, in seconds since the Unix epoch.
     pub not_before_s: u64,
-    /// The last second of the validity period, since 1970.
+    /// The inclusive end of the validity period, in seconds since the Unix epoch.
     pub not_after_s: u64,
     /// The SubjectPublicKeyInfo, in DER.
     pub public_key: Vec<u8>,
@@ -85,10 +85,7 @@ impl Certificate {
         }
     }
 
-    /// Checks that `host` matches one of [`hosts`](Self::hosts).
-    ///
-    /// # Errors
-    /// It does not, or rustls cannot use the certificate.
+    /// Checks that `host` matches one of [`hosts`](Self::hosts). Also fails if rustls cannot parse the certificate.
     pub fn check_host(&self, host: &ServerName<'_>) -> Result<(), Error> {
         let parsed = ParsedCertificate::try_from(&self.der)?;
         if self.alt_names.is_none() && self.hosts().iter().any(|name| name.eq_ignore_ascii_case(&host.to_str())) {
@@ -98,9 +95,6 @@ impl Certificate {
     }
 
     /// Checks the validity period, the purpose and the host of a server certificate that the user trusts directly.
-    ///
-    /// # Errors
-    /// One of the checks fails.
     pub fn check_trusted_server(&self, host: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
         if now.as_secs() < self.not_before_s {
             return Err(CertificateError::NotValidYet.into());
@@ -190,7 +184,7 @@ fn read_name(reader: BERReader<'_, '_>) -> ASN1Result<Vec<NameAttribute>> {
     Ok(sets.concat())
 }
 
-/// A time before 1970 becomes 0.
+/// Reads a time as seconds since the Unix epoch. Earlier times become 0.
 fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<u64> {
     let seconds = match reader.lookahead_tag()? {
         TAG_UTCTIME => reader.read_utctime()?.datetime().unix_timestamp(),

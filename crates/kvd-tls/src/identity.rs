@@ -20,10 +20,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Reads both files.
-    ///
-    /// # Errors
-    /// A file cannot be used, or the key does not match the certificate.
+    /// Reads a certificate chain and a private key, and checks that the key matches the first certificate.
     pub fn read(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result<Identity, FileError> {
         let ders = read_certificates(cert)?;
         let chain: Option<Vec<_>> = ders.iter().map(Certificate::parse).collect();
@@ -57,10 +54,7 @@ impl Identity {
     }
 }
 
-/// Reads a file of trusted authorities. Returns them for rustls, and as they are in the file.
-///
-/// # Errors
-/// The file cannot be used.
+/// Reads a file of trusted CA certificates. Returns a rustls root store and the raw certificates.
 pub fn read_roots(path: &Path) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), FileError> {
     let (mut roots, certificates) = (RootCertStore::empty(), read_certificates(path)?);
     for certificate in &certificates {

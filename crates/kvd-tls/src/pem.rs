@@ -10,10 +10,7 @@ use crate::{FileError, quote};
 
 const BEGIN: &str = "-----BEGIN ";
 
-/// Reads a PEM file as UTF-8 text without byte order marks.
-///
-/// # Errors
-/// The file cannot be read, or is binary or in an unsupported encoding.
+/// Reads a PEM file as UTF-8 text without byte order marks. Rejects binary files and unsupported encodings.
 pub fn read_text(path: &Path) -> Result<String, FileError> {
     let bytes = fs::read(path).map_err(|error| FileError::new(path, error))?;
     let decoded = kvd_wire::text::decode(&bytes).map_err(|error| FileError::new(path, error))?;
@@ -34,10 +31,7 @@ pub fn read_text(path: &Path) -> Result<String, FileError> {
     Ok(text)
 }
 
-/// Reads all certificates of a PEM file. There is at least one.
-///
-/// # Errors
-/// The file cannot be read, is damaged, or has no certificate.
+/// Reads all certificates of a PEM file. Fails if the file has none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let text = read_text(path)?;
     let certificates = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
@@ -53,10 +47,7 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Fi
     Err(FileError::new(path, format!("expected a certificate, found {}. {remedy}", contents(&text))))
 }
 
-/// Reads the first private key of a PEM file.
-///
-/// # Errors
-/// The file cannot be read, is damaged, or has no key without a passphrase.
+/// Reads the first private key of a PEM file. Encrypted keys are not supported.
 pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     let text = read_text(path)?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
@@ -76,7 +67,7 @@ pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     })
 }
 
-/// The parser's own messages are not shown, because they can contain a line of a private key.
+/// Describes a PEM syntax error. The parser's own message is omitted, because it can contain a line of a private key.
 fn damaged(path: &Path, error: &pem::Error) -> FileError {
     let cause = match error {
         pem::Error::MissingSectionEnd { .. } => "an -----END line is missing",

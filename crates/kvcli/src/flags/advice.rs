@@ -1,5 +1,5 @@
-//! What is said where somebody types the word of another program, or of the server: what does the same here. Advice can be
-//! followed as it stands. clap guesses by likeness; a guess that would change or lose data is not shown.
+//! Suggests the kvcli equivalent when the user types a command or flag of another program, such as redis-cli or kvd.
+//! Also hides clap's similarity-based suggestions when following them could modify or lose data.
 
 use std::ffi::OsString;
 
@@ -9,64 +9,65 @@ use clap::error::{ContextKind, ContextValue};
 
 use super::Cli;
 
-/// By command (none for a word in its place) and by word; `*` is any that is no flag.
+/// Entries of (command, unrecognized words, tip). An empty command matches an unknown subcommand, and `*` matches any
+/// word that is not a flag.
 const ADVICE: &[(&str, &[&str], &str)] = &[
-    ("", &["decr", "decrby"], "`kvcli incr KEY -1` subtracts"),
-    ("", &["incrby"], "`kvcli incr KEY 5` adds"),
-    ("", &["count"], "`kvcli list PREFIX | wc -l` counts keys, `kvcli stats | grep ^keys` all of them"),
-    ("", &["backup"], "`kvcli export -f FILE` writes one"),
-    ("", &["restore"], "`kvcli import FILE` sets what `kvcli export` has written"),
-    ("", &["version"], "`kvcli --version` tells it, `kvcli info` that of the server"),
+    ("", &["decr", "decrby"], "to subtract, use `kvcli incr KEY -1`"),
+    ("", &["incrby"], "to add a number, use `kvcli incr KEY 5`"),
+    ("", &["count"], "to count keys, use `kvcli list PREFIX | wc -l`, or `kvcli stats | grep ^keys` for the total"),
+    ("", &["backup"], "to write a backup, use `kvcli export -f FILE`"),
+    ("", &["restore"], "to restore a file written by `kvcli export`, use `kvcli import FILE`"),
+    ("", &["version"], "`kvcli --version` shows the client version, and `kvcli info` shows the server version"),
     (
         "",
         &["cas"],
-        "`kvcli head KEY` tells the revision, `kvcli set KEY=VALUE --if-revision N` sets if it still is the same",
+        "get the revision with `kvcli head KEY`, then use `kvcli set KEY=VALUE --if-revision N`",
     ),
-    ("", &["log", "logs"], "`kvd status` tells where the log of the server is"),
+    ("", &["log", "logs"], "`kvd status` shows the location of the server log"),
     (
         "",
         &["start", "stop", "serve", "restart", "reload", "status", "check", "dump", "salvage", "config"],
-        "this is a command of the server: write `kvd` instead of `kvcli`",
+        "this is a server command: use `kvd` instead of `kvcli`",
     ),
     ("", &["move"], "`kvcli rename KEY NEW_KEY` renames a key"),
     ("get", &["--format"], "-o chooses the output format, as in `kvcli get KEY -o tsv`"),
-    ("incr", &["--by"], "the number stands behind the key: `kvcli incr KEY 5`"),
+    ("incr", &["--by"], "put the number after the key: `kvcli incr KEY 5`"),
     ("list", &["--values"], "`kvcli get --prefix PREFIX` prints keys with their values"),
-    ("list", &["--count"], "`kvcli list PREFIX | wc -l` counts them"),
-    ("list", &["--prefix"], "the prefix stands alone: `kvcli list PREFIX`"),
-    ("watch", &["--prefix"], "the prefix stands alone: `kvcli watch PREFIX`"),
-    ("export", &["--prefix"], "the prefix stands alone: `kvcli export PREFIX`"),
+    ("list", &["--count"], "to count keys, use `kvcli list PREFIX | wc -l`"),
+    ("list", &["--prefix"], "pass the prefix without a flag: `kvcli list PREFIX`"),
+    ("watch", &["--prefix"], "pass the prefix without a flag: `kvcli watch PREFIX`"),
+    ("export", &["--prefix"], "pass the prefix without a flag: `kvcli export PREFIX`"),
     (
         "set",
         &["--ex", "--px", "--exp", "--expire", "--expires", "--expiry"],
-        "write `--ttl 60s`; other units are ms, m, h and d",
+        "use `--ttl 60s`; other units are ms, m, h and d",
     ),
-    ("set", &["--nx", "--if-not-exists", "--if-missing", "--if-new"], "write `--if-absent`"),
-    ("set", &["--xx", "--if-present"], "write `--if-exists`"),
-    ("set", &["--file"], "`-F KEY=FILE` sets a key to what a file holds, `--from FILE` sets the pairs in it"),
-    ("expire", &["--ttl", "--ex", "--px", "--seconds"], "the time stands behind the key: `kvcli expire KEY 60s`"),
-    ("ttl", &["*"], "`kvcli expire KEY 5m` sets it"),
-    ("rollback", &["*"], "the revision stands behind --to: `kvcli rollback KEY --to 3`"),
+    ("set", &["--nx", "--if-not-exists", "--if-missing", "--if-new"], "use `--if-absent`"),
+    ("set", &["--xx", "--if-present"], "use `--if-exists`"),
+    ("set", &["--file"], "`-F KEY=FILE` reads one value from a file, and `--from FILE` reads key-value pairs"),
+    ("expire", &["--ttl", "--ex", "--px", "--seconds"], "put the duration after the key: `kvcli expire KEY 60s`"),
+    ("ttl", &["*"], "to set a TTL, use `kvcli expire KEY 5m`"),
+    ("rollback", &["*"], "pass the revision with --to: `kvcli rollback KEY --to 3`"),
 ];
 
-/// In every command.
+/// Tips for unrecognized flags that apply to every command.
 const EVERYWHERE: &[(&[&str], &str)] = &[
-    (&["--port", "--host", "-p"], "write `--url http://127.0.0.1:7480`, with the host and port that are meant"),
-    (&["--cacert", "--cert"], "`kvcli login URL --cacert FILE` keeps it for later commands"),
+    (&["--port", "--host", "-p"], "specify the host and port as a URL, such as `--url http://127.0.0.1:7480`"),
+    (&["--cacert", "--cert"], "`kvcli login URL --cacert FILE` saves the certificate for later commands"),
     (
         &["--token", "--password"],
-        "`kvcli login URL` asks for the token and keeps it; KVD_TOKEN_FILE names a file with one",
+        "save a token with `kvcli login URL`, or set KVD_TOKEN_FILE",
     ),
 ];
 
-/// Commands that a guess may name: they only read.
+/// Read-only commands, which are safe for clap to suggest.
 const HARMLESS: [&str; 12] =
     ["get", "exists", "ttl", "list", "ls", "head", "history", "watch", "stats", "info", "ping", "help"];
 
-/// What clap guesses.
+/// The parts of a clap error that contain suggestions.
 const GUESSES: [ContextKind; 3] = [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::Suggested];
 
-/// The same error, with advice that works when it is followed.
+/// Adds a tip to a clap error and removes unsafe suggestions.
 pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error {
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => Some(text.clone()),
@@ -83,24 +84,24 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
     let everywhere = || EVERYWHERE.iter().find(|(known, _)| known.contains(&&*word)).map(|(_, advice)| *advice);
     let in_capitals = || {
         let is_command = command.is_empty() && small != word && Cli::command().find_subcommand(&small).is_some();
-        is_command.then(|| format!("commands are written in small letters: {small}"))
+        is_command.then(|| format!("commands are lowercase: {small}"))
     };
     let advice = advice.map(|(_, _, advice)| *advice).or_else(everywhere).map(str::to_owned).or_else(in_capitals);
     let is_harmless = |guess: &str| match command.as_str() {
         "" => HARMLESS.contains(&guess),
-        // Another condition may be the opposite.
+        // A similarly spelled `--if-` flag may have the opposite meaning.
         _ => HARMLESS.contains(&&*command) || !guess.starts_with("--if-"),
     };
     let is_guess_harmless = GUESSES.into_iter().all(|kind| match error.get(kind) {
         Some(ContextValue::String(guess)) => is_harmless(guess),
         Some(ContextValue::Strings(guesses)) => guesses.iter().all(|guess| is_harmless(guess)),
-        // To write the flag as a value: as a key, that is.
+        // clap suggests passing the unknown flag as a value, which would make it a key.
         Some(_) => HARMLESS.contains(&&*command) || word.contains('='),
         None => true,
     });
     if advice.is_some() || !is_guess_harmless {
         GUESSES.into_iter().for_each(|kind| drop(error.remove(kind)));
-        // It showed the guess, too.
+        // Replace the usage line, which also contains the suggestion.
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage(&command)));
     }
     if let Some(advice) = advice {
@@ -118,7 +119,7 @@ fn usage(command: &str) -> StyledStr {
     }
 }
 
-/// The command that a line is of, by its own name.
+/// Returns the canonical name of the subcommand in `words`.
 fn command_in(words: &[OsString]) -> String {
     let cli = Cli::command();
     let commands = words.iter().filter_map(|word| cli.find_subcommand(word));
@@ -138,26 +139,26 @@ mod tests {
     }
 
     #[test]
-    fn a_word_of_another_program_is_answered_with_what_does_the_same() {
+    fn commands_of_other_programs_get_a_tip() {
         for (line, advice) in [
-            ("decr n", "`kvcli incr KEY -1` subtracts"),
-            ("restore f", "`kvcli import FILE` sets what `kvcli export` has written"),
-            ("start", "this is a command of the server: write `kvd` instead of `kvcli`"),
-            ("DECR n", "`kvcli incr KEY -1` subtracts"),
-            ("set a=1 --ex 60", "write `--ttl 60s`; other units are ms, m, h and d"),
-            ("set a=1 --if-not-exists", "write `--if-absent`"),
+            ("decr n", "to subtract, use `kvcli incr KEY -1`"),
+            ("restore f", "to restore a file written by `kvcli export`, use `kvcli import FILE`"),
+            ("start", "this is a server command: use `kvd` instead of `kvcli`"),
+            ("DECR n", "to subtract, use `kvcli incr KEY -1`"),
+            ("set a=1 --ex 60", "use `--ttl 60s`; other units are ms, m, h and d"),
+            ("set a=1 --if-not-exists", "use `--if-absent`"),
             ("set a=1 --if-abs", ""),
             ("set a=1 --ttll 5m", "a similar argument exists: '--ttl'"),
             ("delete a --dry-run", ""),
             ("get a --weird", "to pass '--weird' as a value, use '-- --weird'"),
-            ("put a=1 --ex=60", "write `--ttl 60s`; other units are ms, m, h and d"),
-            ("list --prefix a", "the prefix stands alone: `kvcli list PREFIX`"),
-            ("incr n --by 5", "the number stands behind the key: `kvcli incr KEY 5`"),
-            ("ttl k 5m", "`kvcli expire KEY 5m` sets it"),
-            ("rollback k 3", "the revision stands behind --to: `kvcli rollback KEY --to 3`"),
-            ("get a --port 8000", "write `--url http://127.0.0.1:7480`, with the host and port that are meant"),
-            ("get a --cacert ca.pem", "`kvcli login URL --cacert FILE` keeps it for later commands"),
-            ("SET a=1", "commands are written in small letters: set"),
+            ("put a=1 --ex=60", "use `--ttl 60s`; other units are ms, m, h and d"),
+            ("list --prefix a", "pass the prefix without a flag: `kvcli list PREFIX`"),
+            ("incr n --by 5", "put the number after the key: `kvcli incr KEY 5`"),
+            ("ttl k 5m", "to set a TTL, use `kvcli expire KEY 5m`"),
+            ("rollback k 3", "pass the revision with --to: `kvcli rollback KEY --to 3`"),
+            ("get a --port 8000", "specify the host and port as a URL, such as `--url http://127.0.0.1:7480`"),
+            ("get a --cacert ca.pem", "`kvcli login URL --cacert FILE` saves the certificate for later commands"),
+            ("SET a=1", "commands are lowercase: set"),
             ("set a --weird", ""),
             ("delet a", ""),
             ("get a --jsno", "a similar argument exists: '--json'"),
@@ -167,14 +168,14 @@ mod tests {
     }
 
     #[test]
-    fn the_usage_shows_no_guess() {
+    fn usage_line_omits_removed_suggestions() {
         let words = ["kvcli", "set", "a=1", "--ex", "60"].map(OsString::from);
         let error = advise(Cli::try_parse_from(&words).unwrap_err(), &words).to_string();
         assert!(error.contains("Usage: kvcli set [") && !error.contains("--if-exists"), "{error}");
     }
 
     #[test]
-    fn advice_names_commands_and_flags_that_there_are() {
+    fn tips_contain_valid_commands() {
         for (_, _, advice) in ADVICE {
             for line in advice.split('`').skip(1).step_by(2).filter_map(|line| line.strip_prefix("kvcli ")) {
                 let line = line.split(" | ").next().unwrap().replace("KEY=VALUE", "a=1").replace(" N ", " 1 ");

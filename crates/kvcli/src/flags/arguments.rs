@@ -1,4 +1,4 @@
-//! What each command takes: its arguments and flags with their help. Which commands there are is said in [`super`].
+//! The arguments, flags and help texts of each command. [`super`] lists the commands.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -10,29 +10,27 @@ use kvd_wire::rest::ttl;
 
 use crate::words::{AppendWords, ExpireWords, IncrWords, KeyWords, OneKeyWords, PairWords};
 
-/// A revision as people type it.
 fn revision(text: &str) -> Result<u64, &'static str> {
-    text.parse().map_err(|_| "a revision is a whole number, such as 41: `kvcli head KEY` tells a key's")
+    text.parse().map_err(|_| "expected a revision number, such as 41; `kvcli head KEY` shows a key's revision")
 }
 
 fn interval(text: &str) -> Result<Duration, &'static str> {
     match ttl::parse(text) {
         Ok(Ttl::Ms(ms)) => Ok(Duration::from_millis(ms)),
-        _ => Err("an interval is a whole number above 0 and ms, s, m, h or d, such as 5s"),
+        _ => Err("expected a positive integer followed by ms, s, m, h or d, such as 5s"),
     }
 }
 
-/// Keys of a command.
 #[derive(Debug, Args)]
 pub(crate) struct Keys {
     #[command(flatten)]
     pub(crate) words: KeyWords,
 
-    /// Read keys from a file, one a line, without escapes; - is standard input
+    /// Read keys from a file, one per line, without escapes; - is standard input
     #[arg(long, value_name = "FILE")]
     pub(crate) keys_from: Option<PathBuf>,
 
-    /// The keys in that file end with a NUL byte instead of a newline, and are taken byte for byte
+    /// Read NUL-terminated keys from --keys-from instead of lines, byte for byte
     #[arg(short = '0', long = "null", requires = "keys_from")]
     pub(crate) null: bool,
 }
@@ -42,18 +40,18 @@ pub(crate) struct Get {
     #[command(flatten)]
     pub(crate) keys: Keys,
 
-    /// What the keys held at this revision, where the server keeps versions
+    /// Read the values at this revision; the server must keep old versions
     #[arg(long, value_name = "REVISION", value_parser = revision)]
     pub(crate) rev: Option<u64>,
 
-    /// Get all keys that begin with PREFIX, sorted by key; escapes as in other arguments
+    /// Get all keys that start with PREFIX, sorted by key; accepts backslash escapes
     ///
-    /// The keys are read in pages, each at its own revision; `kvcli export PREFIX` reads them at one revision. If no key has the
-    /// prefix, the exit code is 1.
+    /// The keys are read in pages, each at its own revision; `kvcli export PREFIX` reads them at one revision. If no
+    /// key has the prefix, the exit code is 1.
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["keys_from", "rev", "KEYS", "key", "key-b64"])]
     pub(crate) prefix: Option<OsString>,
 
-    /// Print the keys without that prefix
+    /// Remove PREFIX from each printed key
     #[arg(long, requires = "prefix", conflicts_with_all = ["keys_from", "KEYS", "key", "key-b64"])]
     pub(crate) strip_prefix: bool,
 }
@@ -67,20 +65,19 @@ pub(crate) struct Delete {
     #[arg(long)]
     pub(crate) require: bool,
 
-    /// Delete all keys that begin with this; escapes as in other arguments
+    /// Delete all keys that start with PREFIX; accepts backslash escapes
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["keys_from", "require", "KEYS", "key", "key-b64"])]
     pub(crate) prefix: Option<OsString>,
 
-    /// Delete all keys of the database
+    /// Delete all keys in the database
     #[arg(long, conflicts_with_all = ["prefix", "keys_from", "require", "KEYS", "key", "key-b64"])]
     pub(crate) all: bool,
 
-    /// Don't ask whether --prefix or --all is meant
+    /// Skip the confirmation prompt for --prefix and --all
     #[arg(long)]
     pub(crate) yes: bool,
 }
 
-/// A command that takes one key.
 #[derive(Debug, Args)]
 pub(crate) struct OneKey {
     #[command(flatten)]
@@ -110,27 +107,27 @@ pub(crate) struct Rollback {
     #[command(flatten)]
     pub(crate) words: OneKeyWords,
 
-    /// The revision whose value is wanted back; `kvcli history` lists them
+    /// The revision to restore; `kvcli history` lists the available revisions
     #[arg(long, value_name = "REVISION", value_parser = revision)]
     pub(crate) to: u64,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
-    /// Only keys that begin with this; escapes as in other arguments: \, \= \\ \n \t \xHH
+    /// Watch only keys with this prefix; escapes: \, \= \\ \n \t \xHH
     pub(crate) prefix: Option<OsString>,
 
-    /// Begin with this revision instead of with what comes next
+    /// Start at this revision instead of the next change
     #[arg(long, value_name = "REVISION", value_parser = revision)]
     pub(crate) from: Option<u64>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Stats {
-    /// Look again and again, until interrupted, and tell how much happens each second
+    /// Refresh until interrupted, and show rates per second
     ///
-    /// A terminal shows the newest figures. A pipe gets a line for each look but the first, fields between tabs under one line
-    /// with their names.
+    /// On a terminal, the display is updated in place. In a pipe, the output is a header followed by one tab-separated
+    /// line per interval.
     #[arg(
         long,
         value_name = "INTERVAL",
@@ -144,18 +141,18 @@ pub(crate) struct Stats {
 
 #[derive(Debug, Args)]
 pub(crate) struct Export {
-    /// Only keys that begin with this; escapes as in other arguments: \, \= \\ \n \t \xHH
+    /// Export only keys with this prefix; escapes: \, \= \\ \n \t \xHH
     pub(crate) prefix: Option<OsString>,
 
-    /// Write to this file instead of standard output; it appears when it is whole
+    /// Write to this file instead of standard output; the file is created only when the export is complete
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
 
-    /// What is written
+    /// The file format
     #[arg(long, value_name = "FORMAT", value_enum, default_value = "ndjson")]
     pub(crate) format: ExportFormat,
 
-    /// In no order: quicker where there are many millions of keys
+    /// Do not sort the keys; faster for many millions of keys
     #[arg(long)]
     pub(crate) unsorted: bool,
 
@@ -164,12 +161,11 @@ pub(crate) struct Export {
     pub(crate) strip_prefix: bool,
 }
 
-/// What an export is written in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ExportFormat {
-    /// A line of JSON for each key
+    /// One line of JSON per key
     Ndjson,
-    /// A CBOR sequence: binary values don't grow
+    /// A CBOR sequence; more compact for binary values
     Cbor,
     /// A .env file that a POSIX shell can also read; has no expiries or content types
     Env,
@@ -177,22 +173,23 @@ pub(crate) enum ExportFormat {
 
 #[derive(Debug, Args)]
 pub(crate) struct Import {
-    /// A file that `export` has written, or one of pairs as `set --from` takes it; - is standard input
+    /// A file written by `export`, or key-value pairs in a format that `set --from` accepts; - is standard input
     pub(crate) file: PathBuf,
 
-    /// What a file of pairs holds [default: detected from its name or content]
+    /// The format of a file of key-value pairs [default: detected from its name or content]
     #[arg(long, value_name = "FORMAT", value_enum)]
     pub(crate) format: Option<FileFormat>,
 
-    /// The first line of CSV is a pair, also where it reads key,value
+    /// Treat the first CSV line as data, even if it looks like a header
     #[arg(long)]
     pub(crate) no_header: bool,
 
-    /// Which keys are set
+    /// Choose whether to write new keys, existing keys or both
     #[arg(long, value_name = "MODE", value_enum, default_value = "upsert")]
     pub(crate) mode: ImportMode,
 
-    /// Take only this database of a Redis snapshot, into the database of --db [default: each into its own]
+    /// Import only this database of a Redis snapshot, into the database given by --db [default: all, keeping their
+    /// numbers]
     #[arg(long, value_name = "N")]
     pub(crate) database: Option<u64>,
 
@@ -200,54 +197,53 @@ pub(crate) struct Import {
     #[arg(long)]
     pub(crate) allow_partial: bool,
 
-    /// Pass over so many items at the beginning: an import that failed says how many are done
+    /// Skip the first N items, to resume a failed import; its error message shows N
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) skip: u64,
 }
 
-/// What an import does with keys that have a value, and with those that have none.
+/// How an import treats new and existing keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ImportMode {
-    /// All keys of the file
+    /// Write all keys
     Upsert,
-    /// Only keys that have no value yet; the others stay as they are
+    /// Write only new keys, and leave existing keys unchanged
     Insert,
-    /// Only keys that have a value; no new ones come
+    /// Write only keys that already exist
     Replace,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Txn {
-    /// The script; - is standard input, as is no name at all
+    /// The script to run; - is standard input
     #[arg(default_value = "-")]
     pub(crate) file: PathBuf,
 }
 
-/// What can be done with an interactive transaction.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Tx {
-    /// Begin one, and print its id
+    /// Start a transaction and print its ID
     Begin {
-        /// Only reads, lists included, all of one revision
+        /// Start a read-only transaction, in which all reads and listings see the same revision
         #[arg(long)]
         read_only: bool,
     },
-    /// Make its changes visible, all of them together
+    /// Commit the transaction, applying all its writes atomically
     Commit,
-    /// End it without a trace
+    /// Abort the transaction and discard its writes
     Rollback,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct List {
-    /// Only keys that begin with this; escapes as in other arguments: \, \= \\ \n \t \xHH
+    /// List only keys with this prefix; escapes: \, \= \\ \n \t \xHH
     pub(crate) prefix: Option<OsString>,
 
-    /// Put keys together that have this behind the prefix, as folders: each is listed once, up to there
+    /// Group keys like directories: cut each key at the first TEXT after the prefix, and list each group once
     #[arg(long, value_name = "TEXT")]
     pub(crate) delimiter: Option<OsString>,
 
-    /// In the order of their bytes; the server then looks at all keys several times
+    /// Sort keys in byte order; the server has to scan all keys several times
     #[arg(long)]
     pub(crate) sort: bool,
 
@@ -265,15 +261,15 @@ pub(crate) struct Set {
     #[arg(long, value_name = "FILE")]
     pub(crate) from: Option<PathBuf>,
 
-    /// What that file holds [default: detected from its name or content]
+    /// The format of the --from file [default: detected from its name or content]
     #[arg(long, value_name = "FORMAT", value_enum, requires = "from")]
     pub(crate) format: Option<FileFormat>,
 
-    /// The first line of CSV is a pair, also where it reads key,value
+    /// Treat the first CSV line as data, even if it looks like a header
     #[arg(long, requires = "from")]
     pub(crate) no_header: bool,
 
-    /// Print what the keys held before, as `get` does
+    /// Print the previous values, in the same format as `get`
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) get: bool,
 
@@ -282,75 +278,75 @@ pub(crate) struct Set {
     pub(crate) dry_run: bool,
 }
 
-/// Pairs, and what is to be true of all of them.
+/// Key-value pairs and the options that apply to all of them.
 #[derive(Debug, Args)]
 pub(crate) struct Pairs {
     #[command(flatten)]
     pub(crate) words: PairWords,
 
-    /// The values go by themselves after this: 500ms, 30s, 5m, 12h, 7d; `keep` leaves each its expiry, `none` gives none
+    /// Expire the keys after this duration, such as 500ms, 30s, 5m, 12h or 7d; `keep` keeps each key's expiry, and
+    /// `none` removes it
     #[arg(long, value_name = "DURATION", value_parser = ttl::parse, allow_hyphen_values = true)]
     pub(crate) ttl: Option<Ttl>,
 
     #[command(flatten)]
     pub(crate) condition: Condition,
 
-    /// Stored with each value that names none of its own, and given back with it
+    /// Set the content type of values that do not specify their own
     #[arg(long, value_name = "TYPE")]
     pub(crate) content_type: Option<String>,
 }
 
-/// Judged for each pair that has no condition of its own, in the same instant as the change.
+/// The precondition for pairs that have none of their own. It is checked atomically with the write.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct Condition {
-    /// Only if no key has a value yet
+    /// Write only if none of the keys exist
     #[arg(long)]
     pub(crate) if_absent: bool,
 
-    /// Only if every key has a value already
+    /// Write only if all of the keys exist
     #[arg(long)]
     pub(crate) if_exists: bool,
 
-    /// Only if every key's revision is this one
+    /// Write only if every key is at this revision
     #[arg(long, value_name = "N", value_parser = revision)]
     pub(crate) if_revision: Option<u64>,
 }
 
-/// What a file of pairs holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum FileFormat {
-    /// As spreadsheets save it: a line each, `,` `;` or TAB between cells, "quotes" around them where needed. A first line that
-    /// names its columns is a header: key, value, ttl, content_type
+    /// One row per key, with cells separated by `,` `;` or TAB and optional "quotes". An optional header names the
+    /// columns: key, value, ttl, content_type
     Csv,
-    /// A line each: key, tab, value, escapes \t \n \r \\ \xHH, as `get` prints them
+    /// One line per key, as `get` prints it: key, tab, value; escapes: \t \n \r \\ \xHH
     Tsv,
-    /// The body of /v1/mset: {"items":[{"key":"a","value":"1"}]}
+    /// The request body of /v1/mset: {"items":[{"key":"a","value":"1"}]}
     Json,
-    /// An item of that body a line: {"key":"a","value":"1"}; also what `get -o ndjson` prints
+    /// One JSON object per line, as `get -o ndjson` prints it: {"key":"a","value":"1"}
     Ndjson,
-    /// The same body in CBOR
+    /// The request body of /v1/mset in CBOR
     Cbor,
     /// A .env file: NAME=VALUE lines, with # comments, quotes and `export`. Variables are not expanded
     Env,
 }
 
-/// What `login` takes.
 #[derive(Debug, Args)]
 pub(crate) struct Login {
-    /// Where the server is: https://HOST:PORT
+    /// The server URL, such as https://HOST:PORT
     #[arg(value_name = "URL")]
     pub(crate) server: String,
-    /// The authority of the server's certificate, which `kvd cert new` calls ca.pem; without it one that the system trusts
+    /// The CA certificate that verifies the server, such as ca.pem from `kvd cert new` [default: the system's trusted
+    /// CAs]
     #[arg(long, value_name = "FILE")]
     pub(crate) cacert: Option<PathBuf>,
-    /// Your own certificate, for a server that asks for one; then no secret is asked for
+    /// Authenticate with this client certificate instead of a token
     #[arg(long, value_name = "FILE", requires = "key")]
     pub(crate) cert: Option<PathBuf>,
-    /// The private key of that certificate
+    /// The private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub(crate) key: Option<PathBuf>,
-    /// Send the token without TLS, too, where everybody on the way can read it
+    /// Allow sending the token without TLS; anyone on the network path can read it
     #[arg(long)]
     pub(crate) plain: bool,
 }

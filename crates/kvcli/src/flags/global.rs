@@ -1,34 +1,33 @@
-//! What every command takes: where the server is, and how results look. Knows no command.
+//! The options that every command accepts.
 
 use clap::{Args, ValueEnum};
 use kvd_client::Reads;
 use kvd_wire::rest::database::Selection;
 
-/// What every command takes.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Global {
-    /// Where the server is: http://HOST:PORT, HOST:PORT or unix:///PATH; members of a cluster with commas between
-    /// [default: $KVD_URL, else the `listen` of kvd.toml, else http://127.0.0.1:7480]
-    #[arg(long, global = true, value_name = "URL", help_heading = "Everywhere")]
+    /// The server: http://HOST:PORT, HOST:PORT or unix:///PATH; separate cluster members with commas [default:
+    /// $KVD_URL, then `listen` in kvd.toml, then http://127.0.0.1:7480]
+    #[arg(long, global = true, value_name = "URL", help_heading = "Global options")]
     pub(crate) url: Option<String>,
 
-    /// The server that ~/.config/kvd/cli.toml has under this name, as [profile.NAME] with a url [default: $KVD_PROFILE]
-    #[arg(long, global = true, value_name = "NAME", conflicts_with = "url", help_heading = "Everywhere")]
+    /// Use the settings of [profile.NAME] in ~/.config/kvd/cli.toml [default: $KVD_PROFILE]
+    #[arg(long, global = true, value_name = "NAME", conflicts_with = "url", help_heading = "Global options")]
     pub(crate) profile: Option<String>,
 
-    /// The database, 0 to 15; `all` for export and import [default: $KVD_DB, else the `db` of the profile, else 0]
-    #[arg(long, global = true, value_name = "N", help_heading = "Everywhere")]
+    /// The database, 0 to 15, or `all` for export and import [default: $KVD_DB, then `db` in the profile, then 0]
+    #[arg(long, global = true, value_name = "N", help_heading = "Global options")]
     pub(crate) db: Option<Selection>,
 
     /// Run inside this interactive transaction [default: $KVD_TX]: see `kvcli tx --help`
-    #[arg(long, global = true, value_name = "ID", help_heading = "Everywhere")]
+    #[arg(long, global = true, value_name = "ID", help_heading = "Global options")]
     pub(crate) tx: Option<String>,
 
-    /// How new what is read from a cluster must be: linearizable, lease, local, or a revision that it is not older than
-    #[arg(long, global = true, value_name = "HOW", help_heading = "Everywhere")]
+    /// The read consistency in a cluster: linearizable, lease, local, or a minimum revision
+    #[arg(long, global = true, value_name = "MODE", help_heading = "Global options")]
     pub(crate) read: Option<Reads>,
 
-    /// How results are written to standard output
+    /// The output format
     #[arg(
         short,
         long,
@@ -36,21 +35,21 @@ pub(crate) struct Global {
         value_name = "FORMAT",
         value_enum,
         default_value = "auto",
-        help_heading = "Everywhere"
+        help_heading = "Global options"
     )]
     pub(crate) output: Format,
 
-    /// Short for -o json: what the REST interface answers
-    #[arg(long, global = true, conflicts_with = "output", help_heading = "Everywhere")]
+    /// Print the JSON of the REST API; short for -o json
+    #[arg(long, global = true, conflicts_with = "output", help_heading = "Global options")]
     pub(crate) json: bool,
 
-    /// Say nothing on standard error but errors
-    #[arg(short, long, global = true, help_heading = "Everywhere")]
+    /// Print only errors on standard error
+    #[arg(short, long, global = true, help_heading = "Global options")]
     pub(crate) quiet: bool,
 }
 
 impl Global {
-    /// These flags of a line in a shell, with those that the shell was started with where the line says nothing.
+    /// Fills in the options that a shell line omits from the options that the shell was started with.
     pub(crate) fn or(self, shell: &Global) -> Global {
         let says_form = self.json || self.output != Format::Auto;
         Global {
@@ -66,20 +65,19 @@ impl Global {
     }
 }
 
-/// The forms of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Made for people on a terminal, for programs in a pipe
+    /// Human-readable on a terminal, machine-readable in a pipe
     Auto,
-    /// The bytes and nothing else
+    /// Unmodified bytes
     Raw,
-    /// Columns
+    /// Aligned columns
     Table,
-    /// One line each, fields between tabs, escapes \t \n \r \\ \xHH
+    /// One line per item, with tab-separated fields; escapes: \t \n \r \\ \xHH
     Tsv,
     /// One JSON document
     Json,
-    /// One JSON document a line, one line an item
+    /// One line of JSON per item
     Ndjson,
     /// NAME=VALUE lines for a .env file or a shell; only for get, export and set --dry-run
     Env,

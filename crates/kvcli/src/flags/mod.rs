@@ -1,5 +1,5 @@
-//! Every command with its help: what can be typed; `arguments` has what each takes, `global` what all do. Knows nothing of what
-//! it means or how it is carried out.
+//! Defines the subcommands and their help texts. `arguments` defines the per-command options, and `global` the shared
+//! options.
 
 mod advice;
 mod arguments;
@@ -20,7 +20,7 @@ pub(crate) use arguments::{
 pub(crate) use editing::{CopyKey, Edit, RenameKey};
 pub(crate) use global::{Format, Global};
 
-/// Set, get and delete keys of a kvd server.
+/// Command-line client for the kvd key-value store
 #[derive(Debug, Parser)]
 #[command(name = "kvcli", version, max_term_width = 100, after_help = EXAMPLES)]
 pub(crate) struct Cli {
@@ -30,51 +30,51 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// What can become of a member of a cluster.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum MemberChange {
-    /// It leads
+    /// Transfer leadership to the member
     Lead,
-    /// It is none any more
+    /// Remove the member from the cluster
     Remove,
 }
 
 const EXAMPLES: &str = "\
 Examples:
-  kvcli set key1=val,key2=123,key3=xyz   all three or none
+  kvcli set key1=val,key2=123,key3=xyz   set three keys atomically
   kvcli get key1,key2,key3
   kvcli delete key1,key2
-  kvcli incr visits                      a counter that any number of clients may add to
-  kvcli set session=abc --ttl 30m        goes by itself
-  kvcli txn transfer.txt                 many operations and checks as one: see `kvcli txn --help`
+  kvcli incr visits                      increment a counter atomically
+  kvcli set session=abc --ttl 30m        expire the key after 30 minutes
+  kvcli txn transfer.txt                 run a transaction: see `kvcli txn --help`
   kvcli stats
   kvcli set -k notes/today --value-file today.txt
   kvcli get -k notes/today > copy.txt
 
-Exit codes: 0 ok, 1 a key is missing, 2 usage, 3 server not reachable or not ready,
-4 server error, 5 condition or conflict, 6 not authorised, 7 limit, 8 bad input file,
-130 interrupted.";
+Exit codes: 0 success, 1 missing key, 2 usage error, 3 server unreachable or not ready,
+4 server error, 5 failed condition or conflict, 6 not authorized, 7 limit exceeded,
+8 bad input file, 130 interrupted.";
 
-/// What the shell has besides.
+/// Help for the commands that exist only in `kvcli shell`.
 const SHELL: &str = "\
 In a shell:
-  begin [--read-only]   all commands from here on are one transaction
-  commit, rollback      its end: all of it is done, or nothing
-  exit                  the shell's end, as Ctrl-D";
+  begin [--read-only]   start a transaction that includes the following commands
+  commit, rollback      commit or abort the transaction
+  exit                  leave the shell (or press Ctrl-D)";
 
 impl Cli {
-    /// What the command line says. Where that is nothing, says so and ends the program.
+    /// Parses the process arguments. On a usage error, prints it and exits.
     pub(crate) fn of_program() -> Cli {
         let words: Vec<OsString> = std::env::args_os().collect();
         Cli::try_parse_from(&words).unwrap_or_else(|error| advice::advise(error, &words).exit())
     }
 
-    /// What a line of the shell says: the same as behind `kvcli`, and `begin`, `commit` and `rollback` without `tx`.
+    /// Parses a line of `kvcli shell`. It accepts the usual arguments of `kvcli`, and `begin`, `commit` and `rollback`
+    /// without `tx`.
     pub(crate) fn parse_line(mut words: Vec<OsString>) -> Result<Cli, clap::Error> {
         match (words[0].to_str(), words.len()) {
-            // With a key `rollback` is another command.
+            // `rollback KEY` is a different command, which restores an old version.
             (Some("begin" | "commit"), _) | (Some("rollback"), 1) => words.insert(0, "tx".into()),
-            // A screenful; `help COMMAND` tells everything.
+            // A bare `help` shows the short help. `help COMMAND` shows the details.
             (Some("help"), 1) => words[0] = "-h".into(),
             _ => {}
         }
@@ -88,52 +88,52 @@ impl Cli {
 pub(crate) enum Command {
     /// Print the values of keys
     ///
-    /// One key piped gives the exact bytes of its value and nothing else. Several give one line each, key and value with a tab
-    /// between them, as `set --from - --format tsv` reads them. All values are of one revision. Missing keys are named on
-    /// standard error and make the exit code 1; the others are still printed.
+    /// In a pipe, a single key prints the exact bytes of its value. Several keys print one tab-separated line each,
+    /// which `set --from - --format tsv` can read back. All values are read at the same revision. Missing keys are
+    /// reported on standard error and set the exit code to 1; the other keys are still printed.
     #[command(after_help = "\
 Examples:
   kvcli get user:1
   kvcli get key1,key2,key3
   kvcli get -k 'a,b=c' > value.bin
-  kvcli get --prefix user/                   all keys that begin with it
-  kvcli get config --rev 41                  as it was then
+  kvcli get --prefix user/                   all keys with this prefix
+  kvcli get config --rev 41                  the value at revision 41
   kvcli list -0 | xargs -0 -n 1000 kvcli get -o ndjson --")]
     Get(Get),
 
-    /// Give keys a value, all of them or none
+    /// Set one or more keys atomically
     ///
-    /// All pairs of one call are one atomic change. Where a comma may belong to a value instead of beginning a pair, as in
-    /// url=http://h/?a=1,b=2 and in addr='1 Main St, apt=2', and where a value is a path such as C:\temp, nothing is set: -f
-    /// takes a pair as it is. A space at the beginning of a key behind a comma is written \x20.
+    /// Either all pairs are written or none are. Ambiguous arguments are rejected: a comma that could be part of a
+    /// value, as in url=http://h/?a=1,b=2 or addr='1 Main St, apt=2', and a Windows path such as C:\temp. Use -f to
+    /// pass such a pair literally. To start a key with a space after a comma, write \x20.
     ///
-    /// Files may be saved by any program: CSV with `,` `;` or TAB between cells, UTF-8 or UTF-16, lines that end as on Windows.
+    /// Files may be UTF-8 or UTF-16, with Unix or Windows line endings. CSV cells may be separated by `,` `;` or TAB.
     #[command(
         visible_alias = "put",
         after_help = r"Examples:
   kvcli set key1=val,key2=123,key3=xyz
   kvcli set 'greeting=hello\, world'         a comma inside a value
-  kvcli set -f 'greeting=hello, world'       the same, without escapes
-  tar c dir | kvcli set backup -             the value from standard input
+  kvcli set -f 'greeting=hello, world'       the same value, without escapes
+  tar c dir | kvcli set backup -             read the value from standard input
   kvcli set config --value-file config.json
   kvcli set -F logo=logo.png -F icon=icon.png
   kvcli set -k a --value 1 -k b --value-file b.bin
-  kvcli set --from people.csv                a table from a spreadsheet: key, value
+  kvcli set --from people.csv                a spreadsheet with the columns key and value
   kvcli set --from .env
   kvcli get a,b | kvcli set --from - --format tsv
   kvcli get a,b -o ndjson | kvcli set --from - --format ndjson
-  kvcli set lock=me --if-absent --ttl 30s    only if nobody has it, and not for ever
-  kvcli set state=new --get                  and print what it was"
+  kvcli set lock=me --if-absent --ttl 30s    acquire a lock that expires after 30 seconds
+  kvcli set state=new --get                  also print the previous value"
     )]
     Set(Set),
 
-    /// Remove keys, all of them in one atomic change
+    /// Delete one or more keys atomically
     #[command(visible_aliases = ["del", "rm"], after_help = "\
 Examples:
   kvcli delete key1,key2
   kvcli delete -k 'a,b'
-  kvcli delete --require key1,key2       both or none
-  kvcli delete --prefix tmp/ --yes       all that begin with it; asks without --yes")]
+  kvcli delete --require key1,key2       delete only if both keys exist
+  kvcli delete --prefix tmp/ --yes       delete all keys with this prefix, without a prompt")]
     Delete(Delete),
 
     #[command(visible_alias = "cp")]
@@ -144,18 +144,19 @@ Examples:
 
     Edit(Edit),
 
-    /// Tell whether keys are there
+    /// Check whether keys exist
     ///
-    /// One key: nothing is printed, the exit code is 0 or 1. Several: a line each, and 1 if any is missing.
+    /// For one key, nothing is printed. For several keys, one line is printed per key. The exit code is 0 if all keys
+    /// exist, and 1 otherwise.
     #[command(after_help = "\
 Examples:
   kvcli exists user:1 && echo there
   kvcli exists a,b,c")]
     Exists(Keys),
 
-    /// Add to a decimal value, and print the sum
+    /// Increment an integer value and print the result
     ///
-    /// A key that is missing counts as 0. However many clients do so at once, nothing is lost.
+    /// A missing key counts as 0. The increment is atomic, so concurrent increments are never lost.
     #[command(
         override_usage = "kvcli incr [OPTIONS] KEY [BY]\n       kvcli incr [OPTIONS] -k KEY [BY]",
         after_help = "\
@@ -166,28 +167,29 @@ Examples:
     )]
     Incr(Incr),
 
-    /// Add to the end of a value, and print its new length
+    /// Append to a value and print its new length
     ///
-    /// A key that is missing counts as empty.
+    /// A missing key is treated as an empty value.
     #[command(
         override_usage = "kvcli append [OPTIONS] KEY VALUE|-\n       kvcli append [OPTIONS] -k KEY --value VALUE",
         after_help = r"Examples:
   kvcli append log 'started\n'
   date | kvcli append log -
-  kvcli append -k log --value 'as it is, without escapes'"
+  kvcli append -k log --value 'literal text, without escapes'"
     )]
     Append(Append),
 
-    /// Tell when a value goes by itself: on a terminal as people say it, in a pipe in milliseconds
+    /// Show a key's remaining time to live
     ///
-    /// A value that stays is `never`, in a pipe `none`.
+    /// A terminal shows a readable duration, or `never` for a key that does not expire. In a pipe, the output is in
+    /// milliseconds, or `none`.
     #[command(after_help = "\
 Examples:
   kvcli ttl session
   kvcli ttl session --json")]
     Ttl(OneKey),
 
-    /// Have a value go by itself after a time
+    /// Set a key's time to live
     #[command(
         override_usage = "kvcli expire [OPTIONS] KEY DURATION\n       kvcli expire [OPTIONS] -k KEY DURATION",
         after_help = "\
@@ -197,16 +199,16 @@ Examples:
     )]
     Expire(Expire),
 
-    /// Have a value stay that was to go by itself
+    /// Remove a key's expiry
     #[command(after_help = "\
 Examples:
   kvcli persist session")]
     Persist(OneKey),
 
-    /// List the keys, or those that begin with PREFIX
+    /// List all keys, or the keys that start with PREFIX
     ///
-    /// In no order, unless --sort or --delimiter is given. A key that is there all the time is listed once, whatever else
-    /// changes meanwhile.
+    /// Keys are unordered unless --sort or --delimiter is given. A key that exists throughout the listing appears
+    /// exactly once, even with concurrent writes.
     #[command(
         visible_alias = "ls",
         alias = "keys",
@@ -214,19 +216,19 @@ Examples:
 Examples:
   kvcli list
   kvcli list user: --sort
-  kvcli list photos/ --delimiter /           what is in that folder, and its folders
+  kvcli list photos/ --delimiter /           list keys like the entries of a directory
   kvcli list -0 | xargs -0 -n 1 kvcli head -k"
     )]
     List(List),
 
-    /// Tell a key's size, revision and content type without its value
+    /// Show a key's size, revision and content type
     #[command(after_help = "\
 Examples:
   kvcli head user:1
   kvcli head -k a/b --json")]
     Head(OneKey),
 
-    /// List the versions that the server keeps of a key, newest first
+    /// List the stored versions of a key, newest first
     #[command(after_help = "\
 Examples:
   kvcli history config
@@ -236,18 +238,20 @@ Examples:
 The server keeps versions when it is started with --history N.")]
     History(OneKey),
 
-    /// Make what a key held at a revision its newest version
+    /// Restore the value that a key had at an earlier revision
     #[command(after_help = "\
 Examples:
   kvcli rollback config --to 41")]
     Rollback(Rollback),
 
-    /// Carry out a script of operations, all of them or none
+    /// Run a script as one atomic transaction
     ///
-    /// A line is what would be typed behind `kvcli`, in quotes as in a shell, where a value may have several lines; # begins a
-    /// comment. The operations are set, get,
-    /// delete, incr, append, expire and persist. `check` lines come first and must all hold; if one does not, what follows `else`
-    /// is done instead, or nothing, and the exit code is 5.
+    /// Each line is a kvcli command without the leading `kvcli`. Quoting works as in a shell, a quoted value may span
+    /// several lines, and # starts a comment. The available operations are set, get, delete, incr, append, expire and
+    /// persist.
+    ///
+    /// Optional `check` lines come first. If any check fails, only the operations after `else` run, and the exit code
+    /// is 5.
     #[command(after_help = r"A script:
   check stock revision 41        others: absent, exists, value TEXT, etag TAG
   incr stock -1
@@ -266,12 +270,14 @@ incr b 5
 
     /// Begin, commit or roll back an interactive transaction
     ///
-    /// Commands with its id, in --tx or KVD_TX, see one revision and what they themselves have written; others see it when it is
-    /// committed. Nothing is locked: when another commit has changed what was read, `commit` fails with exit code 5, nothing has
-    /// happened, and the transaction is to be begun again. When `begin` fails, KVD_TX is set and empty: until it is unset,
-    /// commands are refused with exit code 2.
+    /// Pass the transaction ID to other commands with --tx or KVD_TX. They read a snapshot plus the transaction's own
+    /// writes, which other clients see only after the commit.
     ///
-    /// With partitions, reads of several partitions are of one moment only if the commit succeeds.
+    /// Transactions are optimistic and take no locks. If another client has changed data that the transaction read,
+    /// `commit` writes nothing and exits with code 5; run the transaction again. If `begin` fails and leaves KVD_TX
+    /// empty, commands exit with code 2 until you unset KVD_TX.
+    ///
+    /// Reads from several partitions are guaranteed to be consistent with each other only if the commit succeeds.
     #[command(after_help = "\
 Examples:
   export KVD_TX=$(kvcli tx begin)
@@ -284,14 +290,14 @@ Examples:
         command: Tx,
     },
 
-    /// Type commands one after the other, over one connection
+    /// Start an interactive shell that uses one connection
     ///
-    /// A line is what would be typed behind `kvcli`, in quotes as in a shell. Tab completes commands and keys, Ctrl-C ends a
-    /// command that runs, Ctrl-D the shell. From `begin` to `commit` or `rollback` all commands are one interactive transaction,
-    /// which the prompt shows.
+    /// Each line is a kvcli command without the leading `kvcli`, quoted as in a shell. Tab completes commands and keys,
+    /// Ctrl-C cancels the running command, and Ctrl-D exits. The commands between `begin` and `commit` or `rollback`
+    /// form one transaction, and the prompt shows when a transaction is open.
     ///
-    /// Where standard input is no terminal, it is a script: it stops at the first command whose exit code is not 0, and ends
-    /// with that code.
+    /// If standard input is not a terminal, it is run as a script. The script stops at the first command that fails,
+    /// and kvcli exits with that command's exit code.
     #[command(after_help = "\
 Examples:
   kvcli shell
@@ -303,10 +309,10 @@ commit
 ' | kvcli shell")]
     Shell,
 
-    /// Print changes of keys as they happen
+    /// Print changes to keys as they happen
     ///
-    /// Until interrupted; goes on by itself when the connection breaks. Piped it is a line for each change: revision, operation,
-    /// key and value, with tabs between them.
+    /// Runs until interrupted, and reconnects automatically. In a pipe, each change is one tab-separated line with the
+    /// revision, operation, key and value.
     #[command(after_help = "\
 Examples:
   kvcli watch
@@ -314,10 +320,10 @@ Examples:
   kvcli watch order/ --from 41 -o ndjson")]
     Watch(Watch),
 
-    /// Write all keys of a database with their values into a file, as of one revision
+    /// Export a consistent snapshot of a database
     ///
-    /// Or those that begin with PREFIX. Content types and expiries come along. Sorted by key, so that the same data give the same
-    /// file and `diff` tells two apart. A backup of every database takes --db all.
+    /// Exports all keys, or the keys that start with PREFIX, with their values, content types and expiry times. Keys
+    /// are sorted, so you can compare two exports with `diff`. To back up every database, use --db all.
     #[command(after_help = "\
 Examples:
   kvcli export --db all -f backup.ndjson
@@ -326,18 +332,19 @@ Examples:
   kvcli export --format cbor -f backup.cbor")]
     Export(Export),
 
-    /// Set the keys of a file that `export` has written, of a table, or of another store
+    /// Import keys from an export, a table or another store
     ///
-    /// In many changes of up to 1,000 keys, each of them whole. Keys that are not in the file stay. An export that was cut off
-    /// is refused. After a failure the same import can simply be run again, or go on with --skip. CSV, lines of JSON and what
-    /// `get` prints are read as by `set --from`, however long the file is.
+    /// Keys are written in atomic batches of up to 1,000; the import as a whole is not atomic. Keys that are not in the
+    /// file are left unchanged. A truncated export is reported as an error. After a failure, run the import again or
+    /// resume it with --skip. CSV, NDJSON and the output of `get` are read as in `set --from`, but without a size
+    /// limit.
     ///
-    /// Each key goes to the database that the file names. With --db N all keys go to database N; the file must then be of one
-    /// database.
+    /// Each key is written to the database recorded in the file. With --db N, all keys are written to database N, and
+    /// the file must contain only one database.
     ///
-    /// Also reads Redis and Valkey snapshots (RDB), the JSON of Consul and etcd, and wrangler's bulk files. Keys of other
-    /// types, such as lists, are skipped and counted, and the exit code is 8. A file that is known to be partial is rejected
-    /// unless you pass --allow-partial.
+    /// Also reads Redis and Valkey snapshots (RDB), the JSON of Consul and etcd, and wrangler's bulk files. Keys of
+    /// other types, such as lists, are skipped and counted, and the exit code is 8. A file that is known to be partial
+    /// is rejected unless you pass --allow-partial.
     #[command(after_help = "\
 Examples:
   kvcli import backup.ndjson
@@ -345,11 +352,11 @@ Examples:
   kvcli import people.csv
   kvcli import /var/lib/redis/dump.rdb
   consul kv export | kvcli import -
-  kvcli import backup.ndjson --mode insert     what is there stays as it is
-  kvcli delete --all && kvcli import backup.ndjson    of one database")]
+  kvcli import backup.ndjson --mode insert     keep existing keys unchanged
+  kvcli delete --all && kvcli import backup.ndjson    replace one database")]
     Import(Import),
 
-    /// Print the server's counters and sizes
+    /// Show server statistics
     #[command(
         visible_alias = "metrics",
         after_help = "\
@@ -357,22 +364,22 @@ Examples:
   kvcli stats
   kvcli stats | grep '^ops'
   kvcli stats --json | jq .keys
-  kvcli stats --watch                        each second, with rates
+  kvcli stats --watch                        refresh every second, with rates
   kvcli stats --watch=10s >> load.tsv"
     )]
     Stats(Stats),
 
-    /// Ask the server whether it is ready, and tell how long the answer took
+    /// Check that the server is ready, and show the response time
     #[command(after_help = "\
 Examples:
   kvcli ping
   until kvcli ping -q; do sleep 1; done")]
     Ping,
 
-    /// Keep the address and the token of a server, so that later commands use them
+    /// Save a server's URL and token for later commands
     ///
-    /// Asks for the token's secret, which `kvd token create NAME` has printed on the server, or reads it from a pipe. It is kept
-    /// in a file of its own that nobody else can read, beside ~/.config/kvd/cli.toml.
+    /// Prompts for the token, or reads it from a pipe. To create a token, run `kvd token create NAME` on the server.
+    /// The token is saved in a file that only you can read, in the same directory as ~/.config/kvd/cli.toml.
     #[command(after_help = "\
 Examples:
   kvcli login https://db1.example:7480 --cacert ca.pem
@@ -394,57 +401,58 @@ Examples:
         wait: bool,
     },
 
-    /// Have a member of the cluster lead, or take one out
+    /// Transfer leadership to a cluster member, or remove a member
     #[command(after_help = "\
 Examples:
   kvcli member lead 4
-  kvcli member remove 4     the others don't count it any more, and its server ends
+  kvcli member remove 4     remove member 4 from the cluster, which stops its server
 
-`kvcli status` lists the members with their numbers.")]
+`kvcli status` lists the members and their IDs.")]
     Member {
-        /// What becomes of it
+        /// The action to perform
         change: MemberChange,
-        /// Its number, or the address by which the other members reach it
+        /// The member's ID or peer address
         member: String,
     },
 
-    /// Tell who the server takes you for, and with which rights
+    /// Show your identity and permissions
     #[command(after_help = "\
 Examples:
   kvcli whoami")]
     Whoami,
 
-    /// Have the server put all its data into a snapshot, which shortens its next start
+    /// Take a snapshot on the server, which speeds up its next start
     ///
-    /// Returns when it is made. The server makes snapshots by itself as well; `kvcli stats` tells the newest one's revision.
+    /// Waits until the snapshot is complete. The server also takes snapshots automatically; `kvcli stats` shows the
+    /// revision of the latest snapshot.
     #[command(after_help = "\
 Examples:
   kvcli snapshot
   kvcli stats | grep snapshot")]
     Snapshot,
 
-    /// Print a script by which a shell completes what is typed behind `kvcli`
+    /// Print a shell completion script
     #[command(after_help = "\
 Examples:
   source <(kvcli completions bash)           in ~/.bashrc
   source <(kvcli completions zsh)            in ~/.zshrc, after compinit
   kvcli completions fish > ~/.config/fish/completions/kvcli.fish")]
     Completions {
-        /// The shell it is for
+        /// The shell to generate completions for
         shell: clap_complete::Shell,
     },
 
-    /// Write manual pages, one for each command
+    /// Generate a manual page for each command
     #[command(after_help = "\
 Examples:
   kvcli man ~/.local/share/man/man1
   man kvcli-set")]
     Man {
-        /// Where to; made if it isn't there
+        /// The output directory; created if it does not exist
         directory: PathBuf,
     },
 
-    /// Print the server's version, limits and features
+    /// Show the server's version, limits and features
     #[command(after_help = "\
 Examples:
   kvcli info

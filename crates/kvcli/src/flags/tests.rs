@@ -1,4 +1,4 @@
-//! What command lines mean, and which are refused: flags that people type, and those that exclude each other.
+//! Tests of command-line parsing: argument order, aliases and conflicting flags.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -9,18 +9,18 @@ use clap::error::ErrorKind;
 use super::*;
 use crate::words::{Form, Word};
 
-/// A command line without quotes.
+/// Parses a command line by splitting it at spaces.
 fn parse(line: &str) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(std::iter::once("kvcli").chain(line.split(' ')))
 }
 
 #[test]
-fn the_flags_do_not_contradict_each_other() {
+fn clap_definition_is_valid() {
     Cli::command().debug_assert();
 }
 
 #[test]
-fn words_keep_the_order_in_which_they_were_typed() {
+fn argument_order_is_preserved() {
     let line = "set a=1 -k -k --value --value --json b=2 -f c=3 -F d=- -- -e=5";
     let Command::Set(set) = parse(line).unwrap().command else { panic!("not a set") };
     let words: Vec<_> =
@@ -38,7 +38,7 @@ fn words_keep_the_order_in_which_they_were_typed() {
 }
 
 #[test]
-fn a_lone_dash_is_a_word_and_words_are_any_bytes() {
+fn lone_dash_and_non_utf8_arguments_are_accepted() {
     let Command::Set(set) = parse("put key -").unwrap().command else { panic!("not a set") };
     assert_eq!(set.pairs.words.0[1], Word { form: Form::Pairs, text: b"-".to_vec() });
     let line = [&b"kvcli"[..], b"get", b"a\xff", b"-k", b"\xfe"].map(|word| OsString::from_vec(word.to_vec()));
@@ -48,39 +48,39 @@ fn a_lone_dash_is_a_word_and_words_are_any_bytes() {
 }
 
 #[test]
-fn commands_have_the_names_that_people_type() {
+fn command_aliases_are_accepted() {
     for alias in ["put a=1", "del a", "rm a", "ls", "metrics"] {
         assert!(parse(alias).is_ok(), "{alias}");
     }
 }
 
 #[test]
-fn what_is_not_built_yet_is_unknown() {
+fn unknown_flag_is_rejected() {
     assert_eq!(parse("ping --cacert f").unwrap_err().kind(), ErrorKind::UnknownArgument);
 }
 
 #[test]
-fn numbers_below_zero_are_no_flags() {
+fn negative_numbers_are_not_flags() {
     let Command::Incr(incr) = parse("incr n -5 --json").unwrap().command else { panic!("not an incr") };
     let texts: Vec<_> = incr.words.0.iter().map(|word| (word.form, &word.text[..])).collect();
     assert_eq!(texts, [(Form::KeyBy, &b"n"[..]), (Form::KeyBy, b"-5")]);
     assert!(parse("incr n -x").is_err());
-    // So that what is said of it is how to write it.
+    // `set` also accepts a negative number here, so that its error can suggest the KEY=VALUE form.
     let Command::Set(set) = parse("set n -100").unwrap().command else { panic!("not a set") };
     assert_eq!(set.pairs.words.0[1].text, b"-100");
 }
 
 #[test]
-fn a_revision_is_refused_in_our_own_words() {
+fn invalid_revision_has_a_custom_error() {
     for line in ["set a=1 --if-revision x", "get a --rev -1", "watch --from 1.5", "rollback a --to e1b2c3d4-41"] {
         let error = parse(line).unwrap_err().to_string();
-        assert!(error.contains("a revision is a whole number") || error.contains("unexpected argument"), "{error}");
+        assert!(error.contains("expected a revision number") || error.contains("unexpected argument"), "{error}");
         assert!(!error.contains("invalid digit"), "{error}");
     }
 }
 
 #[test]
-fn a_time_to_live_is_checked_where_it_is_typed() {
+fn ttl_is_validated_during_parsing() {
     let error = parse("set a=1 --ttl 30").unwrap_err().to_string();
     assert!(error.contains("'30'") && error.contains("ms s m h d"), "{error}");
     let Command::Set(set) = parse("set a=1 --ttl 30s").unwrap().command else { panic!("not a set") };
@@ -88,7 +88,7 @@ fn a_time_to_live_is_checked_where_it_is_typed() {
 }
 
 #[test]
-fn flags_that_exclude_each_other_are_refused_together() {
+fn conflicting_flags_are_rejected() {
     for line in [
         "set a=1 --if-absent --if-exists",
         "set a=1 --get --dry-run",

@@ -1,6 +1,5 @@
-//! CSV as spreadsheets and databases save it: what stands between its cells, whether its first line is a header, and which
-//! column is what. Where that can't be told for certain the file is refused, with what to write. Cells are as the `csv` crate
-//! reads them.
+//! Reads CSV files as spreadsheets and databases write them. Detects the delimiter, the header and the column order,
+//! and rejects ambiguous files with a hint. The `csv` crate parses the cells.
 
 use std::io::Read;
 
@@ -14,7 +13,7 @@ use super::{detect, key};
 use crate::exit::Failure;
 use crate::flags::FileFormat;
 
-/// What a column may hold, by the name that a header gives it.
+/// The meaning of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Field {
     Key,
@@ -26,18 +25,17 @@ enum Field {
 const FIELDS: [(&str, Field); 4] =
     [("key", Field::Key), ("value", Field::Value), ("ttl", Field::Ttl), ("content_type", Field::ContentType)];
 
-/// What may stand between cells, and its name.
+/// The supported delimiters and their names in messages.
 const BETWEEN: [(u8, &str); 3] = [(b',', ","), (b';', ";"), (b'\t', "TAB")];
 
-/// Behind the last line: where a quote is still open this becomes part of a cell.
+/// A sentinel appended to the input. If a quote is left open, the sentinel ends up inside a cell.
 const END: &[u8] = b"\n\0\n";
 
-/// How a file is laid out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Layout {
     between: u8,
     columns: Vec<Field>,
-    /// Lines before the pairs, those that are empty left out.
+    /// The number of non-empty lines before the first pair.
     lines_before: usize,
     pub(super) has_header: bool,
 }
@@ -51,17 +49,17 @@ fn field(cell: &[u8]) -> Option<Field> {
     FIELDS.iter().find(is_named).map(|(_, field)| *field)
 }
 
-/// What stands between cells, if this line is the one in which Excel says so: `sep=;`.
+/// Returns the delimiter if `line` is an Excel directive such as `sep=;`.
 fn said_between(line: &[u8]) -> Option<u8> {
     match line.trim_ascii_end() {
-        // The line's end was TAB.
+        // The delimiter is a tab, which trimming removed.
         b"sep=" if line.starts_with(b"sep=\t") => Some(b'\t'),
         [b's', b'e', b'p', b'=', between] if !between.is_ascii_alphanumeric() && *between != b'"' => Some(*between),
         _ => None,
     }
 }
 
-/// Whether only CSV begins with this line, with TAB between cells: each names a column, or it says what stands between them.
+/// Returns whether this first line identifies CSV: a `sep=` directive, or a tab-separated header.
 pub(super) fn begins(line: &[u8]) -> bool {
     let names = line.trim_ascii_end();
     said_between(line).is_some()
@@ -98,12 +96,12 @@ pub(super) fn reject_comment(file: &str, head: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The layout that the beginning of a file shows; `is_whole` says that this is all of it.
+/// Detects the layout from the start of a file. `is_whole` is true if `head` is the entire file.
 pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -> Result<Layout, Failure> {
     let begin = head.trim_ascii_start();
     let is_object = |line: &[u8]| matches!(line, [b'{', b'"', first, ..] if first.is_ascii_alphabetic());
     if begin.starts_with(b"{\"") || begin.starts_with(b"[{") || lines(head).any(is_object) {
-        return Err(bad(file, "this is JSON").hint("read it with --format ndjson, or json if it is one document"));
+        return Err(bad(file, "this is JSON").hint("use --format ndjson, or --format json for a single document"));
     }
     let said = head.split(|byte| matches!(byte, b'\r' | b'\n')).next().and_then(said_between);
     let skipped = usize::from(said.is_some());
@@ -111,7 +109,7 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
     let said = said.or(is_tsv.then_some(b'\t'));
     let rows = |between| {
         let mut rows: Vec<ByteRecord> = reader(head, between).into_byte_records().map_while(Result::ok).collect();
-        // The last line may be cut.
+        // The last line of `head` may be truncated.
         rows.truncate(if is_whole { rows.len() } else { rows.len().saturating_sub(1).max(1) });
         rows.into_iter().filter(|row| !is_blank(row)).skip(skipped)
     };
@@ -123,8 +121,9 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
     // An empty row such as `;;` is blank for only one separator, but must not be the first row for any of them.
     let has_text = |row: &ByteRecord| row.as_slice().iter().any(|byte| !b",;\t ".contains(byte));
     let first = |between| rows(between).find(has_text).unwrap_or_default();
-    // The widest reading of the first line is the one that people see.
-    let widest = BETWEEN.iter().max_by_key(|(between, _)| first(*between).len()).expect("there are three").0;
+    // Use the delimiter that splits the first line into the most cells.
+    let widest = BETWEEN.iter().max_by_key(|(between, _)| first(*between).len()).expect("the list of delimiters is \
+         not empty").0;
     let widest = said.unwrap_or(widest);
     let mut names = first(widest);
     names.truncate(width(&names, 2));
@@ -157,53 +156,56 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
             let cells = if wrong.len() == 1 { "1 cell".to_owned() } else { format!("{} cells", wrong.len()) };
             let hint = match wrong.len() {
                 3 | 4 => format!(
-                    "the columns are key, value, ttl and content_type: leave others out, and begin the file with a header: {}",
+                    "the supported columns are key, value, ttl and content_type; remove any others and add a header \
+                     line: {}",
                     header(widest, wrong.len())
                 ),
-                _ => "between them stands , ; or TAB; a cell with one of these in it stands in \"quotes\"".to_owned(),
+                _ => "separate cells with , ; or TAB, and put \"quotes\" around a cell that contains the separator".to_owned(),
             };
-            Err(bad(&format!("{file}:{line}"), format!("this line has {cells}, and a pair has 2, a key and its value"))
+            Err(bad(&format!("{file}:{line}"), format!("expected 2 cells (key and value), found {cells}"))
                 .hint(hint))
         }
-        // Of a comma and a semicolon the first is more often that of a number.
-        [(_, one), (between, other), ..] => Err(bad(file, format!("its cells may be divided by {one} or by {other}"))
-            .hint(format!("begin the file with a header that shows it, such as {}", header(*between, 2)))),
+        // Suggest the second delimiter, because a comma next to semicolons is usually a decimal comma.
+        [(_, one), (between, other), ..] => Err(bad(file, format!("cannot determine whether the separator is {one} \
+             or {other}"))
+            .hint(format!("add a header line, such as {}", header(*between, 2)))),
     }
 }
 
-/// What the columns hold that a header names.
+/// Maps the names in a header to columns.
 fn columns(place: &str, names: &ByteRecord, fields: &[Option<Field>]) -> Result<Vec<Field>, Failure> {
     if let Some(unknown) = fields.iter().position(Option::is_none) {
         let why = match names[unknown].trim_ascii() {
             [] => format!("column {} has no name", unknown + 1),
-            name => format!("there is no column `{}`", String::from_utf8_lossy(name)),
+            name => format!("unknown column `{}`", String::from_utf8_lossy(name)),
         };
-        return Err(bad(place, why).hint("the columns are key, value, ttl and content_type: leave others out"));
+        return Err(bad(place, why).hint("the supported columns are key, value, ttl and content_type; remove any \
+             others"));
     }
     let columns: Vec<Field> = fields.iter().copied().flatten().collect();
     for (name, field) in FIELDS {
         match columns.iter().filter(|column| **column == field).count() {
             0 if matches!(field, Field::Key | Field::Value) => {
-                return Err(bad(place, format!("this is a header without the column `{name}`"))
-                    .hint("with --no-header it is a pair"));
+                return Err(bad(place, format!("the header has no column `{name}`"))
+                    .hint("use --no-header to read the first line as data"));
             }
             0 | 1 => {}
-            _ => return Err(bad(place, format!("the column `{name}` comes twice"))),
+            _ => return Err(bad(place, format!("duplicate column `{name}`"))),
         }
     }
     Ok(columns)
 }
 
-/// A header as it is to be typed.
+/// Formats an example header for a hint.
 fn header(between: u8, columns: usize) -> String {
     let names: Vec<&str> = FIELDS[..columns].iter().map(|(name, _)| *name).collect();
     if between == b'\t' {
-        return format!("{}, with a TAB between them", names.join(" "));
+        return format!("{}, separated by tabs", names.join(" "));
     }
     format!("`{}`", names.join(&char::from(between).to_string()))
 }
 
-/// The pairs of a file, in its order.
+/// Returns the pairs in file order.
 pub(super) fn items<R: Read>(file: String, text: R, layout: Layout) -> impl Iterator<Item = Result<Item, Failure>> {
     let mut reader = reader(text.chain(END), layout.between);
     let mut lines_before = layout.lines_before;
@@ -223,7 +225,7 @@ pub(super) fn items<R: Read>(file: String, text: R, layout: Layout) -> impl Iter
             if row.iter().next_back().is_some_and(|cell| cell.ends_with(b"\0") || cell.ends_with(END)) {
                 has_ended = true;
                 let is_whole = row.len() == 1 && &row[0] == b"\0";
-                return (!is_whole).then(|| Err(bad(&place, "a quote that opens in this line is not closed")));
+                return (!is_whole).then(|| Err(bad(&place, "unclosed quote")));
             }
             if is_blank(&row) {
                 continue;
@@ -240,8 +242,8 @@ pub(super) fn items<R: Read>(file: String, text: R, layout: Layout) -> impl Iter
 
 fn item(place: String, row: &ByteRecord, columns: &[Field]) -> Result<Item, Failure> {
     if width(row, columns.len()) != columns.len() {
-        return Err(bad(&place, format!("this line has {} cells, and the others {}", row.len(), columns.len()))
-            .hint("a cell with such a character in it stands in \"quotes\""));
+        return Err(bad(&place, format!("this line has {} cells, expected {}", row.len(), columns.len()))
+            .hint("put \"quotes\" around a cell that contains the separator"));
     }
     if row.iter().any(|cell| std::str::from_utf8(cell).is_err()) {
         return Err(bad(&place, NOT_UTF8));
@@ -250,7 +252,7 @@ fn item(place: String, row: &ByteRecord, columns: &[Field]) -> Result<Item, Fail
         |wanted| columns.iter().position(|field| *field == wanted).map(|column| &row[column]).unwrap_or_default();
     let name = cell(Field::Key);
     if name.is_empty() {
-        return Err(bad(&place, "this line has no key"));
+        return Err(bad(&place, "the key is empty"));
     }
     let mut set = Set::new(key(name.to_vec()).map_err(|failure| failure.at(&place))?, cell(Field::Value).to_vec());
     if let Some(text) = Some(cell(Field::Ttl).trim_ascii()).filter(|text| !text.is_empty()) {
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_are_read_as_a_spreadsheet_shows_them() {
+    fn cells_are_parsed_like_a_spreadsheet() {
         for (text, expected) in [
             ("a,1\nb,2\n", &[("a", "1"), ("b", "2")][..]),
             ("a;1,5\r\nb;2\r\n", &[("a", "1,5"), ("b", "2")]),
@@ -302,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_names_what_a_line_says_of_its_key() {
+    fn header_selects_ttl_and_content_type_columns() {
         let text = "key,ttl,content_type,value\na,5m,text/plain,1\n".as_bytes();
         let layout = layout("f", text, true, false).unwrap();
         let item = items("f".into(), text, layout).next().unwrap().unwrap();
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_that_is_advised_is_one() {
+    fn suggested_header_is_accepted() {
         for (text, advised) in [("a;1;x\n", "key;value;ttl"), ("a;1,5\nb;2,5\n", "key;value")] {
             let failure = layout("f", text.as_bytes(), true, false).unwrap_err();
             assert_eq!(failure.hint.unwrap().split('`').nth(1), Some(advised), "{text:?}");
@@ -321,22 +323,22 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_told_for_certain_is_refused() {
+    fn ambiguous_and_malformed_files_are_rejected() {
         for (text, message) in [
-            ("key,value,note\na,1,x\n", "f:1: there is no column `note`"),
-            ("key,value,key\na,1,x\n", "f:1: the column `key` comes twice"),
+            ("key,value,note\na,1,x\n", "f:1: unknown column `note`"),
+            ("key,value,key\na,1,x\n", "f:1: duplicate column `key`"),
             ("key,,value\na,,1\n", "f:1: column 2 has no name"),
             ("key,value,\na,1,x\n", "f:2: this line has 3 cells"),
             ("Report,\n,\nkey,value\na,1\n", "f: found a header"),
             ("exported, by hand\n{\"key\":\"a\",\"value\":\"1\"}\n", "f: this is JSON"),
-            ("sep=,\nvalue,ttl\na,1\n", "f:2: this is a header without the column `key`"),
+            ("sep=,\nvalue,ttl\na,1\n", "f:2: the header has no column `key`"),
             ("{\"key\":\"a\",\"value\":\"1\"}\n", "f: this is JSON"),
-            ("a,1,x\n", "f:1: this line has 3 cells, and a pair has 2, a key and its value"),
-            ("a,1\nb\n", "f:2: this line has 1 cell, and a pair has 2, a key and its value"),
-            ("a;1,5\nb;2,5\n", "f: its cells may be divided by , or by ;"),
-            ("key,value\na,1\nb,2,3\n", "f:3: this line has 3 cells, and the others 2"),
-            ("key,value\na,1\nb,\"2\nc,3\n", "f:3: a quote that opens in this line is not closed"),
-            ("key,value\n,1\n", "f:2: this line has no key"),
+            ("a,1,x\n", "f:1: expected 2 cells (key and value), found 3 cells"),
+            ("a,1\nb\n", "f:2: expected 2 cells (key and value), found 1 cell"),
+            ("a;1,5\nb;2,5\n", "f: cannot determine whether the separator is , or ;"),
+            ("key,value\na,1\nb,2,3\n", "f:3: this line has 3 cells, expected 2"),
+            ("key,value\na,1\nb,\"2\nc,3\n", "f:3: unclosed quote"),
+            ("key,value\n,1\n", "f:2: the key is empty"),
             ("key,value,ttl\na,1,5 minutes\n", "f:2: "),
         ] {
             let error = read(text, false).unwrap_err();

@@ -120,7 +120,7 @@ fn format_of_text(path: &[u8], head: &[u8], first: &[u8]) -> Result<FileFormat, 
         return Ok(FileFormat::Tsv);
     }
     if is_assignment(first) && rows().all(is_assignment) {
-        return Err(bad(&name(path), "cannot tell whether this is a .env file or CSV")
+        return Err(bad(&name(path), "cannot determine whether this is a .env file or CSV")
             .hint("use --format env if each key ends at the =, or --format csv if it ends at the comma or semicolon"));
     }
     Ok(FileFormat::Csv)

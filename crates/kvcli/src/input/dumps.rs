@@ -16,11 +16,11 @@ use super::import::Partial;
 use super::{Files, key};
 use crate::exit::Failure;
 
-/// Which document a file is, as its beginning tells.
+/// The kind of JSON dump, detected from the start of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dump {
     Etcd,
-    /// Of consul or wrangler: what an item has tells which.
+    /// A list from Consul or wrangler. The fields of an item identify its source.
     List,
     /// A list of keys without values, as Consul returns for `?keys`.
     KeyNames,
@@ -38,7 +38,7 @@ impl Dump {
         }
     }
 
-    /// All pairs of the document.
+    /// Parses the document and returns its pairs.
     pub(super) fn items(self, file: &str, text: &[u8], partial: &Partial, files: &mut Files) -> Result<Items, Failure> {
         let mut note = |count: usize, what: &str| {
             if count > 0 {
@@ -82,7 +82,7 @@ fn int64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
     number.ok_or_else(|| D::Error::custom(format!("expected an integer, found {value}")))
 }
 
-/// In base64. An empty value is missing.
+/// A key-value pair in base64. etcd omits the value if it is empty.
 #[derive(Deserialize)]
 struct EtcdPair {
     key: String,
@@ -111,7 +111,7 @@ fn of_etcd(
         partial.report(file, "this etcd response has no values, as with --keys-only", &advice)?;
     }
     let leased = kvs.iter().filter(|pair| pair.lease != 0).count();
-    note(leased, "keys that had a lease, whose end the file does not tell: they stay");
+    note(leased, "keys imported without an expiry, because the file does not record when their lease ends");
     kvs.iter().map(|pair| set(file, decode(file, &pair.key)?, decode(file, &pair.value)?, Ttl::None)).collect()
 }
 
@@ -138,20 +138,20 @@ fn of_consul_response(
     note: &mut dyn FnMut(usize, &str),
 ) -> Result<Vec<Set<'static>>, Failure> {
     let entries: Vec<ConsulEntry> = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
-    note(entries.iter().filter(|entry| entry.flags != 0).count(), "keys whose flags were left out");
+    note(entries.iter().filter(|entry| entry.flags != 0).count(), "keys imported without their flags");
     let of_entry = |entry: ConsulEntry| {
         set(file, entry.key.into_bytes(), decode(file, &entry.value.unwrap_or_default())?, Ttl::None)
     };
     entries.into_iter().map(of_entry).collect()
 }
 
-/// With the fields of both.
+/// An item of `consul kv export` or of a wrangler bulk file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ListedPair {
     key: String,
     value: String,
-    /// Of consul alone, which always has them.
+    /// Always present in Consul exports, and never in wrangler files.
     flags: Option<u64>,
     #[serde(rename = "namespace")]
     _namespace: Option<IgnoredAny>,
@@ -159,9 +159,9 @@ struct ListedPair {
     _partition: Option<IgnoredAny>,
     #[serde(default)]
     base64: bool,
-    /// In seconds since 1970.
+    /// The expiry time in seconds since the Unix epoch.
     expiration: Option<u64>,
-    /// In seconds. It counts where both are given.
+    /// The TTL in seconds. It takes precedence over `expiration`.
     expiration_ttl: Option<u64>,
     metadata: Option<IgnoredAny>,
 }
@@ -169,8 +169,8 @@ struct ListedPair {
 fn of_list(file: &str, text: &[u8], note: &mut dyn FnMut(usize, &str)) -> Result<Vec<Set<'static>>, Failure> {
     let pairs: Vec<ListedPair> = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
     let flagged = pairs.iter().filter(|pair| pair.flags.is_some_and(|flags| flags != 0)).count();
-    note(flagged, "keys whose flags were left out");
-    note(pairs.iter().filter(|pair| pair.metadata.is_some()).count(), "keys whose metadata were left out");
+    note(flagged, "keys imported without their flags");
+    note(pairs.iter().filter(|pair| pair.metadata.is_some()).count(), "keys imported without their metadata");
     let of_pair = |pair: ListedPair| {
         let is_base64 = pair.base64 || pair.flags.is_some();
         let value = if is_base64 { decode(file, &pair.value)? } else { pair.value.into_bytes() };
@@ -185,7 +185,7 @@ fn of_list(file: &str, text: &[u8], note: &mut dyn FnMut(usize, &str)) -> Result
 }
 
 fn decode(file: &str, text: &str) -> Result<Vec<u8>, Failure> {
-    STANDARD.decode(text).map_err(|error| bad(file, format!("`{text}` is no base64: {error}")))
+    STANDARD.decode(text).map_err(|error| bad(file, format!("`{text}` is not valid base64: {error}")))
 }
 
 fn set(file: &str, name: Vec<u8>, value: Vec<u8>, ttl: Ttl) -> Result<Set<'static>, Failure> {
@@ -197,11 +197,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_understood_is_refused() {
+    fn invalid_dumps_are_rejected() {
         for (text, why) in [
             (r#"[{"key":"a"}]"#, "missing field `value`"),
             (r#"[{"key":"a","value":"1","ttl":"30s"}]"#, "unknown field `ttl`"),
-            (r#"[{"key":"a","value":"%","flags":0}]"#, "`%` is no base64"),
+            (r#"[{"key":"a","value":"%","flags":0}]"#, "`%` is not valid base64"),
             (r#"{"header":{},"kvs":[{"value":"YQ=="}]}"#, "missing field `key`"),
             (r#"{"header":{},"members":[]}"#, "unknown field `members`"),
             (r#"{"header":{},"count":"3"}"#, "only 0 of the 3 keys"),

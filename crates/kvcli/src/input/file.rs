@@ -23,22 +23,22 @@ use crate::dotenv;
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
 
-/// A pair, and where it came from if that was a file.
+/// A key-value pair, with its position if it was read from a file.
 #[derive(Debug)]
 pub(super) struct Item {
     pub(super) set: Set<'static>,
     pub(super) place: Option<String>,
 }
 
-/// How a file is to be read, as far as the flags say it.
+/// The command-line options that control how a file is parsed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Form {
     pub(crate) format: Option<FileFormat>,
-    /// The first line of CSV is a pair, whatever it says.
+    /// Whether to treat the first CSV line as data even if it looks like a header.
     pub(crate) no_header: bool,
 }
 
-/// All pairs of a file, as many as one change takes.
+/// Reads all pairs of a file. Fails if they exceed the size of one batch.
 pub(super) fn read(path: &[u8], files: &mut Files, form: Form) -> Result<Vec<Item>, Failure> {
     let file = name(path);
     let bytes = files.read(path)?;
@@ -50,7 +50,7 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: Form) -> Result<Vec<Ite
     }
     let text = text::decode(&bytes).map_err(|error| bad(&file, error))?;
     let import_only =
-        |kind| bad(&file, format!("this is {kind}")).hint(format!("`kvcli import {}` reads it", typed(path)));
+        |kind| bad(&file, format!("this is {kind}")).hint(format!("use `kvcli import {}` instead", typed(path)));
     if form.format.is_none() {
         detect::reject_unsupported(&file, &text)?;
         if rdb::is_one(&text) {
@@ -62,7 +62,7 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: Form) -> Result<Vec<Ite
     }
     let format = form.format.map_or_else(|| detect::format(path, &text), Ok)?;
     if lines(&text).next().is_some_and(|first| first.starts_with(b"{\"kvd_export\"")) {
-        return Err(bad(&file, "this is a whole export").hint(format!("`kvcli import {}` takes it", typed(path))));
+        return Err(bad(&file, "this is a kvd export file").hint(format!("use `kvcli import {}` instead", typed(path))));
     }
     let items: Result<Vec<Item>, Failure> = match format {
         FileFormat::Json | FileFormat::Ndjson => {
@@ -74,9 +74,9 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: Form) -> Result<Vec<Ite
     };
     let items = items.and_then(|items| if items.len() > KEYS_MAX { Err(too_many(items.len())) } else { Ok(items) });
     items.map_err(|failure| match failure.exit {
-        // Which an import does not have.
+        // `import` is not subject to the batch limits.
         Exit::Limit if format != FileFormat::Json => {
-            failure.hint(format!("`kvcli import {}` sets them in several changes", typed(path)))
+            failure.hint(format!("use `kvcli import {}`, which writes in batches", typed(path)))
         }
         _ => failure,
     })
@@ -106,16 +106,16 @@ pub(super) fn env(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<Ite
     entries.into_iter().map(item).collect()
 }
 
-/// What is said of a line where a spreadsheet has saved text in the encoding of its country.
-pub(super) const NOT_UTF8: &str = "this line is not UTF-8, but perhaps Windows-1252: save the file as UTF-8";
+/// The error for invalid UTF-8, which usually comes from a spreadsheet that saved the file in a legacy encoding.
+pub(super) const NOT_UTF8: &str = "this line is not UTF-8 (it may be Windows-1252): save the file as UTF-8";
 
-/// Pairs that are read one after the other.
+/// A stream of parsed pairs.
 pub(super) type Items = Box<dyn Iterator<Item = Result<Item, Failure>> + Send>;
-/// A text, from its beginning.
+/// The contents of a file, as a reader positioned at the start.
 pub(super) type Text = Box<dyn BufRead + Send>;
 
-/// How pairs are read from lines, as their beginning shows; `is_whole` says that this is all. What a user may not expect of it is
-/// noted.
+/// Returns a CSV or TSV parser chosen from the start of a file, and adds notes about choices that may surprise the
+/// user. `is_whole` is true if `head` is the entire file.
 pub(super) fn of_lines(
     file: &str,
     head: &[u8],
@@ -141,12 +141,13 @@ pub(super) fn of_lines(
         let is_named = form.format.is_some() || detect::format_by_name(file.as_bytes()).is_some();
         if !is_named && tsv::has_quoted_cell(head) {
             files.notes.push(format!(
-                "{file}: quotes and backslashes are read as `kvcli get` prints them; with --format csv as a spreadsheet does"
+                "{file}: quotes and backslashes are read as `kvcli get` prints them; use --format csv for a file \
+                 from a spreadsheet"
             ));
         }
     }
     if layout.as_ref().is_some_and(|layout| layout.has_header) {
-        files.notes.push(format!("{file}: the first line is read as a header; with --no-header it is a pair"));
+        files.notes.push(format!("{file}: the first line is read as a header; use --no-header to read it as data"));
     }
     if layout.as_ref().is_some_and(|layout| layout.has_padding(head)) {
         files.notes.push(format!("{file}: the space after each separator is stored as part of the data"));
@@ -155,7 +156,7 @@ pub(super) fn of_lines(
         && head.to_ascii_lowercase().starts_with(b"key\tvalue")
         && csv::begins(lines(head).next().unwrap_or_default())
     {
-        files.notes.push(format!("{file}: the first line is a pair, too; with --format csv it is a header"));
+        files.notes.push(format!("{file}: the first line is read as data; use --format csv to read it as a header"));
     }
     let file = file.to_owned();
     Ok(move |text: Text| -> Items {
@@ -171,8 +172,9 @@ fn body(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Item>, Failure> 
     Ok(sets.into_iter().map(|set| Item { set, place: Some(file.to_owned()) }).collect())
 }
 
-/// The lines, of which the first has this number, become the items of one body. Those that `get` has printed are read
-/// too: what only tells of a key is left out, and a key that was missing is passed over.
+/// Parses NDJSON by joining the lines into one mset body. `first` is the number of the first line.
+///
+/// The output of `get` is also accepted: its read-only fields and its missing keys are skipped.
 pub(super) fn ndjson(file: &str, first: u64, bytes: &[u8]) -> Result<Vec<Item>, Failure> {
     let mut body = b"{\"items\":[".to_vec();
     let mut places = Vec::new();
@@ -192,7 +194,7 @@ pub(super) fn ndjson(file: &str, first: u64, bytes: &[u8]) -> Result<Vec<Item>, 
         return Err(too_many(places.len()));
     }
     let sets = mset(&body, Format::Json).map_err(|problem| {
-        // The detail may end in a position; the line is said here, and its column is not that of the file.
+        // Strip the position from the detail, because it refers to the joined body and not to the file.
         let detail = problem.detail().rsplit_once(" at line ").map_or(problem.detail(), |(detail, _)| detail);
         let place = problem.errors().first().and_then(|error| places.get(index(error)?));
         refused(place.map_or(file, String::as_str), &problem, detail)
@@ -200,9 +202,10 @@ pub(super) fn ndjson(file: &str, first: u64, bytes: &[u8]) -> Result<Vec<Item>, 
     Ok(sets.into_iter().zip(places).map(|(set, place)| Item { set, place: Some(place) }).collect())
 }
 
-/// A line as an item of an mset; none for what `get` says of a missing key. The rest of a value's time becomes its time to live.
+/// Converts a line of `get` output to an mset item, with the remaining TTL as its TTL. Returns `None` for a missing
+/// key, and other lines unchanged.
 fn item_to_set(line: &[u8]) -> Option<Cow<'_, [u8]>> {
-    // What is no map with names is for the reader of the whole body to refuse.
+    // Leave anything that is not a JSON object for the mset parser to reject.
     let Ok(mut fields) = serde_json::from_slice::<BTreeMap<Cow<'_, str>, &RawValue>>(line) else {
         return Some(Cow::Borrowed(line));
     };
@@ -217,24 +220,24 @@ fn item_to_set(line: &[u8]) -> Option<Cow<'_, [u8]>> {
     if let Some(ttl) = &ttl {
         fields.insert(Cow::Borrowed("ttl"), ttl);
     }
-    Some(Cow::Owned(serde_json::to_vec(&fields).expect("these are fields of a map that was read")))
+    Some(Cow::Owned(serde_json::to_vec(&fields).expect("parsed JSON fields can be serialized")))
 }
 
-/// Which item a part at fault belongs to.
+/// Returns the index of the item that an error refers to.
 fn index(error: &ItemProblem) -> Option<usize> {
     error.pointer.as_ref()?.strip_prefix("#/items/")?.split('/').next()?.parse().ok()
 }
 
-/// Whether a line is one JSON value; if not, the column and what is wrong there.
+/// Checks that a line is exactly one JSON value. The error contains the column and the reason.
 fn one_value(line: &[u8]) -> Result<(), String> {
     serde_json::from_slice::<IgnoredAny>(line).map(drop).map_err(|error| {
         let position = format!(" at line {} column {}", error.line(), error.column());
         let why = error.to_string();
-        format!("{}: no JSON: {}", error.column(), why.strip_suffix(&position).unwrap_or(&why))
+        format!("{}: invalid JSON: {}", error.column(), why.strip_suffix(&position).unwrap_or(&why))
     })
 }
 
-/// The pairs in the body of an mset.
+/// Parses an mset request body.
 fn mset(bytes: &[u8], format: Format) -> Result<Vec<Set<'static>>, Problem> {
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(format.content_type()))]);
     let url = Uri::from_static("/v1/mset");
@@ -248,7 +251,7 @@ fn mset(bytes: &[u8], format: Format) -> Result<Vec<Set<'static>>, Problem> {
     }
 }
 
-/// What is wrong at a place in a file.
+/// Creates an error for invalid input at `place`, such as `FILE:LINE`.
 pub(super) fn bad(place: &str, why: impl Display) -> Failure {
     Failure::new(Exit::BadFile, anyhow::anyhow!("{place}: {why}"))
 }
@@ -281,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn json_lines_and_json_bodies_hold_the_same_items() {
+    fn ndjson_and_json_yield_the_same_items() {
         let lines = [
             r#"{"key":"a","value":"1","content_type":"text/plain"}"#,
             r#"{"key_b64":"AAE=","value_b64":"//8=","if":{"absent":true}}"#,
@@ -299,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn what_get_prints_as_json_lines_is_read_back() {
+    fn ndjson_output_of_get_is_read_back() {
         let lines = concat!(
             r#"{"key":"a","found":true,"value":"1","revision":57,"etag":"e1b2c3d4-57","size":1,"ttl_ms":29000,"#,
             r#""content_type":"text/plain"}"#,
@@ -320,13 +323,13 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_of_json_is_named() {
+    fn invalid_json_errors_name_the_line() {
         let good = r#"{"key":"a","value":"1"}"#;
         for (bad, expected) in [
-            ("{", "f:3:1: no JSON: EOF while parsing an object"),
-            ("x", "f:3:1: no JSON: expected value"),
-            (r#"{"key":"b","value":"1"},{"key":"c","value":"1"}"#, "f:3:24: no JSON: trailing characters"),
-            (r#"{"key":"b","value":"1"}],"items":["#, "f:3:24: no JSON: trailing characters"),
+            ("{", "f:3:1: invalid JSON: EOF while parsing an object"),
+            ("x", "f:3:1: invalid JSON: expected value"),
+            (r#"{"key":"b","value":"1"},{"key":"c","value":"1"}"#, "f:3:24: invalid JSON: trailing characters"),
+            (r#"{"key":"b","value":"1"}],"items":["#, "f:3:24: invalid JSON: trailing characters"),
         ] {
             assert_eq!(message(FileFormat::Ndjson, &format!("{good}\n\n{bad}\n")), expected);
         }

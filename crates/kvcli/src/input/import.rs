@@ -1,5 +1,5 @@
-//! Files of pairs, and those of other stores, on their way into an import: they are sent in the form of an export, so that the
-//! server knows one form alone. Owns what becomes of a mistake in the middle.
+//! Converts tables and the files of other stores to kvd's export format during an import, so that the server needs to
+//! parse only one format.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
@@ -17,17 +17,17 @@ use super::{Files, detect, rdb, typed};
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
 
-/// So much of a file tells how it is laid out.
+/// The number of bytes at the start of a file that are used to detect its format.
 const HEAD_BYTES: u64 = 64 << 10;
 
-/// What the first record of an export has if it is of all databases, within so many bytes.
+/// The field that marks an export of all databases, and the number of leading bytes to search for it.
 const ALL_DATABASES: (&[u8], usize) = (b"all_databases", 64);
 
-/// What an import is given.
+/// The input of an import.
 pub(crate) enum Imported {
-    /// An export, as it is.
+    /// An export file, which is sent unchanged.
     Export(Text),
-    /// Pairs in the form of one.
+    /// Another format, which is converted while it is sent.
     Pairs(AsExport),
 }
 
@@ -46,7 +46,7 @@ impl Partial {
     /// Records what `file` lacks. Fails unless the user passed `--allow-partial`.
     pub(super) fn report(&self, file: &str, missing: &str, advice: &str) -> Result<(), Failure> {
         if !self.is_allowed {
-            return Err(bad(file, missing).hint(format!("{advice}; to import this file as it is, add --allow-partial")));
+            return Err(bad(file, missing).hint(format!("{advice}; to import this file anyway, add --allow-partial")));
         }
         self.missing.get_or_init(|| format!("{file}: {missing}"));
         Ok(())
@@ -58,7 +58,7 @@ impl Partial {
     }
 }
 
-/// Looks at the beginning of a file, and says how all of it is read.
+/// Detects the format of a file and returns a reader that yields it in the export format.
 pub(crate) fn imported(
     path: &[u8],
     file: &str,
@@ -69,7 +69,7 @@ pub(crate) fn imported(
     files: &mut Files,
 ) -> Result<Imported, Failure> {
     let mut head = Vec::new();
-    let unread = |error| Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("can't read {file}")));
+    let unread = |error| Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot read {file}")));
     text.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(unread)?;
     let is_whole = (head.len() as u64) < HEAD_BYTES;
     let first = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -81,9 +81,9 @@ pub(crate) fn imported(
         let (mark, bytes) = ALL_DATABASES;
         if database.is_some() && head.windows(mark.len()).take(bytes).any(|word| word == mark) {
             return Err(Failure::usage(format!(
-                "--database chooses from a Redis snapshot, and {file} is an export of all databases"
+                "--database applies only to Redis snapshots, but {file} is a kvd export of all databases"
             ))
-            .hint("import it into an empty server, and export one database from there with --db N"));
+            .hint("import it into an empty server, then export one database from that server with --db N"));
         }
         return Ok(Imported::Export(Box::new(Cursor::new(head).chain(text))));
     }
@@ -119,8 +119,8 @@ pub(crate) fn imported(
             return Ok(Imported::Pairs(AsExport::new(Box::new(env(file, &head, files)?.into_iter().map(Ok)))));
         }
         FileFormat::Cbor | FileFormat::Json => {
-            return Err(bad(file, "this is neither an export nor a file with a line for each pair")
-                .hint(format!("`kvcli set --from {}` takes a document of up to 10,000 items", typed(path))));
+            return Err(bad(file, "expected an export or a file with one pair per line, found a single document")
+                .hint(format!("use `kvcli set --from {}` for a document of up to 10,000 items", typed(path))));
         }
         FileFormat::Ndjson => {
             check_line_ends(&head).map_err(|error| bad(file, error))?;
@@ -149,11 +149,11 @@ fn of_json(file: String, text: Text) -> Items {
     }))
 }
 
-/// Reads as an export that has the same pairs. At a mistake it ends without the last record: what came before is then set, and
-/// the server says how much that is.
+/// A reader that presents pairs in the export format. After a parse error it ends without the trailer record, so the
+/// server writes the preceding pairs and reports their count.
 pub(crate) struct AsExport {
     items: Items,
-    /// How many were read; none when nothing is left to say.
+    /// The number of pairs read so far, or `None` after the end of the stream.
     count: Option<u64>,
     line: Cursor<Vec<u8>>,
     mistake: Mistake,
@@ -164,7 +164,7 @@ pub(crate) struct AsExport {
     pub(crate) is_snapshot: bool,
 }
 
-/// What is wrong with a file, once it was found.
+/// A shared slot for the parse error that ended an import.
 #[derive(Clone, Default)]
 pub(crate) struct Mistake(Arc<Mutex<Option<Failure>>>);
 
@@ -174,7 +174,7 @@ impl Mistake {
     }
 }
 
-/// What of a file has no place in kvd: how many there are of each kind.
+/// Counts, by type, of the entries that kvd cannot import.
 #[derive(Clone, Default)]
 pub(crate) struct LeftOut(Arc<Mutex<BTreeMap<String, u64>>>);
 
@@ -213,12 +213,12 @@ impl AsExport {
         }
     }
 
-    /// Where a mistake will be found.
+    /// Returns a handle to the parse error, for use after the reader has been consumed.
     pub(crate) fn mistake(&self) -> Mistake {
         self.mistake.clone()
     }
 
-    /// Where what has no place in kvd will be counted.
+    /// Returns a handle to the counts of skipped entries.
     pub(crate) fn left_out(&self) -> LeftOut {
         self.left_out.clone()
     }
@@ -252,13 +252,13 @@ impl Read for AsExport {
     }
 }
 
-/// An item as it stands in the body of an mset, with its database as in an export.
+/// Encodes a pair as an export record: an mset item with an optional `db` field.
 fn line(set: Set<'static>) -> Vec<u8> {
     let start = match set.key.database() {
         Database::ZERO => "{".to_owned(),
         database => format!("{{\"db\":{database},"),
     };
-    let request = body::encode_request(&Command::Set(set), Format::Json).expect("a set has a form in a batch");
+    let request = body::encode_request(&Command::Set(set), Format::Json).expect("a set can be encoded as a batch");
     let item = request.body.strip_prefix(b"{\"items\":[{").and_then(|body| body.strip_suffix(b"]}"));
-    [start.as_bytes(), item.expect("the body of one item is its list"), b"\n"].concat()
+    [start.as_bytes(), item.expect("the body is a list with one item"), b"\n"].concat()
 }

@@ -1,4 +1,4 @@
-//! The keys that a command line names, in the order in which it names them.
+//! Collects the keys of a command from its arguments and from `--keys-from`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -13,7 +13,7 @@ use crate::flags::{Keys, List};
 use crate::syntax;
 use crate::words::{Form, Word};
 
-/// All keys of a command: its words, then the file's.
+/// Returns the keys from the arguments, followed by the keys from the file.
 pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'static>>, Failure> {
     let mut keys = of_words(&arguments.words.0)?;
     if let Some(path) = &arguments.keys_from {
@@ -24,25 +24,25 @@ pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'stati
             of_lines(path, files.text(path)?.as_bytes())?
         });
     } else if keys.is_empty() {
-        return Err(Failure::usage("no key is named").hint("name it as an argument; the empty key is -k ''"));
+        return Err(Failure::usage("no key given").hint("pass a key as an argument; for the empty key, use -k ''"));
     }
     check_count(keys.len())?;
     Ok(keys)
 }
 
-/// The key of a command that takes one.
+/// Returns the key of a single-key command.
 pub(crate) fn one_key(words: &[Word]) -> Result<Key<'static>, Failure> {
     let mut keys = of_words(words)?;
     match (keys.pop(), keys.len()) {
         (Some(key), 0) => Ok(key),
         (_, others) => {
-            Err(Failure::usage(format!("this command takes one key, not {}", if others == 0 { 0 } else { others + 1 }))
-                .hint("a comma inside a key is written \\,; the empty key is -k ''"))
+            Err(Failure::usage(format!("expected one key, found {}", if others == 0 { 0 } else { others + 1 }))
+                .hint("write \\, for a comma inside a key, and -k '' for the empty key"))
         }
     }
 }
 
-/// The source and the destination of `copy` and `rename`.
+/// Returns the source and the destination of `copy` and `rename`.
 pub(crate) fn two_keys(words: &[Word]) -> Result<[Key<'static>; 2], Failure> {
     match <[Key<'static>; 2]>::try_from(of_words(words)?) {
         Ok([from, to]) if from == to => {
@@ -54,7 +54,7 @@ pub(crate) fn two_keys(words: &[Word]) -> Result<[Key<'static>; 2], Failure> {
     }
 }
 
-/// The prefix of a list, or another argument that is one piece; every key begins with the empty prefix.
+/// Parses a prefix argument. A missing argument yields the empty prefix, which matches every key.
 pub(crate) fn prefix(argument: Option<&OsStr>) -> Result<Vec<u8>, Failure> {
     match argument {
         None => Ok(Vec::new()),
@@ -63,10 +63,10 @@ pub(crate) fn prefix(argument: Option<&OsStr>) -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// Which keys a `list` is of, and in which order.
+/// Builds the request options for `list`.
 pub(crate) fn list(arguments: &List) -> Result<ListOptions, Failure> {
     let delimiter = arguments.delimiter.as_deref().map(|text| match text.is_empty() {
-        true => Err(Failure::usage("an empty delimiter divides nothing").hint("write --delimiter / or another text")),
+        true => Err(Failure::usage("the delimiter must not be empty").hint("use a delimiter such as --delimiter /")),
         false => Ok(syntax::key(text.as_bytes())?),
     });
     Ok(ListOptions {
@@ -95,19 +95,20 @@ fn of_words(words: &[Word]) -> Result<Vec<Key<'static>>, Failure> {
     Ok(keys)
 }
 
-/// Each key exactly as it stands there. The last one may lack its end.
+/// Splits NUL-terminated keys without unescaping them. The last terminator is optional.
 fn ended_by_nul(bytes: &[u8]) -> Result<Vec<Key<'static>>, Failure> {
     let keys = bytes.split_inclusive(|byte| *byte == b'\0');
     keys.map(|bytes| key(bytes.strip_suffix(b"\0").unwrap_or(bytes).to_vec())).collect()
 }
 
-/// A key is a line, without escapes.
+/// Reads one key per line, without unescaping.
 fn of_lines(path: &[u8], text: &[u8]) -> Result<Vec<Key<'static>>, Failure> {
     let of_line = |(index, line): (usize, &[u8])| {
         // An empty line is more often an accident than the empty key.
         if line.is_empty() {
-            let error = anyhow::anyhow!("{}:{}: an empty line names no key", name(path), index + 1);
-            return Err(Failure::new(Exit::BadFile, error).hint("the empty key is -k '', or an empty entry with -0"));
+            let error = anyhow::anyhow!("{}:{}: expected a key, found an empty line", name(path), index + 1);
+            return Err(Failure::new(Exit::BadFile, error).hint("for the empty key, use -k '' or an empty entry with \
+                 -0"));
         }
         key(line.to_vec())
     };
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_keys_in_the_order_typed_and_exact_forms_are_taken_as_they_are() {
+    fn keys_keep_their_order_and_literal_forms_are_not_unescaped() {
         let words = [
             word(Form::Keys, r"a,b\,c"),
             word(Form::Key, r"x,y\,z"),
@@ -155,26 +156,26 @@ mod tests {
         }
         let failure = of_lines(b"f", b"a\n\nb\n").unwrap_err();
         assert_eq!(failure.exit, Exit::BadFile);
-        assert_eq!(failure.error.unwrap().to_string(), "f:2: an empty line names no key");
+        assert_eq!(failure.error.unwrap().to_string(), "f:2: expected a key, found an empty line");
     }
 
     #[test]
-    fn a_command_of_one_key_refuses_none_and_several() {
+    fn single_key_commands_require_exactly_one_key() {
         assert_eq!(one_key(&[word(Form::Keys, "a")]).unwrap().as_bytes(), b"a");
         let message = |words: &[Word]| one_key(words).unwrap_err().error.unwrap().to_string();
-        assert_eq!(message(&[]), "this command takes one key, not 0");
-        assert_eq!(message(&[word(Form::Keys, "a,b")]), "this command takes one key, not 2");
+        assert_eq!(message(&[]), "expected one key, found 0");
+        assert_eq!(message(&[word(Form::Keys, "a,b")]), "expected one key, found 2");
     }
 
     #[test]
-    fn a_key_that_no_server_allows_is_a_limit() {
+    fn oversized_key_is_a_limit_error() {
         let failure = of_words(&[word(Form::Key, &"k".repeat(65_537))]).unwrap_err();
         assert_eq!(failure.exit, Exit::Limit);
         assert!(of_words(&[word(Form::Key, &"k".repeat(65_536))]).is_ok());
     }
 
     #[test]
-    fn a_prefix_is_one_piece_of_the_comma_syntax() {
+    fn prefix_accepts_escapes_but_not_commas() {
         let prefix = |text: &str| prefix(Some(OsStr::new(text)));
         assert_eq!(prefix(r"user\,").unwrap(), b"user,");
         assert_eq!(prefix("").unwrap(), b"");

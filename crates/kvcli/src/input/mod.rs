@@ -1,5 +1,4 @@
-//! From what was typed to what is meant: arguments, files and standard input become keys and pairs, checked before anything is
-//! sent. Knows nothing of servers or of output.
+//! Parses arguments, files and standard input into validated keys and pairs before any request is sent.
 
 mod csv;
 mod detect;
@@ -44,48 +43,48 @@ pub(crate) use words::Words;
 use crate::exit::{Exit, Failure};
 use crate::syntax::SyntaxError;
 
-/// Most keys in one command: what one batch may hold.
+/// The maximum number of keys in one command, which is the default batch limit.
 const KEYS_MAX: usize = Limits::DEFAULT.batch_items_max;
 
-/// The files a command line names. Standard input can be one of them, once.
+/// Reads the files named on a command line, and ensures that standard input is read at most once.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
     stdin: Stdin,
-    /// What was made of them that users may not expect, to be said on standard error.
+    /// Notes for standard error about how the files were interpreted.
     pub(crate) notes: Vec<String>,
 }
 
-/// What standard input is to a command.
+/// Whether standard input is still available to the command.
 #[derive(Debug, Default)]
 enum Stdin {
     #[default]
     Unread,
     Read,
-    /// Commands come from there.
+    /// The shell reads its commands from standard input.
     Commands,
 }
 
 impl Files {
-    /// Those of a command that itself came from standard input.
+    /// Creates the file reader for a shell command, which cannot use standard input.
     pub(crate) fn of_shell() -> Files {
         Files { stdin: Stdin::Commands, ..Files::default() }
     }
 
-    /// The whole of a file; `-` is standard input.
+    /// Reads an entire file. `-` means standard input.
     fn read(&mut self, path: &[u8]) -> Result<Vec<u8>, Failure> {
         if path != b"-" {
             let path = kvd_files::expand(Path::new(OsStr::from_bytes(path)))?;
-            let bytes = fs::read(&path).with_context(|| format!("can't read {}", path.display()));
+            let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()));
             return bytes.map_err(|error| Failure::new(Exit::BadFile, error));
         }
         self.take_stdin()?;
         let mut bytes = Vec::new();
-        let read = io::stdin().lock().read_to_end(&mut bytes).context("can't read standard input");
+        let read = io::stdin().lock().read_to_end(&mut bytes).context("cannot read standard input");
         read.map_err(|error| Failure::new(Exit::BadFile, error))?;
         Ok(bytes)
     }
 
-    /// The whole of a file that is text in lines, however it was saved.
+    /// Reads an entire text file and converts it to UTF-8.
     fn text(&mut self, path: &[u8]) -> Result<String, Failure> {
         let text = text::decode_utf8(&self.read(path)?);
         let text = text.and_then(|text| text::check_line_ends(text.as_bytes()).map(|()| text));
@@ -98,28 +97,29 @@ impl Files {
         matches!(self.stdin, Stdin::Unread) && fs::metadata("/dev/stdin").is_ok_and(is_data)
     }
 
-    /// For callers that read standard input bit by bit.
+    /// Claims standard input for the caller. Fails if it is already in use.
     pub(crate) fn take_stdin(&mut self) -> Result<(), Failure> {
         match self.stdin {
             Stdin::Unread => {
                 self.stdin = Stdin::Read;
                 Ok(())
             }
-            Stdin::Read => Err(Failure::usage("standard input is named twice, but can be read only once")),
+            Stdin::Read => Err(Failure::usage("standard input is used twice, but can be read only once")),
             Stdin::Commands => {
-                Err(Failure::usage("a command of the shell can't read standard input: commands come from there")
-                    .hint("name a file instead of -"))
+                Err(Failure::usage("cannot read data from standard input, because the shell reads its commands from \
+                     it")
+                    .hint("use a file name instead of -"))
             }
         }
     }
 }
 
-/// What a file is called in messages.
+/// Returns the name of a file for use in messages.
 fn name(path: &[u8]) -> String {
     if path == b"-" { "standard input".to_owned() } else { String::from_utf8_lossy(path).into_owned() }
 }
 
-/// The same as it is to be typed into a shell.
+/// Quotes an argument for a shell command in a hint.
 pub(crate) fn typed(path: &[u8]) -> String {
     let text = String::from_utf8_lossy(path);
     shlex::try_quote(&text).map_or_else(|_| "FILE".to_owned(), String::from)
@@ -133,7 +133,7 @@ impl From<SyntaxError> for Failure {
 }
 
 impl Failure {
-    /// The same, of a place in a file. A mistake there is one of the file.
+    /// Prefixes the error with a position in a file, and turns a usage error into a file error.
     pub(crate) fn at(self, place: &str) -> Failure {
         let exit = if self.exit == Exit::Usage { Exit::BadFile } else { self.exit };
         Failure { exit, error: self.error.map(|error| anyhow::anyhow!("{place}: {error:#}")), hint: self.hint }
@@ -149,16 +149,16 @@ fn check_count(keys: usize) -> Result<(), Failure> {
         return Ok(());
     }
     Err(too_many(keys).hint(format!(
-        "split them: `split -l {KEYS_MAX}` does for lines, `xargs -0 -n {KEYS_MAX}` for keys that end with NUL"
+        "split the input with `split -l {KEYS_MAX}`, or with `xargs -0 -n {KEYS_MAX}` for NUL-terminated keys"
     )))
 }
 
 fn too_many(keys: usize) -> Failure {
-    let error = anyhow::anyhow!("{keys} keys are too many for one command, which takes at most {KEYS_MAX}");
+    let error = anyhow::anyhow!("too many keys for one command: found {keys}, the limit is {KEYS_MAX}");
     Failure::new(Exit::Limit, error)
 }
 
-/// Base64 as people have it: either alphabet, with or without padding.
+/// Decodes standard or URL-safe base64, with or without padding.
 fn base64(text: &[u8]) -> Result<Vec<u8>, Failure> {
     const EITHER_PADDING: GeneralPurposeConfig =
         GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
@@ -166,8 +166,8 @@ fn base64(text: &[u8]) -> Result<Vec<u8>, Failure> {
     const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, EITHER_PADDING);
     let engine = if text.iter().any(|byte| b"-_".contains(byte)) { URL_SAFE } else { STANDARD };
     engine.decode(text).map_err(|_| {
-        Failure::usage(format!("`{}` is no base64", name(text)))
-            .hint("its letters are A-Z a-z 0-9 + / or - _, then perhaps =")
+        Failure::usage(format!("`{}` is not valid base64", name(text)))
+            .hint("use A-Z, a-z, 0-9 and either + / or - _, with optional = padding")
     })
 }
 

@@ -1,4 +1,4 @@
-//! The pairs that a `set` names: its words, then its file's, all checked before one is sent.
+//! Collects and validates the key-value pairs of `set`, from its arguments and from `--from`.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -16,7 +16,7 @@ use crate::flags;
 use crate::syntax;
 use crate::words::{Form as Given, Word};
 
-/// All pairs of a `set`, with what its flags add to each.
+/// Returns all pairs of a `set`, with its flags applied to each pair.
 pub(crate) fn pairs(arguments: &flags::Set, files: &mut Files) -> Result<Vec<Set<'static>>, Failure> {
     let Some(path) = &arguments.from else { return pairs_of(&arguments.pairs, files) };
     let mut items = of_words(&arguments.pairs.words.0, files)?;
@@ -25,16 +25,16 @@ pub(crate) fn pairs(arguments: &flags::Set, files: &mut Files) -> Result<Vec<Set
     complete(&arguments.pairs, items)
 }
 
-/// Pairs that are named by words alone.
+/// Returns the pairs given as arguments, with the flags applied.
 pub(super) fn pairs_of(arguments: &flags::Pairs, files: &mut Files) -> Result<Vec<Set<'static>>, Failure> {
     let items = of_words(&arguments.words.0, files)?;
     if items.is_empty() {
-        return Err(Failure::usage("no pair is named").hint("write KEY=VALUE, or -k KEY --value VALUE"));
+        return Err(Failure::usage("no key-value pair given").hint("use KEY=VALUE, or -k KEY --value VALUE"));
     }
     complete(arguments, items)
 }
 
-/// Checks items together, and has the flags speak for those that say nothing themselves.
+/// Checks the number and uniqueness of the keys, and applies the flags as defaults for each pair.
 fn complete(arguments: &flags::Pairs, items: Vec<Item>) -> Result<Vec<Set<'static>>, Failure> {
     check_count(items.len())?;
     check_unique(&items)?;
@@ -67,7 +67,8 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
     {
         if !syntax::is_key_alone(named) {
             return Err(
-                Failure::usage("before a lone - stands one key").hint("write KEY -, or -F KEY=- for each of several")
+                Failure::usage("expected exactly one key before -").hint("use KEY -, or -F KEY=- together with other \
+                     pairs")
             );
         }
         return Ok(vec![item(syntax::key(named)?, files.read(b"-")?)?]);
@@ -79,13 +80,13 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
         && syntax::is_key_alone(first)
         && syntax::is_key_alone(second)
     {
-        // As other stores have it.
+        // The user typed `set KEY VALUE`, as in redis-cli.
         let pair = [&**first, second].join(&b'=');
-        // A value that has other bytes by the rules of pairs is taken as it is behind -f.
+        // Suggest -f if the pair syntax would alter the key or the value.
         let is_plain = syntax::pairs(&pair).is_ok_and(|pairs| pairs == [(first.clone(), second.clone())]);
         let flag = if is_plain { "" } else { "-f " };
-        return Err(Failure::usage(format!("`{}` is no KEY=VALUE", name(first)))
-            .hint(format!("write both as one word: kvcli set {flag}{}", typed(&pair))));
+        return Err(Failure::usage(format!("expected KEY=VALUE, found `{}`", name(first)))
+            .hint(format!("join the key and the value with =: kvcli set {flag}{}", typed(&pair))));
     }
     let mut items = Vec::new();
     let mut waiting: Option<Vec<u8>> = None;
@@ -156,27 +157,27 @@ fn item(bytes: Vec<u8>, value: Vec<u8>) -> Result<Item, Failure> {
 
 fn split<'w>(text: &'w [u8], usage: &str) -> Result<(&'w [u8], &'w [u8]), Failure> {
     let equals = text.iter().position(|byte| *byte == b'=');
-    let equals = equals.ok_or_else(|| Failure::usage(format!("`{}` has no =: write {usage}", name(text))))?;
+    let equals = equals.ok_or_else(|| Failure::usage(format!("`{}` has no =: expected {usage}", name(text))))?;
     Ok((&text[..equals], &text[equals + 1..]))
 }
 
 fn key_before(waiting: &mut Option<Vec<u8>>) -> Result<Vec<u8>, Failure> {
-    waiting.take().ok_or_else(|| Failure::usage("a value has no key before it").hint("write -k KEY --value VALUE"))
+    waiting.take().ok_or_else(|| Failure::usage("found a value without a preceding key").hint("use -k KEY --value VALUE"))
 }
 
 fn no_value(key: &[u8]) -> Failure {
     Failure::usage(format!("the key `{}` has no value", escape(key)))
-        .hint("write -k KEY --value VALUE, or -k KEY --value-file PATH")
+        .hint("use -k KEY --value VALUE, or -k KEY --value-file PATH")
 }
 
 fn check_unique(items: &[Item]) -> Result<(), Failure> {
     let mut seen: HashMap<&Key<'static>, ()> = HashMap::with_capacity(items.len());
     for item in items {
         if seen.insert(&item.set.key, ()).is_some() {
-            let message = format!("the key `{}` is given two values", escape(item.set.key.as_bytes()));
+            let message = format!("duplicate key `{}`", escape(item.set.key.as_bytes()));
             return Err(match &item.place {
                 Some(place) => Failure::new(Exit::BadFile, anyhow::anyhow!("{place}: {message}")),
-                None => Failure::usage(message).hint("name each key once; nothing was set"),
+                None => Failure::usage(message).hint("specify each key only once; nothing was set"),
             });
         }
     }
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_gives_its_pairs() {
+    fn parses_every_argument_form() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "from a file\n").unwrap();
         let path = file.path().to_str().unwrap();
@@ -233,27 +234,27 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_before_anything_is_sent() {
+    fn invalid_arguments_are_rejected() {
         for (given, message) in [
-            (&[(Given::Pairs, "a=1,a=2")][..], "the key `a` is given two values"),
-            (&[(Given::Pairs, "a=1"), (Given::Pair, "a=2")], "the key `a` is given two values"),
+            (&[(Given::Pairs, "a=1,a=2")][..], "duplicate key `a`"),
+            (&[(Given::Pairs, "a=1"), (Given::Pair, "a=2")], "duplicate key `a`"),
             (&[(Given::Key, "a")], "the key `a` has no value"),
             (&[(Given::Key, "a"), (Given::Key, "b"), (Given::Value, "1")], "the key `a` has no value"),
-            (&[(Given::Value, "1")], "a value has no key before it"),
-            (&[(Given::Key, "a"), (Given::Value, "1"), (Given::Value, "2")], "a value has no key before it"),
-            (&[(Given::Pair, "a")], "`a` has no =: write -f KEY=VALUE"),
-            (&[(Given::PairFile, "a")], "`a` has no =: write -F KEY=PATH"),
-            (&[(Given::Pairs, "a=1"), (Given::Pairs, "-")], "before a lone - stands one key"),
-            (&[(Given::Pairs, "a,b"), (Given::Pairs, "-")], "before a lone - stands one key"),
-            (&[(Given::Pairs, "a"), (Given::Pairs, "b"), (Given::Pairs, "-")], "`a` is no KEY=VALUE"),
-            (&[(Given::PairFile, "a=/no/such/file")], "can't read /no/such/file"),
+            (&[(Given::Value, "1")], "found a value without a preceding key"),
+            (&[(Given::Key, "a"), (Given::Value, "1"), (Given::Value, "2")], "found a value without a preceding key"),
+            (&[(Given::Pair, "a")], "`a` has no =: expected -f KEY=VALUE"),
+            (&[(Given::PairFile, "a")], "`a` has no =: expected -F KEY=PATH"),
+            (&[(Given::Pairs, "a=1"), (Given::Pairs, "-")], "expected exactly one key before -"),
+            (&[(Given::Pairs, "a,b"), (Given::Pairs, "-")], "expected exactly one key before -"),
+            (&[(Given::Pairs, "a"), (Given::Pairs, "b"), (Given::Pairs, "-")], "expected KEY=VALUE, found `a`"),
+            (&[(Given::PairFile, "a=/no/such/file")], "cannot read /no/such/file"),
         ] {
             assert_eq!(read(given), Err(message.to_owned()), "{given:?}");
         }
     }
 
     #[test]
-    fn flags_speak_for_pairs_that_say_nothing_themselves() {
+    fn flags_are_defaults_for_each_pair() {
         let flags = flags::Pairs {
             words: crate::words::PairWords(Vec::new()),
             ttl: Some(Ttl::Ms(5)),

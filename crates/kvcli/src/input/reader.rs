@@ -1,4 +1,4 @@
-//! Text from files and pipes, however it was saved: whole, or bit by bit where it is too long to be held or still being written.
+//! Decodes text from files and pipes to UTF-8, either all at once or as a stream.
 
 use std::fs;
 use std::io::{self, Cursor, Read};
@@ -6,19 +6,19 @@ use std::path::Path;
 
 use kvd_wire::text::{Decoder, decode_utf8};
 
-/// A file that is nothing but UTF-8 text, such as a configuration.
+/// Reads a text file, such as a configuration file, and converts it to UTF-8.
 pub(crate) fn read_utf8(path: &Path) -> io::Result<String> {
     decode_utf8(&fs::read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Reads text as UTF-8, without the mark at its beginning.
+/// A reader that converts its source to UTF-8 and strips the byte order mark.
 pub(crate) struct TextReader<R> {
     source: R,
     decoder: Decoder,
     piece: Vec<u8>,
-    /// What was decoded and not yet taken.
+    /// Decoded bytes that the caller has not read yet.
     text: Cursor<Vec<u8>>,
     has_ended: bool,
 }

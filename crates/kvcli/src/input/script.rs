@@ -1,5 +1,5 @@
-//! The script of a `txn`: a line is what would be typed behind `kvcli`, in the words of a shell (`shlex`) and with the arguments
-//! of the command line (`clap`), so that there is one grammar. Every complaint names its line.
+//! Parses `txn` scripts. Each line is split with `shlex` and parsed with the same `clap` definitions as the command
+//! line, so both share one grammar. Errors include the line number.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -16,7 +16,6 @@ use crate::exit::{Exit, Failure};
 use crate::flags;
 use crate::syntax;
 
-/// A line of a script.
 #[derive(Debug, Parser)]
 #[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true, disable_version_flag = true)]
 enum Line {
@@ -33,33 +32,32 @@ enum Line {
     Persist(flags::OneKey),
 }
 
-/// `check KEY absent`, `check -k KEY revision 41`
+/// The arguments of a check, such as `check KEY absent` or `check -k KEY revision 41`.
 #[derive(Debug, Args)]
 struct CheckWords {
-    /// The key exactly as it is.
+    /// The key, without escapes.
     #[arg(short = 'k', long = "key", allow_hyphen_values = true)]
     key: Option<OsString>,
     #[arg(num_args = 0..=3, allow_negative_numbers = true)]
     words: Vec<OsString>,
 }
 
-/// A script that was read: the transaction it stands for, and where in it each part is.
+/// A parsed script: the transaction and the source line of each of its parts.
 #[derive(Debug)]
 pub(crate) struct Script {
     pub(crate) txn: Txn,
     file: String,
-    /// The line of each check, of each operation, and of each that is done otherwise: in the order in which they are sent.
+    /// The line numbers of the checks, the operations and the `else` operations, in request order.
     lines: [Vec<usize>; 3],
     has_else: bool,
 }
 
-/// The arrays of a transaction's body, in the order of [`Script::lines`].
+/// The names of the arrays in a transaction request, in the order of [`Script::lines`].
 const ARRAYS: [&str; 3] = ["checks", "ops", "else"];
 const CHECKS: usize = 0;
 const OPS: usize = 1;
 const ELSE: usize = 2;
 
-/// Reads the script in a file.
 pub(crate) fn script(path: &Path, files: &mut Files) -> Result<Script, Failure> {
     let path = path.as_os_str().as_bytes();
     let text = files.text(path)?;
@@ -71,7 +69,7 @@ fn parse(file: &str, text: &[u8], files: &mut Files) -> Result<Script, Failure> 
     let (mut words, mut number) = (Words::default(), 0);
     let place = |number: usize| format!("{file}:{number}");
     for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        // A command has the number of its first line.
+        // A multi-line command is reported at its first line.
         number = if words.is_open() { number } else { index + 1 };
         let command = words.line(line).and_then(|words| script.with(number, words, files));
         script = command.map_err(|failure| failure.at(&place(number)))?;
@@ -81,11 +79,12 @@ fn parse(file: &str, text: &[u8], files: &mut Files) -> Result<Script, Failure> 
         return Ok(script);
     }
     let error = anyhow::anyhow!("{file}: the script has no operations");
-    Err(Failure::new(Exit::BadFile, error).hint("write one on each line, such as `set a=1`; see kvcli txn --help"))
+    Err(Failure::new(Exit::BadFile, error).hint("write one operation per line, such as `set a=1`; see kvcli txn \
+         --help"))
 }
 
 impl Script {
-    /// Where the part of the body is that a JSON pointer names, to be put before what is said of it: `FILE:LINE: `.
+    /// Maps a JSON pointer into the request body to a `FILE:LINE: ` prefix for an error message.
     pub(crate) fn place(&self, pointer: &str) -> Option<String> {
         let mut parts = pointer.strip_prefix("#/")?.split('/');
         let array = parts.next()?;
@@ -98,20 +97,21 @@ impl Script {
         !self.lines[OPS].is_empty()
     }
 
-    /// The script with one more command.
+    /// Adds the command on line `number` to the script.
     fn with(mut self, number: usize, words: Vec<OsString>, files: &mut Files) -> Result<Script, Failure> {
         let Some(first) = words.first() else { return Ok(self) };
         let first = name(first.as_bytes());
         match Line::try_parse_from(words).map_err(|error| refused(&first, &error))? {
             Line::Check(_) if self.has_operations() || self.has_else => {
-                return Err(bad("checks come before all operations").hint("they are judged before anything is done"));
+                return Err(bad("checks must come before all operations").hint("all checks are evaluated before any \
+                     operation runs"));
             }
             Line::Check(words) => {
                 let Check { key, condition } = check(&words)?;
                 self.txn = self.txn.check(key, condition);
                 self.lines[CHECKS].push(number);
             }
-            Line::Else if self.has_else => return Err(bad("`else` comes twice")),
+            Line::Else if self.has_else => return Err(bad("duplicate `else`")),
             Line::Else => {
                 self.txn = self.txn.otherwise();
                 self.has_else = true;
@@ -149,7 +149,7 @@ fn commands(line: Line, files: &mut Files) -> Result<Vec<Command<'static>>, Fail
         Line::Persist(words) => {
             modify(one_key(&words.words.0)?, Rule::Expire { ttl: Ttl::None, only: ExpiryCondition::Always })
         }
-        Line::Check(_) | Line::Else => unreachable!("these are no operations"),
+        Line::Check(_) | Line::Else => unreachable!("`check` and `else` are handled by the caller"),
     })
 }
 
@@ -158,7 +158,7 @@ fn check(words: &CheckWords) -> Result<Check<'static>, Failure> {
     let key: Key<'static> = match &words.key {
         Some(exact) => key(exact.as_bytes().to_vec())?,
         None => {
-            let word = words_left.next().ok_or_else(|| bad("`check` names no key"))?;
+            let word = words_left.next().ok_or_else(|| bad("`check` requires a key"))?;
             key(syntax::key(word)?)?
         }
     };
@@ -171,18 +171,18 @@ fn check(words: &CheckWords) -> Result<Check<'static>, Failure> {
         [b"revision", revision] => {
             let number = std::str::from_utf8(revision).ok().and_then(|text| text.parse().ok());
             Condition::Revision(Revision(
-                number.ok_or_else(|| bad(format!("`{}` is no revision: it is a number", name(revision))))?,
+                number.ok_or_else(|| bad(format!("expected a revision number, found `{}`", name(revision))))?,
             ))
         }
         [b"etag", etag] => {
             let etag = std::str::from_utf8(etag).ok().and_then(|text| text.trim_matches('"').parse().ok());
-            let etag = etag.ok_or_else(|| bad("an entity tag looks like e1b2c3d4-42"))?;
+            let etag = etag.ok_or_else(|| bad("expected an ETag such as e1b2c3d4-42"))?;
             Condition::AnyOf(vec![etag])
         }
         [b"value", value] => Condition::Value(text(value)?.into()),
         _ => {
-            return Err(bad("behind the key of a check stands what must be true of it")
-                .hint("write `check KEY absent`, `exists`, `revision N`, `etag TAG` or `value TEXT`"));
+            return Err(bad("expected a condition after the key")
+                .hint("use `check KEY` followed by `absent`, `exists`, `revision N`, `etag TAG` or `value TEXT`"));
         }
     };
     Ok(Check { key, condition })
@@ -192,11 +192,11 @@ fn bad(message: impl std::fmt::Display) -> Failure {
     Failure::new(Exit::BadFile, anyhow::anyhow!("{message}"))
 }
 
-/// What clap says of a line, without what it says of programs.
+/// Converts a clap error for a script line, and drops its usage text.
 fn refused(first: &str, error: &clap::Error) -> Failure {
     if error.kind() == ErrorKind::InvalidSubcommand {
-        return bad(format!("`{first}` is no operation"))
-            .hint("there are check, set, get, delete, incr, append, expire, persist and else");
+        return bad(format!("unknown operation `{first}`"))
+            .hint("use check, set, get, delete, incr, append, expire, persist or else");
     }
     let text = error.to_string();
     let text = text.lines().next().unwrap_or_default();
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_what_would_be_typed_behind_kvcli() {
+    fn script_lines_use_the_command_line_syntax() {
         let script = "\
             # An order.\n\
             check stock revision 41\n\
@@ -272,22 +272,22 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named_with_its_line() {
+    fn errors_include_the_line_number() {
         for (script, message) in [
-            ("set a=1\nsett b=2", "f:2: `sett` is no operation"),
-            ("set a=1\n\nset b", "f:3: `b` is no KEY=VALUE"),
-            ("set a=1,a=2", "f:1: the key `a` is given two values"),
+            ("set a=1\nsett b=2", "f:2: unknown operation `sett`"),
+            ("set a=1\n\nset b", "f:3: expected KEY=VALUE, found `b`"),
+            ("set a=1,a=2", "f:1: duplicate key `a`"),
             ("set 'a=1", "f:1: a quote is not closed, or the line ends in a backslash"),
-            ("set a=1 --ttl 30", "f:1: invalid value '30' for '--ttl <DURATION>': a time to live is"),
-            ("set a=1 --ttl -1s", "f:1: invalid value '-1s' for '--ttl <DURATION>': a time to live is"),
-            ("get", "f:1: no key is named"),
-            ("incr n x", "f:1: `x` is no number to add"),
+            ("set a=1 --ttl 30", "f:1: invalid value '30' for '--ttl <DURATION>': "),
+            ("set a=1 --ttl -1s", "f:1: invalid value '-1s' for '--ttl <DURATION>': "),
+            ("get", "f:1: no key given"),
+            ("incr n x", "f:1: expected an integer, found `x`"),
             ("expire a", "f:1: expire takes one key and one duration"),
-            ("set a=1\ncheck b absent", "f:2: checks come before all operations"),
-            ("check b", "f:1: behind the key of a check stands what must be true of it"),
-            ("check b revision x", "f:1: `x` is no revision: it is a number"),
-            ("check", "f:1: `check` names no key"),
-            ("get a\nelse\nelse", "f:3: `else` comes twice"),
+            ("set a=1\ncheck b absent", "f:2: checks must come before all operations"),
+            ("check b", "f:1: expected a condition after the key"),
+            ("check b revision x", "f:1: expected a revision number, found `x`"),
+            ("check", "f:1: `check` requires a key"),
+            ("get a\nelse\nelse", "f:3: duplicate `else`"),
             ("get a --output json", "f:1: unexpected argument '--output' found"),
             ("# nothing", "f: the script has no operations"),
             ("check a absent", "f: the script has no operations"),

@@ -122,7 +122,7 @@ mod tests {
         for (text, expected) in [
             ("a\t1\n\nb 2\n", "f:3: expected one tab between the key and the value, found 0"),
             ("a\t1\tx\n", "f:1: expected one tab between the key and the value, found 2"),
-            ("a\t1\nb\t\\,\n", "f:2: \\, is no escape"),
+            ("a\t1\nb\t\\,\n", "f:2: unknown escape \\,"),
             ("a\tcd C:\\temp\n", "f:1: found a Windows path"),
         ] {
             let failure = items("f".into(), text.as_bytes(), false).find_map(Result::err).unwrap();

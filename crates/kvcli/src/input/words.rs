@@ -1,5 +1,5 @@
-//! The words of a script's lines, as a shell would pass them on (`shlex`). A command goes on in the next line where a quote is
-//! open or a backslash ends the line.
+//! Splits script lines into words with shell quoting rules (`shlex`). A command continues on the next line after an
+//! open quote or a trailing backslash.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -8,7 +8,7 @@ use super::file::NOT_UTF8;
 use crate::exit::{Exit, Failure};
 use crate::syntax;
 
-/// Quotes as word processors write them, and what is meant.
+/// Typographic quotes and their ASCII equivalents.
 const CURLY: [(char, &str); 8] = [
     ('\u{201c}', "\""),
     ('\u{201d}', "\""),
@@ -20,15 +20,16 @@ const CURLY: [(char, &str); 8] = [
     ('\u{201b}', "'"),
 ];
 
-/// Takes lines, and gives the words of each command.
+/// An incremental splitter that turns lines into the words of each command.
 #[derive(Debug, Default)]
 pub(crate) struct Words {
-    /// The lines so far of a command that is not whole.
+    /// The text so far of an incomplete command.
     open: Option<Vec<u8>>,
 }
 
 impl Words {
-    /// The words of the command that ends with this line; a comment has none, nor has a line that is to go on.
+    /// Adds a line and returns the words of the command that it completes. Returns no words for a comment or an
+    /// incomplete command.
     pub(crate) fn line(&mut self, line: &[u8]) -> Result<Vec<OsString>, Failure> {
         let line = line.strip_suffix(b"\n").unwrap_or(line);
         let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -37,7 +38,7 @@ impl Words {
             None => line.to_vec(),
             Some(before) => {
                 let can_close = before.ends_with(b"\\") || line.iter().any(|byte| b"'\"".contains(byte));
-                // A backslash outside of quotes takes the line's end with it.
+                // Outside quotes, a trailing backslash joins the lines without a newline.
                 let whole = before.strip_suffix(b"\\").filter(|whole| shlex::bytes::split(whole).is_some());
                 let text = whole.map_or_else(|| [&before, line].join(&b'\n'), |whole| [whole, line].concat());
                 if !can_close {
@@ -52,7 +53,7 @@ impl Words {
             Some(mut words) => {
                 check_paths(&text, &words)?;
                 if words.len() > 1 && words[0] == b"kvcli" {
-                    // As it stands in the examples.
+                    // Accept a leading `kvcli`, so that examples can be pasted.
                     words.remove(0);
                 }
                 Ok(words.into_iter().map(OsString::from_vec).collect())
@@ -64,12 +65,12 @@ impl Words {
         }
     }
 
-    /// Whether the next line belongs to the same command.
+    /// Returns whether the current command continues on the next line.
     pub(crate) fn is_open(&self) -> bool {
         self.open.is_some()
     }
 
-    /// To be asked when no line follows.
+    /// Checks at the end of the input that no command is incomplete.
     pub(crate) fn end(&self) -> Result<(), Failure> {
         match self.open {
             None => Ok(()),
@@ -81,21 +82,21 @@ impl Words {
     }
 }
 
-/// Refuses what would be read as other text than people see.
+/// Rejects invalid UTF-8 and lone carriage returns, which would not be parsed as they are displayed.
 fn check_line(line: &[u8]) -> Result<(), Failure> {
     let (why, hint) = if std::str::from_utf8(line).is_err() {
-        (NOT_UTF8, r"bytes that are no text are written \xHH, in quotes")
+        (NOT_UTF8, r"write binary data as \xHH, in quotes")
     } else if line.contains(&b'\r') {
-        ("a line ends with CR alone: save the file with LF or CRLF", r"inside a value it is written \r, in quotes")
+        ("a line ends with CR alone: save the file with LF or CRLF", r"for a carriage return inside a value, write \x0d, in quotes")
     } else {
         return Ok(());
     };
     Err(Failure::new(Exit::BadFile, anyhow::anyhow!("{why}")).hint(hint))
 }
 
-/// Refuses a path of Windows outside of quotes, where a single backslash is lost.
+/// Rejects an unquoted Windows path, whose backslashes the splitter would remove.
 fn check_paths(line: &[u8], words: &[Vec<u8>]) -> Result<(), Failure> {
-    // Twice as many backslashes leave as many as were typed, except inside of single quotes.
+    // Doubling the backslashes recovers the words as typed, except inside single quotes.
     let doubled: Vec<u8> = line.iter().flat_map(|byte| vec![*byte; if *byte == b'\\' { 2 } else { 1 }]).collect();
     let Some(as_typed) = shlex::bytes::split(&doubled).filter(|typed| typed.len() == words.len()) else {
         return Ok(());
@@ -108,18 +109,20 @@ fn check_paths(line: &[u8], words: &[Vec<u8>]) -> Result<(), Failure> {
         return Ok(());
     };
     let path = String::from_utf8_lossy(path);
-    let error = anyhow::anyhow!("`{path}` looks like a path of Windows, but outside of quotes a backslash is lost");
+    let error = anyhow::anyhow!("`{path}` looks like a Windows path, but unquoted backslashes are removed");
     Err(Failure::new(Exit::BadFile, error).hint(format!("write: '{}'", path.replace('\\', r"\\"))))
 }
 
-/// Refuses a word that begins with a curly quote: it would be part of a key. Elsewhere it is text.
+/// Rejects a word that starts with a curly quote, which would become part of a key. Curly quotes elsewhere are ordinary
+/// text.
 fn check_quotes(line: &[u8]) -> Result<(), Failure> {
     let Ok(line) = std::str::from_utf8(line) else { return Ok(()) };
     let is_curly = |letter: char| CURLY.iter().any(|(curly, _)| *curly == letter);
     if !line.contains(is_curly) {
         return Ok(());
     }
-    // A mark before each that follows a space: one that stands at the beginning of a word was in no plain quotes.
+    // Mark each curly quote that follows whitespace. If a mark starts a word after splitting, it was outside ASCII
+    // quotes.
     let mut marked = String::with_capacity(line.len() + 8);
     for letter in line.chars() {
         if is_curly(letter) && marked.chars().next_back().is_none_or(char::is_whitespace) {
@@ -132,7 +135,7 @@ fn check_quotes(line: &[u8]) -> Result<(), Failure> {
         return Ok(());
     }
     let plain = CURLY.iter().fold(line.trim().to_owned(), |line, (curly, plain)| line.replace(*curly, plain));
-    let error = anyhow::anyhow!("a word begins with a curly quote, which is no quote here");
+    let error = anyhow::anyhow!("a word starts with a curly quote, but only straight quotes are recognized");
     Err(Failure::new(Exit::BadFile, error).hint(format!("write: {plain}")))
 }
 
@@ -140,7 +143,7 @@ fn check_quotes(line: &[u8]) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    /// The words of the commands in a script.
+    /// Returns the words of each command in a script.
     fn commands(script: &str) -> Result<Vec<Vec<String>>, String> {
         let (mut words, mut commands) = (Words::default(), Vec::new());
         let text = |failure: Failure| format!("{}; {}", failure.error.unwrap(), failure.hint.unwrap_or_default());
@@ -156,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_ends_where_a_shell_ends_it() {
+    fn commands_continue_across_lines_as_in_a_shell() {
         for (script, expected) in [
             ("set \"a=one\ntwo\"\nget a\n", &[&["set", "a=one\ntwo"][..], &["get", "a"]][..]),
             ("set 'a=one\r\n\r\nthree'\r\nget a\r\n", &[&["set", "a=one\n\nthree"], &["get", "a"]]),
@@ -171,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_be_read_as_other_text_is_refused() {
+    fn misleading_text_is_rejected() {
         let told = |script: &str| commands(script).unwrap_err();
         assert!(told("set a=1\rset b=2\r").starts_with("a line ends with CR alone"));
         assert!(Words::default().line(b"set a=caf\xe9").is_err());
@@ -190,16 +193,17 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_the_program_may_stand_before_a_command() {
+    fn leading_kvcli_is_ignored() {
         assert_eq!(commands("kvcli get a\nkvcli\n").unwrap(), [&["get", "a"][..], &["kvcli"]]);
     }
 
     #[test]
-    fn a_curly_quote_begins_no_word_and_is_text_elsewhere() {
+    fn curly_quotes_are_rejected_only_at_the_start_of_a_word() {
         for (script, plain) in
             [("set “a=x”", "set \"a=x\""), ("“set” a=x", "\"set\" a=x"), ("get ‘a b’ c", "get 'a b' c")]
         {
-            let expected = format!("a word begins with a curly quote, which is no quote here; write: {plain}");
+            let expected = format!("a word starts with a curly quote, but only straight quotes are recognized; \
+                 write: {plain}");
             assert_eq!(commands(script).unwrap_err(), expected);
         }
         assert_eq!(commands("set a=“x” 'b=say “y”' '“c=z'").unwrap(), [["set", "a=“x”", "b=say “y”", "“c=z"]]);

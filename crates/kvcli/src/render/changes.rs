@@ -1,4 +1,4 @@
-//! What commits did to keys, a line for each key: for people in columns, for programs between tabs.
+//! Formats the events of `watch`, one line per event.
 
 use std::io::{self, Write};
 
@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use super::{document, preview};
 use crate::escape::escape;
 
-/// A word for what happened, and to which key.
+/// Returns the operation name and the key of an event.
 fn named<'e>(event: &'e WatchEvent<'_>) -> (&'static str, Option<&'e Key<'e>>) {
     match event {
         WatchEvent::Set { key, .. } => ("set", Some(key)),
@@ -19,7 +19,7 @@ fn named<'e>(event: &'e WatchEvent<'_>) -> (&'static str, Option<&'e Key<'e>>) {
     }
 }
 
-/// Why a key has no value any more, in the word that the REST interface has for it.
+/// Returns the REST API's name for the reason that a key was removed.
 pub(crate) fn gone(reason: Reason) -> &'static str {
     match reason {
         Reason::Asked => "delete",
@@ -28,7 +28,7 @@ pub(crate) fn gone(reason: Reason) -> &'static str {
     }
 }
 
-/// Revision, operation, key and value between tabs; what there is not is left out.
+/// Writes the revision, operation, key and value as TSV, omitting fields that do not apply.
 pub(crate) fn change_tsv(out: &mut impl Write, commit: &WatchCommit) -> io::Result<()> {
     for event in &commit.events {
         let (op, key) = named(event);
@@ -44,7 +44,7 @@ pub(crate) fn change_tsv(out: &mut impl Write, commit: &WatchCommit) -> io::Resu
     Ok(())
 }
 
-/// The same in columns, with as much of the value as fits.
+/// Writes the events in columns, truncated to the terminal width.
 pub(crate) fn change_columns(out: &mut impl Write, width: Option<u16>, commit: &WatchCommit) -> io::Result<()> {
     for event in &commit.events {
         let (op, key) = named(event);
@@ -67,7 +67,7 @@ fn cut(line: &str, width: Option<u16>) -> String {
     line.chars().take(width.saturating_sub(1)).chain(['…']).collect()
 }
 
-/// The keys that changed, as they are, each with a newline behind it.
+/// Writes the changed keys unescaped, one per line.
 pub(crate) fn change_raw(out: &mut impl Write, commit: &WatchCommit) -> io::Result<()> {
     for key in commit.events.iter().filter_map(|event| named(event).1) {
         out.write_all(key.as_bytes())?;
@@ -76,7 +76,7 @@ pub(crate) fn change_raw(out: &mut impl Write, commit: &WatchCommit) -> io::Resu
     Ok(())
 }
 
-/// A document for each event, with the revision of its commit.
+/// Writes one JSON line per event, including the revision of its commit.
 pub(crate) fn change_lines(out: &mut impl Write, database: Database, commit: &WatchCommit) -> io::Result<()> {
     let whole: Map<String, Value> = serde_json::from_slice(&commit.encode_in(database, Format::Json, false))?;
     let events = whole.get("events").and_then(Value::as_array).into_iter().flatten();
@@ -96,7 +96,7 @@ mod tests {
     use crate::render::shown;
 
     #[test]
-    fn a_change_has_a_line_in_every_form() {
+    fn events_are_rendered_in_every_format() {
         let key = |key: &'static str| Key::new(key.as_bytes()).unwrap();
         let etag = Etag { epoch: Epoch(1), revision: Revision(57) };
         let set =

@@ -1,4 +1,4 @@
-//! JSON for programs: what the REST interface answers, as one document or one line an item.
+//! Writes REST responses as one JSON document or as NDJSON.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,19 +10,19 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-/// An answer's items, or the results of a transaction, each as it stands there.
+/// The unparsed items of a response, or the results of a transaction.
 #[derive(Deserialize)]
 struct Items<'a> {
     #[serde(borrow, alias = "results")]
     items: Option<Vec<&'a RawValue>>,
 }
 
-/// What an mget tells of a key, but the value.
+/// Encodes an mget item without its value.
 pub(crate) fn item_without_value(key: &Key<'static>, meta: Option<&ItemMeta>) -> io::Result<Vec<u8>> {
     Ok(serde_json::to_vec(&stripped(key, meta)?)?)
 }
 
-/// What an mget tells of keys, but the values, and no common revision.
+/// Encodes an mget response without its values and its top-level revision.
 pub(crate) fn items_without_values(known: &[(Key<'static>, Option<ItemMeta>)]) -> io::Result<Vec<u8>> {
     let items: Vec<_> = known.iter().map(|(key, meta)| stripped(key, meta.as_ref())).collect::<Result<_, _>>()?;
     Ok(serde_json::to_vec(&serde_json::json!({ "items": items }))?)
@@ -35,7 +35,7 @@ fn stripped(key: &Key<'_>, meta: Option<&ItemMeta>) -> io::Result<Map<String, Va
     Ok(item)
 }
 
-/// A key and one thing that is said of it.
+/// Encodes an object with a key and one additional field.
 pub(crate) fn key_with(key: &Key<'_>, field: &str, value: Value) -> io::Result<Vec<u8>> {
     let mut fields = stripped(key, None)?;
     fields.shift_remove("found");
@@ -54,13 +54,13 @@ pub(super) fn with_revisions<'t>(text: &'t [u8], revisions: &BTreeMap<u16, Revis
     Ok(serde_json::to_vec(&fields)?.into())
 }
 
-/// The whole document on one line.
+/// Writes a JSON document followed by a newline.
 pub(crate) fn document(out: &mut impl Write, text: &[u8]) -> io::Result<()> {
     out.write_all(text)?;
     out.write_all(b"\n")
 }
 
-/// A line for each of the document's items; the document itself where it has none.
+/// Writes one line per item, or the whole document if it has no list of items.
 pub(crate) fn lines(out: &mut impl Write, text: &[u8]) -> io::Result<()> {
     let Items { items: Some(items) } = serde_json::from_slice(text)? else {
         return document(out, text);
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_come_a_line_each_and_anything_else_as_it_is() {
+    fn ndjson_has_one_line_per_item() {
         let lines = |text: &str| {
             let mut out = Vec::new();
             lines(&mut out, text.as_bytes()).unwrap();

@@ -1,4 +1,4 @@
-//! Keys on a screen and in lines: lists, and which keys exist.
+//! Formats the output of `list` and `exists`.
 
 use std::io::{self, Write};
 
@@ -10,7 +10,7 @@ use super::{heading, key_with, table};
 use crate::escape::{escape, escape_key};
 use crate::exit::Failure;
 
-/// What a list has: a key, or what several keys begin with.
+/// An entry of a listing: a key, or a prefix that groups keys like a folder.
 #[derive(Debug)]
 pub(crate) enum Listed {
     Key(ListItem),
@@ -25,7 +25,7 @@ impl Listed {
         }
     }
 
-    /// Size and revision of a key.
+    /// Returns the size and revision of a key, or `None` for a folder.
     fn figures(&self) -> Option<(u64, u64)> {
         match self {
             Listed::Key(item) => {
@@ -36,7 +36,7 @@ impl Listed {
     }
 }
 
-/// What a page has, folders between keys, in the order of their bytes where the page is sorted.
+/// Returns the entries of a page. If the page has folders, merges them with the keys in byte order.
 pub(crate) fn in_order(page: ListAnswer) -> Vec<Listed> {
     let keys = page.items.into_iter().map(Listed::Key);
     match page.prefixes {
@@ -49,12 +49,12 @@ pub(crate) fn in_order(page: ListAnswer) -> Vec<Listed> {
     }
 }
 
-/// One key a line.
+/// Writes an escaped key on its own line.
 pub(crate) fn key_line(out: &mut impl Write, listed: &Listed) -> io::Result<()> {
     writeln!(out, "{}", escape_key(listed.name()))
 }
 
-/// Key, size and revision, between tabs; a folder alone.
+/// Writes the key, size and revision as TSV. A folder has only its name.
 pub(crate) fn key_tsv(out: &mut impl Write, listed: &Listed) -> io::Result<()> {
     match listed.figures() {
         Some((size, revision)) => writeln!(out, "{}\t{size}\t{revision}", escape_key(listed.name())),
@@ -62,7 +62,7 @@ pub(crate) fn key_tsv(out: &mut impl Write, listed: &Listed) -> io::Result<()> {
     }
 }
 
-/// What the REST interface says of it; of a folder its prefix.
+/// Encodes a key as a REST list item, and a folder as its prefix with `"folder": true`.
 pub(crate) fn key_json(listed: &Listed) -> io::Result<Vec<u8>> {
     match listed {
         Listed::Key(item) => Ok(item.encode(Format::Json, false)),
@@ -70,7 +70,7 @@ pub(crate) fn key_json(listed: &Listed) -> io::Result<Vec<u8>> {
     }
 }
 
-/// A key as it is, with a newline behind it; but no byte order mark, which who reads the list would take for the file's.
+/// Writes an unescaped key and a newline. A leading byte order mark is still escaped, because a reader would strip it.
 pub(crate) fn key_raw(out: &mut impl Write, listed: &Listed) -> io::Result<()> {
     match listed.name().strip_prefix("\u{feff}".as_bytes()) {
         Some(rest) => [br"\xef\xbb\xbf", rest, b"\n"].iter().try_for_each(|part| out.write_all(part)),
@@ -78,25 +78,26 @@ pub(crate) fn key_raw(out: &mut impl Write, listed: &Listed) -> io::Result<()> {
     }
 }
 
-/// A key as it is, with a NUL byte behind it.
+/// Writes an unescaped key followed by a NUL byte.
 pub(crate) fn key_null(out: &mut impl Write, listed: &Listed) -> Result<(), Failure> {
     if listed.name().contains(&0) {
         let key = escape(listed.name());
-        return Err(Failure::usage(format!("-0 can't print the key `{key}`, which has a NUL byte in it"))
-            .hint("list without -0, or with -o ndjson"));
+        return Err(Failure::usage(format!("-0 cannot print the key `{key}`, because it contains a NUL byte"))
+            .hint("omit -0, or use -o ndjson"));
     }
     out.write_all(listed.name())?;
     out.write_all(b"\0")?;
     Ok(())
 }
 
-/// What stands over the columns.
+/// Writes the column headings of a listing.
 pub(crate) fn key_heading(out: &mut impl Write, colour: bool) -> io::Result<()> {
     let style = heading(colour);
     writeln!(out, "{style}{:>10}  {:>10}  key{style:#}", "size", "revision")
 }
 
-/// A key in columns. It comes last, since it may be of any length, and nothing is known of those that follow.
+/// Writes one row of a listing. The key comes last, because rows are streamed and the widest key is not known in
+/// advance.
 pub(crate) fn key_columns(out: &mut impl Write, listed: &Listed) -> io::Result<()> {
     let (size, revision) = match listed.figures() {
         Some((size, revision)) => (ByteSize(size).display().iec().to_string(), revision.to_string()),
@@ -105,14 +106,14 @@ pub(crate) fn key_columns(out: &mut impl Write, listed: &Listed) -> io::Result<(
     writeln!(out, "{size:>10}  {revision:>10}  {}", escape_key(listed.name()))
 }
 
-/// A figure of one key, in columns.
+/// Writes a table with one key and one result.
 pub(crate) fn figure_table(out: &mut impl Write, title: &str, key: &Key<'_>, figure: &str) -> io::Result<()> {
     let mut table = table(["key", title]);
     table.add_row([escape(key.as_bytes()), figure.to_owned()]);
     writeln!(out, "{}", table.trim_fmt())
 }
 
-/// Whether each key is there, a line each.
+/// Writes each key and whether it exists as TSV.
 pub(crate) fn existence_tsv<'a>(
     out: &mut impl Write,
     mut keys: impl Iterator<Item = (&'a Key<'static>, bool)>,
@@ -120,7 +121,7 @@ pub(crate) fn existence_tsv<'a>(
     keys.try_for_each(|(key, found)| writeln!(out, "{}\t{found}", escape_key(key.as_bytes())))
 }
 
-/// Whether each key is there, in columns.
+/// Writes each key and whether it exists as a table.
 pub(crate) fn existence_table<'a>(
     out: &mut impl Write,
     keys: impl Iterator<Item = (&'a Key<'static>, bool)>,
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_a_line_a_key_in_every_form() {
+    fn listing_has_one_line_per_key_in_every_format() {
         let items = [item("a\nb", 0, 1), item("dir/file", 1536, 123_456)].map(Listed::Key);
         let each = |write: fn(&mut Vec<u8>, &Listed) -> io::Result<()>| {
             shown(|out| items.iter().try_for_each(|item| write(out, item)))
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_stand_between_keys() {
+    fn folders_are_sorted_among_keys() {
         let page = ListAnswer {
             revision: Revision(9),
             items: vec![item("a", 1, 1), item("c", 3, 3)],
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_with_a_nul_byte_is_not_printed_with_nul_bytes_between() {
+    fn null_output_rejects_keys_with_nul_bytes() {
         let mut out = Vec::new();
         key_null(&mut out, &Listed::Key(item("a\nb", 0, 1))).unwrap();
         let failure = key_null(&mut out, &Listed::Folder(key("a\0b"))).unwrap_err();
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn existence_is_told_for_each_key() {
+    fn existence_is_shown_for_each_key() {
         let keys = [(Key::new(&b"a"[..]).unwrap(), true), (Key::new(&b"b\t"[..]).unwrap(), false)];
         let known = || keys.iter().map(|(key, found)| (key, *found));
         assert_eq!(shown(|out| existence_tsv(out, known())), "a\ttrue\nb\\t\tfalse\n");

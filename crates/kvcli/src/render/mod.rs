@@ -1,5 +1,5 @@
-//! Results as text: which form an output has, and where it goes. Standard output carries results and nothing else, standard
-//! error everything said about them.
+//! Selects the output format and writes results. Results go to standard output; notes, warnings and errors go to
+//! standard error.
 
 mod changes;
 mod json;
@@ -33,12 +33,12 @@ use crate::exit::Failure;
 use crate::flags::{Format, Global};
 use crate::input::Files;
 
-/// The form of an output, now that it is known whether people read it.
+/// The output format, with `auto` resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum View {
-    /// Made for people.
+    /// The `auto` format on a terminal.
     Human,
-    /// Made for programs.
+    /// The `auto` format in a pipe or a file.
     Piped,
     Raw,
     Table,
@@ -64,27 +64,25 @@ impl View {
         }
     }
 
-    /// Whether people are to read it.
+    /// Returns whether the format is human-readable.
     pub(crate) fn is_for_people(self) -> bool {
         matches!(self, View::Human | View::Table)
     }
 
-    /// Whether it is JSON, which says everything itself.
+    /// Returns whether the format is JSON or NDJSON.
     pub(crate) fn is_json(self) -> bool {
         matches!(self, View::Json | View::Ndjson)
     }
 }
 
-/// Where results and messages go.
+/// The destination of a command's results and messages.
 #[derive(Debug)]
 pub(crate) struct Output {
-    /// The form of results.
     pub(crate) view: View,
-    /// Whether results may be coloured.
+    /// Whether results may use ANSI colors.
     pub(crate) colour: bool,
-    /// Columns of the terminal; none when it isn't one.
+    /// The terminal width in columns, or `None` if standard output is not a terminal.
     pub(crate) width: Option<u16>,
-    /// Results.
     pub(crate) out: BufWriter<StdoutLock<'static>>,
     /// The per-partition revisions of the responses so far, which the next JSON document reports.
     pub(crate) revisions: RevisionLog,
@@ -105,44 +103,44 @@ impl Output {
         }
     }
 
-    /// Says something on standard error, after the results so far, unless that is unwanted.
+    /// Flushes the results, then prints a message on standard error unless `--quiet` is set.
     pub(crate) fn note(&mut self, message: impl Display) -> io::Result<()> {
         self.out.flush()?;
         if !self.quiet {
-            // Whoever closed standard error doesn't want to hear it.
+            // A closed standard error does not fail the command.
             let _ = writeln!(io::stderr(), "{message}");
         }
         Ok(())
     }
 
-    /// Says on standard error what nobody may miss, also with --quiet.
+    /// Prints a warning on standard error, even with `--quiet`.
     pub(crate) fn warn(&mut self, message: impl Display) -> io::Result<()> {
         self.out.flush()?;
-        // A closed standard error is no failure of the command.
+        // A closed standard error does not fail the command.
         let _ = writeln!(io::stderr(), "warning: {message}");
         Ok(())
     }
 
-    /// Says what was made of files that users may not expect.
+    /// Prints and clears the notes about how the input files were interpreted.
     pub(crate) fn notes(&mut self, files: &mut Files) -> io::Result<()> {
         files.notes.drain(..).try_for_each(|note| self.note(note))
     }
 
-    /// Whether how far long work has come can be shown on standard error.
+    /// Returns whether a progress bar may be drawn on standard error.
     pub(crate) fn shows_progress(&self) -> bool {
         let is_dumb = std::env::var_os("TERM").is_some_and(|terminal| terminal == "dumb");
         !self.quiet && !is_dumb && io::stderr().is_terminal()
     }
 
-    /// Asks something on standard error, whether or not messages are wanted.
+    /// Prints a prompt on standard error, even with `--quiet`.
     pub(crate) fn ask(&mut self, question: impl Display) -> io::Result<()> {
         self.out.flush()?;
         write!(io::stderr(), "{question}")
     }
 
-    /// Says on standard error why the command failed, after the results so far.
+    /// Flushes the results, then prints the error and its hint on standard error.
     pub(crate) fn complain(&mut self, failure: &Failure) {
-        // The failure may be that nobody takes the results.
+        // Ignore a flush error, since a broken standard output may be the failure that is being reported.
         let _ = self.out.flush();
         let Some(error) = &failure.error else { return };
         let mut stderr = anstream::AutoStream::auto(io::stderr());
@@ -154,7 +152,7 @@ impl Output {
         }
     }
 
-    /// Writes a JSON document in whichever JSON form is asked for.
+    /// Writes a JSON document as JSON or NDJSON, depending on the output format.
     pub(crate) fn json(&mut self, text: &[u8]) -> Result<(), Failure> {
         let text = &*json::with_revisions(text, &self.revisions.take())?;
         match self.view {
@@ -165,7 +163,6 @@ impl Output {
     }
 }
 
-/// A table with a line under its header and none elsewhere.
 fn table<const COLUMNS: usize>(header: [&str; COLUMNS]) -> Table {
     let mut table = Table::new();
     let bare = ContentLineStyle::none();
@@ -174,12 +171,11 @@ fn table<const COLUMNS: usize>(header: [&str; COLUMNS]) -> Table {
     table
 }
 
-/// Bold where colours are.
 fn heading(colour: bool) -> Style {
     if colour { Style::new().bold() } else { Style::new() }
 }
 
-/// What is written, as text.
+/// Runs `write` and returns its output as a string.
 #[cfg(test)]
 fn shown(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> String {
     let mut out = Vec::new();
@@ -192,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn auto_depends_on_the_terminal_and_the_others_do_not() {
+    fn only_auto_depends_on_the_terminal() {
         assert_eq!(View::new(Format::Auto, false, true), View::Human);
         assert_eq!(View::new(Format::Auto, false, false), View::Piped);
         assert_eq!(View::new(Format::Auto, true, true), View::Json);

@@ -1,5 +1,4 @@
-//! The server's figures from look to look: what there is, and how much of what happened each second. Knows nothing of when to
-//! look.
+//! Computes and formats the per-second rates for `kvcli stats --watch`.
 
 use std::io::{self, Write};
 
@@ -8,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::report::{Group, duration, size};
 
-/// What is counted: its name for people and in the statistics, and where it stands there.
+/// A counter's display label, its name in the statistics, and its accessor.
 type Counter = (&'static str, &'static str, fn(&StatsAnswer) -> u64);
 
 const COUNTERS: [Counter; 7] = [
@@ -16,12 +15,12 @@ const COUNTERS: [Counter; 7] = [
     ("  found", "hits", |stats| stats.hits),
     ("set", "ops.set", |stats| stats.ops.set),
     ("delete", "ops.delete", |stats| stats.ops.delete),
-    ("refused", "rejected", |stats| stats.rejected),
+    ("rejected", "rejected", |stats| stats.rejected),
     ("expired", "expired", |stats| stats.expired),
     ("evicted", "evicted", |stats| stats.evicted),
 ];
 
-/// One look, and how much of each of [`COUNTERS`] there was a second since the one before.
+/// A statistics sample, with the per-second rate of each of [`COUNTERS`] since the previous sample.
 #[derive(Debug)]
 pub(crate) struct Look<'s> {
     stats: &'s StatsAnswer,
@@ -29,7 +28,8 @@ pub(crate) struct Look<'s> {
 }
 
 impl<'s> Look<'s> {
-    /// `seconds` is the time since `before`. A server that was restarted meanwhile counts from 0.
+    /// Computes the rates over the `seconds` since `before`. A counter that decreased is treated as reset by a server
+    /// restart.
     pub(crate) fn new(before: &StatsAnswer, stats: &'s StatsAnswer, seconds: f64) -> Self {
         let rates = COUNTERS.map(|(_, _, count)| {
             let (before, now) = (count(before), count(stats));
@@ -38,7 +38,7 @@ impl<'s> Look<'s> {
         Look { stats, rates }
     }
 
-    /// For people.
+    /// Returns the sample as a human-readable report.
     pub(crate) fn groups(&self) -> Vec<Group> {
         let Look { stats, rates } = self;
         vec![
@@ -51,7 +51,7 @@ impl<'s> Look<'s> {
                 ],
             ),
             (
-                "Operations on keys each second",
+                "Key operations per second",
                 COUNTERS.iter().zip(rates).map(|((label, _, _), rate)| (*label, format!("{rate:.1}"))).collect(),
             ),
             (
@@ -59,26 +59,26 @@ impl<'s> Look<'s> {
                 vec![
                     ("connections", stats.connections.to_string()),
                     ("transactions", stats.transactions.to_string()),
-                    ("up for", duration(stats.uptime_s)),
+                    ("uptime", duration(stats.uptime_s)),
                 ],
             ),
         ]
     }
 
-    /// The names of what [`Look::line`] has.
+    /// Writes the header for the lines of [`Look::line`].
     pub(crate) fn heading(out: &mut impl Write) -> io::Result<()> {
         let rates: String = COUNTERS.iter().map(|(_, name, _)| format!("\t{name}/s")).collect();
         writeln!(out, "keys\tvalue_bytes\tmemory.used\tconnections{rates}")
     }
 
-    /// One line for programs.
+    /// Writes the sample as one tab-separated line.
     pub(crate) fn line(&self, out: &mut impl Write) -> io::Result<()> {
         let stats = self.stats;
         let rates: String = self.rates.iter().map(|rate| format!("\t{rate:.1}")).collect();
         writeln!(out, "{}\t{}\t{}\t{}{rates}", stats.keys, stats.value_bytes, stats.memory.used, stats.connections)
     }
 
-    /// The statistics with another field, `per_second`.
+    /// Adds a `per_second` field to the JSON statistics.
     pub(crate) fn document(&self, stats: &[u8]) -> io::Result<Vec<u8>> {
         let mut document: Map<String, Value> = serde_json::from_slice(stats)?;
         let rates = COUNTERS.iter().zip(self.rates);
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_what_came_each_second() {
+    fn rates_are_per_second() {
         let (before, now) = (stats(100, 40), stats(130, 41));
         let look = Look::new(&before, &now, 2.0);
         assert_eq!(shown(|out| look.line(out)), "3\t0\t0\t0\t15.0\t0.5\t0.0\t0.0\t0.0\t0.0\t0.0\n");
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_was_restarted_counts_from_nothing() {
+    fn counters_restart_from_zero_after_a_server_restart() {
         let (before, now) = (stats(100, 40), stats(10, 10));
         assert_eq!(Look::new(&before, &now, 1.0).rates[..2], [10.0, 10.0]);
     }

@@ -1,4 +1,4 @@
-//! What the server and a key say of themselves: grouped with human sizes for people, `name value` lines for programs.
+//! Formats `stats`, `info` and `head`: grouped reports for terminals, and `name value` lines for scripts.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -10,10 +10,10 @@ use serde_json::Value;
 use super::heading;
 use crate::escape::escape;
 
-/// A label and what it has.
+/// A label and its value.
 pub(crate) type Row = (&'static str, String);
 
-/// A titled part of a report.
+/// A titled section of a report.
 pub(crate) type Group = (&'static str, Vec<Row>);
 
 /// Writes groups with their values in one column.
@@ -42,7 +42,8 @@ fn label_width<'a>(rows: impl Iterator<Item = &'a Row>) -> usize {
     rows.map(|(label, _)| label.len()).max().unwrap_or(0)
 }
 
-/// Writes a JSON document as lines: dotted name, space, value. Nothing is `none`; each element of a list has its own line.
+/// Flattens a JSON document into `dotted.name value` lines. Null is written as `none`, and each array element gets its
+/// own line.
 pub(crate) fn dotted(out: &mut impl Write, separator: char, document: &[u8]) -> io::Result<()> {
     dotted_value(out, separator, "", &serde_json::from_slice(document)?)
 }
@@ -60,7 +61,7 @@ fn dotted_value(out: &mut impl Write, separator: char, name: &str, value: &Value
     }
 }
 
-/// `kvcli stats` for people.
+/// Builds the human-readable report of `kvcli stats`.
 pub(crate) fn stats(stats: &StatsAnswer) -> Vec<Group> {
     let (memory, durability) = (&stats.memory, &stats.durability);
     let mut groups = vec![
@@ -75,7 +76,7 @@ pub(crate) fn stats(stats: &StatsAnswer) -> Vec<Group> {
             ],
         ),
         (
-            "Operations on keys since the start",
+            "Key operations since startup",
             vec![
                 ("get", stats.ops.get.to_string()),
                 ("  found", share(stats.hits, stats.ops.get)),
@@ -84,7 +85,7 @@ pub(crate) fn stats(stats: &StatsAnswer) -> Vec<Group> {
                 ("delete", stats.ops.delete.to_string()),
                 ("  missing", share(stats.delete_misses, stats.ops.delete)),
                 ("total", stats.ops.total.to_string()),
-                ("refused", stats.rejected.to_string()),
+                ("rejected", stats.rejected.to_string()),
                 ("expired", stats.expired.to_string()),
                 ("evicted", stats.evicted.to_string()),
             ],
@@ -96,9 +97,9 @@ pub(crate) fn stats(stats: &StatsAnswer) -> Vec<Group> {
                 ("limit", memory.limit.map_or("none".to_owned(), size)),
                 ("index", size(memory.index)),
                 ("old versions", size(memory.history)),
-                ("to be freed", size(memory.retired)),
-                ("requests and answers", size(memory.buffers)),
-                ("whole process", memory.rss.map_or("unknown".to_owned(), size)),
+                ("waiting to be freed", size(memory.retired)),
+                ("network buffers", size(memory.buffers)),
+                ("total process memory", memory.rss.map_or("unknown".to_owned(), size)),
             ],
         ),
         (
@@ -107,25 +108,25 @@ pub(crate) fn stats(stats: &StatsAnswer) -> Vec<Group> {
                 ("policy", escape(durability.policy.as_bytes())),
                 ("durable revision", number(durability.revision_durable)),
                 ("journal", size(durability.journal_bytes)),
-                ("snapshot's revision", number(durability.snapshot_revision)),
-                ("loaded at the start", format!("{} keys, {}", durability.loaded_keys, size(durability.loaded_bytes))),
-                ("trouble", durability.error.as_ref().map_or("none".to_owned(), |error| escape(error.as_bytes()))),
+                ("snapshot revision", number(durability.snapshot_revision)),
+                ("loaded at startup", format!("{} keys, {}", durability.loaded_keys, size(durability.loaded_bytes))),
+                ("error", durability.error.as_ref().map_or("none".to_owned(), |error| escape(error.as_bytes()))),
             ],
         ),
         (
             "Server",
             vec![
-                ("up for", duration(stats.uptime_s)),
+                ("uptime", duration(stats.uptime_s)),
                 ("connections", stats.connections.to_string()),
                 ("transactions", stats.transactions.to_string()),
                 ("watches", stats.watch.watches.to_string()),
-                ("expiry behind by", format!("{} ms", stats.expiry_lag_ms)),
+                ("expiry lag", format!("{} ms", stats.expiry_lag_ms)),
                 ("system clock", clock(&stats.clock)),
             ],
         ),
     ];
     if !stats.databases.is_empty() {
-        groups.insert(1, ("Of these, in databases other than 0", stats.databases.iter().map(database).collect()));
+        groups.insert(1, ("Databases other than 0 (included above)", stats.databases.iter().map(database).collect()));
     }
     groups
 }
@@ -138,7 +139,7 @@ fn database((number, held): (&u8, &DatabaseStats)) -> Row {
 fn clock(clock: &ClockStats) -> String {
     match (&clock.warning, clock.set_ms / 1_000) {
         (Some(warning), _) => escape(warning.as_bytes()),
-        (None, 0) => "as at the start".to_owned(),
+        (None, 0) => "not adjusted since startup".to_owned(),
         (None, set_s) => {
             let direction = if set_s > 0 { "ahead" } else { "back" };
             format!("was set {direction} by {}", duration(set_s.unsigned_abs()))
@@ -146,7 +147,7 @@ fn clock(clock: &ClockStats) -> String {
     }
 }
 
-/// `kvcli info` for people.
+/// Builds the human-readable report of `kvcli info`.
 pub(crate) fn info(info: &InfoAnswer) -> Vec<Group> {
     let limits = &info.limits;
     let milliseconds = duration_ms;
@@ -158,10 +159,10 @@ pub(crate) fn info(info: &InfoAnswer) -> Vec<Group> {
                 ("version", escape(info.version.as_bytes())),
                 ("protocol", info.api.to_string()),
                 ("features", if features.is_empty() { "none".to_owned() } else { features.join(", ") }),
-                ("up for", duration(info.uptime_s)),
+                ("uptime", duration(info.uptime_s)),
                 ("store", escape(info.epoch.as_bytes())),
                 ("revision", info.revision.to_string()),
-                ("values stay", info.default_ttl_ms.map_or("for ever, unless said otherwise".to_owned(), duration_ms)),
+                ("default TTL", info.default_ttl_ms.map_or("none (keys do not expire)".to_owned(), duration_ms)),
             ],
         ),
         (
@@ -172,41 +173,41 @@ pub(crate) fn info(info: &InfoAnswer) -> Vec<Group> {
                 ("items in a batch", limits.batch_items_max.to_string()),
                 ("operations in a transaction", limits.transaction_ops_max.to_string()),
                 ("open transactions", limits.transactions_max.to_string()),
-                ("a transaction without a request", milliseconds(limits.transaction_idle_timeout_ms)),
-                ("a transaction", milliseconds(limits.transaction_age_max_ms)),
+                ("transaction idle timeout", milliseconds(limits.transaction_idle_timeout_ms)),
+                ("transaction lifetime", milliseconds(limits.transaction_age_max_ms)),
                 ("batch", size(limits.batch_bytes_max)),
                 (
-                    "keys on a page",
-                    format!("{} unless asked, {} at most", limits.list_items_default, limits.list_items_max),
+                    "keys per page",
+                    format!("{} by default, {} at most", limits.list_items_default, limits.list_items_max),
                 ),
                 ("URL", size(limits.url_bytes_max)),
                 ("headers", size(limits.header_bytes_max)),
-                ("all requests in memory", size(limits.inbound_bytes_max)),
+                ("buffered requests", size(limits.inbound_bytes_max)),
                 ("memory", limits.memory_bytes_max.map_or("none".to_owned(), size)),
                 ("when memory is full", limits.memory_policy.as_deref().unwrap_or("none").to_owned()),
                 ("connections", limits.connections_max.to_string()),
-                ("time to send headers", milliseconds(limits.header_timeout_ms)),
-                ("pause in a body", milliseconds(limits.body_idle_timeout_ms)),
-                ("pause between requests", milliseconds(limits.keep_alive_timeout_ms)),
+                ("header timeout", milliseconds(limits.header_timeout_ms)),
+                ("body idle timeout", milliseconds(limits.body_idle_timeout_ms)),
+                ("keep-alive timeout", milliseconds(limits.keep_alive_timeout_ms)),
             ],
         ),
     ]
 }
 
-/// `kvcli head` for people.
+/// Builds the human-readable report of `kvcli head`.
 pub(crate) fn head(key: &Key<'_>, meta: &ItemMeta) -> Vec<Row> {
     let content_type = meta.content_type.as_ref().map_or(kvd_client::ContentType::DEFAULT, |stored| stored.as_str());
     let mut rows = vec![("key", escape(key.as_bytes())), ("size", size(meta.size))];
     match meta.etag {
         Some(etag) => rows.extend([("revision", etag.revision.to_string()), ("etag", etag.to_string())]),
-        None => rows.push(("revision", "none before the commit".to_owned())),
+        None => rows.push(("revision", "not committed yet".to_owned())),
     }
     rows.push(("content type", content_type.to_owned()));
-    rows.extend(meta.ttl_ms.map(|ms| ("goes in", duration_ms(ms))));
+    rows.extend(meta.ttl_ms.map(|ms| ("expires in", duration_ms(ms))));
     rows
 }
 
-/// Human, and exact where that differs.
+/// Formats a size in binary units, followed by the exact byte count from 1 KiB up.
 pub(super) fn size(bytes: u64) -> String {
     let human = ByteSize(bytes).display().iec().to_string();
     if bytes < 1024 { human } else { format!("{human} ({bytes} bytes)") }
@@ -220,8 +221,8 @@ fn number(value: Option<u64>) -> String {
     value.map_or("none".to_owned(), |value| value.to_string())
 }
 
-/// A time to live in the units in which it is given, no finer than people care for: above a minute in seconds, begun ones too. A
-/// library would make months and years of it, whose lengths nobody knows.
+/// Formats a TTL in d, h, m, s and ms. From one minute up, it is rounded up to whole seconds. `humantime` is not used
+/// because it prints months and years, whose length is ambiguous.
 pub(crate) fn duration_ms(ms: u64) -> String {
     const UNITS: [(u64, &str); 5] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms")];
     let mut rest = if ms < 60_000 { ms } else { ms.div_ceil(1_000).saturating_mul(1_000) };
@@ -245,7 +246,7 @@ mod tests {
     use crate::render::shown;
 
     #[test]
-    fn a_document_becomes_dotted_lines_in_its_own_order() {
+    fn dotted_lines_keep_the_field_order() {
         let document = br#"{"keys":3,"value_bytes":9,"ops":{"get":7,"set":3},"memory":{"limit":null},
             "durability":{"policy":"in-memory"},"features":["b","a"],"none":[]}"#;
         let lines = "keys 3\nvalue_bytes 9\nops.get 7\nops.set 3\nmemory.limit none\ndurability.policy in-memory\n\
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_human_and_exact() {
+    fn sizes_and_durations_are_formatted() {
         assert_eq!(size(9), "9 B");
         assert_eq!(size(1023), "1023 B");
         assert_eq!(size(1536), "1.5 KiB (1536 bytes)");
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn stats_name_keys_bytes_and_operations() {
+    fn stats_report_shows_keys_bytes_and_operations() {
         let answer = StatsAnswer { keys: 3, value_bytes: 9, ..StatsAnswer::default() };
         let text = shown(|out| groups(out, false, &stats(&answer)));
         for line in ["  keys                  3\n", "  size of all values    9 B\n", "  get                   0\n"] {

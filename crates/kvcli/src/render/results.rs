@@ -1,4 +1,4 @@
-//! What the operations of a transaction came to, and the versions of a key: for people in columns, for programs between tabs.
+//! Formats transaction results and key history as tables or TSV.
 
 use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
@@ -9,7 +9,7 @@ use kvd_client::{HistoryAnswer, HistoryItem, Key, OpResult};
 use super::{duration_ms, gone, preview, table};
 use crate::escape::escape;
 
-/// The word of an operation, its key, and what it came to as programs read it; none for a key that is missing.
+/// Returns the operation name, the key and the machine-readable result, which is `None` for a missing key.
 fn outcome<'r>(result: &'r OpResult<'_>) -> (&'static str, &'r Key<'r>, Option<String>) {
     match result {
         OpResult::Got(item) => ("get", &item.key, item.found.as_ref().map(|found| escape(&found.value))),
@@ -24,7 +24,7 @@ fn outcome<'r>(result: &'r OpResult<'_>) -> (&'static str, &'r Key<'r>, Option<S
     }
 }
 
-/// Operation, key and what it came to, between tabs; of a missing key only the first two.
+/// Writes the operation, key and result as TSV. The result is omitted for a missing key.
 pub(crate) fn results_tsv(out: &mut impl Write, results: &[OpResult<'_>]) -> io::Result<()> {
     for result in results {
         let (op, key, told) = outcome(result);
@@ -37,7 +37,7 @@ pub(crate) fn results_tsv(out: &mut impl Write, results: &[OpResult<'_>]) -> io:
     Ok(())
 }
 
-/// The values that were read, back to back.
+/// Writes the values that were read, without separators.
 pub(crate) fn results_raw(out: &mut impl Write, results: &[OpResult<'_>]) -> io::Result<()> {
     for result in results {
         if let OpResult::Got(item) = result
@@ -49,7 +49,7 @@ pub(crate) fn results_raw(out: &mut impl Write, results: &[OpResult<'_>]) -> io:
     Ok(())
 }
 
-/// The same for people.
+/// Writes the results as a table.
 pub(crate) fn results_table(out: &mut impl Write, width: Option<u16>, results: &[OpResult<'_>]) -> io::Result<()> {
     let mut table = table(["operation", "key", "result"]);
     if let Some(width) = width {
@@ -64,8 +64,8 @@ pub(crate) fn results_table(out: &mut impl Write, width: Option<u16>, results: &
             }
             (OpResult::Set(_), Some(revision)) => format!("revision {revision}"),
             (OpResult::Appended { .. }, Some(size)) => format!("{size} bytes"),
-            (OpResult::Expired { ttl_ms: Some(ms), .. }, Some(_)) => format!("goes in {}", duration_ms(*ms)),
-            (OpResult::Expired { .. }, Some(_)) => "stays".to_owned(),
+            (OpResult::Expired { ttl_ms: Some(ms), .. }, Some(_)) => format!("expires in {}", duration_ms(*ms)),
+            (OpResult::Expired { .. }, Some(_)) => "no expiry".to_owned(),
             (_, Some(told)) => told,
         };
         let mut row = Row::from([Cell::new(op), Cell::new(escape(key.as_bytes())), Cell::new(told)]);
@@ -75,12 +75,12 @@ pub(crate) fn results_table(out: &mut impl Write, width: Option<u16>, results: &
     writeln!(out, "{}", table.trim_fmt())
 }
 
-/// The word for what a version is.
+/// Returns the name of the operation that created a version.
 fn version(item: &HistoryItem) -> &'static str {
     item.gone.map_or("set", gone)
 }
 
-/// Revision, operation, size and time of each version, between tabs, newest first.
+/// Writes the revision, operation, size and time of each version as TSV, newest first.
 pub(crate) fn history_tsv(out: &mut impl Write, history: &HistoryAnswer<'_>) -> io::Result<()> {
     history.items.iter().try_for_each(|item| {
         let time = item.time_ms.map_or("none".to_owned(), |ms| ms.to_string());
@@ -88,9 +88,9 @@ pub(crate) fn history_tsv(out: &mut impl Write, history: &HistoryAnswer<'_>) -> 
     })
 }
 
-/// The same for people.
+/// Writes the versions as a table.
 pub(crate) fn history_table(out: &mut impl Write, history: &HistoryAnswer<'_>) -> io::Result<()> {
-    let mut table = table(["revision", "what", "size", "when"]);
+    let mut table = table(["revision", "op", "size", "time"]);
     for item in &history.items {
         let time = item.time_ms.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
         let time = time.map_or("unknown".to_owned(), |time| humantime::format_rfc3339_seconds(time).to_string());
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_has_its_line() {
+    fn each_operation_has_one_line() {
         let etag = Etag { epoch: Epoch(1), revision: Revision(59) };
         let meta = ItemMeta { etag: Some(etag), size: 3, ttl_ms: None, content_type: None };
         let results = [
@@ -140,8 +140,8 @@ mod tests {
             " get        c    (missing)",
             " delete     d    deleted",
             " append     l    7 bytes",
-            " expire     t    goes in 1m 30s",
-            " expire     u    stays",
+            " expire     t    expires in 1m 30s",
+            " expire     u    no expiry",
         ] {
             assert!(table.contains(line), "{line:?} is not in\n{table}");
         }

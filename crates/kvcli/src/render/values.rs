@@ -1,4 +1,4 @@
-//! Values on a screen and in lines. Knows when bytes are text, and never lets a value steer the terminal.
+//! Formats values for display. Control characters are escaped, so a value cannot send commands to the terminal.
 
 use std::io::{self, Write};
 
@@ -9,12 +9,12 @@ use pretty_hex::{HexConfig, config_hex};
 use super::table;
 use crate::escape::{escape, escape_key};
 
-/// Most bytes of a value in a hexdump.
+/// The maximum number of bytes shown in a hex dump.
 const DUMP_BYTES_MAX: usize = 256;
-/// Most characters of a value in a table, before the terminal's width cuts it further.
+/// The maximum number of characters of a value in a table. The terminal width may truncate it further.
 const PREVIEW_CHARS_MAX: usize = 1_000;
 
-/// Whether a terminal shows these bytes as they are: UTF-8 without control characters, but line ends and tabs.
+/// Returns whether a value is safe to print: UTF-8 with no control characters except line endings and tabs.
 pub(crate) fn is_text(value: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(value) else { return false };
     let mut letters = text.chars().peekable();
@@ -31,18 +31,18 @@ pub(crate) fn is_text(value: &[u8]) -> bool {
     true
 }
 
-/// The first bytes of a value that is no text.
+/// Writes a hex dump of the start of a binary value.
 pub(crate) fn hexdump(out: &mut impl Write, value: &[u8]) -> io::Result<()> {
     let config = HexConfig { title: false, max_bytes: DUMP_BYTES_MAX, ..HexConfig::default() };
     writeln!(out, "{}", config_hex(&value, config))
 }
 
-/// A key and its value on a line, as `set --from - --format tsv` reads them.
+/// Writes a pair as one TSV line, which `set --from - --format tsv` can read back.
 pub(crate) fn pair_tsv(out: &mut impl Write, key: &[u8], value: &[u8]) -> io::Result<()> {
     writeln!(out, "{}\t{}", escape_key(key), escape(value))
 }
 
-/// Keys and values in columns, each pair on one line, long values cut.
+/// Writes pairs as a table with one line per pair, truncating long values.
 pub(crate) fn pair_table<'a>(
     out: &mut impl Write,
     width: Option<u16>,
@@ -77,7 +77,7 @@ mod tests {
     use crate::render::shown;
 
     #[test]
-    fn text_is_what_does_not_steer_a_terminal() {
+    fn control_characters_are_not_text() {
         for text in ["", "hello", "grüße 🦀\n\ttabs", "dos\r\nlines\r\n"] {
             assert!(is_text(text.as_bytes()), "{text:?}");
         }
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hexdump_is_short() {
+    fn hex_dump_is_truncated() {
         let dump = shown(|out| hexdump(out, b"\0\x01\xffABC\n"));
         assert_eq!(dump, "0000:   00 01 ff 41  42 43 0a                                ...ABC.\n");
         let long = shown(|out| hexdump(out, &[7; 1000]));
@@ -95,13 +95,13 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_tsv_escapes_what_would_break_it() {
+    fn tsv_escapes_separators_and_binary_data() {
         let line = shown(|out| pair_tsv(out, b"a\tb,c=d", b"x\ny\\z\xff"));
         assert_eq!(line, "a\\tb,c=d\tx\\ny\\\\z\\xff\n");
     }
 
     #[test]
-    fn a_table_has_one_line_a_pair() {
+    fn table_has_one_line_per_pair() {
         let long = "x".repeat(2_000);
         let pairs = [("key1", "val"), ("k\ney", "two\nlines"), ("bin", "\0\0"), ("long", long.as_str())];
         let pairs = pairs.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()));

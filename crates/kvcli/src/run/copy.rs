@@ -9,7 +9,7 @@ use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output};
 
-/// What happens to the source key.
+/// Whether the source key is kept or deleted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Keep,
@@ -33,7 +33,7 @@ pub(super) fn copy(
     let outcome = match connection.tx {
         Some(_) => attempt(connection).map_err(|error| {
             Failure::from(error)
-                .hint("the transaction may contain a part of this command: roll it back, and begin again")
+                .hint("the transaction may contain part of this command: roll it back and start again")
         })?,
         None => connection.client.update(|tx| attempt(tx)).map_err(|error| match error.is_conflict() {
             true => {

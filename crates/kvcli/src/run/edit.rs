@@ -50,7 +50,7 @@ impl Editor {
             Err(error) => error.to_string(),
         };
         Err(Failure::usage(format!("the editor `{}` failed ({why}); nothing was changed", self.command.display()))
-            .hint("VISUAL or EDITOR chooses the editor"))
+            .hint("set VISUAL or EDITOR to choose another editor"))
     }
 }
 
@@ -70,15 +70,17 @@ pub(super) fn edit(
         return Err(Failure::usage(format!("expected text, but `{name}` holds binary data"))
             .hint("save it with `kvcli get KEY > FILE`, and store it with `kvcli set KEY --value-file FILE`"));
     }
-    let path = create_file(&key, &original).context("can't create a temporary file; TMPDIR chooses its directory");
+    let path = create_file(&key, &original).context("cannot create a temporary file; set TMPDIR to use another \
+         directory");
     let path = path.map_err(|error| Failure::new(Exit::BadFile, error))?;
 
-    // A Ctrl-C in the editor reaches this process too. The first call survives it, and the second forgets it.
+    // Ctrl-C in the editor also signals this process. The first call installs a handler, and the second clears the
+    // pending interrupt.
     client.catch_interrupts()?;
     output.out.flush()?;
     let edited = editor.run(&path);
     client.catch_interrupts()?;
-    let text = read_file(&path, &original).with_context(|| format!("can't read the edited file {}", path.display()));
+    let text = read_file(&path, &original).with_context(|| format!("cannot read the edited file {}", path.display()));
     let text = text.map_err(|error| Failure::new(Exit::BadFile, error))?;
 
     let changed = original != text;
@@ -155,7 +157,7 @@ fn without_added_newline<'t>(text: &'t [u8], original: &[u8]) -> &'t [u8] {
 }
 
 fn remove_file(path: &Path, output: &mut Output) -> io::Result<()> {
-    fs::remove_file(path).or_else(|error| output.warn(format_args!("can't remove {}: {error}", path.display())))
+    fs::remove_file(path).or_else(|error| output.warn(format_args!("cannot remove {}: {error}", path.display())))
 }
 
 /// Says where the text is, and gives the command that stores it unconditionally on the same server and database.

@@ -1,5 +1,4 @@
-//! Whole stores as files: export, import. Owns what becomes of a file that is not whole, and what is shown while one is on
-//! its way.
+//! The `export` and `import` commands, including progress bars and the detection of truncated files.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read, Seek as _, SeekFrom, Write};
@@ -24,7 +23,7 @@ use crate::flags::{Export, ExportFormat, Import, ImportMode};
 use crate::input::{Files, Form, Imported, LeftOut, Partial, TAKE_REDIS_SNAPSHOT, TextReader, imported};
 use crate::render::{Output, View};
 
-/// How often what is shown of long work moves.
+/// The redraw interval of progress bars.
 const TICK: Duration = Duration::from_millis(100);
 
 pub(super) fn export(
@@ -44,10 +43,10 @@ pub(super) fn export(
     let format = if arguments.format == ExportFormat::Cbor { Format::Cbor } else { Format::Json };
     let is_shown = arguments.file.is_none() && io::stdout().is_terminal();
     if format == Format::Cbor && is_shown {
-        return Err(Failure::usage("CBOR is nothing for a terminal").hint("name a file with -f, or pipe it"));
+        return Err(Failure::usage("cannot write binary CBOR to a terminal").hint("use -f FILE, or redirect the output"));
     }
     let progress = match output.shows_progress() && !is_shown {
-        // Lines can be counted, and how many there will be is known of the whole store.
+        // A full NDJSON export has one line per key, so its total is known from the statistics.
         true if prefix.is_empty() && format == Format::Json => {
             bar(keys_in(&client.stats()?, connection.selection), "{pos}/{len} keys, {per_sec}")
         }
@@ -72,10 +71,11 @@ pub(super) fn export(
         None => copy(pieces, &mut output.out, watched)?,
     }
     progress.finish_and_clear();
-    // A file's name without its flag is a prefix, and who goes on without a backup has none.
+    // A file name without -f is taken as a prefix. Fail, so that the user does not rely on the empty export as a
+    // backup.
     if arguments.file.is_none() && !name.is_empty() && items_at_end(format, &last) == Some(0) {
-        let error = anyhow::anyhow!("no key begins with `{name}`: the export is empty");
-        return Err(Failure::new(Exit::Missing, error).hint("a file is named behind -f"));
+        let error = anyhow::anyhow!("no key starts with `{name}`: the export is empty");
+        return Err(Failure::new(Exit::Missing, error).hint("to name the output file, use -f FILE"));
     }
     if output.view.is_for_people() {
         output.note(format_args!("exported revision {revision}, {}", ByteSize(bytes)))?;
@@ -84,13 +84,14 @@ pub(super) fn export(
     if name.is_empty() && !has_db_flag && !others.is_empty() {
         let (own, others) = (connection.chosen().unwrap_or_default(), others.join(", "));
         output.warn(format_args!(
-"this export has only database {own}, and there are keys in database {others}: --db all exports every database"
+"this export contains only database {own}, but there are also keys in database {others}: use --db all to export \
+ every database"
 ))?;
     }
     Ok(Exit::Ok)
 }
 
-/// How many keys the chosen databases have.
+/// Returns the number of keys in the selected databases.
 fn keys_in(stats: &StatsAnswer, selection: Option<Selection>) -> u64 {
     match selection.and_then(Selection::one).unwrap_or_default().number() {
         _ if selection == Some(Selection::All) => stats.keys,
@@ -103,7 +104,7 @@ fn copy(pieces: Exported, to: &mut dyn Write, mut watched: impl FnMut(&[u8])) ->
     for piece in pieces {
         let piece = piece.map_err(|error| {
             let hint =
-                "the server cuts an export off when it has no memory left to keep that revision: its log says so";
+                "the server aborts an export if it lacks the memory to retain the revision; check the server log";
             Failure::from(error).hint(hint)
         })?;
         to.write_all(&piece)?;
@@ -112,16 +113,16 @@ fn copy(pieces: Exported, to: &mut dyn Write, mut watched: impl FnMut(&[u8])) ->
     Ok(to.flush()?)
 }
 
-/// The file appears when it is whole: until then there is what was there before.
+/// Writes a file atomically. An existing file is unchanged until the new file is complete.
 pub(super) fn into_file(path: &Path, write: impl FnOnce(&mut dyn Write) -> Result<(), Failure>) -> Result<(), Failure> {
     let path = expand(path)?;
     let failed = |error| {
-        Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("can't write {}", path.display())))
+        Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot write {}", path.display())))
     };
-    // Of a link the target is replaced, not the link.
+    // Resolve symbolic links, so that the target is replaced and the link remains.
     let target = fs::canonicalize(&path).unwrap_or_else(|_| path.clone());
     if fs::metadata(&target).is_ok_and(|existing| !existing.is_file()) {
-        // A pipe or a device has no other name to be written under.
+        // A pipe or device cannot be replaced by a rename, so write to it directly.
         return write(&mut File::options().write(true).open(&target).map_err(failed)?);
     }
     let mut draft = Draft::new(&target).map_err(failed)?;
@@ -162,14 +163,14 @@ pub(super) fn import(
 
     let connection = connect()?;
     if arguments.database.is_some() && connection.selection.is_some() && connection.chosen().is_none() {
-        return Err(Failure::usage("--database takes one database, and --db all takes all")
-            .hint("say with --db N where its keys go"));
+        return Err(Failure::usage("--database cannot be combined with --db all")
+            .hint("use --db N to choose the destination database"));
     }
     if let Some(target) = connection.chosen().filter(|_| has_all_databases) {
         return Err(Failure::usage(format!(
-            "{name} may have several databases: say which one goes into database {target}"
+            "{name} may contain several databases: specify which one to import into database {target}"
         ))
-        .hint("--database N takes one of them; --db all puts each into its own"));
+        .hint("use --database N to select one, or --db all to import all of them under their own numbers"));
     }
     if output.shows_progress() {
         progress.set_draw_target(ProgressDrawTarget::stderr());
@@ -201,25 +202,27 @@ pub(super) fn import(
         output.note(format_args!("imported {items}: {created} new, {replaced} replaced, {skipped} skipped"))?;
     }
     if !left_out.is_empty() {
-        let error = anyhow::anyhow!("{name}: left out: {left_out}");
+        let error = anyhow::anyhow!("{name}: skipped: {left_out}");
         let hint =
-            "all else was imported; kvd has strings alone, and --database N --db M takes those of database N into M";
+            "everything else was imported; kvd supports only string values, and --database N --db M imports the \
+             strings of database N into M";
         return Err(Failure::new(Exit::BadFile, error).hint(hint));
     }
     Ok(Exit::Ok)
 }
 
-/// Refuses an export that was cut off, before much of it is sent.
+/// Rejects a truncated export before it is sent. `last` is the end of the file, if available.
 fn check_end(name: &str, format: Format, last: Option<Vec<u8>>) -> Result<(), Failure> {
     let Some(mut last) = last else { return Ok(()) };
     if format == Format::Json {
-        // It is ASCII, and without these the same in UTF-16.
+        // The trailer is ASCII, so dropping NUL bytes also decodes it from UTF-16.
         last.retain(|byte| *byte != 0);
     }
     if items_at_end(format, &last).is_some() {
         return Ok(());
     }
-    let error = anyhow::anyhow!("{name} ends without the last record of an export: it is not whole, or none");
+    let error = anyhow::anyhow!("{name} lacks the final record of an export: the file is truncated or is not an \
+         export");
     Err(Failure::new(Exit::BadFile, error).hint("nothing was sent"))
 }
 
@@ -227,7 +230,7 @@ fn check_end(name: &str, format: Format, last: Option<Vec<u8>>) -> Result<(), Fa
 struct Source {
     name: String,
     reader: Box<dyn Read + Send>,
-    /// Its length and its last bytes; none of what can only be read once.
+    /// The file size. Like `last`, the end of the file, it is `None` for a pipe.
     bytes: Option<u64>,
     last: Option<Vec<u8>>,
 }
@@ -265,13 +268,14 @@ fn source(path: &Path, files: &mut Files) -> Result<Source, Failure> {
         Ok::<_, io::Error>((file, end))
     };
     let (file, end) = open()
-        .with_context(|| format!("can't read {}", path.display()))
+        .with_context(|| format!("cannot read {}", path.display()))
         .map_err(|error| Failure::new(Exit::BadFile, error))?;
     let (bytes, last) = end.unzip();
     Ok(Source { name: path.display().to_string(), reader: Box::new(file), bytes, last })
 }
 
-/// What is wrong with the file is no mistake of the command line; and how to go on is told in words of this one.
+/// Converts an import error to a failure that names the file and explains how to resume. A local parse error takes
+/// precedence.
 fn refused(error: Error, name: &str, mistake: Option<Failure>, is_snapshot: bool) -> Failure {
     let has_mistake = mistake.is_some();
     let (done, is_unknown) = (error.problem().and_then(kvd_client::Problem::items_done), error.outcome_is_unknown());
@@ -288,7 +292,7 @@ fn refused(error: Error, name: &str, mistake: Option<Failure>, is_snapshot: bool
                 failure.hint.as_ref().filter(|_| has_mistake).map_or(String::new(), |hint| format!("{hint}; "));
             failure.hint(format!("{advice}after fixing the error, continue with --skip {done}"))
         }
-        None if is_unknown => failure.hint("run the same import again: what is set already is set to the same"),
+        None if is_unknown => failure.hint("run the import again; it is safe to repeat"),
         None => failure,
     }
 }
@@ -301,11 +305,11 @@ fn bar_template(figures: &str) -> String {
     format!("{{wide_bar}} {figures}, {{eta}} left")
 }
 
-/// For what has no known end.
+/// The progress template for transfers of unknown length.
 const SPINNER: &str = "{spinner} {bytes}, {bytes_per_sec}, {elapsed}";
 
 fn styled(progress: ProgressBar, template: &str) -> ProgressBar {
-    progress.set_style(ProgressStyle::with_template(template).expect("the templates of this file are well formed"));
+    progress.set_style(ProgressStyle::with_template(template).expect("the progress templates are valid"));
     progress.enable_steady_tick(TICK);
     progress
 }

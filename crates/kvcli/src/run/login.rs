@@ -1,4 +1,4 @@
-//! `kvcli login`: asks for a token's secret, tries it, and keeps it where later commands find it.
+//! The `login` command: prompts for a token, verifies it with the server, and saves it in a profile.
 
 use std::fs;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
@@ -18,7 +18,7 @@ use crate::profile::{self, DEFAULT, Profile};
 use crate::render::Output;
 use crate::urls;
 
-/// Who asks stays out of the way of others.
+/// The file mode for saved credentials, which only the owner may read.
 const SECRET_MODE: u32 = 0o600;
 
 pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Result<Exit, Failure> {
@@ -26,13 +26,14 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     let of_variable = variable("KVD_PROFILE").map(|name| name.to_string_lossy().into_owned());
     let name = global.profile.clone().or(of_variable).unwrap_or_else(|| DEFAULT.to_owned());
     if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
-        return Err(Failure::usage("the name of a profile has letters, digits, - and _ only"));
+        return Err(Failure::usage("a profile name may contain only letters, digits, - and _"));
     }
     let directory = address::own_directory(variable)
         .ok_or_else(|| Failure::usage("profiles are in ~/.config/kvd/cli.toml, but HOME is not set"))?;
     let file = |path: &Option<PathBuf>| path.as_deref().map(expand).transpose();
     let one =
-        |selection: Selection| selection.one().ok_or_else(|| Failure::usage("a profile has one database, not all"));
+        |selection: Selection| selection.one().ok_or_else(|| Failure::usage("a profile cannot use --db all: choose \
+             one database"));
     let mut profile = Profile {
         url: urls::complete(&login.server),
         db: global.db.map(one).transpose()?.map(Database::number),
@@ -43,13 +44,13 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
         ..Profile::default()
     };
     let mut builder = profile.apply(urls::client(&profile.url));
-    // Whoever has a certificate is known by that.
+    // A client certificate authenticates the user, so no token is needed.
     let secret = if profile.cert.is_none() { Some(ask()?) } else { None };
     if let Some(secret) = &secret {
         builder = builder.token(secret);
     }
     let whoami = Client::new(builder.build()?)?.whoami()?;
-    // Files are kept, too: those that were named may have come by mail.
+    // Copy the certificate files next to the profile, because the originals may be temporary.
     let keep = |extension: &str, bytes: &[u8]| {
         let name = format!("{name}.{extension}");
         keep(&directory.join(&name), bytes).map(|()| Some(PathBuf::from(name)))
@@ -58,7 +59,7 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
         [(&mut profile.cacert, "ca.pem"), (&mut profile.cert, "cert.pem"), (&mut profile.key, "key.pem")]
     {
         if let Some(named) = path {
-            let bytes = fs::read(&*named).with_context(|| format!("can't read {}", named.display()));
+            let bytes = fs::read(&*named).with_context(|| format!("cannot read {}", named.display()));
             *path = keep(extension, &bytes.map_err(|error| Failure::new(Exit::BadFile, error))?)?;
         }
     }
@@ -68,28 +69,30 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     let file = directory.join("cli.toml");
     profile::write(&file, &name, &profile)?;
     let kept = profile::named(&file, &name)?;
-    // Another server may be nearer than a login.
+    // The environment or a kvd.toml may take precedence over the saved profile.
     let bare = Global { url: None, profile: None, ..global.clone() };
     let is_usual = address::find(&bare, variable).is_ok_and(|found| found.profile.as_ref() == Some(&kept));
     let later = if is_usual { "kvcli".to_owned() } else { format!("kvcli --profile {name}") };
-    output.note(format_args!("{}; `{later}` asks {} from now on", whoami_line(&whoami), kept.url))?;
+    output.note(format_args!("{}; `{later}` now connects to {}", whoami_line(&whoami), kept.url))?;
     if !is_usual && name == DEFAULT {
-        output.note(format_args!("`kvcli` alone goes by KVD_URL, KVD_PROFILE or kvd.toml, which are set here"))?;
+        output.note(format_args!("without --profile, kvcli uses KVD_URL, KVD_PROFILE or kvd.toml, one of which is \
+             set here"))?;
     }
     Ok(Exit::Ok)
 }
 
-/// The secret: typed without being shown, or from a pipe.
+/// Reads the token from the terminal without echo, or from a pipe.
 fn ask() -> Result<String, Failure> {
     let mut line = String::new();
     let read = if io::stdin().is_terminal() {
-        rpassword::prompt_password("the token's secret, which is not shown: ").map(|typed| line = typed)
+        rpassword::prompt_password("token (input is hidden): ").map(|typed| line = typed)
     } else {
         first_line().map(|piped| line = piped)
     };
-    read.context("can't read the secret").map_err(|error| Failure::new(Exit::Usage, error))?;
+    read.context("cannot read the token").map_err(|error| Failure::new(Exit::Usage, error))?;
     match line.trim() {
-        "" => Err(Failure::usage("no secret was given").hint("`kvd token create NAME` on the server makes a token")),
+        "" => Err(Failure::usage("no token given").hint("to create a token, run `kvd token create NAME` on the \
+             server")),
         secret => Ok(secret.to_owned()),
     }
 }
@@ -110,6 +113,6 @@ fn keep(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
         draft.write_all(bytes)?;
         draft.replace()
     };
-    let written = write().with_context(|| format!("can't write {}", path.display()));
+    let written = write().with_context(|| format!("cannot write {}", path.display()));
     written.map_err(|error| Failure::new(Exit::BadFile, error))
 }

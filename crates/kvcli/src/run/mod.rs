@@ -1,7 +1,6 @@
-//! Each command from its arguments to its output: what is asked of the server, and what is made of the answer.
-//! Knows the client library and the forms of output, not how arguments are spelled or bytes are sent.
+//! Executes commands: sends their requests through the client library and prints the responses.
 //!
-//! | file | its commands |
+//! | Module | Commands |
 //! |---|---|
 //! | `read` | get, exists, head, list |
 //! | `write` | set, delete |
@@ -13,7 +12,7 @@
 //! | `watch` | watch |
 //! | `files` | export, import |
 //! | `env` | .env output of get, set and export |
-//! | `server` | stats, info, whoami, ping, snapshot |
+//! | `server` | stats, info, whoami, ping, snapshot, member |
 //! | `status` | status, with its text from `nodes` and `health` |
 //! | `login` | login |
 
@@ -56,10 +55,10 @@ use crate::input::{self, Files};
 use crate::render::{self, Output, View};
 use crate::{shell, urls};
 
-/// How a command gets its server, once it is known that there is something to ask.
+/// Opens the connection on demand, so that a command can validate its input first.
 pub(crate) type Connect<'c> = &'c dyn Fn() -> Result<Connection, Failure>;
 
-/// Carries out a command. Arguments and files are read and checked before a server is looked for.
+/// Executes a command. Arguments and files are validated before the server is contacted.
 pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Connect<'_>) -> Result<Exit, Failure> {
     let prints_pairs = match &cli.command {
         Command::Set(arguments) => arguments.dry_run,
@@ -169,7 +168,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Shell => shell::shell(&cli.global, output)?,
         Command::Completions { shell } => {
-            // Into memory first: the generator takes a broken pipe for a defect.
+            // Generate into memory, because `clap_complete` panics on a broken pipe.
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut Cli::command(), "kvcli", &mut script);
             output.out.write_all(&script)?;
@@ -197,17 +196,17 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
     Ok(exit)
 }
 
-/// A page for each command.
+/// Writes a manual page for each command.
 fn manual(directory: &Path) -> Result<Exit, Failure> {
     let directory = expand(directory)?;
     let written = write_manual(Cli::command(), &directory);
     written
-        .with_context(|| format!("can't write manual pages to {}", directory.display()))
+        .with_context(|| format!("cannot write manual pages to {}", directory.display()))
         .map_err(|error| Failure::new(Exit::BadFile, error))?;
     Ok(Exit::Ok)
 }
 
-/// The server, as commands see it: inside a transaction, if one is named.
+/// A client bound to the selected database. It dereferences to a client inside the transaction, if there is one.
 pub(crate) struct Connection {
     pub(crate) client: Client,
     pub(crate) tx: Option<blocking::Tx>,
@@ -217,12 +216,12 @@ pub(crate) struct Connection {
     current: Client,
 }
 
-/// The same client in the chosen database.
+/// Returns a client for the selected database.
 pub(crate) fn select(client: &Client, selection: Option<Selection>) -> Client {
     match selection {
         None => client.clone(),
         Some(Selection::All) => client.all_databases(),
-        Some(Selection::One(database)) => client.database(database.number()).expect("it is a database's number"),
+        Some(Selection::One(database)) => client.database(database.number()).expect("the database number is valid"),
     }
 }
 
@@ -239,7 +238,7 @@ impl Connection {
         Ok(Connection::new(&client, tx, selection))
     }
 
-    /// Outside of any transaction, whatever is named.
+    /// Connects without a transaction, ignoring `--tx` and `KVD_TX`.
     fn outside_of_any(global: &Global) -> Result<Connection, Failure> {
         let variable = |name: &str| std::env::var_os(name);
         let Found { url, profile } = address::find(global, variable)?;
@@ -264,17 +263,18 @@ impl Connection {
         Connection { client: self.client.logging_revisions(log), current: self.current.logging_revisions(log), ..self }
     }
 
-    /// The database, if the user has chosen a single one.
+    /// Returns the selected database, or `None` if none or all are selected.
     fn chosen(&self) -> Option<Database> {
         self.selection.and_then(Selection::one)
     }
 
-    /// For what has no place in a transaction: to do it elsewhere unasked would be no better than to drop it.
+    /// Returns the client for an operation that transactions do not support. Fails inside a transaction, so that the
+    /// operation never silently runs outside it.
     fn outside(&self, what: &str) -> Result<&Client, Failure> {
         match self.tx {
             None => Ok(&self.client),
-            Some(_) => Err(Failure::usage(format!("{what} has no place in an interactive transaction"))
-                .hint("end it first, or do this outside of it: unset KVD_TX, leave --tx out")),
+            Some(_) => Err(Failure::usage(format!("{what} is not supported in an interactive transaction"))
+                .hint("commit or roll back first, or unset KVD_TX and omit --tx to run outside the transaction")),
         }
     }
 }
@@ -287,7 +287,8 @@ impl Deref for Connection {
     }
 }
 
-/// JSON says itself which keys are missing.
+/// Reports missing keys on standard error and returns the exit code. JSON output already marks missing keys, so it gets
+/// no message.
 fn report_missing(output: &mut Output, keys: &[&Key<'_>]) -> Result<Exit, Failure> {
     if !output.view.is_json() {
         for key in keys {
@@ -314,22 +315,22 @@ fn pattern_hint<'k>(missing: impl IntoIterator<Item = &'k [u8]>, action: &str) -
     Some(format!("* is not a wildcard. To {action} all keys that begin with {advice}"))
 }
 
-/// A file may name no key at all.
+/// Reports that there are no keys, which can happen with an empty input file.
 fn nothing_to_do(output: &mut Output) -> Result<Exit, Failure> {
     output.note("no keys, nothing to do")?;
     Ok(Exit::Ok)
 }
 
-/// What is told of one key in a word or a number.
+/// A single result for one key, such as a counter or a TTL, in each output format.
 struct Figure<'f> {
     key: &'f Key<'f>,
-    /// What it is, over the column of a table.
+    /// The column heading in a table.
     title: &'static str,
-    /// As people read it.
+    /// The human-readable text.
     human: String,
-    /// As programs read it.
+    /// The machine-readable text.
     plain: String,
-    /// What the REST interface answers.
+    /// The JSON document.
     document: Vec<u8>,
 }
 
@@ -348,12 +349,12 @@ impl Figure<'_> {
     }
 }
 
-/// A number of keys, in words.
+/// Formats a count as `1 key` or `N keys`.
 fn count_of_keys(count: usize) -> String {
     format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }
 
-/// A document as it is, or in dotted lines.
+/// Prints a JSON document as JSON, or as `dotted.name value` lines.
 fn print_document(output: &mut Output, document: &[u8]) -> Result<Exit, Failure> {
     match output.view {
         view if view.is_json() => output.json(document)?,

@@ -1,4 +1,4 @@
-//! Commands that change a key by what it holds, and those about its expiry: incr, append, ttl, expire, persist.
+//! The `incr`, `append`, `ttl`, `expire` and `persist` commands.
 
 use std::time::Duration;
 
@@ -29,20 +29,20 @@ pub(super) fn ttl(client: &Connection, output: &mut Output, key: &Key<'_>) -> Re
         None => ("never".to_owned(), "none".to_owned()),
     };
     let document = answer.encode(Format::Json, false);
-    Figure { key, title: "goes in", human, plain, document }.print(output)
+    Figure { key, title: "expires in", human, plain, document }.print(output)
 }
 
 pub(super) fn expire(client: &Connection, output: &mut Output, key: &Key<'_>, ms: u64) -> Result<Exit, Failure> {
     let found = client.expire(key, Duration::from_millis(ms))?;
-    done(output, key, found, &format!("ok: goes in {}", render::duration_ms(ms)))
+    done(output, key, found, &format!("ok: expires in {}", render::duration_ms(ms)))
 }
 
 pub(super) fn persist(client: &Connection, output: &mut Output, key: &Key<'_>) -> Result<Exit, Failure> {
     let found = client.persist(key)?;
-    done(output, key, found, "ok: stays")
+    done(output, key, found, "ok: the key does not expire")
 }
 
-/// What a command says that has no result but whether the key was there.
+/// Prints the outcome of a command whose only result is whether the key exists.
 fn done(output: &mut Output, key: &Key<'_>, found: bool, message: &str) -> Result<Exit, Failure> {
     if !found {
         return missing(output, key);

@@ -1,4 +1,4 @@
-//! `kvcli status` of a store with partitions: how much each node holds, and how far the moves are.
+//! Formats `kvcli status` for a partitioned store: the data on each node and the progress of replica moves.
 
 use bytesize::ByteSize;
 use kvd_client::{PartitionNode, PartitionsAnswer};
@@ -14,13 +14,13 @@ pub(super) fn lines(store: &PartitionsAnswer) -> Vec<String> {
                 counted(node.keys, "key"),
                 size(node.bytes)
             ),
-            false => "does not answer".to_owned(),
+            false => "not responding".to_owned(),
         };
         format!(
             "{:<21}  member {:<4}  {state}{}",
             node.address,
             node.id,
-            if node.is_leaving { "; is leaving" } else { "" }
+            if node.is_leaving { "; leaving" } else { "" }
         )
     };
     let (keys, bytes) = store.partitions.iter().fold((0, 0), |(keys, bytes), one| (keys + one.keys, bytes + one.bytes));
@@ -37,13 +37,13 @@ fn size(bytes: u64) -> String {
     ByteSize(bytes).display().iec().to_string()
 }
 
-/// What is yet to happen; none when all is at rest.
+/// Describes pending rebalancing or an outage. Returns `None` if the store is stable.
 pub(super) fn progress(store: &PartitionsAnswer) -> Option<String> {
     let (nodes, partitions) = (&store.nodes, &store.partitions);
     let unled: Vec<String> =
         partitions.iter().filter(|one| one.leader.is_none()).map(|one| one.number.to_string()).collect();
     if !unled.is_empty() {
-        return Some(format!("no node leads partition {}", unled.join(", ")));
+        return Some(format!("no leader for partition {}", unled.join(", ")));
     }
     let copies: usize = partitions.iter().map(|one| one.missing()).sum();
     if copies > 0 {
@@ -51,15 +51,16 @@ pub(super) fn progress(store: &PartitionsAnswer) -> Option<String> {
         return Some(format!("moving: {} with {} left to copy", counted(copies as u64, "replica"), size(bytes)));
     }
     if let Some(gone) = nodes.iter().find(|node| !node.answers && !node.is_leaving) {
-        return Some(format!("member {0} does not answer: start it, or `kvcli member remove {0}`", gone.id));
+        return Some(format!("member {0} is not responding: start it, or run `kvcli member remove {0}`", gone.id));
     }
     let wanted = |node: &PartitionNode| partitions.iter().filter(|one| one.wanted.contains(&node.id)).count();
-    // The layout follows a new node within a moment.
+    // The layout is updated shortly after a node joins, so a node with less than its share of replicas is not settled
+    // yet.
     let least = partitions.len() * nodes.len().min(3) / nodes.len().max(1);
     let is_at_rest =
         |node: &PartitionNode| !node.is_leaving && wanted(node) >= least && node.replicas == wanted(node) as u64;
     let is_settled = partitions.iter().all(|one| one.is_settled()) && nodes.iter().all(is_at_rest);
-    (!is_settled).then(|| "moving: leads are handed over, and old replicas deleted".to_owned())
+    (!is_settled).then(|| "moving: transferring leadership and deleting old replicas".to_owned())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Commands that read: get, exists, head, list.
+//! The `get`, `exists`, `head` and `list` commands.
 
 use std::io::Write as _;
 
@@ -18,7 +18,7 @@ pub(super) fn get(
 ) -> Result<Exit, Failure> {
     let rev = rev.map(Revision);
     if rev.is_some() {
-        client.outside("a look at an old version")?;
+        client.outside("reading an old version")?;
     }
     let exit = match (keys, output.view) {
         ([], _) => nothing_to_do(output),
@@ -91,11 +91,11 @@ fn no_keys(prefix: &str) -> String {
     let what =
         if prefix.is_empty() { "there are no keys".to_owned() } else { format!("no key begins with `{prefix}`") };
     // Users of other stores expect glob patterns.
-    let why = if prefix.ends_with('*') { ": a prefix is no pattern, leave the * out" } else { "" };
+    let why = if prefix.ends_with('*') { ": a prefix is not a pattern, so omit the *" } else { "" };
     format!("{what}{why}")
 }
 
-/// What was is asked for key by key: it changes no more.
+/// Reads keys at a past revision with one request each. The result is consistent because old versions are immutable.
 fn get_many_at<'k>(
     client: &Connection,
     keys: &'k [Key<'k>],
@@ -108,7 +108,7 @@ fn get_many_at<'k>(
     Ok(MultiGetAnswer { revision, items: keys.iter().map(item).collect::<Result<_, Failure>>()? })
 }
 
-/// The values of keys, of which some may be missing.
+/// Prints the keys that were found with their values, and reports the missing keys.
 pub(super) fn print_many(output: &mut Output, answer: &MultiGetAnswer<'_>) -> Result<Exit, Failure> {
     let found = || answer.items.iter().filter_map(|item| Some((item, &item.found.as_ref()?.value)));
     match output.view {
@@ -128,7 +128,7 @@ pub(super) fn print_many(output: &mut Output, answer: &MultiGetAnswer<'_>) -> Re
     report_missing(output, &missing)
 }
 
-/// One value, whatever its key.
+/// Prints a single value. On a terminal, binary data is shown as a hex dump.
 pub(super) fn print_value(output: &mut Output, value: &[u8]) -> Result<Exit, Failure> {
     if output.view != View::Human {
         output.out.write_all(value)?;
@@ -139,12 +139,12 @@ pub(super) fn print_value(output: &mut Output, value: &[u8]) -> Result<Exit, Fai
         }
     } else {
         render::hexdump(&mut output.out, value)?;
-        output.note(format_args!("{} bytes of binary data; -o raw writes them as they are", value.len()))?;
+        output.note(format_args!("{} bytes of binary data; use -o raw to print them unmodified", value.len()))?;
     }
     Ok(Exit::Ok)
 }
 
-/// Asks for each key without its value: however large the values are, the answer is small.
+/// Checks each key with a HEAD request, so that no values are transferred.
 pub(super) fn exists(client: &Connection, output: &mut Output, keys: Vec<Key<'static>>) -> Result<Exit, Failure> {
     let mut known = Vec::with_capacity(keys.len());
     for key in keys {
@@ -210,7 +210,7 @@ pub(super) fn list(
     Ok(Exit::Ok)
 }
 
-/// The revision is that of the first page: what the list tells is no older.
+/// Merges all pages into one JSON document. It reports the revision of the first page, which is the oldest.
 fn list_as_one_document(
     mut pages: impl Iterator<Item = Result<ListAnswer, kvd_client::Error>>,
     output: &mut Output,

@@ -1,4 +1,4 @@
-//! Commands about the server as a whole: what it tells of itself, and what it is to do with itself.
+//! The `stats`, `info`, `member`, `whoami`, `snapshot` and `ping` commands.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -16,10 +16,10 @@ pub(super) fn stats(client: &Connection, output: &mut Output) -> Result<Exit, Fa
     report(output, &stats, render::stats)
 }
 
-/// Looks again and again, until it is interrupted, or nobody reads it any more.
+/// Polls the statistics until the process is interrupted or standard output is closed.
 pub(super) fn watch_stats(client: &Connection, output: &mut Output, period: Duration) -> Result<Exit, Failure> {
     let mut before: Option<(Instant, StatsAnswer)> = None;
-    // What a terminal shows of the look before, to be written over.
+    // The height of the previous report on the terminal, which the next report overwrites.
     let mut lines_shown = 0;
     for stats in client.stats_every(period) {
         let (now, stats) = (Instant::now(), stats?);
@@ -32,7 +32,7 @@ pub(super) fn watch_stats(client: &Connection, output: &mut Output, period: Dura
                 }
                 View::Human => {
                     if lines_shown > 0 {
-                        // Up to the first of them, and clear from there.
+                        // Move the cursor to the start of the previous report and clear the screen below it.
                         write!(out, "\x1b[{lines_shown}F\x1b[J")?;
                     }
                     let mut text = Vec::new();
@@ -57,7 +57,7 @@ pub(super) fn info(client: &Connection, output: &mut Output) -> Result<Exit, Fai
     report(output, &info, render::info)
 }
 
-/// An older server has no route for them.
+/// Returns whether the store is partitioned. Uses the feature list, because older servers lack the partitions endpoint.
 pub(super) fn has_partitions(client: &Connection) -> Result<bool, Failure> {
     Ok(client.info()?.features.iter().any(|feature| feature == "partitions"))
 }
@@ -73,17 +73,18 @@ pub(super) fn change_member(
         Err(_) => {
             let members = client.cluster()?.members;
             let found = members.iter().find(|member| member.address == named);
-            let none = || format!("the cluster has no member {named}; `kvcli status` lists them");
+            let none = || format!("the cluster has no member {named}; `kvcli status` lists the members");
             found.ok_or_else(|| Failure::usage(none()))?.id
         }
     };
     let done = match change {
-        MemberChange::Lead => client.lead(member).map(|()| "leads"),
+        MemberChange::Lead => client.lead(member).map(|()| "is now the leader"),
         MemberChange::Remove if has_partitions(client)? => client
             .remove_member(member)
-            .map(|()| "goes once the others have copied its replicas; `kvcli status --wait` shows the progress"),
+            .map(|()| "will be removed once its replicas are copied to other nodes; `kvcli status --wait` shows the \
+                 progress"),
         MemberChange::Remove => {
-            client.remove_member(member).map(|()| "is no member any more; its server ends by itself")
+            client.remove_member(member).map(|()| "was removed; its server stops automatically")
         }
     };
     output.note(format!("member {member} {}", done?))?;
@@ -99,17 +100,17 @@ pub(super) fn whoami(client: &Connection, output: &mut Output) -> Result<Exit, F
     print_document(output, &whoami.encode(Format::Json, false))
 }
 
-/// For people: who they are, and what they may do.
+/// Describes the user's identity and permissions in one line.
 pub(super) fn whoami_line(whoami: &WhoamiAnswer) -> String {
     let keys = |prefixes: &[String]| {
         let keys = prefixes.iter().map(|prefix| if prefix.is_empty() { "every key" } else { prefix }.to_owned());
         keys.collect::<Vec<_>>().join(", ")
     };
     let WhoamiAnswer { name, read, write, admin, databases, .. } = whoami;
-    let name = name.as_deref().unwrap_or("nobody in particular: the server asks for no token");
+    let name = name.as_deref().unwrap_or("anonymous (the server requires no token)");
     let rights = match (admin, read.is_empty(), write.is_empty()) {
-        (true, _, _) => format!("you are {name}, and may do everything"),
-        (false, true, true) => format!("you are {name}, and may see the server's figures"),
+        (true, _, _) => format!("you are {name}, with full access"),
+        (false, true, true) => format!("you are {name}, and may only view server statistics"),
         (false, false, true) => format!("you are {name}, and may read {}", keys(read)),
         (false, true, false) => format!("you are {name}, and may write {}", keys(write)),
         (false, false, false) => format!("you are {name}, and may read {}, and write {}", keys(read), keys(write)),
@@ -121,7 +122,7 @@ pub(super) fn whoami_line(whoami: &WhoamiAnswer) -> String {
 
 pub(super) fn snapshot(client: &Connection, output: &mut Output) -> Result<Exit, Failure> {
     let revision = client.snapshot()?;
-    output.note(format!("a snapshot of revision {revision} is made"))?;
+    output.note(format!("took a snapshot at revision {revision}"))?;
     Ok(Exit::Ok)
 }
 
@@ -130,14 +131,14 @@ pub(super) fn ping(client: &Connection, output: &mut Output) -> Result<Exit, Fai
     client.ping()?;
     let time_ms = start.elapsed().as_micros() as f64 / 1_000.0;
     if output.view.is_for_people() {
-        writeln!(output.out, "ready, answered in {time_ms:.2} ms")?;
+        writeln!(output.out, "ready, responded in {time_ms:.2} ms")?;
         return Ok(Exit::Ok);
     }
     let answer = serde_json::json!({ "ready": true, "time_ms": time_ms });
     print_document(output, answer.to_string().as_bytes())
 }
 
-/// For people in groups, for programs as a document.
+/// Prints a response as a grouped report or, for scripts, as a document.
 fn report<M: Message>(output: &mut Output, answer: &M, groups: fn(&M) -> Vec<render::Group>) -> Result<Exit, Failure> {
     if !output.view.is_for_people() {
         return print_document(output, &answer.encode(Format::Json, false));

@@ -1,4 +1,4 @@
-//! `kvcli status`: the members of a cluster and its redundancy, as text or as a document, at once or when the cluster is healthy.
+//! The `status` command: shows a cluster's members and redundancy, and optionally waits until the cluster is healthy.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::{Connection, health, nodes, print_document};
 use crate::exit::{Exit, Failure};
 use crate::render::{Output, View};
 
-/// A member that the leader has not heard from for this long counts as silent.
+/// A member counts as unresponsive if the leader has not heard from it for this long.
 const SILENCE_MS: u64 = 2_000;
 
 /// A clock that differs by more than this is reported.
@@ -69,15 +69,14 @@ impl Status {
     fn lines(&self) -> Vec<String> {
         let ClusterAnswer { member: asked, members, .. } = &self.cluster;
         if members.is_empty() {
-            return vec!["the server is ready, and in no cluster".to_owned()];
+            return vec!["the server is ready and runs standalone".to_owned()];
         }
         let mut lines = Vec::new();
         if let Some(partitions) = &self.partitions {
             lines = nodes::lines(partitions);
         } else {
             if !self.has_leader() {
-                let outage = "no member leads: nothing is written until most of them are there, and only `local` reads are \
-                              answered";
+                let outage = "no leader: writes fail until a quorum is available, and only `local` reads are served";
                 lines.push(outage.to_owned());
             }
             lines.extend(members.iter().map(|member| member_line(member, *asked, self.alarms())));
@@ -123,16 +122,16 @@ fn member_line(member: &ClusterMember, asked: Option<u64>, alarms: &[HealthAlarm
     let ClusterMember { id, address, role, behind, heard_ms, clock_ahead_ms } = member;
     let alarm = alarms.iter().find(|alarm| alarm.member == Some(*id));
     let state = match (&**role, behind, heard_ms) {
-        ("leader", ..) => "decides".to_owned(),
-        _ if Some(*id) == asked && heard_ms.is_none_or(|heard_ms| heard_ms >= SILENCE_MS) => "is here".to_owned(),
-        (_, None, _) => "not heard of yet".to_owned(),
+        ("leader", ..) => "leading".to_owned(),
+        _ if Some(*id) == asked && heard_ms.is_none_or(|heard_ms| heard_ms >= SILENCE_MS) => "serving this request".to_owned(),
+        (_, None, _) => "no contact yet".to_owned(),
         (_, Some(entries), Some(heard_ms)) if *heard_ms < SILENCE_MS => match (entries, alarm) {
             // The leader's count is wrong for a member that has lost its log or has diverged.
             (0, Some(alarm)) => format!("has the alarm {}", alarm.code),
-            (0, None) => "has everything".to_owned(),
+            (0, None) => "up to date".to_owned(),
             _ => format!("{entries} entries behind"),
         },
-        (_, Some(entries), _) => format!("does not answer; was {entries} entries behind"),
+        (_, Some(entries), _) => format!("not responding; was {entries} entries behind"),
     };
     let clock = match clock_ahead_ms.unwrap_or_default() {
         off if off.abs() <= CLOCK_MS => String::new(),
@@ -146,7 +145,7 @@ fn member_line(member: &ClusterMember, asked: Option<u64>, alarms: &[HealthAlarm
 mod tests {
     use super::*;
 
-    /// A leader and one follower that is `behind` by so many entries.
+    /// Builds the status of a leader and one follower that lags by `behind` entries.
     fn two_members(behind: u64, alarms: Option<Vec<HealthAlarm>>) -> Status {
         let member = |id, role: &'static str, behind| ClusterMember {
             id,

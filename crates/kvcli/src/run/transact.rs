@@ -1,4 +1,4 @@
-//! Commands that make several operations one: txn, tx.
+//! The `txn` and `tx` commands.
 
 use std::io::Write as _;
 
@@ -11,7 +11,7 @@ use crate::exit::{Exit, Failure};
 use crate::input::Script;
 use crate::render::{self, Output, View};
 
-/// A script as one request. The exit code says whether what it asked for was done.
+/// Runs a script as one request. Returns the conflict exit code if a check failed.
 pub(super) fn txn(client: &Connection, output: &mut Output, script: &Script) -> Result<Exit, Failure> {
     let answer = client.outside("a script")?.transaction(&script.txn).map_err(|error| refused(script, error))?;
     let out = &mut output.out;
@@ -29,22 +29,22 @@ pub(super) fn txn(client: &Connection, output: &mut Output, script: &Script) -> 
     }
     for index in &answer.failed_checks {
         let place = script.place(&format!("#/checks/{index}")).unwrap_or_default();
-        output.note(format_args!("{place}did not hold: what stands behind `else` was done"))?;
+        output.note(format_args!("{place}check failed; the `else` operations were run"))?;
     }
     Ok(Exit::Conflict)
 }
 
-/// A commit that nobody answered is not looked for: it is asked for again.
+/// Converts a commit error. If no response arrived, suggests repeating the commit, which returns the original outcome.
 fn unanswered(error: Error) -> Failure {
     let may_be_asked_again = error.outcome_is_unknown() && error.problem().is_none();
     let failure = Failure::from(error);
     if may_be_asked_again {
-        return failure.hint("run `kvcli tx commit` once more: the server keeps its answer for a minute");
+        return failure.hint("run `kvcli tx commit` again: the server remembers the outcome for a minute");
     }
     failure
 }
 
-/// A refusal, with the line of the script that it is about.
+/// Prefixes a server error with the script line that caused it.
 fn refused(script: &Script, error: Error) -> Failure {
     let at_fault = error.problem().and_then(|problem| problem.errors().first()?.pointer.clone());
     let place = at_fault.and_then(|pointer| script.place(&pointer)).unwrap_or_default();
@@ -63,7 +63,7 @@ pub(super) fn begin(client: &Client, output: &mut Output, read_only: bool) -> Re
     Ok(Exit::Ok)
 }
 
-/// Commits the one that is named.
+/// Commits the current transaction.
 pub(super) fn commit(connection: &Connection, output: &mut Output) -> Result<Exit, Failure> {
     let revision = named(connection)?.commit().map_err(unanswered)?;
     if output.view.is_json() {
@@ -74,7 +74,7 @@ pub(super) fn commit(connection: &Connection, output: &mut Output) -> Result<Exi
     Ok(Exit::Ok)
 }
 
-/// Rolls back the one that is named.
+/// Rolls back the current transaction.
 pub(super) fn rollback(connection: &Connection, output: &mut Output) -> Result<Exit, Failure> {
     named(connection)?.abort()?;
     output.note("rolled back")?;
@@ -83,7 +83,7 @@ pub(super) fn rollback(connection: &Connection, output: &mut Output) -> Result<E
 
 fn named(connection: &Connection) -> Result<&Tx, Failure> {
     connection.tx.as_ref().ok_or_else(|| {
-        Failure::usage("no transaction is named")
-            .hint("name it by KVD_TX=$(kvcli tx begin), or --tx ID; in a shell, begin it")
+        Failure::usage("no transaction is open")
+            .hint("set KVD_TX=$(kvcli tx begin) or pass --tx ID; in `kvcli shell`, run `begin`")
     })
 }

@@ -1,4 +1,4 @@
-//! Commands about older versions of a key: history, rollback.
+//! The `history` and `rollback` commands.
 
 use std::io::Write as _;
 
@@ -10,7 +10,7 @@ use crate::exit::{Exit, Failure};
 use crate::render::{self, Output, View};
 
 pub(super) fn history(client: &Connection, output: &mut Output, key: &Key<'_>) -> Result<Exit, Failure> {
-    let Some(answer) = client.outside("a history")?.history(key)? else {
+    let Some(answer) = client.outside("listing versions")?.history(key)? else {
         if output.view.is_json() {
             output.json(&render::key_with(key, "found", false.into())?)?;
         }
@@ -21,7 +21,7 @@ pub(super) fn history(client: &Connection, output: &mut Output, key: &Key<'_>) -
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         View::Human | View::Table => render::history_table(out, &answer)?,
         View::Piped | View::Tsv | View::Env => render::history_tsv(out, &answer)?,
-        // Of a list of versions what stands alone is what each is asked for by.
+        // Raw output has only the revisions, which can be passed to `get --rev`.
         View::Raw => answer.items.iter().try_for_each(|item| writeln!(out, "{}", item.revision))?,
     }
     Ok(Exit::Ok)
@@ -33,7 +33,7 @@ pub(super) fn rollback(client: &Connection, output: &mut Output, key: &Key<'_>, 
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         View::Human | View::Table => {
             let now = answer.etag.map(|etag| format!(", now revision {}", etag.revision)).unwrap_or_default();
-            output.note(format_args!("ok: as at revision {to}{now}"))?;
+            output.note(format_args!("ok: restored revision {to}{now}"))?;
         }
         _ => {}
     }

@@ -1,4 +1,4 @@
-//! Changes as they happen: watch.
+//! The `watch` command.
 
 use std::io::Write as _;
 
@@ -9,7 +9,7 @@ use super::Connection;
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output, View};
 
-/// Prints changes until it is interrupted, or nobody reads them any more.
+/// Prints changes until the process is interrupted or standard output is closed.
 pub(super) fn watch(
     client: &Connection,
     output: &mut Output,
@@ -23,7 +23,7 @@ pub(super) fn watch(
             Watched::Commit(commit) => commit,
             Watched::Lagged(lagged) => {
                 output.note(format_args!(
-                    "too slow: changes behind revision {} and before {} are lost",
+                    "the watch fell behind: changes after revision {} and before {} were missed",
                     lagged.revision, lagged.oldest
                 ))?;
                 continue;

@@ -1,4 +1,4 @@
-//! Commands that write what they are given, or delete: set, delete.
+//! The `set` and `delete` commands.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
@@ -29,7 +29,7 @@ pub(super) fn set(client: &Connection, output: &mut Output, mut sets: Vec<Set<'s
     Ok(Exit::Ok)
 }
 
-/// Sets keys and prints what they held before. Nothing comes between: it is one transaction, or all inside one.
+/// Sets keys and prints their previous values. The reads and writes run in one transaction.
 pub(super) fn set_and_get(client: &Connection, output: &mut Output, sets: Vec<Set<'static>>) -> Result<Exit, Failure> {
     let count = sets.len();
     if client.tx.is_some() {
@@ -51,7 +51,7 @@ fn print_before(output: &mut Output, mut before: MultiGetAnswer<'_>, count: usiz
             Some(found) => read::print_value(output, &found.value)?,
             None => Exit::Ok,
         },
-        // Those that were missing are what this is about: a set of a new key is no failure.
+        // Ignore the exit code for missing keys, because setting a new key is not an error.
         _ => read::print_many(output, &before)?,
     };
     if output.view.is_for_people() {
@@ -60,7 +60,7 @@ fn print_before(output: &mut Output, mut before: MultiGetAnswer<'_>, count: usiz
     Ok(Exit::Ok)
 }
 
-/// What a `set` would send: as the body of an mset in JSON, as `get` would print it otherwise.
+/// Prints what `set` would send: the mset request body for JSON output, and otherwise the pairs as `get` prints them.
 pub(super) fn dry_run(output: &mut Output, sets: Vec<Set<'static>>) -> Result<Exit, Failure> {
     let count = sets.len();
     let pairs = || sets.iter().map(|set| (set.key.as_bytes(), &set.value[..]));
@@ -105,7 +105,7 @@ pub(super) fn delete(
     Ok(Exit::Ok)
 }
 
-/// Deletes all keys that begin with a prefix, or all there are, if that is meant.
+/// Deletes all keys with the prefix, which may be empty. Asks for confirmation unless `yes` is set.
 pub(super) fn delete_all(
     connect: impl FnOnce() -> Result<Connection, Failure>,
     output: &mut Output,
@@ -113,7 +113,7 @@ pub(super) fn delete_all(
     yes: bool,
 ) -> Result<Exit, Failure> {
     let connection = connect()?;
-    let place = connection.chosen().map_or(String::new(), |database| format!(" of database {database}"));
+    let place = connection.chosen().map_or(String::new(), |database| format!(" in database {database}"));
     let what = match prefix {
         [] => format!("every key{place}"),
         _ => format!("every key{place} that begins with `{}`", escape(prefix)),
@@ -131,11 +131,11 @@ pub(super) fn delete_all(
     Ok(Exit::Ok)
 }
 
-/// Asks whoever sits at the terminal; where nobody does, only a flag can say it.
+/// Asks the user to confirm a deletion. Fails if standard input is not a terminal.
 fn confirmed(output: &mut Output, what: &str) -> Result<bool, Failure> {
     let stdin = io::stdin();
     if !stdin.is_terminal() {
-        return Err(Failure::usage(format!("this deletes {what}")).hint("add --yes if that is meant"));
+        return Err(Failure::usage(format!("this would delete {what}")).hint("add --yes to confirm"));
     }
     output.ask(format_args!("delete {what}? [y/N] "))?;
     let mut answer = String::new();

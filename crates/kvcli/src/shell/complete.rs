@@ -1,5 +1,5 @@
-//! What Tab offers: commands, flags and their values as clap defines them, and keys as the server has them. A key is inserted so
-//! that the line means it: escaped as an argument, then quoted as a shell wants it.
+//! Tab completion for `kvcli shell`. Commands and flags come from clap, and keys from the server. A completed key is
+//! escaped for the argument syntax and then for shell quoting.
 
 use std::time::{Duration, Instant};
 
@@ -19,30 +19,29 @@ use crate::flags::Cli;
 use crate::run::select;
 use crate::{syntax, urls};
 
-/// Most keys that are offered.
+/// The page size for key completion, and the number of candidates at which fetching stops.
 const KEYS_MAX: usize = 50;
 
-/// Who presses Tab waits no longer than this for keys.
+/// The time limit for fetching key candidates.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// Completes lines of the shell.
 pub(super) struct Completion {
     commands: Command,
-    /// One that gives up early.
+    /// A client with short timeouts.
     client: Client,
 }
 
 /// The words of a line up to the cursor.
 struct Typed<'l> {
-    /// Those that are complete.
+    /// The words before the one that is being completed.
     words: Vec<String>,
-    /// Where the last one begins.
+    /// The byte offset of the current word.
     start: usize,
-    /// The last one, as it is written.
+    /// The current word as typed, with quotes and escapes.
     written: &'l str,
-    /// The last one, as it is meant.
+    /// The current word after removing quotes and escapes.
     word: String,
-    /// What would close it: a quote, or nothing.
+    /// The quote that is still open in the current word, or an empty string.
     quote: &'static str,
 }
 
@@ -52,7 +51,7 @@ impl Completion {
         Ok(Completion { commands: commands(), client: select(&Client::new(client)?, selection) })
     }
 
-    /// Keys that begin with `prefix`, in the form of an argument or exactly as they are.
+    /// Returns the keys that start with `prefix`. They are escaped as arguments unless `is_exact` is set.
     fn keys(&self, typed: &Typed<'_>, prefix: &[u8], is_exact: bool) -> Vec<Pair> {
         let options = ListOptions { limit: Some(KEYS_MAX), values: ListValues::None, ..ListOptions::of_prefix(prefix) };
         let deadline = Instant::now() + PATIENCE;
@@ -61,7 +60,7 @@ impl Completion {
         let is_all = loop {
             match pages.next() {
                 None => break true,
-                // Why there is no answer is said by the next command.
+                // Ignore the error. The next command reports it.
                 Some(Err(_)) => break false,
                 Some(Ok(page)) => {
                     let keys = page.items.iter().map(|item| item.key.as_bytes());
@@ -74,7 +73,8 @@ impl Completion {
         };
         offers.sort_by(|one, other| one.display.cmp(&other.display));
         if !is_all && !offers.is_empty() {
-            // What all offers have in common is inserted. There are more keys, which may not have it.
+            // The editor inserts the common prefix of all candidates. Add a placeholder to prevent that, since keys
+            // that were not fetched may not share the prefix.
             offers.push(Pair { display: "...".to_owned(), replacement: typed.written.to_owned() });
         }
         offers
@@ -107,17 +107,17 @@ impl Completion {
     }
 }
 
-/// The commands of a line, those that only the shell has included.
+/// Returns the command tree, including the shell-only commands.
 fn commands() -> Command {
     let commands = Cli::command();
-    let tx = commands.find_subcommand("tx").expect("there is a command tx");
+    let tx = commands.find_subcommand("tx").expect("the `tx` command exists");
     let short: Vec<_> = tx.get_subcommands().filter(|command| command.get_name() != "rollback").cloned().collect();
     let mut commands = commands.subcommands(short).subcommand(Command::new("exit"));
     commands.build();
     commands
 }
 
-/// The option that a word is, if a value is to follow it.
+/// Returns the option that `word` names, if that option takes a value.
 fn option<'c>(command: &'c Command, word: &str) -> Option<&'c Arg> {
     command.get_arguments().filter(|arg| arg.get_action().takes_values()).find(|arg| {
         let (long, short) = (arg.get_long(), arg.get_short());
@@ -132,10 +132,10 @@ fn takes_keys(command: &Command) -> bool {
 }
 
 impl<'l> Typed<'l> {
-    /// None where the last word is in the middle of an escape, or in a comment.
+    /// Splits a partial line. Returns `None` if it ends inside an escape or a comment.
     fn read(line: &'l str) -> Option<Self> {
         let split = |text: &str, more: &str| shlex::split(&[text, more].concat());
-        // A word begins where one more letter is one more word: the splitter itself knows about quotes.
+        // A word starts at an offset if appending a letter there adds a word. This leaves quote handling to `shlex`.
         let begins = |start: &usize| {
             let words = |more| split(&line[..*start], more).map(|words| words.len());
             words("").is_some_and(|before| words("x") == Some(before + 1))
@@ -148,7 +148,8 @@ impl<'l> Typed<'l> {
         if written.is_empty() {
             return Some(Typed { words, start, written, word: String::new(), quote: "" });
         }
-        // What closes it adds nothing, but a letter before that is one of the word.
+        // Find the open quote: appending it must complete the word, and a letter inserted before it must extend the
+        // word.
         ["", "'", "\""].into_iter().find_map(|quote| {
             let mut closed = split(written, quote)?;
             let mut longer = split(written, &["x", quote].concat())?;
@@ -158,13 +159,14 @@ impl<'l> Typed<'l> {
         })
     }
 
-    /// Those texts that begin with the word.
+    /// Returns the candidates that start with the current word.
     fn texts<'t>(&self, texts: impl Iterator<Item = &'t str>) -> Vec<Pair> {
         let offer = |text: &str| Some(self.offer(text.to_owned(), text.strip_prefix(&self.word)?));
         texts.filter_map(offer).collect()
     }
 
-    /// A key of which `known` bytes are there already; none where it can't be written.
+    /// Returns the candidate for a key whose first `known` bytes are already typed, or `None` if the key cannot be
+    /// typed in this form.
     fn key(&self, key: &[u8], known: usize, is_exact: bool) -> Option<Pair> {
         let rest = &key[known..];
         let mut text = if is_exact {
@@ -173,7 +175,7 @@ impl<'l> Typed<'l> {
             escape_as(rest, Form::Argument)
         };
         if !is_exact && self.word.is_empty() && text.starts_with('-') {
-            // Else it would be a flag.
+            // Escape a leading dash, so that the key is not parsed as a flag.
             text.replace_range(..1, r"\x2d");
         }
         Some(self.offer(escape(key), &text))
@@ -220,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_word_at_the_cursor_is_found_as_a_shell_would_split_the_line() {
+    fn current_word_is_found_with_shell_quoting() {
         for (line, words, word, quote) in [
             ("", &[][..], "", ""),
             ("ge", &[], "ge", ""),
@@ -244,7 +246,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_that_is_inserted_is_the_one_that_the_line_means(
+        fn completed_key_parses_back_to_the_same_key(
             key in proptest::collection::vec(any::<u8>(), 1..20),
             begin in prop::sample::select(vec!["get ", "get '", "get \"", "get a,", "get 'b c',"]),
         ) {
@@ -257,7 +259,7 @@ mod tests {
         }
 
         #[test]
-        fn any_line_is_completed_or_left_alone_without_a_panic(line: String) {
+        fn completion_never_panics(line: String) {
             let _ = Typed::read(&line);
         }
     }

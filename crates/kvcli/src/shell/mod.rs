@@ -1,5 +1,5 @@
-//! The shell: one command after the other over one connection, from a terminal or a script. A line is parsed and carried out as
-//! if it stood behind `kvcli`; here is what lasts from line to line, the server and the open transaction.
+//! `kvcli shell`: runs commands from a terminal or a script over one connection. Each line is parsed like the arguments
+//! of `kvcli`. The connection and the open transaction persist between lines.
 
 mod complete;
 mod terminal;
@@ -19,27 +19,26 @@ use crate::input::{Files, TextReader, Words};
 use crate::render::Output;
 use crate::run::{Connection, run, select};
 
-/// What lasts from line to line.
+/// The state that persists between commands.
 struct Shell<'g> {
     /// The flags that the shell was started with.
     global: &'g Global,
     client: Client,
-    /// The database of lines that name none.
+    /// The default database for commands without `--db`.
     selection: Option<Selection>,
     /// The open transaction, in which commands run.
     tx: Option<Tx>,
 }
 
-/// What a line asks for.
+/// A parsed shell line.
 enum Line {
-    /// It is empty, or a comment.
+    /// An empty line or a comment.
     Nothing,
-    /// The end of the shell.
     Exit,
     Command(Box<Cli>),
 }
 
-/// Carries out what is typed, or a script.
+/// Runs the shell, interactively on a terminal and otherwise as a script.
 pub(crate) fn shell(global: &Global, output: &mut Output) -> Result<Exit, Failure> {
     let url = address::find(global, |name| std::env::var_os(name))?.url;
     let Connection { client, tx, selection, .. } = Connection::find(global)?;
@@ -51,15 +50,15 @@ pub(crate) fn shell(global: &Global, output: &mut Output) -> Result<Exit, Failur
 }
 
 impl Shell<'_> {
-    /// Lines from standard input, up to the first that fails.
+    /// Runs the commands on standard input, and stops at the first failure.
     fn script(&mut self, output: &mut Output) -> Result<Exit, Failure> {
         let mut script = BufReader::new(TextReader::new(io::stdin()));
         let (mut words, mut number) = (Words::default(), 0);
         for read in 1.. {
             let mut line = Vec::new();
-            let bytes = script.read_until(b'\n', &mut line).context("can't read standard input");
+            let bytes = script.read_until(b'\n', &mut line).context("cannot read standard input");
             let is_end = bytes.map_err(|error| Failure::new(Exit::BadFile, error))? == 0;
-            // A command has the number of its first line.
+            // A multi-line command is reported at its first line.
             number = if words.is_open() { number } else { read };
             let command = if is_end { words.end().map(|()| Vec::new()) } else { words.line(&line) };
             match self.command_of(command, output) {
@@ -67,30 +66,31 @@ impl Shell<'_> {
                 Some(Exit::Ok) if is_end => break,
                 Some(Exit::Ok) => {}
                 Some(exit) => {
-                    output.note(format_args!("standard input:{number}: the script stops here"))?;
+                    output.note(format_args!("standard input:{number}: script stopped at this line"))?;
                     return Ok(exit);
                 }
             }
         }
         if self.has_begun() {
-            return Err(Failure::usage("the script ends within a transaction").hint("end it by `commit` or `rollback`"));
+            return Err(Failure::usage("the script ended with an open transaction").hint("finish the transaction with \
+                 `commit` or `rollback`"));
         }
         Ok(Exit::Ok)
     }
 
-    /// Whether a transaction is open that was begun here.
+    /// Returns whether a transaction started by this shell is open.
     fn has_begun(&self) -> bool {
         self.tx.as_ref().is_some_and(|tx| tx.begun().is_some())
     }
 
-    /// Carries out a line that was typed.
+    /// Executes one interactive line. Returns `None` if the line exits the shell.
     fn line(&mut self, line: &[u8], output: &mut Output) -> Option<Exit> {
         let mut words = Words::default();
         let command = words.line(line).and_then(|command| words.end().map(|()| command));
         self.command_of(command, output)
     }
 
-    /// Carries out what words say, and says what goes wrong; none when they end the shell.
+    /// Executes a command and prints any error. Returns its exit code, or `None` if the command exits the shell.
     fn command_of(&mut self, words: Result<Vec<OsString>, Failure>, output: &mut Output) -> Option<Exit> {
         let cli = match words.and_then(parse) {
             Ok(Line::Nothing) => return Some(Exit::Ok),
@@ -109,7 +109,7 @@ impl Shell<'_> {
             self.tx = None;
         }
         Some(outcome.unwrap_or_else(|failure| {
-            let failure = if has_ended { failure.hint("`begin` another one, and do the same in it") } else { failure };
+            let failure = if has_ended { failure.hint("start a new transaction with `begin` and repeat its commands") } else { failure };
             output.complain(&failure);
             failure.exit
         }))
@@ -117,9 +117,10 @@ impl Shell<'_> {
 
     fn command(&mut self, cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         match &cli.command {
-            Command::Shell => Err(Failure::usage("this is a shell already")),
+            Command::Shell => Err(Failure::usage("already in a shell")),
             Command::Tx { command: flags::Tx::Begin { .. } } if self.tx.is_some() => {
-                Err(Failure::usage("a transaction is open already").hint("end it first, by `commit` or `rollback`"))
+                Err(Failure::usage("a transaction is already open").hint("finish it first with `commit` or \
+                     `rollback`"))
             }
             Command::Tx { command: flags::Tx::Begin { read_only } } => {
                 let client = select(&self.client, cli.global.db);
@@ -130,11 +131,11 @@ impl Shell<'_> {
         }
     }
 
-    /// What a command talks to.
+    /// Returns the connection for a command, with the command's own `--tx` and `--db` applied.
     fn connection(&self, global: &Global) -> Result<Connection, Failure> {
         if global.url.is_some() || global.profile.is_some() {
             return Err(
-                Failure::usage("a shell stays with its server").hint("begin another one: kvcli shell --url URL")
+                Failure::usage("cannot change the server inside a shell").hint("start another shell with kvcli shell --url URL")
             );
         }
         let tx = match &global.tx {
@@ -144,12 +145,12 @@ impl Shell<'_> {
         Ok(Connection::new(&self.client, tx, global.db.or(self.selection)))
     }
 
-    /// Leaves nothing open that was begun here.
+    /// Rolls back the open transaction if this shell started it.
     fn leave(self, output: &mut Output) -> io::Result<()> {
         let Some(tx) = self.tx.filter(|tx| tx.begun().is_some()) else { return Ok(()) };
-        // Where this fails the server does it by itself, a little later.
+        // If the abort fails, the server aborts the transaction after its idle timeout.
         let _ = tx.abort();
-        output.note("the open transaction is rolled back")
+        output.note("rolled back the open transaction")
     }
 }
 
@@ -160,7 +161,7 @@ fn parse(words: Vec<OsString>) -> Result<Line, Failure> {
         _ => match Cli::parse_line(words) {
             Ok(cli) => Ok(Line::Command(Box::new(cli))),
             Err(error) => {
-                // Help is an error, too, but nothing has failed then.
+                // clap also returns help output as an error, but that is not a failure.
                 error.print()?;
                 let exit = if error.use_stderr() { Exit::Usage } else { Exit::Ok };
                 Err(Failure { exit, error: None, hint: None })

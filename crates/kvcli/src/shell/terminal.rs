@@ -1,5 +1,5 @@
-//! The shell on a terminal: a prompt that shows the open transaction and how the last command ended, lines with history and
-//! completion. Knows how lines are read, not what they mean.
+//! The interactive front end of the shell: line editing, history, completion, and a prompt that shows the open
+//! transaction and the last exit code.
 
 use std::env;
 use std::fs::DirBuilder;
@@ -22,12 +22,12 @@ use crate::render::Output;
 
 type Editor = rustyline::Editor<Completion, FileHistory>;
 
-/// Carries out what is typed, until Ctrl-D or `exit`.
+/// Reads and executes commands until Ctrl-D or `exit`.
 pub(super) fn converse(shell: &mut Shell<'_>, url: &str, output: &mut Output) -> Result<Exit, Failure> {
     let version = shell.client.info()?.version;
-    output.note(format_args!("kvd {version} at {url}; `help` tells the commands, Tab completes, Ctrl-D ends"))?;
+    output.note(format_args!("kvd {version} at {url}; `help` lists the commands, Tab completes, Ctrl-D exits"))?;
 
-    // A line that begins with a space is not kept, as in other shells: it may hold a secret.
+    // As in other shells, a line that starts with a space is kept out of the history, because it may contain a secret.
     let config = Config::builder().completion_type(CompletionType::List).history_ignore_space(true).build();
     let mut editor = Editor::with_config(config).map_err(unreadable)?;
     editor.set_helper(Some(Completion::new(url, shell.selection)?));
@@ -35,11 +35,11 @@ pub(super) fn converse(shell: &mut Shell<'_>, url: &str, output: &mut Output) ->
     if let Some(path) = &history
         && let Err(error) = load(&mut editor, path)
     {
-        output.note(format_args!("lines are not kept for the next shell: {}: {error}", path.display()))?;
+        output.note(format_args!("command history will not be saved: {}: {error}", path.display()))?;
         history = None;
     }
 
-    // They end a command, and not the shell.
+    // Ctrl-C must cancel the running command without terminating the shell.
     kvd_files::leave_interrupts().map_err(|error| unreadable(error.into()))?;
     let mut last = Exit::Ok;
     loop {
@@ -60,7 +60,7 @@ pub(super) fn converse(shell: &mut Shell<'_>, url: &str, output: &mut Output) ->
             None => return Ok(Exit::Ok),
         };
         if last == Exit::Interrupted {
-            // The terminal shows ^C, and leaves the cursor there.
+            // The terminal echoes ^C without a newline.
             output.note("")?;
         }
     }
@@ -74,8 +74,8 @@ fn prompt(shell: &Shell<'_>, last: Exit) -> String {
     }
 }
 
-/// Reads a line. Meanwhile the server is shown that somebody still works in the transaction: who thinks for longer than
-/// `transaction_idle_timeout` would lose it. Its greatest age is still a bound.
+/// Reads a line. While the user types, sends keep-alive requests so that an open transaction does not reach
+/// `transaction_idle_timeout`. The maximum transaction age still applies.
 fn read_line(editor: &mut Editor, tx: Option<&Tx>, prompt: &str) -> rustyline::Result<String> {
     let begun = tx.and_then(|tx| Some((tx, tx.begun()?)));
     let Some((tx, begun)) = begun else { return editor.readline(prompt) };
@@ -83,7 +83,8 @@ fn read_line(editor: &mut Editor, tx: Option<&Tx>, prompt: &str) -> rustyline::R
     let (typing, typed) = mpsc::channel::<()>();
     thread::scope(|scope| {
         scope.spawn(move || {
-            // No key is read, so that none can be in conflict. Whoever types the next command is told what is wrong.
+            // The keep-alive reads no keys, so it cannot cause a conflict. If it fails, the next command reports the
+            // error.
             while typed.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) && tx.get_many::<&[u8]>(&[]).is_ok() {}
         });
         let line = editor.readline(prompt);
@@ -92,14 +93,14 @@ fn read_line(editor: &mut Editor, tx: Option<&Tx>, prompt: &str) -> rustyline::R
     })
 }
 
-/// Where lines are kept from one shell to the next; nowhere without a home directory.
+/// Returns the path of the history file, or `None` if there is no home directory.
 fn history_file() -> Option<PathBuf> {
     let directory = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = directory("XDG_STATE_HOME").or_else(|| Some(directory("HOME")?.join(".local/state")))?;
     Some(state.join("kvcli/history"))
 }
 
-/// Reads the lines of earlier shells, and makes sure that further ones can be added. Nobody else may read them.
+/// Loads the history file, or creates it in a directory that only the user can access.
 fn load(editor: &mut Editor, path: &Path) -> rustyline::Result<()> {
     if let Some(directory) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
@@ -111,9 +112,9 @@ fn load(editor: &mut Editor, path: &Path) -> rustyline::Result<()> {
 }
 
 fn unreadable(error: ReadlineError) -> Failure {
-    Failure::new(Exit::BadFile, anyhow::Error::new(error).context("can't read from the terminal"))
+    Failure::new(Exit::BadFile, anyhow::Error::new(error).context("cannot read from the terminal"))
 }
 
 fn unwritable(path: &Path, error: ReadlineError) -> Failure {
-    Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("can't write {}", path.display())))
+    Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot write {}", path.display())))
 }

@@ -4,12 +4,12 @@ use std::io::{self, Read as _};
 
 use crate::input::file::Text;
 
-/// The bytes of the file.
+/// A reader that tracks the position and checksum of an RDB file.
 pub(super) struct Input {
     text: Text,
-    /// How many were read.
+    /// The number of bytes read so far.
     pub(super) position: u64,
-    /// The checksum of those.
+    /// The CRC-64 of the bytes read so far.
     sum: u64,
 }
 
@@ -18,7 +18,7 @@ impl Input {
         Input { text, position: 0, sum: 0 }
     }
 
-    /// A damaged length takes no more memory than the file is long.
+    /// Reads `length` bytes. The buffer grows as data arrives, so a corrupt length cannot cause a huge allocation.
     pub(super) fn bytes(&mut self, length: u64) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         self.text.by_ref().take(length).read_to_end(&mut bytes)?;
@@ -48,7 +48,7 @@ impl Input {
     pub(super) fn number(&mut self) -> io::Result<u64> {
         match self.length()? {
             Length::Of(number) => Ok(number),
-            Length::Coded(_) => Err(damaged("no number where one should be")),
+            Length::Coded(_) => Err(damaged("expected a number, found an encoded string")),
         }
     }
 
@@ -61,7 +61,7 @@ impl Input {
             2 if low == 0 => Length::Of(u32::from_be_bytes(self.array()?).into()),
             2 if low == 1 => Length::Of(u64::from_be_bytes(self.array()?)),
             3 => Length::Coded(low),
-            _ => return Err(damaged("a length that is none")),
+            _ => return Err(damaged("invalid length encoding")),
         })
     }
 
@@ -73,19 +73,19 @@ impl Input {
             Length::Coded(2) => i32::from_le_bytes(self.array()?),
             Length::Coded(3) => {
                 let (packed, length) = (self.number()?, self.number()?);
-                return unpack(&self.bytes(packed)?, length).ok_or_else(|| damaged("a packed string that is damaged"));
+                return unpack(&self.bytes(packed)?, length).ok_or_else(|| damaged("corrupt compressed string"));
             }
-            Length::Coded(_) => return Err(damaged("a string in a form that kvcli does not know")),
+            Length::Coded(_) => return Err(damaged("unknown string encoding")),
         };
         Ok(number.to_string().into_bytes())
     }
 
-    /// At the end. A server can be told to write no checksum; then it is 0.
+    /// Verifies the trailing checksum. A value of 0 means that the server had checksums disabled.
     pub(super) fn check_sum(&mut self) -> io::Result<()> {
         let sum = self.sum;
         let written = u64::from_le_bytes(self.array()?);
         if written != 0 && written != sum {
-            return Err(damaged("the checksum at its end is another: the file is damaged"));
+            return Err(damaged("checksum mismatch: the file is damaged"));
         }
         Ok(())
     }
@@ -104,17 +104,17 @@ impl Input {
 
 enum Length {
     Of(u64),
-    /// What follows is a string in this form.
+    /// A string in the special encoding with this number follows.
     Coded(u8),
 }
 
-const CUT_OFF: &str = "the file ends in the middle";
+const CUT_OFF: &str = "unexpected end of file";
 
 pub(super) fn damaged(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }
 
-/// Unpacks LZF, which is runs of bytes and references to what came before; none where it is not `length` bytes.
+/// Decompresses LZF data. Returns `None` if it is invalid or does not expand to `length` bytes.
 fn unpack(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
     let mut take = || packed.split_off_first().copied().map(usize::from);
     let mut bytes: Vec<u8> = Vec::new();
@@ -129,7 +129,7 @@ fn unpack(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
                 run => run,
             };
             let begin = bytes.len().checked_sub(((control & 0x1f) << 8 | take()?) + 1)?;
-            // A reference may reach into what it makes.
+            // A back-reference may overlap its own output, so copy one byte at a time.
             (begin..begin + run + 2).for_each(|at| bytes.push(bytes[at]));
         }
         if bytes.len() as u64 > length {
@@ -139,7 +139,7 @@ fn unpack(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
     (bytes.len() as u64 == length).then_some(bytes)
 }
 
-/// What each byte adds to the checksum, CRC-64 with the polynomial of Jones.
+/// The lookup table for CRC-64 with the Jones polynomial.
 const SUMS: [u64; 256] = {
     let mut sums = [0; 256];
     let mut byte = 0;
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_packed_string_may_refer_to_what_it_makes() {
+    fn lzf_back_references_may_overlap() {
         let packed = b"\x02abc\x20\x02\xe0\x01\x02";
         assert_eq!(unpack(packed, 16).as_deref(), Some(&b"abcabcabcabcabca"[..]));
         for (packed, length) in [(&packed[..], 15), (&packed[..], 17), (b"\x20\x00", 3), (b"\x05ab", 6), (b"\xe0", 9)] {

@@ -1,5 +1,5 @@
-//! Snapshots of Redis and Valkey (RDB files), read in one pass. Strings become pairs. Values of other kinds are passed over and
-//! counted, since kvd has none. Knows the layout of each kind as far as it takes to find its end.
+//! Reads Redis and Valkey snapshots (RDB files) in one pass. String values are imported. Other types, which kvd does
+//! not support, are parsed only far enough to skip them, and are counted.
 
 mod input;
 
@@ -16,15 +16,15 @@ use super::key;
 use crate::escape::escape;
 use crate::exit::Failure;
 
-/// Whether a file is one of these.
+/// Returns whether `head` is the start of an RDB file.
 pub(super) fn is_one(head: &[u8]) -> bool {
     // An opcode follows the version. In a text file that starts with a key such as REDIS001_HOST, text follows.
     [b"REDIS00".as_slice(), b"VALKEY0"].iter().any(|magic| head.starts_with(magic))
         && head.get(9).is_none_or(|byte| !byte.is_ascii())
 }
 
-/// The strings of a snapshot, each in its database; or those of one `database`, which then name none.
-/// What else the file has is counted.
+/// Returns the string keys of a snapshot, and counts skipped entries in `left_out`. If `database` is given, returns
+/// only its keys, without a database number.
 pub(super) fn items(file: String, text: Text, database: Option<u64>, left_out: LeftOut, partial: Partial) -> Items {
     let mut snapshot = Snapshot {
         file,
@@ -54,7 +54,7 @@ pub(super) fn items(file: String, text: Text, database: Option<u64>, left_out: L
     }))
 }
 
-/// What stands before a key, or in its place.
+/// The opcodes of records that are not key-value pairs.
 mod opcode {
     /// Value types count up from 0 and opcodes count down from 255. This separates the unknown ones.
     pub(super) const LOWEST: u8 = 224;
@@ -73,7 +73,6 @@ mod opcode {
     pub(super) const END: u8 = 255;
 }
 
-/// A key with its string.
 struct Found {
     database: Database,
     key: Vec<u8>,
@@ -112,13 +111,13 @@ struct Snapshot {
     is_valkey: bool,
     /// The database of the keys that follow.
     current: u64,
-    /// None for all.
+    /// The database to import, or `None` for all databases.
     wanted: Option<u64>,
     left_out: LeftOut,
 }
 
 impl Snapshot {
-    /// The next string; none at the end.
+    /// Returns the next string key, or `None` at the end of the snapshot.
     fn next(&mut self) -> Result<Option<Found>, Stop> {
         if self.input.position == 0 {
             let header = self.input.array::<9>()?;
@@ -228,7 +227,7 @@ impl Snapshot {
             3 => ("sorted set", &[], Some(&[Text, Score])),
             4 => ("hash", &[], Some(&[Text, Text])),
             5 => ("sorted set", &[], Some(&[Text, Bytes(8)])),
-            7 => ("value of a module", &[Number, OfModule], None),
+            7 => ("module value", &[Number, OfModule], None),
             10 => ("list", &[Text], None),
             11 | 20 => ("set", &[Text], None),
             12 | 17 => ("sorted set", &[Text], None),
@@ -251,13 +250,14 @@ impl Snapshot {
         use Part::{Bytes, Number, Text};
         let is_second = kind >= 19;
         self.pass_each(&[Text, Text])?;
-        // Its length and last id; then the first id, the last that was deleted, and how many there ever were.
+        // The stream's length and last ID. Newer formats add the first ID, the last deleted ID and the total number of
+        // entries added.
         self.pass(&[Number; 3])?;
         self.pass(if is_second { &[Number; 5] } else { &[] })?;
         for _group in 0..self.input.number()? {
             self.pass(&[Text, Number, Number])?;
             self.pass(if is_second { &[Number] } else { &[] })?;
-            // What was delivered: id, time and how often.
+            // The pending entries: ID, delivery time and delivery count.
             self.pass_each(&[Bytes(16), Bytes(8), Number])?;
             for _consumer in 0..self.input.number()? {
                 self.pass(&[Text, Bytes(if kind >= 21 { 16 } else { 8 })])?;
@@ -296,7 +296,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Passes over a number, and so many times these parts.
+    /// Reads a count, then skips that many repetitions of `parts`.
     fn pass_each(&mut self, parts: &[Part]) -> io::Result<()> {
         (0..self.input.number()?).try_for_each(|_| self.pass(parts))
     }
@@ -308,7 +308,7 @@ impl Snapshot {
                 Part::Text => drop(self.input.text()?),
                 Part::Bytes(length) => drop(self.input.bytes(*length)?),
                 Part::Score => match self.input.byte()? {
-                    // Not a number, and both infinities.
+                    // NaN, +inf and -inf have no further bytes.
                     253.. => {}
                     length => drop(self.input.bytes(length.into())?),
                 },
@@ -319,7 +319,7 @@ impl Snapshot {
                         3 => drop(self.input.bytes(4)?),
                         4 => drop(self.input.bytes(8)?),
                         5 => drop(self.input.text()?),
-                        _ => return Err(damaged("a part of a module's value that is none")),
+                        _ => return Err(damaged("unknown opcode in a module value")),
                     }
                 },
             }
@@ -328,15 +328,15 @@ impl Snapshot {
     }
 }
 
-/// What a value is made of.
+/// An element of an encoded value.
 #[derive(Clone, Copy)]
 enum Part {
     Number,
     Text,
     Bytes(u64),
-    /// A number as text, its length in one byte.
+    /// A number in text form, preceded by a one-byte length.
     Score,
-    /// What a module wrote, each piece with its type.
+    /// Module data: a sequence of tagged fields.
     OfModule,
 }
 
@@ -353,7 +353,7 @@ mod tests {
 
     type Pairs = Vec<(Vec<u8>, Vec<u8>, Ttl)>;
 
-    /// The strings, and what was left out; or what is wrong.
+    /// Returns the string keys and a summary of the skipped entries, or the error message.
     fn read(bytes: &[u8], database: Option<u64>) -> Result<(Pairs, String), String> {
         let left_out = LeftOut::default();
         let items = items(
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_redis_is_read() {
+    fn reads_a_redis_snapshot() {
         let (mut pairs, left_out) = read(SAMPLE, Some(0)).unwrap();
         pairs.sort_by(|a, b| a.0.cmp(&b.0));
         let pair = |key: &[u8], value: &[u8]| (key.to_vec(), value.to_vec(), Ttl::None);
@@ -381,7 +381,7 @@ mod tests {
             pair(b"large", b"2000000000"),
             pair(b"larger", b"9000000000"),
             pair(b"middle", b"-30000"),
-            // Redis writes what has expired and was not removed yet. A server drops it.
+            // Redis saves expired keys that it has not removed yet. The kvd server drops them on import.
             (b"over".to_vec(), b"gone".to_vec(), Ttl::At(1000)),
             pair(b"packed", "abcabcabd".repeat(10).as_bytes()),
             (b"session".to_vec(), b"abc".to_vec(), Ttl::At(4_102_444_800_000)),
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_that_kvd_lacks_is_left_out_unless_it_is_asked_for() {
+    fn out_of_range_database_is_skipped_unless_selected() {
         let file = b"REDIS0010\xfe\x10\x00\x01k\x01v\xff\0\0\0\0\0\0\0\0";
         assert_eq!(read(file, None).unwrap(), (vec![], "1 string in database 16".to_owned()));
         assert_eq!(read(file, Some(16)).unwrap().0.len(), 1);
@@ -428,14 +428,14 @@ mod tests {
             let at = at.index(SAMPLE.len());
             let mut bytes = SAMPLE.to_vec();
             bytes[at] ^= with;
-            // What no longer begins as a snapshot is not read as one.
+            // A file with a damaged magic number is not detected as a snapshot.
             prop_assert!(at < 7 || read(&bytes, None).is_err());
-            prop_assert!(read(&SAMPLE[..at], None).is_err(), "it was cut off");
+            prop_assert!(read(&SAMPLE[..at], None).is_err(), "truncation is detected");
         }
 
         #[test]
-        fn no_file_is_too_strange(changes in vec((any::<Index>(), any::<u8>()), 1..6), tail in vec(any::<u8>(), 0..40)) {
-            // Without a checksum nothing stops the reader but what it reads.
+        fn corrupt_files_never_panic(changes in vec((any::<Index>(), any::<u8>()), 1..6), tail in vec(any::<u8>(), 0..40)) {
+            // Disable the checksum, so that only the parser can detect the corruption.
             let mut bytes = SAMPLE[..SAMPLE.len() - 8].to_vec();
             let length = bytes.len();
             changes.iter().for_each(|(at, byte)| bytes[at.index(length)] = *byte);
