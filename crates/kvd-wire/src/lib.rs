@@ -1,7 +1,7 @@
-//! Bytes to kvd commands, and replies to bytes, without I/O: the server reads requests and writes answers with it, the
-//! client the other way round, so that both always speak the same protocol. REST is HTTP with JSON and CBOR, RESP that of Redis.
+//! Encoding and decoding of kvd's two protocols: REST (HTTP with JSON or CBOR) and RESP (the Redis protocol).
 //!
-//! Knows HTTP's words (methods, headers, status) but neither sockets nor a runtime, and nothing of how commands are executed.
+//! The server and the client share this crate, so they always agree on the protocol. It does no I/O and executes no
+//! commands.
 
 pub mod output;
 pub mod resp;

@@ -1,65 +1,61 @@
-//! Bytes on their way to a client: one buffer of what is short, with the store's own memory of large values between its parts, so
-//! that these are never copied. Knows nothing of what the bytes mean.
+//! The output buffer of a connection. Small writes are copied into it, and large values are referenced without copying.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// What is to be sent on one connection. As a [`Buf`] it is what was not sent yet.
+/// The data queued for one connection. Its [`Buf`] implementation yields the unsent bytes.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// What comes before `tail`: none of them is empty.
+    /// The non-empty chunks that precede `tail`.
     parts: VecDeque<Part>,
-    /// What is written to.
+    /// The buffer that receives new writes.
     tail: BytesMut,
-    /// Bytes of `tail` that were sent.
+    /// The number of bytes of `tail` that have been sent.
     sent: usize,
-    /// Bytes in `parts`.
     parts_bytes: usize,
 }
 
-/// Some bytes of an output.
 #[derive(Debug)]
 struct Part {
     bytes: Bytes,
-    /// Whether they lie in the store.
+    /// Whether the bytes reference the store's memory.
     is_shared: bool,
 }
 
 impl Output {
-    /// Bytes that it can take without asking for memory.
+    /// Returns the capacity of the write buffer in bytes.
     pub fn capacity(&self) -> usize {
         self.tail.capacity()
     }
 
-    /// Bytes that were not sent yet.
+    /// Returns the number of unsent bytes.
     pub fn len(&self) -> usize {
         self.parts_bytes + self.tail.len() - self.sent
     }
 
-    /// Those of them that are nowhere else: not in the store.
+    /// Returns the number of unsent bytes, excluding those shared with the store.
     pub fn own_len(&self) -> usize {
         let shared = self.parts.iter().filter(|part| part.is_shared).map(|part| part.bytes.len()).sum::<usize>();
         self.len() - shared
     }
 
-    /// All that was not sent yet, if it is in one piece.
+    /// Returns the unsent bytes if they are contiguous.
     #[inline]
     pub fn as_one(&self) -> Option<&[u8]> {
         self.parts.is_empty().then(|| &self.tail[self.sent..])
     }
 
-    /// Whether all was sent.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Takes back what was written beyond the first `len` bytes.
+    /// Discards everything after the first `len` unsent bytes.
     pub fn truncate(&mut self, len: usize) {
         while self.parts_bytes > len {
             self.forget_tail();
-            let mut part = self.parts.pop_back().expect("their bytes are counted");
+            let mut part = self.parts.pop_back().expect("parts_bytes is positive, so a part exists");
             self.parts_bytes -= part.bytes.len();
             part.bytes.truncate(len.saturating_sub(self.parts_bytes));
             self.push(part);
@@ -67,7 +63,7 @@ impl Output {
         self.tail.truncate(self.sent + len - self.parts_bytes);
     }
 
-    /// Has the whole of its memory again.
+    /// Clears the write buffer and keeps its capacity.
     fn forget_tail(&mut self) {
         self.tail.clear();
         self.sent = 0;
@@ -80,15 +76,14 @@ impl Output {
         }
     }
 
-    /// Bytes, copied.
     #[inline]
     pub fn extend(&mut self, bytes: &[u8]) {
         self.tail.extend_from_slice(bytes);
     }
 
-    /// Moves the first `len` bytes of another output here. What is shared stays shared.
+    /// Moves the first `len` bytes of `other` to this buffer. Shared chunks are not copied.
     pub fn take_from(&mut self, other: &mut Output, mut len: usize) {
-        assert!(len <= other.len(), "no more is taken than there is");
+        assert!(len <= other.len(), "len exceeds the length of the source");
         while len > 0 {
             let some = len.min(other.chunk().len());
             match other.parts.front() {
@@ -100,7 +95,7 @@ impl Output {
         }
     }
 
-    /// Bytes that lie in the store, as they lie there.
+    /// Appends bytes from the store without copying them.
     pub fn share(&mut self, bytes: Bytes) {
         let mut before = self.tail.split().freeze();
         before.advance(std::mem::take(&mut self.sent));
@@ -163,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shared_is_not_copied_and_all_leaves_in_order() {
+    fn shared_chunks_are_sent_in_order_without_copying() {
         let large = Bytes::from(vec![7; 50_000]);
         let mut output = write(&large);
         let expected: Vec<u8> = (0..3).flat_map(|round| [&[round; 5], &large[..], &large[..100]].concat()).collect();
@@ -182,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_can_be_taken_back_to_any_place() {
+    fn output_can_be_truncated_at_any_offset() {
         let large = Bytes::from(vec![7; 1_000]);
         let mut output = write(&large);
         let whole = output.copy_to_bytes(output.len());

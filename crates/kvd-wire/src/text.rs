@@ -1,41 +1,41 @@
-//! Text as editors, shells and spreadsheets save it: with a byte order mark at its beginning, or in UTF-16. Owns which encodings
-//! are read and what the others are called.
+//! Decodes text files saved by editors, shells and spreadsheets: UTF-8 with an optional byte order mark (BOM), and
+//! UTF-16 with a BOM. Other recognized formats are reported by name.
 
-/// Why something can't be read as text.
+/// The reason why input cannot be read as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
-    /// Its encoding is known, and not read.
-    #[error("it is text in {0}: save it as UTF-8")]
+    /// The input has a recognized but unsupported encoding.
+    #[error("encoded in {0}: save it as UTF-8")]
     Encoding(&'static str),
-    /// It is no text, but has some in it.
-    #[error("it is {0}")]
+    /// The input is an archive or is compressed.
+    #[error("the file is {0}")]
     Packed(&'static str),
-    /// As a Macintosh saved it once: all would be one line.
-    #[error("its lines end with CR alone: save it with LF or CRLF")]
+    /// The input has classic Mac OS line endings, and would be read as a single line.
+    #[error("the lines end with CR only: save the file with LF or CRLF line endings")]
     OnlyCr,
-    /// The end is missing, or something else is in between.
-    #[error("it begins as UTF-16, but is not whole: save it as UTF-8")]
+    /// The input has a UTF-16 BOM, but is truncated or invalid.
+    #[error("truncated or invalid UTF-16: save the file as UTF-8")]
     BrokenUtf16,
-    /// Bytes that are no UTF-8 where nothing else is allowed.
-    #[error("line {line} is not UTF-8, but perhaps Windows-1252: save the file as UTF-8")]
+    /// The input is not valid UTF-8.
+    #[error("line {line} is not UTF-8 (possibly Windows-1252): save the file as UTF-8")]
     NotUtf8 {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Encoding {
-    /// UTF-8, or bytes.
+    /// UTF-8 or raw bytes, passed through unchanged.
     AsItIs,
     Utf16LittleEndian,
     Utf16BigEndian,
 }
 
-/// What may stand at the beginning. A longer mark comes before one that it begins with.
+/// The recognized BOMs and magic numbers. A longer entry must precede any entry that is a prefix of it.
 const MARKS: [(&[u8], Result<Encoding, NotText>); 7] = [
     (b"PK\x03\x04", Err(NotText::Packed("a ZIP archive, perhaps a spreadsheet: save it as CSV"))),
-    (b"\x1f\x8b\x08", Err(NotText::Packed("compressed: unpack it by `gunzip`"))),
+    (b"\x1f\x8b\x08", Err(NotText::Packed("compressed: decompress it with `gunzip`"))),
     (b"\xff\xfe\0\0", Err(NotText::Encoding("UTF-32"))),
     (b"\0\0\xfe\xff", Err(NotText::Encoding("UTF-32"))),
     (b"\xef\xbb\xbf", Ok(Encoding::AsItIs)),
@@ -43,20 +43,18 @@ const MARKS: [(&[u8], Result<Encoding, NotText>); 7] = [
     (b"\xfe\xff", Ok(Encoding::Utf16BigEndian)),
 ];
 
-/// Reads text that comes in pieces.
+/// An incremental text decoder.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    /// None until the first bytes have told.
+    /// The detected encoding, or `None` until enough bytes have arrived.
     encoding: Option<Encoding>,
-    /// What waits for the bytes behind it.
+    /// Buffered bytes that cannot be decoded without more input.
     rest: Vec<u8>,
 }
 
 impl Decoder {
-    /// The text of the next piece, without the mark. `is_end` says that it is the last one.
-    ///
-    /// # Errors
-    /// The text is in an encoding that is not read, or not whole.
+    /// Decodes the next chunk and strips any BOM. `is_end` marks the last chunk. Fails for an unsupported encoding or
+    /// invalid UTF-16.
     pub fn decode(&mut self, piece: &[u8], is_end: bool) -> Result<Vec<u8>, NotText> {
         self.rest.extend_from_slice(piece);
         let encoding = match self.encoding {
@@ -77,7 +75,7 @@ impl Decoder {
             Encoding::Utf16BigEndian => u16::from_be_bytes,
         };
         let mut units: Vec<u16> = self.rest.as_chunks().0.iter().map(|bytes| unit(*bytes)).collect();
-        // Half of a pair waits for the other.
+        // Hold back a trailing high surrogate until the rest of the pair arrives.
         units.pop_if(|last| !is_end && (0xd800..0xdc00).contains(last));
         self.rest.drain(..units.len() * 2);
         if is_end && !self.rest.is_empty() {
@@ -87,13 +85,14 @@ impl Decoder {
     }
 }
 
-/// The encoding that the first bytes tell, and how long its mark is.
+/// Detects the encoding from the first bytes, and returns it with the length of its BOM.
 fn begin(bytes: &[u8]) -> Result<(Encoding, usize), NotText> {
     if let Some((mark, encoding)) = MARKS.iter().find(|(mark, _)| bytes.starts_with(mark)) {
         return encoding.map(|encoding| (encoding, mark.len()));
     }
     match bytes {
-        // Without a mark it may as well be short keys that end with NUL, of which a guess would make another one.
+        // This could be UTF-16 without a BOM, or short NUL-terminated keys. A wrong guess would change the keys, so
+        // reject it.
         [1..=0xff, 0, 1..=0xff, 0, ..] | [0, 1..=0xff, 0, 1..=0xff, ..] => {
             Err(NotText::Encoding("UTF-16 without a byte order mark"))
         }
@@ -101,18 +100,12 @@ fn begin(bytes: &[u8]) -> Result<(Encoding, usize), NotText> {
     }
 }
 
-/// All of a text at once.
-///
-/// # Errors
-/// As of [`Decoder::decode`].
+/// Decodes a complete input with [`Decoder::decode`].
 pub fn decode(bytes: &[u8]) -> Result<Vec<u8>, NotText> {
     Decoder::default().decode(bytes, true)
 }
 
-/// UTF-8 that is read where it lies, without its mark.
-///
-/// # Errors
-/// It is another encoding, UTF-16 too.
+/// Strips a UTF-8 BOM without copying. Fails for other recognized encodings, including UTF-16.
 pub fn without_mark(bytes: &[u8]) -> Result<&[u8], NotText> {
     match begin(bytes)? {
         (Encoding::AsItIs, mark_bytes) => Ok(&bytes[mark_bytes..]),
@@ -120,10 +113,7 @@ pub fn without_mark(bytes: &[u8]) -> Result<&[u8], NotText> {
     }
 }
 
-/// A text that is UTF-8 or nothing, as JSON, CSV and configurations are.
-///
-/// # Errors
-/// As of [`Decoder::decode`], and for bytes that are no UTF-8.
+/// Decodes a complete input and requires the result to be valid UTF-8, as JSON, CSV and configuration files must be.
 pub fn decode_utf8(bytes: &[u8]) -> Result<String, NotText> {
     String::from_utf8(decode(bytes)?).map_err(|error| {
         let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
@@ -131,16 +121,13 @@ pub fn decode_utf8(bytes: &[u8]) -> Result<String, NotText> {
     })
 }
 
-/// Refuses text whose lines `lines` would not find.
-///
-/// # Errors
-/// They end with CR alone.
+/// Rejects text with CR-only line endings, which `lines` cannot split.
 pub fn check_line_ends(text: &[u8]) -> Result<(), NotText> {
     let line = text.strip_suffix(b"\r").unwrap_or(text);
     if line.contains(&b'\r') && !text.contains(&b'\n') { Err(NotText::OnlyCr) } else { Ok(()) }
 }
 
-/// The lines of a text, which end with LF or CRLF. Empty ones at its end are none.
+/// Splits text at LF or CRLF, ignoring trailing empty lines.
 pub fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let end = text.iter().rposition(|byte| !matches!(byte, b'\r' | b'\n')).map_or(0, |last| last + 1);
     let count = text[..end].split(|byte| *byte == b'\n').count();
@@ -157,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_the_same_however_it_was_saved_and_in_whatever_pieces_it_comes() {
+    fn decoding_is_independent_of_encoding_and_chunk_size() {
         let text = "grüße 🦀\r\n";
         for saved in [
             text.as_bytes().to_vec(),
@@ -177,15 +164,15 @@ mod tests {
     }
 
     #[test]
-    fn bytes_without_a_mark_stay_as_they_are() {
+    fn input_without_bom_is_unchanged() {
         for bytes in [&b""[..], b"a\0", b"\xff", b"\xef\xbb", b"a\xef\xbb\xbf", b"\xe4\xf6", b"ab\0cd\0"] {
             assert_eq!(decode(bytes).unwrap(), bytes);
         }
-        assert_eq!(decode(b"\xef\xbb\xbf\xef\xbb\xbfa").unwrap(), b"\xef\xbb\xbfa", "only one mark is one");
+        assert_eq!(decode(b"\xef\xbb\xbf\xef\xbb\xbfa").unwrap(), b"\xef\xbb\xbfa", "only the first BOM is stripped");
     }
 
     #[test]
-    fn what_is_not_read_is_named() {
+    fn unsupported_formats_are_identified() {
         let utf32 = Err(NotText::Encoding("UTF-32"));
         let unmarked = Err(NotText::Encoding("UTF-16 without a byte order mark"));
         assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), utf32);
@@ -204,12 +191,12 @@ mod tests {
         assert_eq!(without_mark(b"\xef\xbb\xbf{}"), Ok(&b"{}"[..]));
         assert_eq!(without_mark(b"\xff\xfe{\0}\0"), Err(NotText::Encoding("UTF-16")));
         assert_eq!(decode(b"\xff\xfea"), Err(NotText::BrokenUtf16));
-        assert_eq!(decode(b"\xff\xfe\0\xd8"), Err(NotText::BrokenUtf16), "half of a pair");
+        assert_eq!(decode(b"\xff\xfe\0\xd8"), Err(NotText::BrokenUtf16), "unpaired surrogate");
         assert_eq!(decode_utf8(b"a\nb\xe4"), Err(NotText::NotUtf8 { line: 2 }));
     }
 
     #[test]
-    fn lines_end_with_either_line_end_and_empty_ones_at_the_end_are_none() {
+    fn lines_split_at_lf_or_crlf_and_skip_trailing_blanks() {
         for (text, expected) in [
             ("a\nb", &["a", "b"][..]),
             ("a\r\nb\r\n", &["a", "b"]),

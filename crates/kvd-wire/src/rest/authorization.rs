@@ -1,5 +1,5 @@
-//! Who asks: the secret that a request says, in either scheme that clients have, and the answer to a client that wants to know
-//! who it is taken for. Knows nothing of whose a secret is.
+//! Parses the `Authorization` header (Bearer or Basic) and builds the `/v1/whoami` response. The server verifies the
+//! credentials.
 
 use std::fmt;
 
@@ -14,32 +14,31 @@ use super::body::WhoamiAnswer;
 use super::problem::Problem;
 use super::response::Answer;
 
-/// Who a client claims to be.
+/// Unverified credentials sent by a client.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Claim {
-    /// The token's name, where the scheme has one.
+    /// The token name. Only the Basic scheme has one.
     pub name: Option<Vec<u8>>,
-    /// Its secret.
     pub secret: Vec<u8>,
 }
 
-/// Without what no log shows.
+/// Omits the secret so that it is never logged.
 impl fmt::Debug for Claim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Claim").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-/// Reads an `Authorization` header: `Bearer SECRET`, or `Basic` with `NAME:SECRET` in base64.
-///
-/// # Errors
-/// 401 when it is missing, or none of these.
+/// Parses an `Authorization` header: `Bearer SECRET`, or `Basic` with `NAME:SECRET` in base64. Fails with 401 if the
+/// header is missing or malformed.
 pub fn read(header: Option<&[u8]>) -> Result<Claim, Problem> {
     let Some(header) = header else {
-        let detail = "this server asks for a token: send `Authorization: Bearer SECRET`; `kvd token create` makes one";
+        let detail = "this server requires a token: send `Authorization: Bearer SECRET`; create a token with `kvd \
+             token create`";
         return Err(Problem::unauthenticated(detail));
     };
-    claim(header).ok_or_else(|| Problem::unauthenticated("Authorization is `Bearer SECRET`, or Basic with NAME:SECRET"))
+    claim(header).ok_or_else(|| Problem::unauthenticated("invalid Authorization header: expected `Bearer SECRET`, \
+         or Basic with NAME:SECRET"))
 }
 
 fn claim(header: &[u8]) -> Option<Claim> {
@@ -54,7 +53,7 @@ fn claim(header: &[u8]) -> Option<Claim> {
 }
 
 impl Answer {
-    /// The answer to `GET /v1/whoami`: the token's name, if there are tokens, its rights, and when it ends.
+    /// Builds the response to `GET /v1/whoami`: the token's name, permissions and expiry time.
     pub fn whoami(
         &self,
         revision: Revision,
@@ -73,7 +72,7 @@ impl Answer {
     }
 }
 
-/// Beginnings of keys as text, and those that are none in base64.
+/// Splits key prefixes into those that are valid UTF-8 and the rest, which are encoded in base64.
 fn texts(prefixes: &[Vec<u8>]) -> (Vec<String>, Vec<String>) {
     let (texts, others): (Vec<_>, Vec<_>) = prefixes.iter().partition(|prefix| str::from_utf8(prefix).is_ok());
     let text = |prefix: &Vec<u8>| String::from_utf8_lossy(prefix).into_owned();
@@ -85,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_schemes_say_a_secret() {
+    fn bearer_and_basic_credentials_are_parsed() {
         let claim = |header: &str| read(Some(header.as_bytes())).ok();
         let of = |name: Option<&[u8]>| Some(Claim { name: name.map(<[u8]>::to_vec), secret: b"kvd_x:y".to_vec() });
         assert_eq!(claim("Bearer kvd_x:y"), of(None));

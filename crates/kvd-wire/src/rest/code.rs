@@ -1,18 +1,16 @@
-//! Every code a problem can have, with its status and title, in one table: docs/rest.md prints it, and a test compares.
-//! Knows nothing of when a code is given.
+//! The table of REST error codes, with their statuses and titles. A test checks that docs/rest.md matches it.
 
 use http::StatusCode;
 
-/// A kind of refusal.
+/// A type of error response.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Code {
-    /// A stable name for scripts to compare.
+    /// The stable identifier that programs can match on.
     pub name: &'static str,
-    /// The status it is sent with.
     pub status: StatusCode,
-    /// The same for every problem with this code.
+    /// A short summary, shared by all errors with this code.
     pub title: &'static str,
-    /// Whether the same request can succeed later without being changed.
+    /// Whether the same request may succeed if it is retried later.
     pub retryable: bool,
 }
 
@@ -25,7 +23,7 @@ macro_rules! codes {
             retryable: codes!(@ $($retryable)?),
         };)*
 
-        /// All of them, in the order of their status. A name that stands here twice has two statuses.
+        /// All error codes, ordered by status. A name appears twice if it is used with two statuses.
         pub const CODES: &[&Code] = &[$($constant),*];
     };
     (@) => { false };
@@ -41,7 +39,7 @@ codes! {
     MALFORMED_BODY = "malformed-body" BAD_REQUEST "Malformed body";
     UNEXPECTED_BODY = "unexpected-body" BAD_REQUEST "Unexpected body";
     PAGE_LIMIT_EXCEEDED = "limit-exceeded" BAD_REQUEST "Limit exceeded";
-    FUTURE_REVISION = "future-revision" BAD_REQUEST "Revision not given yet";
+    FUTURE_REVISION = "future-revision" BAD_REQUEST "Future revision";
     UNSUPPORTED = "unsupported" BAD_REQUEST "Not supported";
     TLS_REQUIRED = "tls-required" BAD_REQUEST "TLS required";
     UNAUTHENTICATED = "unauthenticated" UNAUTHORIZED "Unauthenticated";
@@ -75,7 +73,7 @@ codes! {
     BAD_CONFIGURATION = "bad-configuration" UNPROCESSABLE_ENTITY "Bad configuration";
     SCAN_IN_TRANSACTION = "scan-in-transaction" UNPROCESSABLE_ENTITY "Scan in a transaction";
     NOT_IN_TRANSACTION = "not-in-transaction" UNPROCESSABLE_ENTITY "Not in a transaction";
-    CROSS_PARTITION = "cross-partition" UNPROCESSABLE_ENTITY "Keys of several partitions";
+    CROSS_PARTITION = "cross-partition" UNPROCESSABLE_ENTITY "Cross-partition request";
     TOO_MANY_TRANSACTIONS = "too-many-transactions" TOO_MANY_REQUESTS "Too many transactions" retryable;
     INTERNAL = "internal" INTERNAL_SERVER_ERROR "Internal error";
     NOT_IMPLEMENTED = "not-implemented" NOT_IMPLEMENTED "Not implemented";

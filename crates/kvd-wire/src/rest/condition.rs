@@ -1,5 +1,5 @@
-//! `If-Match` and `If-None-Match`, both directions (RFC 9110, section 13.1). Conditions of writes become a
-//! [`Condition`] for the engine to judge; those of reads are judged here, against the version that was read.
+//! Parses and formats `If-Match` and `If-None-Match` (RFC 9110, section 13.1). For a write, they become a [`Condition`]
+//! that the engine evaluates. For a read, they are compared here with the version that was read.
 
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderName, HeaderValue};
@@ -8,8 +8,8 @@ use kvd_types::{Condition, Etag};
 use super::code::BAD_HEADER;
 use super::problem::Problem;
 
-/// The header by which a client asks for `condition` on a single key. None where nothing is to be sent, and where only a
-/// batch can ask for it (revision, value).
+/// Returns the header that expresses `condition` for a single key. Returns `None` if there is no condition, or if it
+/// can only be sent in a batch (revision and value conditions).
 pub fn to_header(condition: &Condition) -> Option<(HeaderName, HeaderValue)> {
     let any = HeaderValue::from_static("*");
     match condition {
@@ -21,28 +21,28 @@ pub fn to_header(condition: &Condition) -> Option<(HeaderName, HeaderValue)> {
     }
 }
 
-/// The tags as a header writes them; none of no tags, which no header can express.
+/// Formats entity tags as a header value. Returns `None` for an empty list, which a header cannot express.
 fn quoted(tags: &[Etag]) -> Option<HeaderValue> {
     let list = tags.iter().map(|tag| format!("\"{tag}\"")).collect::<Vec<_>>().join(", ");
     if list.is_empty() { None } else { Some(HeaderValue::try_from(list).expect("tags are hexadecimal digits")) }
 }
 
-/// What one of the two headers lists.
+/// The parsed value of `If-Match` or `If-None-Match`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TagList {
-    /// `*`
+    /// Whether the header is `*`.
     any: bool,
-    /// Those of our own shape: other tags match no version of ours.
+    /// The tags that are in kvd's format. Other tags can never match.
     tags: Vec<Etag>,
 }
 
 impl TagList {
-    /// Adds what one `If-Match` line lists. Weak tags never match there, so they are dropped.
+    /// Adds the tags of one `If-Match` line. Weak tags are dropped because they never match.
     pub(crate) fn add_strong(&mut self, value: &HeaderValue) -> Result<(), Problem> {
         self.add(value, false, "If-Match")
     }
 
-    /// Adds what one `If-None-Match` line lists, where `W/` makes no difference.
+    /// Adds the tags of one `If-None-Match` line, ignoring any `W/` prefix.
     pub(crate) fn add_weak(&mut self, value: &HeaderValue) -> Result<(), Problem> {
         self.add(value, true, "If-None-Match")
     }
@@ -53,19 +53,19 @@ impl TagList {
             return Ok(());
         }
         let tags = parse_tags(value.as_bytes()).ok_or_else(|| {
-            Problem::new(BAD_HEADER, format!("{header} is * or a list of entity tags in double quotes"))
+            Problem::new(BAD_HEADER, format!("{header} must be * or a list of entity tags in double quotes"))
         })?;
         self.tags.extend(tags.iter().filter(|(weak, _)| weak_too || !weak).filter_map(|(_, tag)| *tag));
         Ok(())
     }
 
-    /// `current`: none of a version that has no tag.
+    /// Returns whether the list matches an existing key. `current` is `None` if the key's version has no tag yet.
     pub(crate) fn matches(&self, current: Option<Etag>) -> bool {
         self.any || current.is_some_and(|tag| self.tags.contains(&tag))
     }
 }
 
-/// What the two headers of a write ask for.
+/// Converts the conditional headers of a write to a condition.
 pub(crate) fn of_write(if_match: Option<TagList>, if_none_match: Option<TagList>) -> Result<Condition, Problem> {
     match (if_match, if_none_match) {
         (None, None) => Ok(Condition::Always),
@@ -73,11 +73,11 @@ pub(crate) fn of_write(if_match: Option<TagList>, if_none_match: Option<TagList>
         (Some(list), None) => Ok(Condition::AnyOf(list.tags)),
         (None, Some(list)) if list.any => Ok(Condition::Absent),
         (None, Some(list)) => Ok(Condition::NoneOf(list.tags)),
-        (Some(_), Some(_)) => Err(Problem::new(BAD_HEADER, "a write takes If-Match or If-None-Match, not both")),
+        (Some(_), Some(_)) => Err(Problem::new(BAD_HEADER, "a write accepts If-Match or If-None-Match, but not both")),
     }
 }
 
-/// The one tag of an `If-Range` header, if it is a strong one of ours. Dates match nothing: versions carry none.
+/// Returns the tag of an `If-Range` header if it is a single strong tag in kvd's format. Dates never match.
 pub(crate) fn if_range_tag(value: &HeaderValue) -> Option<Etag> {
     match parse_tags(value.as_bytes())?.as_slice() {
         [(false, tag)] => *tag,
@@ -85,7 +85,8 @@ pub(crate) fn if_range_tag(value: &HeaderValue) -> Option<Etag> {
     }
 }
 
-/// Whether each tag of a comma-separated list is weak, and which of our versions it names. None of what is no such list.
+/// Parses a comma-separated list of entity tags. Each result says whether the tag is weak, and holds the tag if it is
+/// in kvd's format. Returns `None` if the list is malformed.
 fn parse_tags(mut rest: &[u8]) -> Option<Vec<(bool, Option<Etag>)>> {
     let mut tags = Vec::new();
     loop {
@@ -99,7 +100,7 @@ fn parse_tags(mut rest: &[u8]) -> Option<Vec<(bool, Option<Etag>)>> {
                 let opened = quoted.strip_prefix(b"\"")?;
                 let end = opened.iter().position(|&byte| byte == b'"')?;
                 let (tag, after) = (&opened[..end], opened[end + 1..].trim_ascii_start());
-                // A tag holds no space and no control character.
+                // A tag cannot contain spaces or control characters.
                 if tag.iter().any(|&byte| byte <= b' ' || byte == 0x7f) || !matches!(after, [] | [b',', ..]) {
                     return None;
                 }

@@ -1,4 +1,4 @@
-//! Which database a request is about: the query field `db`, both directions.
+//! Parses and formats the `db` query parameter, which selects a database.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,15 +11,13 @@ use super::problem::Problem;
 use super::query::{self, Query, digits};
 use super::routes::{DbField, Route};
 
-/// The query field.
 const FIELD: &str = "db";
 
-/// What `db` says.
+/// The value of the `db` query parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Selection {
-    /// A number.
     One(Database),
-    /// `all`, which only export and import take.
+    /// All databases. Only export and import accept this value.
     All,
 }
 
@@ -44,7 +42,6 @@ impl fmt::Display for Selection {
 }
 
 impl Selection {
-    /// The database, if it is a single one.
     pub fn one(self) -> Option<Database> {
         match self {
             Selection::One(database) => Some(database),
@@ -52,7 +49,8 @@ impl Selection {
         }
     }
 
-    /// Adds `db` to a client's request, if its route takes it. A route's default is left out, so a plain GET stays plain.
+    /// Adds `db` to a client's request if the route accepts it. The route's default is omitted, so a plain GET still
+    /// takes the fast path.
     pub fn ask<B>(self, request: &mut Request<B>) {
         let record = Route::find(request.uri().path()).and_then(|(route, _)| route.record(request.method()));
         let default = match record.and_then(|record| record.db) {
@@ -67,12 +65,12 @@ impl Selection {
 }
 
 impl Query<'_> {
-    /// What `db` says, on a route that takes it.
+    /// Removes and parses the `db` parameter, if the route accepts it.
     pub(super) fn take_selection(&mut self, field: Option<DbField>) -> Result<Option<Selection>, Problem> {
         let Some(text) = field.and_then(|_| self.take(FIELD)) else { return Ok(None) };
         let takes_all = matches!(field, Some(DbField::Export | DbField::Import));
         let more = match String::from_utf8_lossy(&text).parse() {
-            Ok(Selection::All) if !takes_all => "; only export and import take `all`",
+            Ok(Selection::All) if !takes_all => "; only export and import accept `all`",
             Ok(selection) => return Ok(Some(selection)),
             Err(UnknownDatabase) if takes_all => ", or `all`",
             Err(UnknownDatabase) => "",
@@ -81,12 +79,12 @@ impl Query<'_> {
     }
 }
 
-/// The field `db` of an answer. Database 0 is never named.
+/// Returns the `db` field of a response, which is omitted for database 0.
 pub(super) fn shown(database: Database) -> Option<u8> {
     (database != Database::ZERO).then_some(database.number())
 }
 
-/// The databases that a command reads or writes.
+/// Returns the databases that a command reads or writes.
 pub fn of_command(command: &Command<'_>) -> Databases {
     match command {
         Command::MultiGet { keys, .. } => keys.iter().map(Key::database).collect(),
@@ -106,15 +104,12 @@ pub fn of_command(command: &Command<'_>) -> Databases {
     }
 }
 
-/// Checks a command of a transaction that was opened for one database.
-///
-/// # Errors
-/// 400 when the command is about another database.
+/// Checks that a command uses only the database to which its transaction is restricted. Fails with 400 otherwise.
 pub fn check_within(database: Database, command: &Command<'_>) -> Result<(), Problem> {
     let Some(other) = of_command(command).iter().find(|named| *named != database) else { return Ok(()) };
     let detail = format!(
-        "the transaction was opened for database {database}, and this request is for database {other}: name database \
-         {database} in each of its requests"
+        "the transaction was opened for database {database}, but this request is for database {other}: select \
+         database {database} in every request of the transaction"
     );
     Err(Problem::new(BAD_QUERY, detail))
 }

@@ -1,5 +1,4 @@
-//! `GET /v1/export`: which keys a request wants and in which order, and the text of the answer, record by record. Knows
-//! nothing of where keys come from, or of the reader.
+//! Parses `GET /v1/export` requests and encodes the response one record at a time.
 
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, VARY, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
@@ -13,24 +12,25 @@ use super::problem::Problem;
 use super::query::{Query, push_key};
 use super::response::{KVD_REVISION, KVD_STORE};
 
-/// The header that lists the databases which have keys and are not in an export.
+/// The header that lists the non-empty databases that an export does not include.
 pub const KVD_OTHER_DATABASES: HeaderName = HeaderName::from_static("kvd-other-databases");
 
-/// What a request wants of the store.
+/// The parameters of an export request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Export<'a> {
-    /// Only keys that begin with this.
+    /// Only keys with this prefix are exported.
     pub prefix: Key<'a>,
-    /// The keys of every database, not only of the prefix's.
+    /// Whether to export every database instead of only the prefix's database.
     pub all_databases: bool,
-    /// In the order of the keys' bytes, and without the revision in the first record: the same data give the same bytes.
+    /// Whether to sort by key and omit the revision from the header record, so that the same data always produces the
+    /// same file.
     pub sorted: bool,
-    /// A line for each record, or a sequence of CBOR items.
     pub format: Format,
 }
 
 impl<'a> Export<'a> {
-    /// The path and query that ask for this, for clients; the format stands in `Accept`, and `Selection::ask` adds the database.
+    /// Returns the path and query of the request. The client sends the format in `Accept`, and `Selection::ask` adds
+    /// the database.
     pub fn url(&self) -> String {
         let mut url = String::from("/v1/export?");
         push_key(&mut url, "prefix", self.prefix.as_bytes());
@@ -51,20 +51,15 @@ impl<'a> Export<'a> {
         Ok(Export { prefix, all_databases: selection == Some(Selection::All), sorted: query.take_sort()?, format })
     }
 
-    /// The databases whose keys are wanted.
     pub fn databases(&self) -> Databases {
         if self.all_databases { Databases::ALL } else { self.prefix.database().into() }
     }
 
-    /// The same, outliving its request.
     pub fn into_owned(self) -> Export<'static> {
         Export { prefix: self.prefix.into_owned(), ..self }
     }
 
-    /// The head of the answer: what follows is the state at `revision` of the store `epoch`, which has keys in `used`.
-    ///
-    /// # Panics
-    /// Never: hexadecimal digits are a header's value.
+    /// Builds the response headers for an export at `revision`. `used` is the set of non-empty databases.
     pub fn head(&self, epoch: Epoch, revision: Revision, used: Databases) -> Response<()> {
         let mut response = Response::new(());
         let headers = response.headers_mut();
@@ -72,50 +67,51 @@ impl<'a> Export<'a> {
         headers.insert(CACHE_CONTROL, KEEP_NOTHING);
         headers.insert(VARY, HeaderValue::from_static("accept"));
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        headers.insert(KVD_STORE, epoch.to_string().parse().expect("hexadecimal digits are a header's value"));
+        headers.insert(KVD_STORE, epoch.to_string().parse().expect("hexadecimal digits are a valid header value"));
         headers.insert(KVD_REVISION, HeaderValue::from(revision.0));
         let is_left_out = |database: &Database| !self.databases().contains(*database);
         let others: Vec<String> = used.iter().filter(is_left_out).map(|database| database.to_string()).collect();
         if !others.is_empty() {
-            headers.insert(KVD_OTHER_DATABASES, others.join(",").parse().expect("digits and commas"));
+            headers.insert(KVD_OTHER_DATABASES, others.join(",").parse().expect("digits and commas are a valid \
+                 header value"));
         }
         response
     }
 }
 
-/// The text of an export on its way out.
+/// An incremental encoder for an export.
 #[derive(Clone, Copy, Debug)]
 pub struct ExportText {
     format: Format,
-    /// Written so far.
+    /// The number of items written so far.
     items: u64,
 }
 
 impl ExportText {
-    /// Writes the first record.
+    /// Writes the header record.
     pub fn begin(export: &Export<'_>, revision: Revision, to: &mut Vec<u8>) -> ExportText {
         let text = ExportText { format: export.format, items: 0 };
         text.push(encode_begin_record(export.format, (!export.sorted).then_some(revision), export.all_databases), to);
         text
     }
 
-    /// Writes a key and what it holds; `now` says what the system clock does.
+    /// Writes the record for a key. `now` is used to convert its expiry to wall-clock time.
     pub fn item(&mut self, item: PageItem, now: Now, to: &mut Vec<u8>) {
         self.add(ExportText::record(self.format, item, now), to);
     }
 
-    /// The record of an item, for [`add`](ExportText::add).
+    /// Encodes the record for a key, to be passed to [`add`](ExportText::add).
     pub fn record(format: Format, item: PageItem, now: Now) -> Vec<u8> {
         encode_item(format, item.key, item.entry, now)
     }
 
-    /// Writes the record of an item.
+    /// Writes an encoded item record.
     pub fn add(&mut self, record: Vec<u8>, to: &mut Vec<u8>) {
         self.push(record, to);
         self.items += 1;
     }
 
-    /// Writes the last record, without which no import takes the rest.
+    /// Writes the trailer record. An import reports a file without a trailer as incomplete.
     pub fn end(self, to: &mut Vec<u8>) {
         self.push(encode_end_record(self.format, self.items), to);
     }

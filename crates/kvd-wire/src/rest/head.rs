@@ -1,5 +1,4 @@
-//! The request headers that mean something here, read in one pass; all others are left alone. Which of them a route cares for
-//! is the route's business.
+//! Extracts the request headers that kvd uses, in a single pass. Other headers are ignored.
 
 use http::{HeaderMap, HeaderValue};
 
@@ -10,9 +9,9 @@ use super::problem::Problem;
 #[derive(Debug, Default)]
 pub(crate) struct Head<'h> {
     pub(crate) content_type: Option<&'h HeaderValue>,
-    /// Whether the body is compressed, or changed otherwise.
+    /// Whether `Content-Encoding` is anything other than `identity`.
     pub(crate) is_encoded: bool,
-    /// Of a partial PUT, which is refused.
+    /// Indicates a partial PUT, which is rejected.
     pub(crate) content_range: Option<&'h HeaderValue>,
     pub(crate) if_match: Option<TagList>,
     pub(crate) if_none_match: Option<TagList>,
@@ -21,9 +20,9 @@ pub(crate) struct Head<'h> {
     pub(crate) ttl: Option<&'h HeaderValue>,
     /// The open transaction that the request runs in.
     pub(crate) transaction: Option<&'h HeaderValue>,
-    /// Whether `Prefer: return=representation` asks for the new state of what is written.
+    /// Whether the request has `Prefer: return=representation`.
     pub(crate) wants_representation: bool,
-    /// Whether a body follows that is not known to be empty.
+    /// Whether the request may have a non-empty body.
     pub(crate) has_body: bool,
 }
 
@@ -54,20 +53,19 @@ impl<'h> Head<'h> {
             }
         }
         if transfer_codings > 1 || !only_chunked {
-            // The connection's end undoes one `chunked`: what lies below would be taken for the body.
-            let detail = "the one Transfer-Encoding that is understood is chunked; send the body without another";
+            // The HTTP layer decodes only a single `chunked` coding. Any other coding would be mistaken for the body.
+            let detail = "unsupported Transfer-Encoding: only chunked is supported";
             return Err(Problem::new(NOT_IMPLEMENTED, detail));
         }
         Ok(head)
     }
 }
 
-/// The codings that a header lists.
+/// Splits a header value into its comma-separated codings.
 fn codings(value: &HeaderValue) -> impl Iterator<Item = &[u8]> {
     value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii).filter(|coding| !coding.is_empty())
 }
 
-/// The coding that changes nothing.
 fn is_identity(coding: &[u8]) -> bool {
     coding.eq_ignore_ascii_case(b"identity")
 }
@@ -75,7 +73,7 @@ fn is_identity(coding: &[u8]) -> bool {
 fn once<'h>(slot: &mut Option<&'h HeaderValue>, value: &'h HeaderValue, header: &str) -> Result<(), Problem> {
     match slot.replace(value) {
         None => Ok(()),
-        Some(_) => Err(Problem::new(BAD_HEADER, format!("{header} comes twice"))),
+        Some(_) => Err(Problem::new(BAD_HEADER, format!("duplicate {header} header"))),
     }
 }
 

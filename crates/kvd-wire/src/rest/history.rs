@@ -1,12 +1,12 @@
-//! An old value of a key made new: what waits for its body until the session has it. The other routes of history have no body,
-//! and stand in `request`.
+//! Rollback requests, which restore an old value of a key. The other history routes have no body and are handled in
+//! `request`.
 
 use kvd_types::{Command, Condition, Key};
 
 use super::body::{self, Format};
 use super::problem::Problem;
 
-/// A rollback of one key that waits for its body.
+/// A rollback request whose body has not been read yet.
 #[derive(Debug)]
 pub struct Rollback<'a> {
     key: Key<'a>,
@@ -19,10 +19,7 @@ impl<'a> Rollback<'a> {
         Rollback { key, condition, format }
     }
 
-    /// The command, by what `body` says.
-    ///
-    /// # Errors
-    /// 400 when it is not JSON or CBOR at all, 422 when it names no revision.
+    /// Builds the command from the request body. Fails with 400 if the body is malformed, or 422 if it has no revision.
     pub fn command(self, body: &[u8]) -> Result<Command<'a>, Problem> {
         let to = body::decode_rollback(self.format, body)?;
         Ok(Command::Rollback(kvd_types::Rollback { key: self.key, to, condition: self.condition }))

@@ -1,9 +1,8 @@
-//! `POST /v1/import`: what a request wants done with a file, and the file's records as they come in, whatever the pieces.
-//! Does not know who sets the keys. The limits on keys and values of requests don't apply to a file: what a store had is taken
-//! back.
+//! Parses `POST /v1/import` requests and decodes the file incrementally, from chunks of any size. The configured key
+//! and value size limits do not apply, so any export can be restored.
 //!
 //! ```text
-//!  begin --{"kvd_export":1}--> items --{"end":true,"items":N}--> ended: nothing may follow, and without it the file is refused
+//!  begin --{"kvd_export":1}--> items --{"end":true,"items":N}--> ended (the trailer is required, and nothing may follow it)
 //! ```
 
 use http::HeaderMap;
@@ -16,39 +15,36 @@ use super::negotiate;
 use super::problem::Problem;
 use super::query::{Query, digits};
 
-/// Which keys an import sets.
+/// Selects the keys that an import writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ImportMode {
-    /// All.
+    /// Write all keys.
     #[default]
     Upsert,
-    /// Those that have no value yet.
+    /// Write only keys that do not exist.
     Insert,
-    /// Those that have one.
+    /// Write only keys that already exist.
     Replace,
 }
 
 const MODES: [(ImportMode, &str); 3] =
     [(ImportMode::Upsert, "upsert"), (ImportMode::Insert, "insert"), (ImportMode::Replace, "replace")];
 
-/// What is to be done with a file, which is still to come.
+/// The parameters of an import request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Import {
-    /// Which keys are set.
+    /// The keys to write.
     pub mode: ImportMode,
-    /// So many items at the beginning are passed over: they were imported before.
+    /// The number of leading items to skip, used to resume an import.
     pub skip: u64,
-    /// What the file is in.
+    /// The format of the file.
     pub format: Format,
 }
 
 impl Import {
-    /// The path and query that ask for this, for clients; the format stands in `Content-Type`.
-    ///
-    /// # Panics
-    /// Never: every mode has a name.
+    /// Returns the path and query of the request. The client sends the format in `Content-Type`.
     pub fn url(&self) -> String {
-        let (_, mode) = MODES.iter().find(|(mode, _)| *mode == self.mode).expect("the table has all modes");
+        let (_, mode) = MODES.iter().find(|(mode, _)| *mode == self.mode).expect("MODES covers every mode");
         format!("/v1/import?mode={mode}&skip={}", self.skip)
     }
 
@@ -58,25 +54,25 @@ impl Import {
             None => ImportMode::default(),
             Some(name) => match MODES.iter().find(|(_, known)| known.as_bytes() == &*name) {
                 Some((mode, _)) => *mode,
-                None => return Err(Problem::new(BAD_QUERY, "`mode` is upsert, insert or replace")),
+                None => return Err(Problem::new(BAD_QUERY, "`mode` must be upsert, insert or replace")),
             },
         };
         let skip = query.take("skip").map_or(Some(0), |text| digits(&text));
-        let skip = skip.ok_or_else(|| Problem::new(BAD_QUERY, "`skip` is a number of items, in decimal"))?;
+        let skip = skip.ok_or_else(|| Problem::new(BAD_QUERY, "`skip` must be a decimal number of items"))?;
         Ok(Import { mode, skip, format })
     }
 }
 
-/// So many bytes from a file's end tell whether it is whole.
+/// The number of bytes at the end of a file that suffice to find its trailer.
 pub const END_BYTES: usize = 4 << 10;
 
-/// Which format a file is in that begins with this byte: a line of JSON, or a CBOR map, perhaps behind the tag that says so.
+/// Detects a file's format from its first byte. A CBOR file starts with a map or the self-described CBOR tag.
 pub fn format_of(first: u8) -> Format {
     if first & 0xe0 == 0xa0 || first == 0xd9 { Format::Cbor } else { Format::Json }
 }
 
-/// How many items a file has that ends with these bytes; none if that is not its end: to be asked before much is sent for
-/// nothing.
+/// Returns the item count from the trailer in the last bytes of a file, or `None` if there is no trailer. This lets a
+/// client detect a truncated file before uploading it.
 pub fn items_at_end(format: Format, last: &[u8]) -> Option<u64> {
     match format {
         Format::Json => {
@@ -87,15 +83,12 @@ pub fn items_at_end(format: Format, last: &[u8]) -> Option<u64> {
     }
 }
 
-/// An item of a file on its way to the node that sets it.
+/// Encodes an imported item for forwarding to the node that writes it.
 pub fn pack(set: &Set<'_>) -> Vec<u8> {
     encode_set(set)
 }
 
-/// Reads what [`pack`] has written.
-///
-/// # Errors
-/// It is something else.
+/// Decodes the output of [`pack`].
 pub fn unpack(packed: &[u8]) -> Result<Set<'_>, Problem> {
     match decode_record(Format::Cbor, packed, 0, Ttl::Default)? {
         Record::Item(set) => Ok(set),
@@ -103,19 +96,19 @@ pub fn unpack(packed: &[u8]) -> Result<Set<'_>, Problem> {
     }
 }
 
-/// Reads a file record by record.
+/// An incremental decoder for an export file.
 #[derive(Clone, Debug)]
 pub struct ImportReader {
     import: Import,
-    /// Lines or records that are behind us.
+    /// The number of lines or records consumed so far.
     records: u64,
-    /// Items among them.
+    /// The number of items consumed so far.
     items: u64,
-    /// What items get that have no expiry.
+    /// The TTL for items without an expiry.
     ttl: Ttl,
-    /// The database that takes all items; none where each goes to its own.
+    /// The database that receives all items, or `None` if each item keeps its own database.
     target: Option<Database>,
-    /// With a target: the database that the first item names.
+    /// The database of the first item. It is tracked only if there is a target.
     source: Option<Database>,
     state: State,
 }
@@ -125,44 +118,45 @@ enum State {
     Begin,
     Items,
     Ended,
-    /// With fewer items than it has, or more.
+    /// The trailer's item count differs from the number of items read.
     Miscounted,
 }
 
-/// What was read at once.
+/// The result of one call to `ImportReader::read`.
 #[derive(Debug, Default)]
 pub struct Read<'b> {
-    /// Bytes that are behind us; the others are to be shown again, with more.
+    /// The number of bytes consumed. The caller must pass the remainder again, followed by more input.
     pub bytes: usize,
-    /// What is to be set. A key may come twice.
+    /// The writes to apply. A key may appear more than once.
     pub sets: Vec<Set<'b>>,
-    /// Why nothing more can be read; `sets` are those before it.
+    /// The error that stopped decoding. `sets` holds the items before the error.
     pub refusal: Option<Problem>,
 }
 
 impl ImportReader {
-    /// At the beginning of the file.
     pub fn new(import: Import) -> ImportReader {
         ImportReader { import, records: 0, items: 0, ttl: Ttl::None, target: None, source: None, state: State::Begin }
     }
 
-    /// The same reader, which puts all items into `target` if there is one.
+    /// Directs all items to `target`, if it is given.
     #[must_use]
     pub fn with_target(self, target: Option<Database>) -> ImportReader {
         ImportReader { target, ..self }
     }
 
-    /// Items that were read, those among them that were to be skipped.
+    /// Returns the number of items read, including skipped items.
     pub fn items(&self) -> u64 {
         self.items
     }
 
-    /// Whether the same file can go on behind the items that were read: not where some are missing, nobody knows which.
+    /// Returns whether the import can be resumed after the items read so far. It cannot after a count mismatch, because
+    /// it is unknown which items are missing.
     pub fn can_go_on(&self) -> bool {
         self.state != State::Miscounted
     }
 
-    /// Reads whole records from the begin of `bytes`, up to so many to be set. `is_end` says that no bytes follow these.
+    /// Decodes complete records from the start of `bytes`, producing at most `sets_max` writes. `is_end` marks the end
+    /// of the file.
     pub fn read<'b>(&mut self, bytes: &'b [u8], is_end: bool, sets_max: usize) -> Read<'b> {
         let mut read = Read::default();
         while read.sets.len() < sets_max {
@@ -180,7 +174,7 @@ impl ImportReader {
             };
             match self.take(&rest[..next.record]) {
                 Ok(set) => read.sets.extend(set),
-                // Whatever is wrong with a last line that was cut, that is why.
+                // Report any error in an unterminated last line as a truncated file.
                 Err(_) if next.is_cut && matches!(self.state, State::Begin | State::Items) => {
                     read.refusal = self.check_end(rest);
                     break;
@@ -196,7 +190,7 @@ impl ImportReader {
         read
     }
 
-    /// How long the next record is; none when it has not come whole.
+    /// Returns the length of the next record, or `None` if the record is incomplete.
     fn next_record(&self, bytes: &[u8], is_end: bool) -> Result<Option<Next>, Problem> {
         match self.import.format {
             _ if bytes.is_empty() => Ok(None),
@@ -215,7 +209,7 @@ impl ImportReader {
     }
 
     fn take<'b>(&mut self, record: &'b [u8]) -> Result<Option<Set<'b>>, Problem> {
-        // Editors leave empty lines.
+        // Skip blank lines, which text editors may add.
         if self.import.format == Format::Json && record.trim_ascii().is_empty() {
             return Ok(None);
         }
@@ -243,14 +237,15 @@ impl ImportReader {
                 Record::End(items) => {
                     self.state = State::Miscounted;
                     let detail = format!(
-                        "the last record says that the file has {items} items, and {} came: import all of a whole one",
+                        "the last record declares {items} items, but the file contains {}: import a complete file \
+                         from the beginning",
                         self.items
                     );
                     Err(Problem::new(INCOMPLETE_FILE, detail))
                 }
             },
             State::Ended | State::Miscounted => {
-                Err(Problem::new(INVALID_ITEM, "something follows the last record, which says that it is that"))
+                Err(Problem::new(INVALID_ITEM, "unexpected data after the end record"))
             }
         }
     }
@@ -260,7 +255,7 @@ impl ImportReader {
         let named = set.key.database();
         let source = *self.source.get_or_insert(named);
         if named != source {
-            return Err(refuse_merge(&format!("the file has items of databases {source} and {named}"), target));
+            return Err(refuse_merge(&format!("the file contains items from databases {source} and {named}"), target));
         }
         Ok(Set { key: set.key.in_database(target), ..set })
     }
@@ -273,7 +268,7 @@ impl ImportReader {
         };
         if set.condition != Condition::Always {
             let pointer = format!("#/items/{}/if", self.items);
-            return Err(Problem::invalid_item(pointer, "an item has an `if` with mode=upsert alone"));
+            return Err(Problem::invalid_item(pointer, "an item can have an `if` condition only with mode=upsert"));
         }
         Ok(Set { condition, ..set })
     }
@@ -282,12 +277,12 @@ impl ImportReader {
         let detail = match self.state {
             State::Ended if rest.is_empty() => return None,
             State::Begin if rest.is_empty() => "the file is empty",
-            _ => "the file ends without its last record, {\"end\":true,..}: it is not whole",
+            _ => "the file is truncated: its last record, {\"end\":true,..}, is missing",
         };
         Some(Problem::new(INCOMPLETE_FILE, detail))
     }
 
-    /// The same refusal, of the record that comes next.
+    /// Prefixes an error with the number of the line or record being read.
     fn at_record(&self, problem: Problem) -> Problem {
         let unit = if self.import.format == Format::Json { "line" } else { "record" };
         let detail = format!("{unit} {}: {}", self.records + 1, problem.detail());
@@ -295,16 +290,17 @@ impl ImportReader {
     }
 }
 
-/// Keys of the same name would overwrite each other.
+/// Returns the error for importing several databases into one, where keys with the same name would overwrite each
+/// other.
 fn refuse_merge(why: &str, target: Database) -> Problem {
-    let advice = "choose `all` as the database, and each item goes to its own";
-    Problem::new(INVALID_ITEM, format!("{why}, which can't be merged into database {target}: {advice}"))
+    let advice = "select the database `all` to import each item into its original database";
+    Problem::new(INVALID_ITEM, format!("{why}, which cannot be merged into database {target}: {advice}"))
 }
 
-/// The next record's length, without and with what ends it.
+/// The length of the next record, without and with its terminator.
 struct Next {
     record: usize,
     whole: usize,
-    /// The file ends without what ends it.
+    /// Whether the file ends before the record's terminator.
     is_cut: bool,
 }

@@ -1,5 +1,4 @@
-//! The figures of `/v1/stats` as Prometheus reads them: one table of names, kinds and what they mean. Knows nothing of where the
-//! figures come from.
+//! Renders the server's statistics in the Prometheus text format.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -7,73 +6,70 @@ use std::time::Duration;
 
 use super::body::{ClusterAnswer, DatabaseStats, HealthAnswer, PartitionsAnswer, StatsAnswer};
 
-/// The media type of the text.
-///
-/// # Source
-/// Prometheus, "Exposition formats", text format 0.0.4.
+/// The media type of the Prometheus text exposition format, version 0.0.4.
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The members and the health of a cluster, and its partitions if it has any. `None` on a standalone server.
 pub(super) type OfCluster<'a> = Option<(&'a ClusterAnswer, &'a HealthAnswer, Option<&'a PartitionsAnswer>)>;
 
-/// The whole text. A figure that the server does not have is left out, never 0.
+/// Renders all metrics. Metrics that do not apply to the server are omitted rather than reported as 0.
 pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: OfCluster<'_>) -> String {
     let mut text = Text(String::with_capacity(8 << 10));
     let seconds = |ms| Duration::from_millis(ms).as_secs_f64();
 
     let policy = &stats.durability.policy;
-    text.family("kvd_build_info", GAUGE, "The version, and what becomes of the data; always 1.");
+    text.family("kvd_build_info", GAUGE, "Always 1. The labels show the server version and the durability policy.");
     text.sample("kvd_build_info", &[("version", version), ("policy", policy)], 1);
     text.one("kvd_uptime_seconds", GAUGE, "Time since the process started.", stats.uptime_s);
 
-    text.one("kvd_keys", GAUGE, "Keys that have a value.", stats.keys);
-    text.one("kvd_expiring_keys", GAUGE, "Keys that have an expiry.", stats.expires);
-    text.one("kvd_key_bytes", GAUGE, "Sum of the lengths of all keys that have a value.", stats.key_bytes);
-    text.one("kvd_value_bytes", GAUGE, "Sum of the lengths of all current values.", stats.value_bytes);
-    text.one("kvd_revision", GAUGE, "The newest commit.", stats.revision);
+    text.one("kvd_keys", GAUGE, "Number of keys.", stats.keys);
+    text.one("kvd_expiring_keys", GAUGE, "Number of keys with an expiry.", stats.expires);
+    text.one("kvd_key_bytes", GAUGE, "Total size of all keys.", stats.key_bytes);
+    text.one("kvd_value_bytes", GAUGE, "Total size of all current values.", stats.value_bytes);
+    text.one("kvd_revision", GAUGE, "Latest revision.", stats.revision);
     text.databases(stats);
 
     let ops = &stats.ops;
-    text.family("kvd_operations_total", COUNTER, "Keys that were read, given a value, or named in deletes.");
+    text.family("kvd_operations_total", COUNTER, "Operations by type, counted per key.");
     for (op, count) in [("get", ops.get), ("set", ops.set), ("delete", ops.delete)] {
         text.sample("kvd_operations_total", &[("op", op)], count);
     }
-    text.one("kvd_get_hits_total", COUNTER, "Gets that found a value.", stats.hits);
-    text.one("kvd_get_misses_total", COUNTER, "Gets that found none.", stats.misses);
-    text.one("kvd_delete_misses_total", COUNTER, "Deletes of keys that had no value.", stats.delete_misses);
-    text.one("kvd_rejected_total", COUNTER, "Keys of writes that were refused.", stats.rejected);
-    text.one("kvd_expired_total", COUNTER, "Keys removed because their time was over.", stats.expired);
-    text.one("kvd_evicted_total", COUNTER, "Keys removed to make room.", stats.evicted);
+    text.one("kvd_get_hits_total", COUNTER, "Reads that found the key.", stats.hits);
+    text.one("kvd_get_misses_total", COUNTER, "Reads of keys that did not exist.", stats.misses);
+    text.one("kvd_delete_misses_total", COUNTER, "Deletes of keys that did not exist.", stats.delete_misses);
+    text.one("kvd_rejected_total", COUNTER, "Rejected writes, counted per key.", stats.rejected);
+    text.one("kvd_expired_total", COUNTER, "Keys removed because they expired.", stats.expired);
+    text.one("kvd_evicted_total", COUNTER, "Keys evicted to free memory.", stats.evicted);
     let lag = seconds(stats.expiry_lag_ms);
-    text.one("kvd_expiry_lag_seconds", GAUGE, "How late the last removals of expired keys were.", lag);
+    text.one("kvd_expiry_lag_seconds", GAUGE, "Delay in removing the most recently expired keys.", lag);
 
     let memory = &stats.memory;
-    text.one("kvd_memory_used_bytes", GAUGE, "What the store takes.", memory.used);
-    text.some("kvd_memory_limit_bytes", GAUGE, "What the store may take.", memory.limit);
-    text.one("kvd_memory_index_bytes", GAUGE, "Of the memory used, the index.", memory.index);
-    text.one("kvd_memory_history_bytes", GAUGE, "Of the memory used, versions beside the newest.", memory.history);
-    text.one("kvd_memory_retired_bytes", GAUGE, "Of the memory used, what waits for its readers.", memory.retired);
-    text.one("kvd_memory_buffers_bytes", GAUGE, "Of the memory used, bodies and commits on their way.", memory.buffers);
+    text.one("kvd_memory_used_bytes", GAUGE, "Memory used by the store.", memory.used);
+    text.some("kvd_memory_limit_bytes", GAUGE, "Memory limit of the store.", memory.limit);
+    text.one("kvd_memory_index_bytes", GAUGE, "Memory used by the index.", memory.index);
+    text.one("kvd_memory_history_bytes", GAUGE, "Memory used by old versions of keys.", memory.history);
+    text.one("kvd_memory_retired_bytes", GAUGE, "Memory of removed entries that readers still use.", memory.retired);
+    text.one("kvd_memory_buffers_bytes", GAUGE, "Memory used by in-flight bodies and commits.", memory.buffers);
     text.some("process_resident_memory_bytes", GAUGE, "Resident memory size in bytes.", memory.rss);
 
     text.one("kvd_connections", GAUGE, "Open connections.", stats.connections);
     let failures = stats.auth_failures;
-    text.one("kvd_auth_failures_total", COUNTER, "Requests with a missing or wrong token.", failures);
+    text.one("kvd_auth_failures_total", COUNTER, "Requests with a missing or invalid token.", failures);
     let expires = stats.certificate_expires_s;
-    text.some("kvd_certificate_expires_seconds", GAUGE, "When the certificate for TLS ends, since 1970.", expires);
+    text.some("kvd_certificate_expires_seconds", GAUGE, "Expiry of the TLS certificate, in Unix time.", expires);
     text.one("kvd_transactions", GAUGE, "Open transactions.", stats.transactions);
     text.one("kvd_watches", GAUGE, "Open watches.", stats.watch.watches);
-    text.one("kvd_watches_lagged_total", COUNTER, "Watches that were too slow and were ended.", stats.watch.lagged);
-    text.one("kvd_watch_retained_bytes", GAUGE, "Commits that are kept for watches.", stats.watch.retained_bytes);
+    text.one("kvd_watches_lagged_total", COUNTER, "Watches closed because they fell too far behind.", stats.watch.lagged);
+    text.one("kvd_watch_retained_bytes", GAUGE, "Size of the commits retained for watches.", stats.watch.retained_bytes);
 
     let durability = &stats.durability;
-    text.some("kvd_durable_revision", GAUGE, "The newest commit that is on disk.", durability.revision_durable);
-    text.some("kvd_snapshot_revision", GAUGE, "The commit of the newest snapshot.", durability.snapshot_revision);
-    text.one("kvd_journal_bytes", GAUGE, "What a start would replay of the journal.", durability.journal_bytes);
-    text.one("kvd_loaded_keys", GAUGE, "Keys that were there when the server started.", durability.loaded_keys);
-    text.one("kvd_loaded_bytes", GAUGE, "Bytes of those keys and their values.", durability.loaded_bytes);
+    text.some("kvd_durable_revision", GAUGE, "Latest revision that is durable on disk.", durability.revision_durable);
+    text.some("kvd_snapshot_revision", GAUGE, "Revision of the latest snapshot.", durability.snapshot_revision);
+    text.one("kvd_journal_bytes", GAUGE, "Size of the journal that a restart would replay.", durability.journal_bytes);
+    text.one("kvd_loaded_keys", GAUGE, "Number of keys loaded at startup.", durability.loaded_keys);
+    text.one("kvd_loaded_bytes", GAUGE, "Size of the keys and values loaded at startup.", durability.loaded_bytes);
     let is_failed = u8::from(durability.error.is_some());
-    text.one("kvd_disk_failed", GAUGE, "1 when the disk has failed or is full, else 0.", is_failed);
+    text.one("kvd_disk_failed", GAUGE, "1 if the disk has failed or is full, otherwise 0.", is_failed);
     if let Some((cluster, health, partitions)) = cluster {
         text.cluster(cluster);
         text.health(health);
@@ -88,7 +84,7 @@ const COUNTER: &str = "counter";
 struct Text(String);
 
 impl Text {
-    /// Each database other than 0 that has keys.
+    /// Writes the metrics of each non-empty database other than 0.
     fn databases(&mut self, stats: &StatsAnswer) {
         if stats.databases.is_empty() {
             return;
@@ -99,42 +95,44 @@ impl Text {
                 self.sample(name, &[("db", &number.to_string())], figure(database));
             }
         };
-        each("kvd_database_keys", "Keys of a database other than 0.", |database| database.keys);
-        each("kvd_database_expiring_keys", "Its keys that have an expiry.", |database| database.expires);
-        each("kvd_database_key_bytes", "Sum of the lengths of its keys.", |database| database.key_bytes);
-        each("kvd_database_value_bytes", "Sum of the lengths of its values.", |database| database.value_bytes);
+        each("kvd_database_keys", "Number of keys in each database other than 0.", |database| database.keys);
+        each("kvd_database_expiring_keys", "Number of keys with an expiry in the database.", |database| database.expires);
+        each("kvd_database_key_bytes", "Total size of the keys in the database.", |database| database.key_bytes);
+        each("kvd_database_value_bytes", "Total size of the values in the database.", |database| database.value_bytes);
     }
 
-    /// What one member knows of its cluster.
+    /// Writes the cluster metrics as seen from this member.
     fn cluster(&mut self, ClusterAnswer { member, members, term }: &ClusterAnswer) {
         let leader = members.iter().find(|member| member.role == "leader").map(|leader| leader.id);
-        self.one("kvd_cluster_members", GAUGE, "Members of the cluster.", members.len());
-        self.one("kvd_cluster_has_leader", GAUGE, "1 when a member leads, else 0.", u8::from(leader.is_some()));
+        self.one("kvd_cluster_members", GAUGE, "Number of cluster members.", members.len());
+        self.one("kvd_cluster_has_leader", GAUGE, "1 if the cluster has a leader, otherwise 0.", u8::from(leader.is_some()));
         let leads = u8::from(leader.is_some() && leader == *member);
-        self.one("kvd_cluster_leads", GAUGE, "1 when this member leads, else 0.", leads);
-        self.one("kvd_cluster_term", COUNTER, "Votes on who leads.", term);
+        self.one("kvd_cluster_leads", GAUGE, "1 if this member is the leader, otherwise 0.", leads);
+        self.one("kvd_cluster_term", COUNTER, "Current Raft term.", term);
         let others = || members.iter().filter(|other| Some(other.id) != *member);
-        self.each("kvd_cluster_behind_entries", "Entries of the log that a member lacks; of the leader alone.", {
+        self.each("kvd_cluster_behind_entries", "Log entries by which a member trails. Reported by the leader only.", {
             others().filter_map(|other| Some((other.id, other.behind? as f64)))
         });
-        self.each("kvd_cluster_silent_seconds", "Since a member was heard of; of the leader alone.", {
+        self.each("kvd_cluster_silent_seconds", "Time since the last contact with a member. Reported by the leader \
+             only.", {
             others().filter_map(|other| Some((other.id, Duration::from_millis(other.heard_ms?).as_secs_f64())))
         });
-        self.each("kvd_cluster_clock_ahead_seconds", "How far a member's clock is ahead of this one's.", {
+        self.each("kvd_cluster_clock_ahead_seconds", "How far another member's clock is ahead of this member's \
+             clock.", {
             others().filter_map(|other| Some((other.id, other.clock_ahead_ms? as f64 / 1_000.0)))
         });
     }
 
     /// Alarms are counted per code and member, so the number of series does not grow with the number of partitions.
     fn health(&mut self, HealthAnswer { healthy, copies, tolerated_failures, alarms }: &HealthAnswer) {
-        self.one("kvd_cluster_healthy", GAUGE, "1 when the cluster has no alarm, else 0.", u8::from(*healthy));
+        self.one("kvd_cluster_healthy", GAUGE, "1 if the cluster has no alarms, otherwise 0.", u8::from(*healthy));
         self.one("kvd_cluster_copies", GAUGE, "Up-to-date, reachable voters in the weakest Raft group.", copies);
         let help = "Members that can still fail before a Raft group loses its quorum.";
         self.one("kvd_cluster_tolerated_failures", GAUGE, help, tolerated_failures);
         let mut counts = BTreeMap::<_, u64>::new();
         alarms.iter().for_each(|alarm| *counts.entry((&alarm.code, alarm.member)).or_default() += 1);
         if !counts.is_empty() {
-            self.family("kvd_cluster_alarms", GAUGE, "Raft groups with this alarm about this member.");
+            self.family("kvd_cluster_alarms", GAUGE, "Number of Raft groups that raise this alarm for this member.");
         }
         for ((code, member), count) in counts {
             let member = member.map(|member| member.to_string()).unwrap_or_default();
@@ -142,16 +140,16 @@ impl Text {
         }
     }
 
-    /// What one node knows of all partitions.
+    /// Writes the partition metrics as seen from this node.
     fn partitions(&mut self, PartitionsAnswer { partitions, .. }: &PartitionsAnswer) {
-        self.one("kvd_partitions", GAUGE, "Partitions of the store.", partitions.len());
+        self.one("kvd_partitions", GAUGE, "Number of partitions.", partitions.len());
         let unled = partitions.iter().filter(|one| one.leader.is_none()).count();
-        self.one("kvd_partitions_without_leader", GAUGE, "Partitions that no node leads.", unled);
+        self.one("kvd_partitions_without_leader", GAUGE, "Number of partitions without a leader.", unled);
         let missing: usize = partitions.iter().map(|one| one.missing()).sum();
-        self.one("kvd_replicas_missing", GAUGE, "Replicas that have yet to be copied.", missing);
+        self.one("kvd_replicas_missing", GAUGE, "Number of replicas that still need to be copied.", missing);
     }
 
-    /// A figure of each member, if there is any.
+    /// Writes a gauge with one sample per member, or nothing if there are no samples.
     fn each(&mut self, name: &str, help: &str, figures: impl Iterator<Item = (u64, f64)>) {
         let mut figures = figures.peekable();
         if figures.peek().is_some() {
@@ -162,12 +160,12 @@ impl Text {
         }
     }
 
-    /// Says what the samples that follow are.
+    /// Writes the HELP and TYPE lines of a metric.
     fn family(&mut self, name: &str, kind: &str, help: &str) {
         self.line(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}"));
     }
 
-    /// Labels' values are our own words, without anything to be escaped.
+    /// Writes a sample. Label values are not escaped, because they never come from clients.
     fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         let labels: Vec<String> = labels.iter().map(|(label, value)| format!("{label}=\"{value}\"")).collect();
         self.line(format_args!("{name}{{{}}} {value}", labels.join(",")));
@@ -185,6 +183,6 @@ impl Text {
     }
 
     fn line(&mut self, line: std::fmt::Arguments<'_>) {
-        writeln!(self.0, "{line}").expect("a string takes everything");
+        writeln!(self.0, "{line}").expect("writing to a String cannot fail");
     }
 }

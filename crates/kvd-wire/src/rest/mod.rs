@@ -1,8 +1,8 @@
-//! The REST protocol. `request` reads what a client asks, `response` and `problem` write what it is told, `body` holds the
-//! bodies of both directions, `watch` writes commits as events, `export` and `import`
-//! whole stores as files, `authorization` reads who asks, `origin` keeps browsers of other sites out, `caching` tells caches what
-//! they may keep.
-//! docs/rest.md is the contract in words.
+//! The REST protocol, as specified in docs/rest.md.
+//!
+//! `request` parses requests, and `response` and `problem` build responses. `body` defines the JSON and CBOR bodies.
+//! `watch`, `export` and `import` implement the streaming routes. `authorization` parses credentials, `origin` blocks
+//! cross-site browser requests, and `caching` sets `Cache-Control`.
 
 pub mod authorization;
 pub mod body;

@@ -1,5 +1,5 @@
-//! JSON or CBOR: which one a body is in by its `Content-Type`, and which one the answer is to be in by `Accept`
-//! (RFC 9110, section 12.5.1). Values have no part in this: they are sent as they were stored.
+//! Content negotiation between JSON and CBOR, using `Content-Type` and `Accept` (RFC 9110, section 12.5.1). Raw values
+//! are not negotiated: they are returned as stored.
 
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
@@ -8,7 +8,7 @@ use super::body::Format;
 use super::code::{BAD_HEADER, NOT_ACCEPTABLE, UNSUPPORTED_MEDIA_TYPE};
 use super::problem::Problem;
 
-/// The format of a batch body. JSON when the client doesn't say.
+/// Returns the format of a batch body. The default is JSON.
 pub(crate) fn body_format(content_type: Option<&HeaderValue>) -> Result<Format, Problem> {
     let Some(value) = content_type else { return Ok(Format::Json) };
     let (media_type, mut parameters) = split(value.to_str().unwrap_or_default());
@@ -17,18 +17,18 @@ pub(crate) fn body_format(content_type: Option<&HeaderValue>) -> Result<Format, 
     {
         Some(format) if utf8 => Ok(format),
         _ => {
-            // As much of a stranger's text as it is recognised by.
+            // Quote only the start of the untrusted header.
             let arrived: String = String::from_utf8_lossy(value.as_bytes()).chars().take(64).collect();
             let detail = format!(
-                "this body is sent as `{arrived}`, but a batch is application/json in UTF-8 or application/cbor: say which \
-                 one in Content-Type (curl -H 'Content-Type: application/json')"
+                "expected application/json in UTF-8 or application/cbor, found `{arrived}`: set the Content-Type \
+                 header (curl -H 'Content-Type: application/json')"
             );
             Err(Problem::new(UNSUPPORTED_MEDIA_TYPE, detail))
         }
     }
 }
 
-/// The format of a file that is imported. Lines of JSON when the client doesn't say.
+/// Returns the format of an import file. The default is newline-delimited JSON.
 pub(crate) fn sequence_body_format(headers: &HeaderMap) -> Result<Format, Problem> {
     let Some(value) = headers.get(CONTENT_TYPE) else { return Ok(Format::Json) };
     let (media_type, mut parameters) = split(value.to_str().unwrap_or_default());
@@ -37,8 +37,8 @@ pub(crate) fn sequence_body_format(headers: &HeaderMap) -> Result<Format, Proble
         [format.sequence_type(), format.content_type()].iter().any(|known| known.eq_ignore_ascii_case(media_type))
     });
     known.filter(|_| utf8).ok_or_else(|| {
-        let detail = "an export is application/x-ndjson in UTF-8 or application/cbor-seq: say which one in Content-Type (curl -H \
-                      'Content-Type: application/x-ndjson')";
+        let detail = "expected application/x-ndjson in UTF-8 or application/cbor-seq: set the Content-Type header \
+             (curl -H 'Content-Type: application/x-ndjson')";
         Problem::new(UNSUPPORTED_MEDIA_TYPE, detail)
     })
 }
@@ -47,25 +47,26 @@ fn is_utf8(charset: &str) -> bool {
     charset.trim_matches('"').eq_ignore_ascii_case("utf-8")
 }
 
-/// The format of an answer: what `Accept` prefers, `default` where it has no preference.
+/// Returns the response format that `Accept` prefers, or `default` if it has no preference.
 pub(crate) fn answer_format(headers: &HeaderMap, default: Format) -> Result<Format, Problem> {
     let formats = [Format::Json, Format::Cbor].map(Format::content_type);
     let Some([json, cbor]) = qualities(headers, formats)? else { return Ok(default) };
     preferred(json, cbor, default)
-        .ok_or_else(|| Problem::new(NOT_ACCEPTABLE, "this route answers in application/json or application/cbor"))
+        .ok_or_else(|| Problem::new(NOT_ACCEPTABLE, "this route responds only with application/json or \
+             application/cbor"))
 }
 
-/// The format of an export: lines of JSON, or a CBOR sequence. Who asks for the one document of either kind means these.
+/// Returns the format of an export. `application/json` and `application/cbor` select the corresponding sequence format.
 pub(crate) fn sequence_format(headers: &HeaderMap) -> Result<Format, Problem> {
     let (json, cbor) = (Format::Json, Format::Cbor);
     let names = [json.sequence_type(), json.content_type(), cbor.sequence_type(), cbor.content_type()];
     let Some([lines, json, sequence, cbor]) = qualities(headers, names)? else { return Ok(Format::Json) };
     preferred(lines.max(json), sequence.max(cbor), Format::Json).ok_or_else(|| {
-        Problem::new(NOT_ACCEPTABLE, "this route answers in application/x-ndjson or application/cbor-seq")
+        Problem::new(NOT_ACCEPTABLE, "this route responds only with application/x-ndjson or application/cbor-seq")
     })
 }
 
-/// The format that is wanted more; none where neither is wanted at all.
+/// Returns the format with the higher quality value, or `None` if neither is acceptable.
 fn preferred(json: f32, cbor: f32, default: Format) -> Option<Format> {
     if json.max(cbor) <= 0.0 {
         return None;
@@ -77,17 +78,17 @@ fn preferred(json: f32, cbor: f32, default: Format) -> Option<Format> {
     })
 }
 
-/// For a route that answers in this media type alone.
+/// Checks that the client accepts `media_type`, the only type that the route produces.
 pub(crate) fn check_accepts(headers: &HeaderMap, media_type: &'static str) -> Result<(), Problem> {
     match qualities(headers, [media_type])? {
         Some([quality]) if quality <= 0.0 => {
-            Err(Problem::new(NOT_ACCEPTABLE, format!("this route answers in {media_type}")))
+            Err(Problem::new(NOT_ACCEPTABLE, format!("this route responds only with {media_type}")))
         }
         _ => Ok(()),
     }
 }
 
-/// How much each of these is wanted; none if nothing is said.
+/// Returns the quality value of each media type, or `None` if the request has no `Accept` header.
 fn qualities<const N: usize>(headers: &HeaderMap, media_types: [&str; N]) -> Result<Option<[f32; N]>, Problem> {
     let mut wishes = [Wish::default(); N];
     let mut lines = headers.get_all(ACCEPT).iter().peekable();
@@ -106,7 +107,7 @@ fn qualities<const N: usize>(headers: &HeaderMap, media_types: [&str; N]) -> Res
     Ok(Some(wishes.map(|wish| wish.quality)))
 }
 
-/// How much a client wants one format: the quality of the most specific media range that covers it.
+/// A client's preference for one media type: the quality value of the most specific matching media range.
 #[derive(Clone, Copy, Debug, Default)]
 struct Wish {
     specificity: u8,
@@ -135,11 +136,11 @@ fn quality<'a>(mut parameters: impl Iterator<Item = (&'a str, &'a str)>) -> Resu
     let Some((_, text)) = parameters.find(|(name, _)| name.eq_ignore_ascii_case("q")) else { return Ok(1.0) };
     match text.parse::<f32>() {
         Ok(quality) if (0.0..=1.0).contains(&quality) => Ok(quality),
-        _ => Err(Problem::new(BAD_HEADER, "a quality in Accept is a number from 0 to 1")),
+        _ => Err(Problem::new(BAD_HEADER, "a quality value in Accept must be a number from 0 to 1")),
     }
 }
 
-/// A media type or range and its parameters.
+/// Splits a media type or range from its parameters.
 fn split(text: &str) -> (&str, impl Iterator<Item = (&str, &str)>) {
     let (media_type, parameters) = text.split_once(';').unwrap_or((text, ""));
     let pairs = parameters.split(';').filter_map(|parameter| parameter.trim().split_once('='));

@@ -1,5 +1,4 @@
-//! What a request wants of one key besides its value: a time to live, the state before or after a write, its expiry alone, an
-//! increment. Reads headers and query fields; which routes there are is `request`'s business.
+//! Parses the options of single-key requests: the TTL, the increment, and whether to return the previous or new value.
 
 use http::HeaderValue;
 use kvd_types::{Command, Condition, ExpiryCondition, Key, Modify, Rule, Set, Transaction, Ttl};
@@ -10,7 +9,7 @@ use super::query::Query;
 use super::response::Returning;
 use super::ttl;
 
-/// The time to live in `Kvd-TTL` or in the query; none where neither is.
+/// Returns the TTL from the `Kvd-TTL` header or the query, if either has one.
 pub(super) fn ttl(header: Option<&HeaderValue>, query: &mut Query<'_>) -> Result<Option<Ttl>, Problem> {
     let read = |bytes: &[u8]| ttl::parse(&String::from_utf8_lossy(bytes));
     match (header, query.take("ttl")) {
@@ -19,43 +18,44 @@ pub(super) fn ttl(header: Option<&HeaderValue>, query: &mut Query<'_>) -> Result
             read(value.as_bytes()).map(Some).map_err(|why| Problem::new(BAD_HEADER, format!("Kvd-TTL: {why}")))
         }
         (None, Some(text)) => read(&text).map(Some).map_err(|why| Problem::new(BAD_QUERY, format!("`ttl`: {why}"))),
-        (Some(_), Some(_)) => Err(Problem::new(BAD_HEADER, "Kvd-TTL and the query field `ttl` exclude each other")),
+        (Some(_), Some(_)) => Err(Problem::new(BAD_HEADER, "the Kvd-TTL header and the query parameter `ttl` cannot \
+             be used together")),
     }
 }
 
-/// What of the key the answer to its write is to show.
+/// Returns whether the response to a write should contain the previous value, the new value or neither.
 pub(super) fn returning(wants_new: bool, query: &mut Query<'_>) -> Result<Option<Returning>, Problem> {
     let wants_previous = match query.take("return").as_deref() {
         None => false,
         Some(b"previous") => true,
-        Some(_) => return Err(Problem::new(BAD_QUERY, "`return` can only be previous")),
+        Some(_) => return Err(Problem::new(BAD_QUERY, "`return` must be `previous`")),
     };
     match (wants_previous, wants_new) {
         (false, false) => Ok(None),
-        // What is only preferred gives way.
+        // `return=previous` overrides the `Prefer` header.
         (true, _) => Ok(Some(Returning::Previous)),
         (false, true) => Ok(Some(Returning::New)),
     }
 }
 
-/// A write of `key` together with the read that its answer is to show, as one commit.
+/// Combines a write with the read for its response in one transaction.
 pub(super) fn with_read<'a>(write: Command<'a>, key: Key<'a>, returning: Option<Returning>) -> Command<'a> {
     let commands = match returning {
         None => return write,
         Some(Returning::Previous) => vec![Command::Get { key }, write],
-        // What was just written is no read of a client's.
+        // Use a peek, because reading back the new value must not count as a client read.
         Some(Returning::New) => vec![write, Command::Peek { key }],
     };
     Command::Transaction(Transaction { checks: vec![], commands, otherwise: None, on_failure: Default::default() })
 }
 
-/// A set that waits for its value.
+/// Builds the command for a set, including the read that `returning` requires.
 pub(super) fn set_of(set: Set<'_>, returning: Option<Returning>) -> Command<'_> {
     let key = set.key.clone();
     with_read(Command::Set(set), key, returning)
 }
 
-/// Another expiry for a key.
+/// Builds the command that changes a key's expiry from the request's TTL.
 pub(super) fn expire<'a>(
     key: Key<'a>,
     header: Option<&HeaderValue>,
@@ -64,22 +64,23 @@ pub(super) fn expire<'a>(
 ) -> Result<Command<'a>, Problem> {
     match ttl(header, query)? {
         Some(ttl @ (Ttl::Ms(_) | Ttl::None)) => Ok(with_expiry(key, ttl, condition)),
-        Some(_) => Err(Problem::new(BAD_QUERY, "there is nothing to keep here: say a time to live, or `none`")),
-        None => Err(Problem::new(BAD_QUERY, "say the time to live: `ttl=30s` in the query, or Kvd-TTL")),
+        Some(_) => Err(Problem::new(BAD_QUERY, "`keep` is not valid on this route: specify a time to live or `none`")),
+        None => Err(Problem::new(BAD_QUERY, "missing time to live: add `ttl=30s` to the query, or send the Kvd-TTL \
+             header")),
     }
 }
 
-/// A key with this expiry, if it is there.
+/// Builds a command that sets the expiry of an existing key.
 pub(super) fn with_expiry(key: Key<'_>, ttl: Ttl, condition: Condition) -> Command<'_> {
     Command::Modify(Modify { key, rule: Rule::Expire { ttl, only: ExpiryCondition::Always }, condition })
 }
 
-/// An addition to a key.
+/// Builds an increment command from the `by` parameter, which defaults to 1.
 pub(super) fn increment<'a>(key: Key<'a>, query: &mut Query<'_>, condition: Condition) -> Result<Command<'a>, Problem> {
     let by = match query.take("by") {
         None => 1,
         Some(text) => std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
-            Problem::new(BAD_QUERY, format!("`by` is a whole number from {} to {}", i64::MIN, i64::MAX))
+            Problem::new(BAD_QUERY, format!("`by` must be an integer from {} to {}", i64::MIN, i64::MAX))
         })?,
     };
     Ok(Command::Modify(Modify { key, rule: Rule::Increment { by }, condition }))

@@ -1,4 +1,4 @@
-//! openapi.json, put together from the records of all routes and from components.json, which has the schemas that they name.
+//! Generates openapi.json from the route table and the schemas in components.json.
 
 use std::sync::LazyLock;
 
@@ -10,7 +10,7 @@ use super::route_path::Path;
 use super::routes::{Answer, Body, DbField, ROUTES, Record, Route};
 
 static COMPONENTS: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(include_str!("components.json")).expect("a test reads it"));
+    LazyLock::new(|| serde_json::from_str(include_str!("components.json")).expect("components.json is valid JSON"));
 
 static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(build().to_string()));
 
@@ -18,35 +18,36 @@ static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(build().to_strin
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shows {
     Nothing,
-    /// Its revision.
+    /// Only the revision.
     Revision,
-    /// The revision of a snapshot, or of one for each partition.
+    /// The revision of a snapshot, or one revision per partition.
     Snapshot,
     /// The version of a new key. `Prefer` adds the value.
     Created,
-    /// Entity tag and revision of a key.
+    /// The entity tag and revision of a key.
     Version,
     Value,
-    /// A value, and which part of it.
+    /// A byte range of a value.
     Part,
-    /// A value beside the version that was written.
+    /// A value and the version that was written.
     Written,
-    /// A value that is gone.
+    /// The value that was deleted.
     Deleted,
-    /// JSON or CBOR of this schema, and these headers beside those of any message.
+    /// A JSON or CBOR body with the named schema, and additional headers.
     Message(&'static str, &'static [&'static str]),
-    /// Another media type of this schema, and its headers.
+    /// Other media types with their schemas, and the response headers.
     Other(&'static [(&'static str, &'static str)], &'static [&'static str]),
 }
 
-/// What can be asked of this server, for programs that write clients: OpenAPI 3.1.
+/// Returns the OpenAPI 3.1 description of the REST API.
 pub fn document() -> Bytes {
     DOCUMENT.clone()
 }
 
-/// The table of routes in docs/rest.md.
+/// Returns the Markdown table of routes for docs/rest.md.
 pub fn table() -> String {
-    let mut table = String::from("| method and path | meaning | success | refusals of its own |\n|---|---|---|---|\n");
+    let mut table = String::from("| Method and path | Description | Success | Route-specific errors \
+         |\n|---|---|---|---|\n");
     for route in ROUTES {
         for record in route.records {
             let statuses = |list: Vec<u16>| list.iter().map(u16::to_string).collect::<Vec<_>>().join(" ");
@@ -74,14 +75,14 @@ fn build() -> Value {
             "version": "1",
             "summary": "An in-memory key-value store",
             "license": {"name": "Apache-2.0 OR MIT", "identifier": "Apache-2.0 OR MIT"},
-            "description": "docs/rest.md says what this means in words. Keys may contain slashes, which not every generated \
-                            client leaves alone: `k64` and the other routes with 64 take any key. A write takes If-Match or \
-                            If-None-Match, not both. A query that is too long for a URL stands in the header Kvd-Query, \
-                            and the URL ends with `?query=header`. Schemas describe JSON. CBOR has the same fields, with byte \
-                            strings in `key`, `value` and `prefixes`.",
+            "description": "See docs/rest.md for the full reference. Keys may contain slashes, which some generated \
+                 clients alter; `k64` and the other routes that end in 64 accept any key in base64url. A write \
+                 accepts If-Match or If-None-Match, but not both. If a query is too long for a URL, send it in the \
+                 Kvd-Query header and end the URL with `?query=header`. The schemas describe JSON. CBOR has the \
+                 same fields, with byte strings in `key`, `value` and `prefixes`.",
         },
         "servers": [{"url": "http://127.0.0.1:7480"}],
-        // None where the server has no tokens.
+        // The empty entry covers servers that do not require authentication.
         "security": [{}, {"bearer": []}, {"basic": []}],
         "paths": paths.collect::<Map<String, Value>>(),
         "components": components,
@@ -118,7 +119,7 @@ fn mark_wide_integers(value: &mut Value) {
     }
 }
 
-/// All that can be done at a path. `is_base64`: at its spelling for any key.
+/// Builds the operations of a path. `is_base64` selects the variant with a base64url key.
 fn operations(route: &Route, is_base64: bool) -> Value {
     let mut operations = Map::new();
     for record in route.records {
@@ -195,7 +196,7 @@ fn body(body: Body) -> Option<Value> {
     Some(json!({"required": true, "content": content}))
 }
 
-/// The same in either format.
+/// Builds the content map for a schema that is available as both JSON and CBOR.
 fn message(schema: &str) -> Value {
     json!({
         "application/json": {"schema": of("schemas", schema)},
@@ -234,7 +235,8 @@ fn response(answer: &Answer, method: &Method, is_head: bool) -> Value {
     let mut response = json!({"description": answer.text, "headers": headers});
     if answer.shows == Shows::Created {
         // OpenAPI has no optional bodies, and clients reject a response that lacks a declared one.
-        let note = "There is no body, unless `Prefer: return=representation` asks for the value that the request has just sent";
+        let note = "The response has no body unless the request has `Prefer: return=representation`, which returns \
+             the stored value";
         response["description"] = format!("{}. {note}", answer.text).into();
         VALUE.iter().for_each(|name| response["headers"][*name] = optional(name));
     }

@@ -1,17 +1,18 @@
-//! Keeps web pages away from a server that trusts whoever can connect: checked before routing, for every method.
+//! Protects the server against cross-site requests and DNS rebinding. The check runs before routing, for every method,
+//! and does not authenticate the client.
 //!
-//! | what a page could try | what stops it |
+//! | Attack by a web page | Defense |
 //! |---|---|
-//! | fetch the server by its address | `Sec-Fetch-Site` and `Origin` name the page, and it is another site |
-//! | let its own name point to this machine (DNS rebinding) | `Host` is that name, and the name is not ours |
-//! | send a form | the same, and batches are JSON or CBOR, which no form sends |
+//! | Fetching the server's address | `Sec-Fetch-Site` or `Origin` shows that the request is cross-site |
+//! | DNS rebinding | `Host` contains the attacker's name, which is not allowed |
+//! | Submitting a form | The same checks apply, and forms cannot send JSON or CBOR media types |
 //!
-//! A port in `Host` is not compared with ours: rebinding needs a name of the attacker's, whatever the port, while a forwarded
-//! port (ssh, containers) is an honest use. A page on another port of the same host is another origin, and its `Origin` says
-//! so: that one must equal `Host`, port included. Who the client is, is not decided here.
+//! The port in `Host` is ignored: rebinding needs an attacker's name on any port, and port forwarding (ssh, containers)
+//! is legitimate. A page on another port of the same host is a different origin, so `Origin` must equal `Host`,
+//! including the port.
 //!
-//! Probes are served under any host name, because orchestrators use names that the server cannot know. Such a request may come
-//! from a rebound page, so its response must not contain details.
+//! Probes are served under any host name, because orchestrators use names that the server cannot know. Such a request
+//! may come from a rebound page, so its response must not contain details.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -23,51 +24,47 @@ use super::problem::Problem;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Asked by machines that know an address alone, or not even that.
+/// The liveness and readiness probes, which are served under any host name.
 const PROBES: [&str; 2] = ["/healthz", "/readyz"];
 
-/// The names under which this server may be addressed.
+/// The host names that clients may use to address this server.
 #[derive(Clone, Debug)]
 pub struct Access {
-    /// Besides localhost.
+    /// The allowed hosts in addition to localhost.
     hosts: Vec<Host>,
 }
 
-/// What stands before the port. Names are compared without regard to case.
+/// A host without its port. Names are compared case-insensitively.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Host {
-    /// Whichever it is: no page can have an address lead elsewhere.
+    /// Any IP address. Addresses are always allowed, because they cannot be rebound.
     Address,
-    /// In lower case.
+    /// A host name in lower case.
     Name(String),
     /// Every name with this suffix, which is in lower case and starts with a dot. Configured as `*.example`.
     Subdomains(String),
 }
 
-/// What a request that has passed [`Access::check`] may do.
+/// The level of access granted to a request that has passed [`Access::check`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Admission {
-    /// Whatever its client is authorized to do.
+    /// The request may do anything that its client is authorized to do.
     Full,
-    /// It is a probe under an unknown host name, and may learn only the probe's status.
+    /// The request is a probe under an unknown host name, and receives only the probe's status.
     ProbeOnly,
 }
 
-/// A configured host that no `Host` header can equal.
+/// An error for a configured host that no `Host` header could match.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{host:?} is no host; write a name or an address, with or without a port")]
+#[error("invalid host {host:?}: expected a name or an IP address, with an optional port")]
 pub struct InvalidHost {
-    /// What was configured.
     pub host: String,
 }
 
 impl Access {
-    /// Takes listen addresses and allowed hosts as they are written: `db.example`, `*.example`, `10.0.0.5:7480`, `[::1]:7480`.
-    /// Localhost and addresses need no mention.
-    ///
-    /// # Errors
-    /// [`InvalidHost`] names the first that is none.
+    /// Parses listen addresses and allowed hosts such as `db.example`, `*.example`, `10.0.0.5:7480` and `[::1]:7480`.
+    /// Localhost and IP addresses are always allowed. Returns [`InvalidHost`] for the first invalid entry.
     pub fn new(hosts: impl IntoIterator<Item: AsRef<str>>) -> Result<Access, InvalidHost> {
         let read = |text: &str| {
             let bare_v6 = text.parse::<Ipv6Addr>().ok().map(|_| Host::Address);
@@ -77,10 +74,8 @@ impl Access {
         Ok(Access { hosts: hosts.into_iter().map(|text| read(text.as_ref())).collect::<Result<_, _>>()? })
     }
 
-    /// Whether a request may come in.
-    ///
-    /// # Errors
-    /// 400 when the request names no host as HTTP has it, 421 for one that is not ours, 403 for a page of another site.
+    /// Checks the host and origin of a request. Fails with 400 for a missing or malformed `Host`, 421 for a host that
+    /// is not allowed, and 403 for a cross-site request.
     pub fn check(
         &self,
         version: Version,
@@ -91,17 +86,18 @@ impl Access {
         let mut hosts = headers.get_all(HOST).iter();
         let host = hosts.next().map(|host| host.to_str().unwrap_or_default());
         if hosts.next().is_some() {
-            return Err(Problem::new(BAD_HEADER, "Host comes twice"));
+            return Err(Problem::new(BAD_HEADER, "duplicate Host header"));
         }
         if host.is_none() && version >= Version::HTTP_11 {
-            return Err(Problem::new(BAD_HEADER, "the request has no Host"));
+            return Err(Problem::new(BAD_HEADER, "missing Host header"));
         }
         let is_host_ours = host.is_some_and(|host| self.is_ours(host));
         if !is_host_ours && host.is_some_and(|host| !is_authority(host)) {
-            return Err(Problem::new(BAD_HEADER, "Host is a name or an address, with or without a port"));
+            return Err(Problem::new(BAD_HEADER, "invalid Host header: expected a name or an IP address, with an \
+                 optional port"));
         }
         let (authority, is_ours) = match uri.authority() {
-            // In the absolute form of a target it stands for Host (RFC 9112, section 3.2).
+            // The authority of an absolute-form target overrides Host (RFC 9112, section 3.2).
             Some(named) => (named.as_str(), self.is_ours(named.as_str())),
             // Browsers always send Host, so a probe without it does not come from a page.
             None => (host.unwrap_or_default(), is_host_ours || host.is_none() && is_probe(method, uri.path())),
@@ -110,12 +106,12 @@ impl Access {
             return Err(unknown_host(authority));
         }
         if from_other_site(method, headers) || from_other_origin(authority, headers) {
-            return Err(Problem::new(CROSS_SITE, "web pages of other origins may not use this server"));
+            return Err(Problem::new(CROSS_SITE, "cross-origin requests from web pages are not allowed"));
         }
         Ok(if is_ours { Admission::Full } else { Admission::ProbeOnly })
     }
 
-    /// Whether an authority, as a `Host` header has it, is this server.
+    /// Returns whether the authority in a `Host` header is allowed.
     pub(super) fn is_ours(&self, authority: &str) -> bool {
         let Some((host, _)) = split_port(authority) else { return false };
         if host.eq_ignore_ascii_case("localhost") {
@@ -147,7 +143,7 @@ impl Host {
         }
     }
 
-    /// Reads a host without its port. IPv6 stands in brackets.
+    /// Parses a host without its port. An IPv6 address must be in brackets.
     fn read(text: &str) -> Option<Host> {
         if let Some(v6) = text.strip_prefix('[') {
             return v6.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(|_| Host::Address);
@@ -170,12 +166,12 @@ fn unknown_host(authority: &str) -> Problem {
     Problem::new(UNKNOWN_HOST, detail)
 }
 
-/// Whether a balancer asks if there is a server; some ask by OPTIONS.
+/// Returns whether a request is a health probe. Some load balancers probe with OPTIONS.
 fn is_probe(method: &Method, path: &str) -> bool {
     PROBES.contains(&path) || method == Method::OPTIONS && matches!(path, "/" | "*")
 }
 
-/// Whether this can be a host at all, ours or not.
+/// Returns whether `text` is a syntactically valid host with an optional port.
 fn is_authority(text: &str) -> bool {
     let in_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=%".contains(&byte);
     let is_escape =
@@ -185,7 +181,7 @@ fn is_authority(text: &str) -> bool {
     split_port(text).is_some_and(|(host, _)| is_host(host))
 }
 
-/// Host and port of an authority; none when what follows the last colon is no port.
+/// Splits an authority into host and port. Returns `None` if the port is not numeric.
 fn split_port(authority: &str) -> Option<(&str, &str)> {
     match authority.rsplit_once(':') {
         Some((_, after)) if after.ends_with(']') => Some((authority, "")),
@@ -195,7 +191,8 @@ fn split_port(authority: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// What a browser says of the page that sends the request. No header means no browser.
+/// Returns whether `Sec-Fetch-Site` marks the request as cross-site. Clients other than browsers do not send this
+/// header.
 fn from_other_site(method: &Method, headers: &HeaderMap) -> bool {
     headers.get_all(SEC_FETCH_SITE).iter().any(|site| match site.as_bytes() {
         b"same-origin" => false,
@@ -204,7 +201,8 @@ fn from_other_site(method: &Method, headers: &HeaderMap) -> bool {
     })
 }
 
-/// Whether there is an `Origin` other than the server itself. The scheme is left to whoever ends TLS before us.
+/// Returns whether `Origin` names anything other than this server. The scheme is ignored, because a proxy may terminate
+/// TLS.
 fn from_other_origin(authority: &str, headers: &HeaderMap) -> bool {
     headers.get_all(ORIGIN).iter().any(|origin| {
         let origin = origin.to_str().unwrap_or_default();

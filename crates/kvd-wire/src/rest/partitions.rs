@@ -1,5 +1,5 @@
-//! What REST has beside the usual in a store with partitions: a revision for each partition, cursors and ids of events that
-//! hold a place in each, and the refusal of what needs one partition. Knows nothing of nodes, or of where a key is.
+//! REST extensions for a store with partitions: per-partition revisions, list cursors and event IDs, and errors for
+//! cross-partition requests.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,47 +19,43 @@ use super::problem::{ItemProblem, Problem};
 use super::query::{self, Query, bad_cursor, digits};
 use super::response::{Answer, Store};
 
-/// `revisions` of an answer that is a stream: `0=17, 1=5`.
+/// The header that carries per-partition revisions in a streaming response, such as `0=17, 1=5`.
 const KVD_REVISIONS: HeaderName = HeaderName::from_static("kvd-revisions");
 
-/// How keys come to be in one partition.
-const ONE_TAG: &str = "keys with the same {tag} are in the same partition, as {user7}:name and {user7}:mail";
+/// A hint that explains how hash tags place keys in the same partition.
+const ONE_TAG: &str = "keys with the same {tag} are in the same partition, for example {user7}:name and {user7}:mail";
 
-/// The revision of each partition that has taken part in an answer.
+/// The revision of each partition that contributed to a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Revisions(pub BTreeMap<u16, Revision>);
 
 impl Revisions {
-    /// What an answer has as its `revision`.
+    /// Returns the highest revision, which a response reports as `revision`.
     pub fn highest(&self) -> Revision {
         self.0.values().copied().max().unwrap_or_default()
     }
 
-    /// Says them in the head of a stream.
-    ///
-    /// # Panics
-    /// Never: numbers are a header's value.
+    /// Adds the `Kvd-Revisions` header to a streaming response.
     pub fn add_to(&self, headers: &mut HeaderMap) {
         let pairs: Vec<_> = self.0.iter().map(|(partition, revision)| format!("{partition}={revision}")).collect();
         headers.insert(KVD_REVISIONS, HeaderValue::try_from(pairs.join(", ")).expect("numbers are ASCII"));
     }
 }
 
-/// What an answer must know of a command whose keys are in several partitions.
+/// The context needed to build the response to a cross-partition command.
 pub struct Across<'a> {
-    /// The time by which it was judged.
+    /// The time at which the command was evaluated.
     pub now: Now,
-    /// Of all those partitions.
+    /// The revisions of all partitions involved.
     pub revisions: &'a Revisions,
-    /// The epoch of a key's partition, and the revision of the command's commit there: 0 if there is none, or it is not known.
+    /// Returns the epoch of a key's partition and the revision of the command's commit there. The revision is 0 if
+    /// there was no commit or it is unknown.
     pub place: &'a dyn Fn(&Key<'_>) -> (Epoch, Revision),
 }
 
 impl Answer {
-    /// As [`respond`](Answer::respond), for a batch or a transaction. Each ETag is of its key's partition.
-    ///
-    /// # Errors
-    /// The command was refused.
+    /// Like [`respond`](Answer::respond), but for a cross-partition batch or transaction. Each ETag belongs to its
+    /// key's partition.
     pub fn respond_across(
         &self,
         Across { now, revisions, place }: &Across<'_>,
@@ -103,8 +99,8 @@ impl Answer {
         })
     }
 
-    /// An answer from several partitions: `message`, with the field `revisions`. That is no field of the messages' types,
-    /// because programs construct and match those.
+    /// Builds a response from `message` plus a `revisions` field. The field is spliced into the encoded body, because
+    /// adding it to the public message types would break code that constructs or matches them.
     pub fn merged(&self, revisions: &Revisions, message: &impl Message) -> Response<Bytes> {
         let with_body = Answer { head: false, ..self.clone() }.message(revisions.highest(), message);
         let numbers: BTreeMap<_, _> = revisions.0.iter().map(|(one, revision)| (one.to_string(), revision.0)).collect();
@@ -113,12 +109,13 @@ impl Answer {
             let mut body = Vec::from(body);
             match self.format {
                 Format::Json => {
-                    // Its last brace comes after the field.
+                    // Insert the field before the closing brace.
                     body.pop();
                     body.extend([b",", &name[..], b":", &numbers, b"}"].concat());
                 }
                 Format::Cbor => {
-                    // The first byte of a map counts up to 23 fields (RFC 8949, section 3), and no message has half as many.
+                    // A map length of up to 23 is stored in the first byte (RFC 8949, section 3), and every message has
+                    // far fewer fields.
                     body[0] += 1;
                     body.extend([name, numbers].concat());
                 }
@@ -129,7 +126,7 @@ impl Answer {
 }
 
 impl Problem {
-    /// 422: a read-only transaction names keys of two partitions.
+    /// Returns the 422 error for a read-only transaction that reads keys in two partitions.
     pub fn cross_partition(keys: [(Key<'static>, u16); 2]) -> Problem {
         let item = |(key, partition)| ItemProblem {
             key: Some(key),
@@ -137,75 +134,74 @@ impl Problem {
             ..ItemProblem::default()
         };
         let detail = format!(
-            "a read-only transaction reads one partition. Get all keys in one request, begin a read-write transaction, or give \
-             the keys one tag: {ONE_TAG}"
+            "a read-only transaction can read only one partition; get all keys in one request, use a read-write \
+             transaction, or give the keys the same hash tag: {ONE_TAG}"
         );
         Problem::new(CROSS_PARTITION, detail).with_errors(keys.map(item).into())
     }
 
-    /// 409: a request across partitions has not got its keys in time.
+    /// Returns the 409 error for a cross-partition request that timed out waiting for locks.
     pub fn keys_held() -> Problem {
-        let detail = "other requests have held some of these keys for 10 s; nothing was changed. Try again. If that fails too, \
-                      look in `kvcli status` for a partition without a leader";
+        let detail = "other requests have locked some of these keys for 10 s; nothing was changed. Try again, and \
+             if the error persists, check `kvcli status` for a partition without a leader";
         Problem::new(CONFLICT, detail)
     }
 
-    /// 503: the answer to the decision of a write across partitions was lost.
+    /// Returns the 503 error for a cross-partition write whose commit decision is unknown.
     pub fn decision_unknown() -> Problem {
         Problem::outcome_unknown().with_detail(
-            "a leader has failed while this write was decided: it may or may not have happened, but never in part. Read one of \
-             its keys to see which, or send it again under a condition",
+            "a leader failed while this write was being committed: it may or may not have been applied, but never \
+             partially. Read one of its keys to find out, or retry it with a condition",
         )
     }
 
-    /// 422: a replica runs a version without writes across partitions.
+    /// Returns the 422 error for a cluster in which a node is too old to support cross-partition writes.
     pub fn older_node() -> Problem {
-        let detail = "this needs several partitions at one moment, which works once every node runs a kvd that can do it; \
-                      nothing was changed. Upgrade and start all nodes, or remove those that are gone";
+        let detail = "some nodes run a kvd version that does not support atomic cross-partition requests; nothing \
+             was changed. Upgrade and start all nodes, or remove the nodes that no longer exist";
         Problem::new(CROSS_PARTITION, detail)
     }
 
-    /// 422: a list in a transaction would read all partitions.
+    /// Returns the 422 error for a list in a transaction that would scan all partitions.
     pub fn list_across_partitions() -> Problem {
-        let detail = format!("a list in a transaction needs a read-only one, and a prefix with a tag: {ONE_TAG}");
+        let detail = format!("listing keys in a transaction requires a read-only transaction and a prefix with a \
+             hash tag: {ONE_TAG}");
         Problem::new(CROSS_PARTITION, detail)
     }
 
-    /// 400: `read` is a revision, and several partitions are read.
+    /// Returns the 400 error for a cross-partition read whose `read` parameter is a revision.
     pub fn read_across_partitions() -> Problem {
         let detail = format!(
-            "each partition counts its own revisions, so `read` can be a revision only where one partition is read: {ONE_TAG}"
+            "each partition has its own revisions, so `read` can be a revision only if the request reads a single \
+             partition: {ONE_TAG}"
         );
         Problem::new(BAD_QUERY, detail)
     }
 
-    /// 400: `from` is a revision, and several partitions are watched.
+    /// Returns the 400 error for a watch on several partitions whose `from` parameter is a revision.
     pub fn from_across_partitions() -> Problem {
-        let detail = "each partition counts its own revisions, so `from` needs `key`, or a prefix with a {tag}. A watch of all \
-                      partitions begins now, at from=1, or after the event whose `id` it sends as Last-Event-ID";
+        let detail = "each partition has its own revisions, so `from` requires `key` or a prefix with a {tag}. To \
+             watch all partitions, omit `from`, use from=1, or resume by sending an event's `id` as Last-Event-ID";
         Problem::new(BAD_QUERY, detail)
     }
 }
 
-/// Where a list goes on.
+/// The position at which a listing resumes.
 ///
-/// # Shape
-/// The partition, if any; `~` and `after` in base64url, if any; a dot before each of `rests`.
+/// The text form is the optional partition, then an optional `~` with `after` in base64url, then each of `rests`
+/// preceded by a dot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListCursor {
-    /// Of a list that goes partition by partition; none of a sorted one.
+    /// The current partition of an unsorted listing, or `None` for a sorted listing.
     pub partition: Option<u16>,
-    /// What the page before has ended with; none at the beginning of a partition.
+    /// The last key of the previous page, or `None` at the start of a partition.
     pub after: Option<Key<'static>>,
-    /// For each partition that is read, the number of the names that it keeps. They only save a walk.
+    /// The ID of each partition's cached list of remaining keys. These IDs are only hints that avoid a rescan.
     pub rests: Vec<Option<u64>>,
 }
 
 impl ListCursor {
-    /// The cursor of a request, if it has one.
-    ///
-    /// # Errors
-    /// 400 when it is not one of such a list.
+    /// Parses the request's cursor, if it has one. Fails with 400 if the cursor is not valid for this kind of listing.
     pub fn of_request(
         uri: &Uri,
         headers: &HeaderMap,
@@ -244,19 +240,15 @@ impl fmt::Display for ListCursor {
     }
 }
 
-/// The `id` of an event: the newest commit that a watch has seen in each of its partitions.
+/// The `id` of a watch event: the latest revision seen in each watched partition.
 ///
-/// # Shape
-/// The revisions in the order of the partitions, with a dash between two. So that of one partition is a revision, as without
-/// partitions.
+/// The text form is the revisions in partition order, separated by dashes. For a single partition it is a plain
+/// revision, as in a store without partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventId(pub Vec<Revision>);
 
 impl EventId {
-    /// `Last-Event-ID` of a watch of so many partitions, if the request has it.
-    ///
-    /// # Errors
-    /// 400 when it is not one of such a watch.
+    /// Parses `Last-Event-ID`, if the request has it. Fails with 400 unless it has exactly `partitions` revisions.
     pub fn of_request(headers: &HeaderMap, partitions: usize) -> Result<Option<EventId>, Problem> {
         let mut values = headers.get_all("last-event-id").iter();
         let Some(value) = values.next() else { return Ok(None) };
@@ -265,8 +257,8 @@ impl EventId {
             Some(seen) if seen.len() == partitions && values.next().is_none() => Ok(Some(EventId(seen))),
             _ => {
                 let detail = format!(
-                    "Last-Event-ID is the `id` of an event of this stream: a revision for each partition that is watched, here \
-                     {partitions}, with a dash between two"
+                    "Last-Event-ID must be the `id` of an event from this stream: one revision per watched \
+                     partition ({partitions} in total), separated by dashes"
                 );
                 Err(Problem::new(BAD_HEADER, detail))
             }
@@ -287,7 +279,7 @@ mod tests {
     use crate::rest::body::DeletePrefixAnswer;
 
     #[test]
-    fn a_cursor_is_read_as_it_was_written_and_by_its_own_sort_of_list_alone() {
+    fn cursor_round_trips_and_is_rejected_by_other_list_kind() {
         let (partitions, after) = (Partitions::new(4).unwrap(), Some(Key::new(&b"a.~\xff"[..]).unwrap()));
         let read = |text: &str, is_sorted| {
             let uri = format!("/v1/keys?cursor={text}").parse().unwrap();
@@ -309,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merged_answer_has_revisions_and_is_read_as_before() {
+    fn merged_response_has_revisions_and_still_decodes() {
         let revisions = Revisions([(0, Revision(9)), (12, Revision(300))].into());
         let message = DeletePrefixAnswer { deleted: 2, revision: revisions.highest() };
         for format in [Format::Json, Format::Cbor] {

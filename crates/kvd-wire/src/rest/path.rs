@@ -1,7 +1,6 @@
-//! A key in a URL, both directions: percent-encoded after `/v1/keys/`, base64url after `/v1/k64/`; after other verbs likewise,
-//! `/v1/ttl/` and `/v1/ttl64/`. Where nothing follows the latter, the key stands in a header.
-//! Knows the two spellings and which of them survives the libraries and proxies between client and server; the rest of a
-//! request is not its business.
+//! Encodes and decodes keys in URLs. A key is percent-encoded after `/v1/keys/`, or base64url-encoded after `/v1/k64/`.
+//! Other routes have the same two forms, such as `/v1/ttl/` and `/v1/ttl64/`. If a base64url path has no key, the key
+//! is in the `Kvd-Key` header.
 
 use std::borrow::Cow;
 
@@ -11,53 +10,53 @@ use http::HeaderMap;
 use kvd_types::{Key, KeyTooLong};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 
-/// What stands before a percent-encoded key.
 pub(crate) const PATH_PREFIX: &str = "/v1/keys/";
 
-/// What stands before a key in base64url.
 pub(crate) const BASE64_PREFIX: &str = "/v1/k64/";
 
-/// The empty key in base64url: no base64 is one character long, so nothing else can mean this.
+/// The representation of the empty key. It is unambiguous, because no base64 string has length 1.
 const BASE64_EMPTY: &str = "-";
 
-/// The header with a key in base64url, for a URL that has room for none.
+/// The header that carries a base64url key that is too long for a URL.
 pub const KVD_KEY: &str = "kvd-key";
 
-/// Longest key that is written percent-encoded, in bytes. Above it base64url is shorter for all but plain keys.
+/// The longest key that is percent-encoded, in bytes. For longer keys, base64url is shorter unless few bytes need
+/// escaping.
 const PATH_KEY_BYTES_MAX: usize = 1024;
 
-/// Longest key that is written in a URL at all. In base64url it takes 64,171 bytes; the rest of [`kvd_types::URL_BYTES_MAX`]
-/// is for the scheme and host that a proxy wants before it.
+/// The longest key that is sent in a URL. It takes 64,171 bytes in base64url, which leaves the rest of
+/// [`kvd_types::URL_BYTES_MAX`] for the scheme and host that a proxy needs.
 pub(crate) const URL_KEY_BYTES_MAX: usize = 47 << 10;
 
 /// Everything but RFC 3986's unreserved characters.
 pub(crate) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// In a path, `/` means itself.
+/// The characters to escape in a path, where `/` is left as it is.
 const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
 
-/// How a client names a key in a request.
+/// The way in which a client sends a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyForm {
-    /// The whole path, `/v1/keys/a%20b`.
+    /// A path with a percent-encoded key, such as `/v1/keys/a%20b`.
     Path(String),
-    /// The whole path, `/v1/k64/YWI`.
+    /// A path with a base64url key, such as `/v1/k64/YWI`.
     Base64(String),
-    /// Too long for a URL: the command travels as a batch of one.
+    /// The key is too long for a URL, so the command is sent as a batch with one item.
     Body,
 }
 
-/// The form of a key that arrives as it was sent, whatever URL library or proxy handles it.
+/// Chooses a form for `key` that URL libraries and proxies do not alter.
 pub fn form_for(key: &Key<'_>) -> KeyForm {
     form_after(PATH_PREFIX, BASE64_PREFIX, key)
 }
 
-/// As [`form_for`], for a route that names its verb before the key: `ttl`, `incr`, `history`, `rollback`.
+/// Like [`form_for`], but for the route `verb`: `ttl`, `incr`, `history` or `rollback`.
 pub fn form_below(verb: &str, key: &Key<'_>) -> KeyForm {
     form_after(&format!("/v1/{verb}/"), &format!("/v1/{verb}64/"), key)
 }
 
-/// The path and the value of [`KVD_KEY`] that name any key, for a route that names `verb` before it; `k` for its value.
+/// Returns the path and the [`KVD_KEY`] header value for a key of any length. `verb` is the route name, or `k` for the
+/// value itself.
 pub fn form_in_header(verb: &str, key: &Key<'_>) -> (String, String) {
     (format!("/v1/{verb}64/"), base64url(key))
 }
@@ -76,50 +75,44 @@ fn form_after(path_prefix: &str, base64_prefix: &str, key: &Key<'_>) -> KeyForm 
     KeyForm::Base64(base64_prefix.to_owned() + &base64url(key))
 }
 
-/// Libraries drop `.` segments, merge slashes, and refuse or cut at control characters.
+/// Returns whether a key is safe in a path. URL libraries remove `.` segments, merge slashes, and reject or truncate at
+/// control characters.
 fn survives_in_path(text: &str) -> bool {
     text.len() <= PATH_KEY_BYTES_MAX
         && !text.bytes().any(|byte| byte.is_ascii_control())
         && text.split('/').all(|segment| !matches!(segment, "" | "." | ".."))
 }
 
-/// Why text in a URL is no key.
+/// An error for an invalid key in a URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadKey {
-    /// A percent sign that begins no escape.
-    #[error("the % at byte {position} is not followed by two hexadecimal digits; a percent sign itself is written %25")]
+    /// A percent sign is not followed by two hexadecimal digits.
+    #[error("the % at byte {position} is not followed by two hexadecimal digits; write a literal percent sign as %25")]
     Escape {
-        /// Offset in the text that was to be decoded.
+        /// The byte offset in the encoded text.
         position: usize,
     },
-    /// Not the one base64url spelling of any key.
-    #[error("not base64url without padding: {0}")]
+    /// The text is not canonical base64url.
+    #[error("expected base64url without padding: {0}")]
     Base64(base64::DecodeError),
-    /// Nothing where a base64url key should be.
+    /// The base64url key is missing.
     #[error(
-        "no key; the empty key is written {BASE64_EMPTY}, and one that is too long for a URL stands in the header Kvd-Key"
+        "missing key; write the empty key as {BASE64_EMPTY}, and send a key that is too long for a URL in the \
+         Kvd-Key header"
     )]
     NoBase64,
-    /// The header has more than one.
-    #[error("Kvd-Key comes twice")]
+    #[error("duplicate Kvd-Key header")]
     Twice,
-    /// Longer than any key.
     #[error(transparent)]
     TooLong(#[from] KeyTooLong),
 }
 
-/// The key in what follows `/v1/keys/`: percent-decoded exactly once, byte by byte. Borrowed when there is nothing to decode.
-///
-/// # Errors
-/// [`BadKey::Escape`] and [`BadKey::TooLong`].
+/// Percent-decodes the key after `/v1/keys/` exactly once. The key is borrowed if it has no escapes.
 pub fn decode(raw: &str) -> Result<Key<'_>, BadKey> {
     Ok(Key::new(unescape(raw.as_bytes())?)?)
 }
 
-/// The key in what follows `/v1/k64/`.
-///
-/// # Errors
-/// [`BadKey`], but for `Escape`: there are no escapes in base64url.
+/// Decodes the base64url key after `/v1/k64/`.
 pub fn decode_base64url(raw: &str) -> Result<Key<'static>, BadKey> {
     match raw {
         "" => Err(BadKey::NoBase64),
@@ -128,18 +121,18 @@ pub fn decode_base64url(raw: &str) -> Result<Key<'static>, BadKey> {
     }
 }
 
-/// The key in the header [`KVD_KEY`], if there is one.
+/// Decodes the key in the [`KVD_KEY`] header, if the header is present.
 pub(crate) fn key_in_header(headers: &HeaderMap) -> Option<Result<Key<'static>, BadKey>> {
     let mut given = headers.get_all(KVD_KEY).iter();
     let value = given.next()?;
     if given.next().is_some() {
         return Some(Err(BadKey::Twice));
     }
-    // What is no text is no base64 either.
+    // The lossy conversion is harmless, because invalid UTF-8 is also invalid base64.
     Some(decode_base64url(&String::from_utf8_lossy(value.as_bytes())))
 }
 
-/// Percent-decodes once and refuses what the library would leave as it stands.
+/// Percent-decodes once, rejecting the malformed escapes that `percent_decode` would pass through.
 pub(crate) fn unescape(raw: &[u8]) -> Result<Cow<'_, [u8]>, BadKey> {
     if memchr::memchr(b'%', raw).is_none() {
         return Ok(Cow::Borrowed(raw));

@@ -1,6 +1,6 @@
-//! GETs that ask for a key's value and nothing else, as nearly all requests do: known by the bytes of their heads, and answered
-//! in bytes, without the maps of headers that others need. What is not surely one of them is left to `request` and `response`,
-//! which give it the same answer in more steps.
+//! The fast path for GET requests that ask only for a key's value. It parses the request and writes the response as raw
+//! bytes, without building header maps. Any other request falls back to `request` and `response`, which produce
+//! equivalent responses.
 
 use std::mem::MaybeUninit;
 use std::ops::Range;
@@ -20,21 +20,22 @@ use super::response::{KVD_REVISION, VALUE_HEADERS};
 use super::ttl;
 use crate::output::Output;
 
-/// Longest head that is looked at, in bytes: no more than the limits of any server allow.
+/// The longest request head that the fast path accepts, in bytes. It is within the limits of every server
+/// configuration.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 
-/// Most headers. More than clients send, and few enough to lie on the stack.
+/// The maximum number of headers, small enough to keep them on the stack.
 const HEADERS_MAX: usize = 32;
 
-/// Longest headers that are remembered: a connection has them while it sleeps, too.
+/// The maximum size of the cached headers, which stay allocated while a connection is idle.
 const REMEMBERED_BYTES_MAX: usize = 512;
 
-/// What stands before the key, and behind it.
+/// The parts of the request line before and after the key.
 const BEGIN: &[u8] = b"GET /v1/keys/";
 const LINE_END: &[u8] = b" HTTP/1.1\r\n";
 
-/// Headers that change what a GET means, who may ask, or where the request ends. All others are ignored here as they are by
-/// `request`, which a test holds against this list. `Host` and `Connection` are looked at.
+/// Headers that force the slow path, because they affect the meaning, access checks or framing of a GET. `Host`,
+/// `Connection` and `Authorization` are handled separately. A test checks that `request` ignores all other headers.
 const TELLING: [&str; 13] = [
     "content-length",
     "content-type",
@@ -51,29 +52,29 @@ const TELLING: [&str; 13] = [
     "upgrade",
 ];
 
-/// What a client's bytes begin with.
+/// The result of parsing the start of a connection's input.
 #[derive(Debug)]
 pub enum Next<'b> {
-    /// A GET of this key's value, in as many bytes, with what it says in `Authorization`.
+    /// A plain GET: its key, its length in bytes, and its `Authorization` header.
     Get(Key<'b>, usize, Option<&'b [u8]>),
-    /// The beginning of something: more bytes will tell.
+    /// The request is incomplete.
     Part,
-    /// A request of another kind, or none.
+    /// The input is not a plain GET.
     Other,
 }
 
-/// Reads the plain GETs of one connection. A client says the same headers with every request: they are parsed once, and then
-/// compared.
+/// A parser for the plain GETs of one connection. Clients usually repeat the same headers, so they are parsed once and
+/// then only compared.
 #[derive(Debug, Default)]
 pub struct Reader {
-    /// Those of the last GET, from its second line to the empty one.
+    /// The raw headers of the previous GET, including the final empty line.
     headers: Vec<u8>,
-    /// Where in them is what `Authorization` says.
+    /// The position of the `Authorization` value in `headers`.
     authorization: Option<Range<usize>>,
 }
 
 impl Reader {
-    /// Reads one request. `access` must be what it was at the last one.
+    /// Parses one request. `access` must be the same as in the previous call.
     pub fn read<'b>(&mut self, input: &'b [u8], access: &Access) -> Next<'b> {
         if let Some(next) = self.read_again(input) {
             return next;
@@ -85,7 +86,7 @@ impl Reader {
         next
     }
 
-    /// A GET whose headers are those of the last one.
+    /// Parses a GET whose headers are identical to the cached headers.
     fn read_again<'b>(&self, input: &'b [u8]) -> Option<Next<'b>> {
         let after = input.strip_prefix(BEGIN)?;
         let (path, after) = after.split_at(after.iter().position(|&byte| !in_path(byte))?);
@@ -114,17 +115,17 @@ impl Reader {
     }
 }
 
-/// Takes as long wherever they differ: a secret may be in them.
+/// Compares in constant time, because the headers may contain a secret.
 fn is_same(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.iter().zip(other).fold(0, |differ, (one, other)| differ | (one ^ other)) == 0
 }
 
-/// Reads one request, whatever came before it.
+/// Parses one request without using the cached headers.
 fn parse<'b>(input: &'b [u8], access: &Access) -> Next<'b> {
     if !input.starts_with(&BEGIN[..BEGIN.len().min(input.len())]) {
         return Next::Other;
     }
-    // Above all where nothing is left of a pipeline.
+    // This is the usual case at the end of a pipeline, where the input is empty.
     if input.len() < BEGIN.len() {
         return Next::Part;
     }
@@ -147,7 +148,7 @@ fn key_in(path: &[u8]) -> Option<Key<'_>> {
     unescape(path).ok().and_then(|key| Key::new(key).ok())
 }
 
-/// What RFC 3986 lets stand in a path. A query, and what only some would read as part of the path, is for `request` to judge.
+/// Returns whether RFC 3986 allows `byte` in a path. Queries and other characters are left to the slow path.
 fn in_path(byte: u8) -> bool {
     const IN_PATH: [bool; 256] = {
         let mut table = [false; 256];
@@ -167,7 +168,7 @@ fn in_path(byte: u8) -> bool {
     IN_PATH[byte as usize]
 }
 
-/// What the headers say of the sender, if they ask for nothing special.
+/// Returns the optional `Authorization` value, or `None` if the headers require the slow path.
 fn credentials<'b>(headers: &[httparse::Header<'b>], access: &Access) -> Option<Option<&'b [u8]>> {
     let (mut host, mut authorization) = (None, None);
     for header in headers {
@@ -192,29 +193,28 @@ fn credentials<'b>(headers: &[httparse::Header<'b>], access: &Access) -> Option<
     host.filter(|host| access.is_ours(host)).map(|_| authorization)
 }
 
-/// A value that was found, but for its bytes.
+/// The metadata of a value that was found.
 #[derive(Clone, Debug)]
 pub struct Value<'v> {
-    /// The commit that wrote it.
+    /// The revision of the commit that wrote the value.
     pub revision: Revision,
-    /// Its length in bytes.
     pub len: usize,
-    /// How long it has left, in milliseconds; none for ever.
+    /// The remaining TTL in milliseconds, or `None` if the key does not expire.
     pub ttl_ms: Option<u64>,
-    /// As it was stored; none for the usual.
+    /// The stored content type, or `None` for the default.
     pub content_type: Option<&'v [u8]>,
 }
 
-/// Writes the heads of answers, all of one second.
+/// A writer of response heads. It includes the `Date` header, so it is valid for one second.
 #[derive(Debug)]
 pub struct Heads {
-    /// What answers with a value begin with, up to the revision in their tag.
+    /// The constant start of a 200 response, up to the revision in the ETag.
     value: Vec<u8>,
     date: HeaderValue,
 }
 
 impl Heads {
-    /// For answers from the store `epoch`. `date` is what HTTP calls a date.
+    /// Creates a writer for the store with `epoch`. `date` is the value of the `Date` header.
     pub fn new(epoch: Epoch, date: HeaderValue) -> Heads {
         let mut value = b"HTTP/1.1 200 OK\r\n".to_vec();
         let differ = [CONTENT_TYPE, ETAG, KVD_REVISION];
@@ -228,7 +228,7 @@ impl Heads {
         Heads { value, date }
     }
 
-    /// The head of an answer with this value, whose bytes are to follow.
+    /// Writes the head of a 200 response. The caller appends the value.
     pub fn value(&self, value: &Value<'_>, output: &mut Output) {
         let (mut revision, mut len) = (itoa::Buffer::new(), itoa::Buffer::new());
         let revision = revision.format(value.revision.0).as_bytes();
@@ -247,7 +247,7 @@ impl Heads {
         output.extend(b"\r\n\r\n");
     }
 
-    /// The whole answer to a get of a key that is not there, as of a revision.
+    /// Writes the complete 404 response for a key that does not exist at `revision`.
     pub fn missing(&self, revision: Revision, request_id: &str, output: &mut Output) {
         self.whole(&Problem::missing_key(revision).respond(request_id), output);
     }

@@ -1,5 +1,4 @@
-//! A refusal on its way to the client: RFC 9457 problem+json. The server makes them, the client reads them back.
-//! Knows what each says and with which headers; when one is due is decided elsewhere.
+//! Error responses in the RFC 9457 problem+json format. The server creates them, and the client decodes them.
 
 use std::borrow::Cow;
 
@@ -21,15 +20,15 @@ use super::code::{
 };
 use super::response::KVD_REVISION;
 
-/// When to come back after a 503, in seconds.
+/// The `Retry-After` value of 503 responses, in seconds.
 const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 
-/// A request that was refused, and why.
+/// An error response (RFC 9457 problem details).
 #[derive(Clone, Debug, PartialEq, Eq)]
-// Boxed, so that a Result with it stays as small as its good side.
+// Boxed to keep `Result<T, Problem>` small.
 pub struct Problem(Box<Parts>);
 
-/// What the body of a problem carries, and the headers beside it.
+/// The body fields and extra headers of a problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Parts {
     pub(super) status: StatusCode,
@@ -39,34 +38,35 @@ pub(super) struct Parts {
     pub(super) detail: Cow<'static, str>,
     pub(super) request_id: Option<String>,
     pub(super) limit: Option<LimitHit>,
-    /// Of an import that did not come to its end: items of the file that are behind it.
+    /// The number of items that a failed import processed.
     pub(super) items_done: Option<u64>,
     pub(super) errors: Vec<ItemProblem>,
-    /// Not in the body, and so not known to a client.
+    /// Extra response headers. They are not part of the body, so a decoded problem has none.
     pub(super) headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-/// A limit that a request broke.
+/// A limit that a request exceeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LimitHit {
-    /// By the name it has in the configuration and in `/v1/info`.
+    /// The limit's name in the configuration and in `/v1/info`.
     pub name: Cow<'static, str>,
-    /// What it allows.
+    /// The maximum allowed value.
     pub max: u64,
-    /// What was sent; none when it was refused before its size was known.
+    /// The actual value, or `None` if the request was rejected before its size was known.
     pub actual: Option<u64>,
 }
 
-/// One part of a request that is at fault.
+/// The part of a request that caused an error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ItemProblem {
-    /// JSON pointer into the request's body, as a URI fragment: `#/items/1`. None for a request that names its key in the URL.
+    /// A JSON pointer into the request body, as a URI fragment such as `#/items/1`. It is `None` if the key is in the
+    /// URL.
     pub pointer: Option<String>,
-    /// What is wrong with it, where the problem as a whole doesn't say so.
+    /// Additional detail about this item.
     pub detail: Option<String>,
-    /// The key at fault.
+    /// The key that caused the error.
     pub key: Option<Key<'static>>,
-    /// Of a failed condition: the key's version, or that it is absent.
+    /// For a failed condition, the key's current entity tag, or `Some(None)` if the key does not exist.
     pub have: Option<Option<Etag>>,
 }
 
@@ -86,7 +86,6 @@ impl Problem {
         }))
     }
 
-    /// As read from an answer.
     pub(super) fn from_parts(parts: Parts) -> Problem {
         Problem(Box::new(parts))
     }
@@ -100,7 +99,7 @@ impl Problem {
         self
     }
 
-    /// The same refusal in other words.
+    /// Replaces the detail message.
     pub fn with_detail(mut self, detail: impl Into<Cow<'static, str>>) -> Problem {
         self.0.detail = detail.into();
         self
@@ -111,207 +110,211 @@ impl Problem {
         self
     }
 
-    /// 401: it is not known who asks. The connection ends, with whatever body it still brings.
+    /// Returns a 401 error. It closes the connection, so that any remaining body is not read.
     pub(crate) fn unauthenticated(detail: &'static str) -> Problem {
-        // Basic is taken and not asked for: browsers would open a dialog, and then send the secret with every request.
+        // Basic is accepted but not advertised: browsers would prompt for credentials and then send them with every
+        // request.
         Problem::new(UNAUTHENTICATED, detail)
             .with_header(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))
             .with_header(CONNECTION, HeaderValue::from_static("close"))
     }
 
-    /// 400: a client speaks plain HTTP where TLS is spoken.
+    /// Returns the 400 error for plain HTTP on a TLS port.
     pub fn tls_required() -> Problem {
-        Problem::new(TLS_REQUIRED, "this port speaks TLS: write https:// instead of http://")
+        Problem::new(TLS_REQUIRED, "this port requires TLS: use https:// instead of http://")
             .with_header(CONNECTION, HeaderValue::from_static("close"))
     }
 
-    /// 401: the secret is that of no token, or of one that has ended.
+    /// Returns the 401 error for an unknown or expired token.
     pub fn wrong_token() -> Problem {
-        Problem::unauthenticated("no token has this secret: it is mistyped or was revoked, or its time is over")
+        Problem::unauthenticated("invalid token: the secret is wrong, or the token was revoked or has expired")
     }
 
-    /// 403: the client is known, and may not do this.
+    /// Returns the 403 error for an authenticated client that lacks a permission.
     pub fn forbidden(detail: String) -> Problem {
         Problem::new(FORBIDDEN, detail)
     }
 
-    /// The same for a client that is not known: without what only others may know.
+    /// Replaces the detail with the generic title, to hide it from unauthenticated clients.
     pub fn for_stranger(self) -> Problem {
         let title = self.0.title.clone();
         self.with_detail(title)
     }
 
-    /// 404 of a key; `revision` is the one at which it was missing.
+    /// Returns the 404 error for a key that does not exist at the current `revision`.
     pub(crate) fn missing_key(revision: Revision) -> Problem {
         Problem::new(NOT_FOUND, "no such key").with_header(KVD_REVISION, HeaderValue::from(revision.0))
     }
 
-    /// 404 of a key that had no value at this revision.
+    /// Returns the 404 error for a key that did not exist at the requested `revision`.
     pub(crate) fn missing_then(revision: Revision) -> Problem {
         Problem::new(NOT_FOUND, format!("the key had no value at revision {revision}"))
             .with_header(KVD_REVISION, HeaderValue::from(revision.0))
     }
 
-    /// 404 of a key of which no version is kept; `revision` is the one at which that was so.
+    /// Returns the 404 error for a key that has no retained versions at `revision`.
     pub(crate) fn no_history(revision: Revision) -> Problem {
-        Problem::new(NOT_FOUND, "no version of this key is kept: it never had a value, or that was too long ago")
+        Problem::new(NOT_FOUND, "no history for this key: it never existed, or its versions are no longer retained")
             .with_header(KVD_REVISION, HeaderValue::from(revision.0))
     }
 
-    /// 405, saying what the route does allow.
+    /// Returns a 405 error that lists the allowed methods.
     pub(crate) fn method_not_allowed(allowed: &[Method]) -> Problem {
         let list = allowed.iter().map(Method::as_str).collect::<Vec<_>>().join(", ");
-        let value = HeaderValue::try_from(&list).expect("method names are letters");
-        Problem::new(METHOD_NOT_ALLOWED, format!("this route takes {list}")).with_header(ALLOW, value)
+        let value = HeaderValue::try_from(&list).expect("method names are valid header values");
+        Problem::new(METHOD_NOT_ALLOWED, format!("this route supports only {list}")).with_header(ALLOW, value)
     }
 
-    /// 400: a body that nothing can be made of.
+    /// Returns the 400 error for a body on a route that accepts none.
     pub fn unexpected_body(method: &Method) -> Problem {
-        Problem::new(UNEXPECTED_BODY, format!("{method} takes no body here"))
+        Problem::new(UNEXPECTED_BODY, format!("{method} on this route does not accept a body"))
     }
 
-    /// 415: a body that would have to be decoded.
+    /// Returns the 415 error for a body with a content encoding.
     pub(crate) fn encoded_body() -> Problem {
-        Problem::new(UNSUPPORTED_MEDIA_TYPE, "bodies are taken as they are; send this one without Content-Encoding")
+        Problem::new(UNSUPPORTED_MEDIA_TYPE, "encoded bodies are not supported; send the body without \
+             Content-Encoding")
             .with_header(ACCEPT_ENCODING, HeaderValue::from_static("identity"))
     }
 
-    /// 416, saying how long the value is.
+    /// Returns a 416 error that reports the length of the value.
     pub(crate) fn range_not_satisfiable(len: usize) -> Problem {
         let value = HeaderValue::try_from(format!("bytes */{len}")).expect("a number is ASCII");
-        Problem::new(RANGE_NOT_SATISFIABLE, format!("the value has {len} bytes, and the range none of them"))
+        Problem::new(RANGE_NOT_SATISFIABLE, format!("the range is outside the value, which has {len} bytes"))
             .with_header(CONTENT_RANGE, value)
     }
 
-    /// 422: a body is JSON or CBOR, but not what the route takes.
+    /// Returns the 422 error for a well-formed body that does not match the route's schema.
     pub(crate) fn invalid_item(pointer: impl Into<String>, detail: impl Into<Cow<'static, str>>) -> Problem {
         let error = ItemProblem { pointer: Some(pointer.into()), ..ItemProblem::default() };
         Problem::new(INVALID_ITEM, detail).with_errors(vec![error])
     }
 
-    /// 400: the body ended before its announced end, or its chunks are broken.
+    /// Returns the 400 error for a truncated body or invalid chunked encoding.
     pub fn incomplete_body() -> Problem {
-        Problem::new(MALFORMED_BODY, "the request's body did not arrive whole")
+        Problem::new(MALFORMED_BODY, "the request body is incomplete")
     }
 
-    /// 410: commits that a watch asks for are not kept; `detail` says which are.
+    /// Returns the 410 error for a watch that requests commits that are no longer retained.
     pub fn commits_not_kept(detail: String) -> Problem {
         Problem::new(SNAPSHOT_TOO_OLD, detail)
     }
 
-    /// 408: the rest of the request did not come in time.
+    /// Returns the 408 error for a body that did not arrive in time.
     pub fn request_timeout() -> Problem {
-        Problem::new(REQUEST_TIMEOUT, "the request's body did not arrive in time")
+        Problem::new(REQUEST_TIMEOUT, "timed out waiting for the request body")
     }
 
-    /// 503: the bodies in memory have reached `inbound_bytes_max`; this one was not read.
+    /// Returns the 503 error for a body that was not read because buffered bodies have reached `inbound_bytes_max`.
     pub fn busy() -> Problem {
         Problem::new(BUSY, "too many request bodies are in memory; nothing was changed")
     }
 
-    /// 507 of what no deletion would make room for: the same request never succeeds.
+    /// Returns a non-retryable 507 error for data that would not fit even in an empty store.
     pub(crate) fn never_fits(detail: String) -> Problem {
         let mut problem = Problem::new(MEMORY_FULL, detail);
         problem.0.retryable = false;
         problem
     }
 
-    /// 507: a body that never fits into the memory that there is for bodies; `bytes` where its length is known.
+    /// Returns the 507 error for a body larger than the memory budget for all bodies. `bytes` is its length, if known.
     pub fn body_without_room(bytes: Option<u64>, max: usize) -> Problem {
-        let bytes = bytes.map_or("more bytes".to_owned(), |bytes| format!("{bytes} bytes"));
+        let bytes = bytes.map_or("too many bytes".to_owned(), |bytes| format!("{bytes} bytes"));
         let detail = format!(
-            "the request's body has {bytes}, and all bodies together may take {max} bytes of memory; nothing was changed. Send \
-             less at once, or raise limits.inbound_bytes_max, or memory.max: bodies take no more than that, and where keys are \
-             evicted half of it, so that no upload pushes out more than half of a cache"
+            "the request body has {bytes}: all request bodies together can use at most {max} bytes of memory; \
+             nothing was changed. Send less data at once, or raise limits.inbound_bytes_max or memory.max. Bodies \
+             are limited to memory.max, or to half of it with eviction, so that an upload cannot evict more than \
+             half of a cache"
         );
         Problem::never_fits(detail)
     }
 
-    /// 507: an item of an import that is longer than the memory there is for one.
+    /// Returns the 507 error for an import item that exceeds the memory budget.
     pub fn item_without_room(max: usize) -> Problem {
         let detail = format!(
-            "the next item of the file is longer than {max} bytes, which is what there is memory for; nothing of it was stored. \
-             Raise limits.inbound_bytes_max, or memory.max, which bounds it too"
+            "the next item in the file is larger than the {max} bytes of memory available for it, and was not \
+             stored. Raise limits.inbound_bytes_max, or memory.max, which also limits the item size"
         );
         Problem::never_fits(detail)
     }
 
-    /// 503: not ready yet; `progress` says how far it is.
+    /// Returns the 503 error for a server that is still starting. `progress` describes how far it is.
     pub fn loading(progress: impl Into<Cow<'static, str>>) -> Problem {
         Problem::new(LOADING, progress)
     }
 
-    /// 503: no member of the cluster decides at the moment, and nothing was done.
+    /// Returns the 503 error for a request that was not executed because the cluster has no leader.
     pub fn no_leader() -> Problem {
         let detail =
-            "no member of the cluster leads at the moment: it needs most of its members. Nothing was done; try again";
+            "the cluster has no leader: electing one requires a majority of the members. The request was not \
+             executed; try again";
         Problem::new(NO_LEADER, detail)
     }
 
-    /// 503: this member of the cluster does not have what a local read asks for.
+    /// Returns the 503 error for a local read on a member that has not applied `revision` yet.
     pub fn behind(revision: Revision) -> Problem {
-        let detail = format!("this member has not come to revision {revision} yet; try again, or ask another one");
+        let detail = format!("this member has not reached revision {revision} yet; try again, or use another member");
         Problem::new(BEHIND, detail)
     }
 
-    /// 503, of a readiness probe: this member of the cluster cannot serve or is stuck.
+    /// Returns the 503 readiness error for a member that cannot serve requests or is stuck.
     pub fn unhealthy(reason: String) -> Problem {
         Problem::new(UNHEALTHY, reason)
     }
 
-    /// Whether this is `no-leader`, which means that nothing was done.
+    /// Returns whether this is a `no-leader` error, which guarantees that the request was not executed.
     pub fn is_no_leader(&self) -> bool {
         self.code() == NO_LEADER.name
     }
 
-    /// 409: the members, and which of them leads, stay as they are.
+    /// Returns the 409 error for a rejected membership change or leadership transfer.
     pub fn members_unchanged(why: String) -> Problem {
         Problem::new(MEMBERS_UNCHANGED, why)
     }
 
-    /// 503: a write to the disk has failed, for this reason.
+    /// Returns the 503 error for a failed journal write.
     pub fn journal_failed(reason: String) -> Problem {
         Problem::new(JOURNAL_FAILED, reason)
     }
 
-    /// 503: the snapshot that was asked for could not be made, for this reason.
+    /// Returns the 503 error for a failed snapshot.
     pub fn no_snapshot(reason: String) -> Problem {
         Problem::new(NO_SNAPSHOT, reason)
     }
 
-    /// 503, of a readiness probe: the disk is full, and writes are or will be refused; `reason` says how much is missing, if that
-    /// is known.
+    /// Returns the 503 readiness error for a full disk, which blocks writes. `reason` says how much space is needed, if
+    /// known.
     pub fn no_room(reason: Option<String>) -> Problem {
-        let detail = reason.map_or("the disk has no room for more of the journal; free space on it".into(), Cow::Owned);
+        let detail = reason.map_or("not enough disk space for the journal; free some space".into(), Cow::Owned);
         Problem::new(NO_ROOM, detail)
     }
 
-    /// 503, of a readiness probe: the system has no open file or no memory left for the journal, and writes are or will be
-    /// refused.
+    /// Returns the 503 readiness error for a journal that cannot be written for lack of file descriptors or memory.
     pub fn shortage(reason: String) -> Problem {
         Problem::new(BUSY, reason)
     }
 
-    /// 503: the disk failed while an answer waited for it.
+    /// Returns the 503 error for a write whose outcome is unknown because the disk failed before it was acknowledged.
     pub fn outcome_unknown() -> Problem {
         Problem::new(OUTCOME_UNKNOWN, kvd_types::Error::OutcomeUnknown.to_string())
     }
 
-    /// 409: the transaction is carrying out another request.
+    /// Returns the 409 error for concurrent requests in one transaction.
     pub fn transaction_busy() -> Problem {
-        Problem::new(TX_BUSY, "this transaction is carrying out another request; one at a time")
+        Problem::new(TX_BUSY, "the transaction is executing another request; send one request at a time")
     }
 
-    /// 410: there is no such transaction, or no longer.
+    /// Returns the 410 error for a transaction that is unknown or has ended.
     pub fn transaction_ended() -> Problem {
-        let detail = "no transaction of this name is open: it was never begun here, has ended, was left alone for too long, \
-                      or was open for too long; begin another";
+        let detail = "no open transaction has this ID: it was not started on this server, has ended, was idle for \
+             too long, or was open for too long; begin a new transaction";
         Problem::new(TRANSACTION_ENDED, detail)
     }
 
-    /// 429: open transactions remember as much as there is room for.
+    /// Returns the 429 error for open transactions that have reached their memory limit.
     pub fn transactions_full(exceeded: LimitExceeded) -> Problem {
-        let detail = format!("{exceeded}: open transactions hold too much; end one, or wait");
+        let detail = format!("{exceeded}: open transactions use too much memory; commit or abort one, or try again \
+             later");
         let mut problem = Problem::from(exceeded);
         let (code, limit) = (TOO_MANY_TRANSACTIONS, problem.0.limit.take());
         problem = Problem::new(code, detail);
@@ -319,83 +322,83 @@ impl Problem {
         problem
     }
 
-    /// The same refusal of something that was carried out in part.
+    /// Prefixes the detail with the work that was completed before the error.
     pub fn after(mut self, what_was_done: &str) -> Problem {
         self.0.detail = format!("after {what_was_done}: {}", self.0.detail).into();
         self
     }
 
-    /// The same refusal, of an import after so many items of its file.
+    /// Records how many items an import processed before the error, and how to resume it.
     pub fn after_items(mut self, items: u64) -> Problem {
         if items > 0 {
             let detail = std::mem::take(&mut self.0.detail);
-            self.0.detail = format!("{detail}; items done before that: {items}, go on with skip={items}").into();
+            self.0.detail = format!("{detail}; items processed before the error: {items}, resume with skip={items}").into();
         }
         self.0.items_done = Some(items);
         self
     }
 
-    /// 400: the server has no disk to do this on.
+    /// Returns the 400 error for a request that needs a data directory on an in-memory server.
     pub fn in_memory() -> Problem {
-        Problem::new(UNSUPPORTED, "this server keeps its data in memory only: there is nothing to put it on")
+        Problem::new(UNSUPPORTED, "this server keeps its data in memory only: it has no data directory to write to")
     }
 
-    /// 422: the server's configuration, read again, can't be used.
+    /// Returns the 422 error for a reload that found an invalid configuration.
     pub fn bad_configuration(why: String) -> Problem {
         Problem::new(BAD_CONFIGURATION, why)
     }
 
-    /// 503: shutting down.
+    /// Returns the 503 error for a server that is shutting down.
     pub fn stopping() -> Problem {
         Problem::new(CLOSED, "the server is stopping")
     }
 
-    /// 500: a defect of the server's.
+    /// Returns the 500 error for a bug in the server.
     pub fn internal() -> Problem {
-        Problem::new(INTERNAL, "the server failed at this request; its log says how")
+        Problem::new(INTERNAL, "the server failed to process this request; see its log for details")
     }
 
-    /// The status it is sent with.
+    /// Returns the HTTP status.
     pub fn status(&self) -> StatusCode {
         self.0.status
     }
 
-    /// A stable name for scripts to compare: `not-found`.
+    /// Returns the stable error code, such as `not-found`.
     pub fn code(&self) -> &str {
         &self.0.code
     }
 
-    /// A sentence for people.
+    /// Returns the human-readable error message.
     pub fn detail(&self) -> &str {
         &self.0.detail
     }
 
-    /// Whether the same request can succeed later without being changed.
+    /// Returns whether the same request may succeed if it is retried later.
     pub fn is_retryable(&self) -> bool {
         self.0.retryable
     }
 
-    /// By which the server's log knows the request. Known to a client only.
+    /// Returns the ID of the request in the server's log. It is set only on a problem decoded from a response.
     pub fn request_id(&self) -> Option<&str> {
         self.0.request_id.as_deref()
     }
 
-    /// The limit that was broken, if it was one.
+    /// Returns the limit that was exceeded, if any.
     pub fn limit(&self) -> Option<&LimitHit> {
         self.0.limit.as_ref()
     }
 
-    /// Of an import that did not come to its end: how many items of the file are done.
+    /// Returns the number of items that a failed import processed.
     pub fn items_done(&self) -> Option<u64> {
         self.0.items_done
     }
 
-    /// The parts at fault, if they can be told.
+    /// Returns the parts of the request that caused the error, if they are known.
     pub fn errors(&self) -> &[ItemProblem] {
         &self.0.errors
     }
 
-    /// The whole answer. Right for HEAD too: HTTP servers leave the body out, and its length stays.
+    /// Builds the HTTP response. It also works for HEAD, because the HTTP server drops the body and keeps its length.
     pub fn respond(&self, request_id: &str) -> Response<Bytes> {
         let mut response = Response::new(Bytes::from(encode_problem(&self.0, Format::Json, Some(request_id))));
         *response.status_mut() = self.0.status;
@@ -411,7 +414,7 @@ impl Problem {
 }
 
 impl From<LimitExceeded> for Problem {
-    /// 413, or 400 where a query asked for too much.
+    /// Converts to a 413 error, or to 400 if the limit is the page size of a list.
     fn from(exceeded: LimitExceeded) -> Problem {
         let code = if exceeded.limit == Limit::ListItems { PAGE_LIMIT_EXCEEDED } else { LIMIT_EXCEEDED };
         let mut problem = Problem::new(code, exceeded.to_string());

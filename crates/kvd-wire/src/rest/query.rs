@@ -1,6 +1,5 @@
-//! The part of a URL after `?`, both directions. Fields are percent-decoded once, `+` is a plus; a field that a route does
-//! not know, or that comes twice, is refused. Knows the fields of lists, and how keys and revisions are written; those of single
-//! keys are read in `one_key`.
+//! Parses and builds URL queries. Parameters are percent-decoded once, and `+` is a literal plus sign. Unknown and
+//! duplicate parameters are rejected. `one_key` handles the parameters of single-key routes.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -18,25 +17,26 @@ use super::code::{BAD_CURSOR, BAD_HEADER, BAD_QUERY};
 use super::path::{RESERVED, decode_base64url, unescape};
 use super::problem::Problem;
 
-/// More than any route knows; keeps the search for duplicates short.
+/// The maximum number of parameters. It exceeds what any route accepts, and bounds the search for duplicates.
 const FIELDS_MAX: usize = 16;
 
-/// What a cursor of a sorted list begins with; no other holds it.
+/// The first character of a sorted list's cursor. It never appears in unsorted cursors.
 const SORTED_CURSOR: u8 = b'~';
 
-/// What stands in it before the number of the names that are kept. Neither base64url nor a URL's encoding uses it.
+/// The separator before the ID of the cached key list in a sorted cursor. It is not in the base64url alphabet and needs
+/// no escaping.
 const REST: u8 = b'.';
 
-/// The header with a query that is too long for a URL, which then says [`IN_HEADER`].
+/// The header that carries a query that is too long for a URL. The URL's query is then [`IN_HEADER`].
 const KVD_QUERY: HeaderName = HeaderName::from_static("kvd-query");
 
-/// The whole query of such a URL. A server that does not know the header refuses it.
+/// The placeholder query of a request that uses `Kvd-Query`. Servers that do not support the header reject it.
 const IN_HEADER: &str = "query=header";
 
-/// Longest text that a URL has for a key. Above it base64url is shorter for all but plain keys.
+/// The longest percent-encoded key in a query, in bytes. Longer keys are sent in base64url.
 const PLAIN_BYTES_MAX: usize = 1024;
 
-/// A request's target for clients: a query that is too long for a URL goes into the header.
+/// Returns the request target for `url`, moving the query to a header if the URL is too long.
 pub fn into_target(url: String) -> (String, Option<(HeaderName, HeaderValue)>) {
     match url.split_once('?') {
         Some((path, query)) if url.len() > URL_BYTES_MAX => {
@@ -47,22 +47,22 @@ pub fn into_target(url: String) -> (String, Option<(HeaderName, HeaderValue)>) {
     }
 }
 
-/// Adds a field to the query of a client's request, in the URL or in the header.
+/// Adds a parameter to the query of a client's request, whether the query is in the URL or in the header.
 pub(super) fn add_field<B>(request: &mut Request<B>, name: &str, value: impl Display) {
     let is_in_header = request.uri().query() == Some(IN_HEADER);
     if let Some(long) = request.headers_mut().get_mut(KVD_QUERY).filter(|_| is_in_header) {
         let query = [long.as_bytes(), format!("&{name}={value}").as_bytes()].concat();
-        *long = HeaderValue::try_from(query).expect("a header and visible ASCII");
+        *long = HeaderValue::try_from(query).expect("the extended query is a valid header value");
         return;
     }
     let uri = request.uri();
     let mark = if uri.query().is_some() { '&' } else { '?' };
     let (url, long) = into_target(format!("{uri}{mark}{name}={value}"));
-    *request.uri_mut() = url.parse().expect("a URL and visible ASCII");
+    *request.uri_mut() = url.parse().expect("the extended URL is valid");
     request.headers_mut().extend(long);
 }
 
-/// The query of a request, from the URL or from the header.
+/// Returns the query of a request, from the URL or from the header.
 pub(super) fn of_request<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Result<Option<&'a str>, Problem> {
     if uri.query() != Some(IN_HEADER) {
         return Ok(uri.query());
@@ -70,11 +70,11 @@ pub(super) fn of_request<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Result<Opt
     let mut values = headers.get_all(KVD_QUERY).iter();
     let query = values.next().filter(|_| values.next().is_none()).and_then(|value| value.to_str().ok());
     let refusal =
-        "the URL says that its query stands in the header Kvd-Query: send it once, as it would stand in the URL";
+        "`query=header` requires exactly one Kvd-Query header that contains the URL-encoded query";
     query.map(Some).ok_or_else(|| Problem::new(BAD_HEADER, refusal))
 }
 
-/// Adds a key, or a part of one, to a URL's query, as [`Query::take_key`] reads it.
+/// Appends a key or prefix to a query, in the form that [`Query::take_key`] parses.
 pub(super) fn push_key(url: &mut String, name: &str, key: &[u8]) {
     let plain = std::str::from_utf8(key).ok().map(|text| utf8_percent_encode(text, RESERVED).to_string());
     match plain.filter(|plain| plain.len() <= PLAIN_BYTES_MAX) {
@@ -83,14 +83,14 @@ pub(super) fn push_key(url: &mut String, name: &str, key: &[u8]) {
     }
 }
 
-/// The path and query of a list page, for clients. `cursor` is what the page before gave.
+/// Returns the path and query for a page of a listing. `cursor` comes from the previous page.
 pub fn for_list(prefix: &[u8], limit: Option<usize>, cursor: Option<&str>, values: ListValues) -> String {
     let mut url = format!("/v1/keys?values={}", values_name(values));
     push_page(&mut url, prefix, limit, cursor);
     url
 }
 
-/// As [`for_list`], sorted; with a delimiter, keys that have one behind the prefix come as what they begin with.
+/// Like [`for_list`], but sorted. Keys that contain `delimiter` after the prefix are grouped into common prefixes.
 pub fn for_sorted_list(
     prefix: &[u8],
     delimiter: Option<&[u8]>,
@@ -106,7 +106,7 @@ pub fn for_sorted_list(
     url
 }
 
-/// The path and query that delete all keys with a prefix, for clients; all keys there are with the empty one.
+/// Returns the path and query that delete all keys with `prefix`. An empty prefix deletes every key.
 pub fn for_deletion(prefix: &[u8]) -> String {
     let mut url = String::from("/v1/keys?");
     match prefix {
@@ -129,7 +129,8 @@ fn push_page(url: &mut String, prefix: &[u8], limit: Option<usize>, cursor: Opti
     }
 }
 
-/// The fields of a query, decoded. Each is taken by the function that understands it; [`finish`](Query::finish) refuses the rest.
+/// The decoded parameters of a query. Each `take` method removes the parameters that it parses, and
+/// [`finish`](Query::finish) rejects any that remain.
 #[derive(Debug, Default)]
 pub(crate) struct Query<'a> {
     fields: Vec<(Text<'a>, Text<'a>)>,
@@ -144,14 +145,14 @@ impl<'a> Query<'a> {
             let (name, value) = field.split_once('=').unwrap_or((field, ""));
             let decode = |text: &'a str| {
                 unescape(text.as_bytes())
-                    .map_err(|why| Problem::new(BAD_QUERY, format!("query field `{}`: {why}", brief(name))))
+                    .map_err(|why| Problem::new(BAD_QUERY, format!("query parameter `{}`: {why}", brief(name))))
             };
             let (name, value) = (decode(name)?, decode(value)?);
             if parsed.fields.iter().any(|(other, _)| *other == name) {
-                return Err(Problem::new(BAD_QUERY, format!("query field `{}` comes twice", lossy(&name))));
+                return Err(Problem::new(BAD_QUERY, format!("duplicate query parameter `{}`", lossy(&name))));
             }
             if parsed.fields.len() == FIELDS_MAX {
-                return Err(Problem::new(BAD_QUERY, format!("a query has at most {FIELDS_MAX} fields")));
+                return Err(Problem::new(BAD_QUERY, format!("a query can have at most {FIELDS_MAX} parameters")));
             }
             parsed.fields.push((name, value));
         }
@@ -163,16 +164,16 @@ impl<'a> Query<'a> {
         Some(self.fields.swap_remove(position).1)
     }
 
-    /// Whether `enc=base64` is asked for.
+    /// Returns whether the query has `enc=base64`.
     pub(crate) fn take_base64(&mut self) -> Result<bool, Problem> {
         match self.take("enc").as_deref() {
             None => Ok(false),
             Some(b"base64") => Ok(true),
-            Some(_) => Err(Problem::new(BAD_QUERY, "`enc` can only be base64")),
+            Some(_) => Err(Problem::new(BAD_QUERY, "`enc` must be `base64`")),
         }
     }
 
-    /// The list that is asked for: sorted if it says so, and with a delimiter.
+    /// Builds a list command. The list is sorted if the query has `sort=key` or a delimiter.
     pub(crate) fn take_list(&mut self) -> Result<Command<'a>, Problem> {
         let prefix = self.take_key("prefix", "prefix_b64")?.unwrap_or(Key::empty());
         let limit = self.take("limit").as_deref().map_or(Ok(LIST_ITEMS_DEFAULT), parse_limit)?;
@@ -181,7 +182,7 @@ impl<'a> Query<'a> {
         let is_sorted = self.take_sort()?;
         let delimiter = self.take("delimiter").map(|text| key_of(text, "delimiter")).transpose()?;
         if delimiter.as_ref().is_some_and(Key::is_empty) {
-            return Err(Problem::new(BAD_QUERY, "`delimiter` is at least one byte"));
+            return Err(Problem::new(BAD_QUERY, "`delimiter` must not be empty"));
         }
         if !is_sorted && delimiter.is_none() {
             let cursor = cursor.as_deref().map(parse_cursor).transpose()?;
@@ -191,53 +192,54 @@ impl<'a> Query<'a> {
         Ok(Command::ListSorted(ListSorted { prefix, delimiter, limit, after, rest: rest.flatten(), values }))
     }
 
-    /// The member of a cluster that is meant.
+    /// Parses the required member ID.
     pub(crate) fn take_member(&mut self) -> Result<u64, Problem> {
         let number = self.take("member");
         let number = number.as_deref().and_then(|number| str::from_utf8(number).ok()?.parse().ok());
-        number.ok_or_else(|| Problem::new(BAD_QUERY, "`member` is the number of a member, as /v1/cluster has it"))
+        number.ok_or_else(|| Problem::new(BAD_QUERY, "`member` must be a member ID, as listed by /v1/cluster"))
     }
 
-    /// The name of a token.
+    /// Parses the required token name.
     pub(crate) fn take_name(&mut self) -> Result<String, Problem> {
         let name = self.take("name").and_then(|name| String::from_utf8(name.into_owned()).ok());
-        name.ok_or_else(|| Problem::new(BAD_QUERY, "`name` is that of a token, as GET lists them"))
+        name.ok_or_else(|| Problem::new(BAD_QUERY, "`name` must be a token name, as listed by GET /v1/admin/tokens"))
     }
 
-    /// Whether the answer is to wait until what is asked for is done.
+    /// Returns whether the query has `wait=true`.
     pub(crate) fn take_wait(&mut self) -> Result<bool, Problem> {
         match self.take("wait").as_deref() {
             None => Ok(false),
             Some(b"true") => Ok(true),
-            Some(_) => Err(Problem::new(BAD_QUERY, "`wait` can only be true")),
+            Some(_) => Err(Problem::new(BAD_QUERY, "`wait` must be `true`")),
         }
     }
 
-    /// Whether the order of the keys is asked for.
+    /// Returns whether the query has `sort=key`.
     pub(crate) fn take_sort(&mut self) -> Result<bool, Problem> {
         match self.take("sort").as_deref() {
             None => Ok(false),
             Some(b"key") => Ok(true),
-            Some(_) => Err(Problem::new(BAD_QUERY, "`sort` can only be key")),
+            Some(_) => Err(Problem::new(BAD_QUERY, "`sort` must be `key`")),
         }
     }
 
-    /// What is to be deleted: the keys with a prefix, or none for all there are. One of both must be said, so that a variable
-    /// that was not set empties no store.
+    /// Returns the prefix to delete, or `None` for all keys. The query must have a non-empty prefix or `all=true`, so
+    /// that an unset variable in a script cannot wipe the store.
     pub(crate) fn take_deletion(&mut self) -> Result<Option<Key<'a>>, Problem> {
         let all = match self.take("all").as_deref() {
             None => false,
             Some(b"true") => true,
-            Some(_) => return Err(Problem::new(BAD_QUERY, "`all` can only be true")),
+            Some(_) => return Err(Problem::new(BAD_QUERY, "`all` must be `true`")),
         };
         match (self.take_key("prefix", "prefix_b64")?, all) {
             (Some(prefix), false) if !prefix.is_empty() => Ok(Some(prefix)),
             (None, true) => Ok(None),
-            _ => Err(Problem::new(BAD_QUERY, "say what to delete: `prefix`, not empty, or `all=true` for every key")),
+            _ => Err(Problem::new(BAD_QUERY, "specify the keys to delete: a non-empty `prefix`, or `all=true` for \
+                 every key")),
         }
     }
 
-    /// A key, or a part of one, that is given as it is or in base64url.
+    /// Parses a key or prefix that is given either percent-encoded or in base64url.
     pub(crate) fn take_key(&mut self, plain: &str, base64: &str) -> Result<Option<Key<'a>>, Problem> {
         match (self.take(plain), self.take(base64)) {
             (None, None) => Ok(None),
@@ -250,24 +252,24 @@ impl<'a> Query<'a> {
                 let refuse = |why| Problem::new(BAD_QUERY, format!("`{base64}`: {why}"));
                 decode_base64url(&text).map(Some).map_err(refuse)
             }
-            (Some(_), Some(_)) => Err(Problem::new(BAD_QUERY, format!("`{plain}` and `{base64}` exclude each other"))),
+            (Some(_), Some(_)) => Err(Problem::new(BAD_QUERY, format!("`{plain}` and `{base64}` cannot be used \
+                 together"))),
         }
     }
 
-    /// A revision, in decimal.
     pub(crate) fn take_revision(&mut self, name: &str) -> Result<Option<Revision>, Problem> {
         let Some(text) = self.take(name) else { return Ok(None) };
         match digits(&text) {
             Some(revision) => Ok(Some(Revision(revision))),
-            None => Err(Problem::new(BAD_QUERY, format!("`{name}` is a revision, a decimal number"))),
+            None => Err(Problem::new(BAD_QUERY, format!("`{name}` must be a decimal revision number"))),
         }
     }
 
-    /// Refuses what nobody took.
+    /// Fails if any parameter was not consumed.
     pub(crate) fn finish(self) -> Result<(), Problem> {
         let Some((name, _)) = self.fields.first() else { return Ok(()) };
         let name = lossy(name);
-        Err(Problem::new(BAD_QUERY, format!("this route has no query field `{name}`")))
+        Err(Problem::new(BAD_QUERY, format!("unknown query parameter `{name}` for this route")))
     }
 }
 
@@ -278,11 +280,11 @@ fn key_of<'a>(text: Text<'a>, field: &str) -> Result<Key<'a>, Problem> {
 fn parse_limit(text: &[u8]) -> Result<usize, Problem> {
     match digits(text) {
         Some(limit) if limit > 0 => Ok(limit),
-        _ => Err(Problem::new(BAD_QUERY, "`limit` is a decimal number, at least 1")),
+        _ => Err(Problem::new(BAD_QUERY, "`limit` must be a decimal number of at least 1")),
     }
 }
 
-/// A number that is written with digits alone.
+/// Parses a number that consists only of digits, without a sign.
 pub(super) fn digits<T: FromStr>(text: &[u8]) -> Option<T> {
     let digits = std::str::from_utf8(text).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))?;
     digits.parse().ok()
@@ -294,15 +296,15 @@ const VALUES: [(ListValues, &str); 3] =
 fn parse_values(text: &[u8]) -> Result<ListValues, Problem> {
     match VALUES.iter().find(|(_, name)| name.as_bytes() == text) {
         Some((values, _)) => Ok(*values),
-        None => Err(Problem::new(BAD_QUERY, "`values` is none, meta or full")),
+        None => Err(Problem::new(BAD_QUERY, "`values` must be none, meta or full")),
     }
 }
 
 fn values_name(wanted: ListValues) -> &'static str {
-    VALUES.iter().find(|(values, _)| *values == wanted).map(|(_, name)| *name).expect("the table has all three")
+    VALUES.iter().find(|(values, _)| *values == wanted).map(|(_, name)| *name).expect("VALUES covers every variant")
 }
 
-/// The text of a cursor: epoch, order and position, thirteen bytes as base64url.
+/// Encodes a cursor's epoch, hash order and position as 13 bytes in base64url.
 pub(crate) fn cursor_text(cursor: &Cursor) -> String {
     let mut bytes = [0; 13];
     bytes[..4].copy_from_slice(&cursor.epoch.0.to_be_bytes());
@@ -320,8 +322,8 @@ fn parse_cursor(text: &[u8]) -> Result<Cursor, Problem> {
     Ok(Cursor { epoch, next_hash: u64::from_be_bytes(hash), is_keyed: is_keyed == 1 })
 }
 
-/// The text of a sorted list's cursor: the bytes that the page ended with, as base64url behind a mark. Behind another mark the
-/// number of the names that are kept for the next page, if there are any: it only saves a walk, and the place is good without it.
+/// Encodes a sorted list's cursor: `~`, the last key in base64url, and optionally `.` with the ID of the cached list of
+/// remaining keys. The ID only avoids a rescan; the cursor is valid without it.
 pub(crate) fn sorted_cursor_text(after: &Key<'_>, rest: Option<u64>) -> String {
     let mut text = String::from(char::from(SORTED_CURSOR));
     URL_SAFE_NO_PAD.encode_string(after.as_bytes(), &mut text);
@@ -343,15 +345,16 @@ fn parse_sorted_cursor(text: &[u8]) -> Result<(Key<'static>, Option<u64>), Probl
 }
 
 pub(super) fn bad_cursor() -> Problem {
-    Problem::new(BAD_CURSOR, "`cursor` is not one that this server gave for such a list; send it as it came")
+    Problem::new(BAD_CURSOR, "invalid `cursor` for this kind of list; send the cursor from the previous page \
+         unchanged")
 }
 
-/// A field's name for an error message.
+/// Formats a parameter name for an error message.
 fn lossy(name: &[u8]) -> String {
     brief(&String::from_utf8_lossy(name))
 }
 
-/// Enough of a stranger's text to recognise it by.
+/// Truncates untrusted text for quoting in an error.
 fn brief(text: &str) -> String {
     text.chars().take(64).collect()
 }

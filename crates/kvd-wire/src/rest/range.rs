@@ -1,22 +1,22 @@
-//! One byte range of a value (RFC 9110, section 14). Other units and several ranges at once are ignored, as the RFC allows:
-//! the answer is then the whole value.
+//! Single byte ranges (RFC 9110, section 14). As the RFC allows, other units and multiple ranges are ignored, and the
+//! entire value is returned.
 
 use std::ops::Range;
 
 use http::HeaderValue;
 
-/// What one `Range: bytes=` asks for.
+/// A parsed `Range: bytes=` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ByteRange {
-    /// From this offset to the last one named, both included, or to the end.
+    /// An inclusive range, which extends to the end of the value if `last` is `None`.
     From { first: u64, last: Option<u64> },
-    /// So many bytes at the end.
+    /// A suffix of this many bytes.
     Last(u64),
-    /// No range at all, or one that ends before it begins.
+    /// A malformed range, or one that ends before it starts.
     Invalid,
 }
 
-/// What is to be sent of a value.
+/// The part of a value to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     Whole,
@@ -25,7 +25,7 @@ pub(crate) enum Part {
 }
 
 impl ByteRange {
-    /// None when the header is one to ignore.
+    /// Parses a `Range` header. Returns `None` if the header must be ignored.
     pub(crate) fn parse(value: &HeaderValue) -> Option<ByteRange> {
         let (unit, set) = value.to_str().ok()?.split_once('=')?;
         if !unit.eq_ignore_ascii_case("bytes") || set.contains(',') {
@@ -47,16 +47,16 @@ impl ByteRange {
         Some(ByteRange::From { first, last })
     }
 
-    /// What this range is of a value of `len` bytes.
+    /// Resolves the range against a value of `len` bytes.
     pub(crate) fn of(self, len: usize) -> Part {
-        // Lengths fit u64; what is cut to `len` fits usize again.
+        // The casts are lossless, because the result is at most `len`.
         let clamp = |position: u64| position.min(len as u64) as usize;
         match self {
             ByteRange::From { first, last } if first < len as u64 => {
                 let end = last.map_or(len, |last| clamp(last.saturating_add(1)));
                 Part::Slice(clamp(first)..end)
             }
-            // The end of nothing is satisfiable, but Content-Range has no spelling for it.
+            // A suffix of an empty value is satisfiable, but Content-Range cannot express it.
             ByteRange::Last(count) if count > 0 && len == 0 => Part::Whole,
             ByteRange::Last(count) if count > 0 => Part::Slice(len - clamp(count)..len),
             ByteRange::From { .. } | ByteRange::Last(_) | ByteRange::Invalid => Part::Unsatisfiable,
@@ -64,7 +64,7 @@ impl ByteRange {
     }
 }
 
-/// A decimal number; one too big for any value counts as the biggest.
+/// Parses a decimal number, saturating on overflow.
 fn number(digits: &str) -> Option<u64> {
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;

@@ -1,4 +1,4 @@
-//! How new a read must be, in a cluster: the query field `read`, both directions.
+//! Parses and formats the `read` query parameter, which selects the read consistency in a cluster.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,24 +12,24 @@ use super::query::{self, Query, digits};
 use super::routes::{Record, Route};
 use super::transaction::KVD_TX;
 
-/// How new a read must be. A server by itself always reads the newest.
+/// The consistency level of a read. A standalone server always returns the latest data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reads {
-    /// `linearizable`: it finds whatever was answered before it began.
+    /// `linearizable`: the read sees every write that was acknowledged before it started.
     #[default]
     Linearizable,
-    /// `lease`: the same, as long as the members' clocks run equally fast.
+    /// `lease`: like `linearizable`, provided that the members' clocks run at the same rate.
     Lease,
-    /// `local`, or a revision: it finds what the member has that is asked, once that has this revision.
+    /// `local`, or a revision: the contacted member serves the read from its own data once it has reached this
+    /// revision. The data may be stale.
     Local(Revision),
 }
 
-/// The query field.
 const FIELD: &str = "read";
 
-/// A text that is none of them.
+/// An error for an invalid read consistency level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a read is linearizable, lease, local, or not older than a revision, a decimal number")]
+#[error("expected linearizable, lease, local, or a minimum revision as a decimal number")]
 pub struct UnknownRead;
 
 impl FromStr for Reads {
@@ -57,12 +57,12 @@ impl fmt::Display for Reads {
 }
 
 impl Reads {
-    /// Whether the member answers that is asked, whichever leads.
+    /// Returns whether the contacted member serves the read without involving the leader.
     pub fn is_local(self) -> bool {
         matches!(self, Reads::Local(_))
     }
 
-    /// Has a client's request read so, if it reads.
+    /// Adds this consistency level to a client's request, if the request is a read.
     pub fn ask<B>(self, request: &mut Request<B>) {
         if read(request.method(), request.uri(), request.headers()).is_some() {
             query::add_field(request, FIELD, self);
@@ -70,14 +70,14 @@ impl Reads {
     }
 }
 
-/// What a request is, if it can say how new its read must be.
+/// Returns the request's route entry if the request accepts a consistency level.
 fn read(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<&'static Record> {
     let record = Route::find(uri.path()).and_then(|(route, _)| route.record(method));
     record.filter(|record| record.is_read && !headers.contains_key(KVD_TX))
 }
 
-/// Whether all members that have caught up answer a read alike: it names its keys, and asks for no old version, of which some
-/// members may keep more than others.
+/// Returns whether all up-to-date members give the same response to a read. This is true for reads of the current
+/// values of named keys. It is not true for old versions, because members may retain different amounts of history.
 pub fn is_alike(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     let is_of_keys = |record: &Record| matches!(record.name, "get" | "mget" | "getTtl");
     let is_of_now = || {
@@ -87,7 +87,8 @@ pub fn is_alike(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     read(method, uri, headers).is_some_and(is_of_keys) && is_of_now()
 }
 
-/// How new a request wants its read to be: `default` where it does not say. None for any that is no read, or can't be understood.
+/// Returns the consistency level of a request, or `default` if it specifies none. Returns `None` if the request is not
+/// a read or is invalid.
 pub fn wanted(method: &Method, uri: &Uri, headers: &HeaderMap, default: Reads) -> Option<Reads> {
     read(method, uri, headers)?;
     let mut query = Query::parse(query::of_request(uri, headers).ok()?).ok()?;
@@ -95,7 +96,7 @@ pub fn wanted(method: &Method, uri: &Uri, headers: &HeaderMap, default: Reads) -
 }
 
 impl Query<'_> {
-    /// How new the read must be, if the request says so.
+    /// Removes and parses the `read` parameter, if it is present.
     pub(super) fn take_reads(&mut self) -> Result<Option<Reads>, Problem> {
         let Some(text) = self.take(FIELD) else { return Ok(None) };
         let reads = String::from_utf8_lossy(&text).parse();
@@ -103,9 +104,9 @@ impl Query<'_> {
     }
 }
 
-/// A transaction has a revision of its own.
+/// Returns the error for a `read` parameter in a transaction, which reads at its own revision.
 pub(super) fn refuse_in_transaction() -> Problem {
-    Problem::new(BAD_HEADER, format!("what is read in a transaction is of its revision; leave `{FIELD}` or Kvd-Tx out"))
+    Problem::new(BAD_HEADER, format!("a transaction reads at its own revision; omit either `{FIELD}` or Kvd-Tx"))
 }
 
 #[cfg(test)]
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_says_it_in_its_query_wherever_that_stands() {
+    fn consistency_level_is_added_to_url_or_query_header() {
         for (url, asked) in [
             ("/v1/keys/a", "/v1/keys/a?read=57"),
             ("/v1/keys?prefix=a", "/v1/keys?prefix=a&read=57"),
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn members_answer_reads_alike_that_name_keys_of_now() {
+    fn only_current_reads_of_named_keys_are_member_independent() {
         for (method, url, expected) in [
             (Method::GET, "/v1/keys/a", true),
             (Method::HEAD, "/v1/keys/a?read=lease", true),

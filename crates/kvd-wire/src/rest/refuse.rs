@@ -1,5 +1,4 @@
-//! An error of the store as the problem that a client is told: with which code, and where in the request it points. Knows
-//! nothing of how a problem is written.
+//! Maps store errors to error responses, with an error code and a pointer to the offending part of the request.
 
 use kvd_types::{Command, Error, Etag, Key, LimitExceeded, Part, Revision};
 
@@ -13,14 +12,14 @@ use super::code::{
 use super::problem::{ItemProblem, Problem};
 use super::response::Answer;
 
-/// What a condition has met, where no commit has made it yet.
-const OWN_WRITE: &str = "it was set by this transaction";
+/// The detail for a condition that failed on the transaction's own uncommitted write.
+const OWN_WRITE: &str = "the key was set by this transaction";
 
-/// Where there is one key, there is no counting of items.
-const ONE_CONDITION_FAILED: &str = "the key's condition does not hold; nothing was changed";
+/// The detail for a failed condition on a single key, where item counts would be meaningless.
+const ONE_CONDITION_FAILED: &str = "the condition on the key was not met; nothing was changed";
 
 impl Answer {
-    /// The answer to a command that was refused.
+    /// Converts the error of a failed command to an error response.
     pub fn refuse(&self, command: &Command<'_>, error: Error) -> Problem {
         let detail = error.to_string();
         match error {
@@ -72,10 +71,11 @@ impl Answer {
         }
     }
 
-    /// The answer to a command of which a part is not for this client; `detail` says why.
+    /// Returns the 403 error for a command that the client is not authorized to run. `part` is the part that was
+    /// denied.
     pub fn forbid(&self, command: &Command<'_>, part: Part, detail: String) -> Problem {
         let errors = match part {
-            // A write with the read that its answer shows is one command to the client.
+            // The client sees a write and the read for its response as one command, so no item is reported for them.
             Part::Item(index) if self.returning.is_none() => vec![self.item(command, index)],
             Part::Check(index) => vec![self.checked(command, index)],
             Part::Whole | Part::Item(_) => Vec::new(),
@@ -83,12 +83,13 @@ impl Answer {
         Problem::forbidden(detail).with_errors(errors)
     }
 
-    /// The answer where no part of the request is at fault: a transaction can't be opened or committed, work can't go on.
+    /// Converts an error that concerns no particular item, such as a failure to begin or commit a transaction.
     pub fn refuse_whole(&self, error: Error) -> Problem {
         self.refuse(&Command::Clear, error)
     }
 
-    /// One command of several failed. A client that asked for one key is not told of the others.
+    /// Converts the failure of one operation in a transaction. If the transaction only wraps a single-key request, the
+    /// error does not mention it.
     fn operation_failed(&self, command: &Command<'_>, index: usize, error: Error) -> Problem {
         let Some(failed) = operation_at(command, index) else { return Problem::internal() };
         if self.returning.is_some() {
@@ -106,7 +107,7 @@ impl Answer {
         problem.with_detail(detail).with_errors(vec![item])
     }
 
-    /// Without the key: it may be what is too long.
+    /// Converts a limit error. The key is omitted, because it may be too long to quote.
     fn limit_exceeded(&self, command: &Command<'_>, mut exceeded: LimitExceeded) -> Problem {
         if self.returning.is_some() {
             exceeded.item = None;
@@ -115,12 +116,12 @@ impl Answer {
         Problem::from(exceeded).with_errors(exceeded.item.map(pointer).into_iter().collect())
     }
 
-    /// The key of a command that has one.
+    /// Identifies the key of a single-key command.
     fn only(&self, command: &Command<'_>) -> Vec<ItemProblem> {
         command.single_key().map(|_| self.item(command, 0)).into_iter().collect()
     }
 
-    /// What a condition was about: in a transaction that is a check.
+    /// Identifies the item whose condition failed. In a transaction, `index` refers to a check.
     fn checked(&self, command: &Command<'_>, index: usize) -> ItemProblem {
         match command {
             Command::Transaction(transaction) => ItemProblem {
@@ -149,10 +150,10 @@ impl Answer {
     }
 }
 
-/// A condition that does not hold, and what it has met.
+/// Adds the key's current version to the error for a failed condition.
 fn found(have: Option<Etag>, item: ItemProblem) -> ItemProblem {
     match have {
-        // Revision 0 is no commit's: it stands for the one that was to come of this.
+        // Revision 0 marks an uncommitted write of this transaction.
         Some(Etag { revision: Revision(0), .. }) => ItemProblem { detail: Some(OWN_WRITE.to_owned()), ..item },
         _ => ItemProblem { have: Some(have), ..item },
     }
@@ -165,7 +166,7 @@ fn is_batch(command: &Command<'_>) -> bool {
     )
 }
 
-/// A command of a transaction; those of `otherwise` count on.
+/// Returns the operation at `index` in a transaction. Indexes continue from `commands` into `otherwise`.
 fn operation_at<'c>(command: &'c Command<'_>, index: usize) -> Option<&'c Command<'c>> {
     let Command::Transaction(transaction) = command else { return None };
     transaction.commands.iter().chain(transaction.otherwise.iter().flatten()).nth(index)

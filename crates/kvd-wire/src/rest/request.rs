@@ -1,5 +1,5 @@
-//! A request's head to an [`Operation`]: which route, which key, under which conditions, and how the answer is to look.
-//! Reads no body: what needs one waits as [`Put`], [`Batch`], [`Rollback`] or [`Begin`] until the session has it.
+//! Parses a request head into an [`Operation`] and the options for its response. Operations that need a body are
+//! returned as [`Put`], [`Batch`], [`Rollback`] or [`Begin`], which the server completes after reading the body.
 
 mod about;
 mod scope;
@@ -36,45 +36,42 @@ use super::routes::{self, Body, Route};
 use super::transaction::TransactionId;
 use super::watch::Watch;
 
-/// A request whose body, if it has one, is still to be read.
+/// A parsed request whose body has not been read yet.
 #[derive(Debug)]
 pub struct Request<'a> {
-    /// What to do. Keys are borrowed from the URL.
+    /// The operation to execute. Its keys are borrowed from the URL.
     pub operation: Operation<'a>,
-    /// How to answer.
     pub answer: Answer,
-    /// The open transaction that it is to be carried out in.
+    /// The open transaction in which to execute the operation.
     pub transaction: Option<TransactionId>,
-    /// Whether a body comes that [`check_idle_body`] is to see first.
+    /// Whether the request has an unneeded body that must pass [`check_idle_body`].
     pub has_idle_body: bool,
 }
 
-/// Longest body that can say nothing, in bytes.
+/// The maximum length of a body that counts as empty, in bytes.
 pub const IDLE_BODY_BYTES_MAX: usize = 64;
 
-/// Whether a body says nothing: some libraries send an empty object with each DELETE.
-///
-/// # Errors
-/// 400 when it says something, which would have to be ignored.
+/// Accepts an empty body or `{}`, which some libraries send with every DELETE. Any other body fails with 400 rather
+/// than being ignored.
 pub fn check_idle_body(body: &[u8]) -> Result<(), Problem> {
     let said: Vec<u8> = body.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
     if matches!(&said[..], b"" | b"{}") { Ok(()) } else { Err(Problem::unexpected_body(&Method::DELETE)) }
 }
 
-/// What a request asks for.
+/// The operation that a request asks for.
 #[derive(Debug)]
 pub enum Operation<'a> {
-    /// A command that is complete.
+    /// A command that needs no body.
     Run(Command<'a>),
-    /// A set of one key; the body is its value.
+    /// A set of one key, whose value is the body.
     Put(Put<'a>),
-    /// A batch; the body says what of.
+    /// A batch or transaction, whose items are in the body.
     Batch(Batch),
-    /// A rollback of one key; the body says to which revision.
+    /// A rollback of one key, whose target revision is in the body.
     Rollback(Rollback<'a>),
-    /// `DELETE /v1/keys?prefix=`: all keys that begin so.
+    /// `DELETE /v1/keys?prefix=`
     DeletePrefix(Key<'a>),
-    /// `POST /v1/tx`; the body says in which mode.
+    /// `POST /v1/tx`, with the mode in the body.
     Begin(Begin),
     /// `POST /v1/tx/{id}/commit`
     Commit(TransactionId),
@@ -84,11 +81,11 @@ pub enum Operation<'a> {
     Watch(Watch<'a>),
     /// `GET /v1/export`
     Export(Export<'a>),
-    /// `POST /v1/import`; the body is the file, and never in memory as a whole. A database takes all its items.
+    /// `POST /v1/import`, with an optional target database. The body is streamed.
     Import(Import, Option<Database>),
     /// `GET /v1/stats`
     Stats,
-    /// `GET /metrics`: the same as Prometheus reads it.
+    /// `GET /metrics`
     Metrics,
     /// `GET /v1/info`
     Info,
@@ -98,37 +95,37 @@ pub enum Operation<'a> {
     Health,
     /// `GET /v1/partitions`
     Partitions,
-    /// `POST /v1/admin/lead`, with the member's number
+    /// `POST /v1/admin/lead`, with the member ID.
     Lead(u64),
-    /// `POST /v1/admin/remove`, likewise
+    /// `POST /v1/admin/remove`, with the member ID.
     Remove(u64),
     /// `GET /v1/admin/tokens`
     Tokens,
-    /// `POST /v1/admin/tokens`; the body says which
+    /// `POST /v1/admin/tokens`, with the tokens in the body.
     CreateTokens,
-    /// `DELETE /v1/admin/tokens`, by name
+    /// `DELETE /v1/admin/tokens`, with the token name.
     RevokeToken(String),
     /// `GET /v1/whoami`
     Whoami,
     /// `POST /v1/admin/snapshot`
     Snapshot {
-        /// The answer tells what has become of it.
+        /// Whether to respond only after the snapshot has finished.
         wait: bool,
     },
     /// `POST /v1/admin/reload`
     Reload,
-    /// `GET /healthz`: whether the process serves at all.
+    /// `GET /healthz`, the liveness probe.
     Healthz,
-    /// `GET /readyz`: whether it serves what it is for.
+    /// `GET /readyz`, the readiness probe.
     Readyz,
     /// `GET /openapi.json`
     OpenApi,
-    /// `OPTIONS *`: whether this is a server of HTTP.
+    /// `OPTIONS *` or `OPTIONS /`
     Options,
 }
 
 impl Operation<'_> {
-    /// Which limit bounds the body. None when there is none: a request that brings one all the same was refused.
+    /// Returns the limit on the size of the buffered body, or `None` if the operation buffers no body.
     pub fn body_limit(&self) -> Option<Limit> {
         match self {
             Operation::Put(_) => Some(Limit::ValueBytes),
@@ -140,7 +137,7 @@ impl Operation<'_> {
     }
 }
 
-/// A request on its way to its route's function.
+/// The partly parsed request that is passed to a route's parser.
 pub(super) struct Asked<'a, 'h> {
     method: &'h Method,
     named: Named<'a>,
@@ -150,14 +147,12 @@ pub(super) struct Asked<'a, 'h> {
     selection: Option<Selection>,
     answer: Answer,
     limits: &'h Limits,
-    /// The store has partitions.
+    /// Whether the store has partitions.
     is_routed: bool,
 }
 
-/// Reads a request's head. `limits` bound the reading of a batch later; those on keys and values are for the store to hold.
-///
-/// # Errors
-/// The answer to a request that can't be carried out, known before its body is read.
+/// Parses a request head. `limits` are applied later, when a batch body is decoded; the store enforces the key and
+/// value size limits.
 pub fn parse<'a>(
     method: &Method,
     uri: &'a Uri,
@@ -167,11 +162,8 @@ pub fn parse<'a>(
     parse_for(method, uri, headers, limits, false)
 }
 
-/// The same, where the store may have partitions. If `is_routed`, `Last-Event-ID` and the cursor of a list outside of
-/// transactions are left for `partitions` to read.
-///
-/// # Errors
-/// As [`parse`].
+/// Like [`parse`], but also for a store with partitions. If `is_routed` is set, `Last-Event-ID` and list cursors
+/// outside transactions are left for `partitions` to parse.
 pub fn parse_for<'a>(
     method: &Method,
     uri: &'a Uri,
@@ -182,17 +174,17 @@ pub fn parse_for<'a>(
     if !routes::is_known(method) {
         return Err(Problem::new(
             NOT_IMPLEMENTED,
-            "this server knows no such method; it takes GET, HEAD, PUT, POST and DELETE",
+            "unknown method: this server supports GET, HEAD, PUT, POST and DELETE",
         ));
     }
     let path = uri.path();
     if method == Method::OPTIONS && matches!(path, "*" | "/") {
-        // The server as a whole, which some balancers ask for by its root.
+        // Some load balancers probe with `OPTIONS /` instead of `OPTIONS *`.
         let answer = Answer::default();
         return Ok(Request { operation: Operation::Options, answer, transaction: None, has_idle_body: false });
     }
     let Some((route, mut named)) = Route::find(path) else {
-        let detail = "there is nothing here; keys are at /v1/keys/KEY, the server is at /v1/info";
+        let detail = "no such route; keys are at /v1/keys/KEY, and server information is at /v1/info";
         return Err(Problem::new(NO_SUCH_ROUTE, detail));
     };
     if let Named::Key(key @ Err(BadKey::NoBase64)) = &mut named
@@ -203,7 +195,7 @@ pub fn parse_for<'a>(
     let record = route.record(method).ok_or_else(|| Problem::method_not_allowed(&route.methods()))?;
     let mut query = Query::parse(query::of_request(uri, headers)?)?;
     if record.method == Method::GET {
-        // Libraries in browsers put a number there, so that no cache has seen the URL.
+        // Browser libraries add this parameter to bypass caches.
         query.take("_");
     }
     let head = Head::read(headers)?;
@@ -217,7 +209,7 @@ pub fn parse_for<'a>(
     }
     let transaction = match head.transaction {
         Some(_) if !record.is_in_transaction => {
-            return Err(Problem::new(BAD_HEADER, "this is done outside of transactions; leave Kvd-Tx out"));
+            return Err(Problem::new(BAD_HEADER, "this request cannot run in a transaction; omit the Kvd-Tx header"));
         }
         Some(name) => {
             Some(name.to_str().ok().and_then(|name| name.parse().ok()).ok_or_else(Problem::transaction_ended)?)
@@ -235,12 +227,11 @@ pub fn parse_for<'a>(
     let operation = (record.read)(&mut asked)?;
     asked.query.finish()?;
     if transaction.is_some() && matches!(operation, Operation::Run(Command::GetAt { .. })) {
-        return Err(Problem::new(BAD_QUERY, "`rev` is read outside of transactions; leave it or Kvd-Tx out"));
+        return Err(Problem::new(BAD_QUERY, "`rev` cannot be used in a transaction; omit either `rev` or Kvd-Tx"));
     }
     Ok(Request { operation, answer: asked.answer, transaction, has_idle_body })
 }
 
-/// What a route's function makes of a request.
 type Read<'a> = Result<Operation<'a>, Problem>;
 
 impl<'a> Asked<'a, '_> {
@@ -256,7 +247,7 @@ impl<'a> Asked<'a, '_> {
     fn key(&mut self) -> Result<Key<'a>, Problem> {
         match std::mem::replace(&mut self.named, Named::Nothing) {
             Named::Key(Ok(key)) => Ok(key.in_database(self.database())),
-            Named::Key(Err(why)) => Err(Problem::new(BAD_KEY, format!("the key in the URL: {why}"))),
+            Named::Key(Err(why)) => Err(Problem::new(BAD_KEY, format!("invalid key in the URL: {why}"))),
             _ => Err(Problem::internal()),
         }
     }
@@ -268,18 +259,18 @@ impl<'a> Asked<'a, '_> {
         }
     }
 
-    /// What `If-Match` and `If-None-Match` ask of a write.
+    /// Returns the write condition from `If-Match` and `If-None-Match`.
     fn condition(&mut self) -> Result<Condition, Problem> {
         condition::of_write(self.head.if_match.take(), self.head.if_none_match.take())
     }
 
-    /// The answer is a message: JSON or CBOR, as `Accept` has it.
+    /// Negotiates the response format from `Accept`.
     fn answers_message(&mut self, default: Format) -> Result<(), Problem> {
         self.answer.format = answer_format(self.headers, default)?;
         Ok(())
     }
 
-    /// The same where the request is one, too: the answer has its format.
+    /// Returns the format of the request body, and makes it the default for the response.
     fn message_format(&mut self) -> Result<Format, Problem> {
         let format = body_format(self.head.content_type)?;
         self.answers_message(format)?;
@@ -288,7 +279,8 @@ impl<'a> Asked<'a, '_> {
 
     fn batch(&mut self, verb: Verb) -> Read<'a> {
         if self.head.if_match.is_some() || self.head.if_none_match.is_some() {
-            return Err(Problem::new(BAD_HEADER, "the conditions of a batch stand in its items, as `if`"));
+            return Err(Problem::new(BAD_HEADER, "a batch does not accept If-Match or If-None-Match; put conditions \
+                 in the `if` field of its items"));
         }
         let format = self.message_format()?;
         Ok(Operation::Batch(Batch { verb, format, bounds: Bounds::from(self.limits), database: self.database() }))
@@ -304,7 +296,7 @@ pub(super) fn get<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     }))
 }
 
-/// What a GET or HEAD asks besides the value; none is the plain case. Ranges are defined for GET alone.
+/// Returns the conditions and range of a GET or HEAD, or `None` if it has neither. Ranges apply only to GET.
 fn read(head: &mut Head<'_>, method: &Method) -> Option<Box<response::Read>> {
     let range = head.range.filter(|_| method == Method::GET).and_then(ByteRange::parse);
     if head.if_match.is_none() && head.if_none_match.is_none() && range.is_none() {
@@ -321,7 +313,7 @@ fn read(head: &mut Head<'_>, method: &Method) -> Option<Box<response::Read>> {
 pub(super) fn put<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     let key = asked.key()?;
     if asked.head.content_range.is_some() {
-        return Err(Problem::new(UNSUPPORTED, "a PUT sets the whole value; Content-Range is not supported"));
+        return Err(Problem::new(UNSUPPORTED, "PUT replaces the entire value; Content-Range is not supported"));
     }
     let content_type = asked.head.content_type.map(|value| ContentType::new(value.as_bytes())).transpose();
     let content_type = content_type.map_err(|why| Problem::new(BAD_HEADER, format!("Content-Type: {why}")))?;
@@ -335,7 +327,7 @@ pub(super) fn put<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
 
 pub(super) fn delete<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     let (key, condition) = (asked.key()?, asked.condition()?);
-    // Nothing is left to be shown of a key that is deleted.
+    // A deleted key has no new value to return.
     asked.answer.returning = one_key::returning(false, &mut asked.query)?;
     let delete = Command::Delete(Delete { key: key.clone(), condition });
     Ok(Operation::Run(one_key::with_read(delete, key, asked.answer.returning)))
@@ -372,7 +364,7 @@ pub(super) fn list<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
 pub(super) fn delete_prefix<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     asked.answers_message(Format::Json)?;
     if asked.head.if_match.is_some() || asked.head.if_none_match.is_some() {
-        return Err(Problem::new(BAD_HEADER, "keys that are deleted by their prefix take no condition"));
+        return Err(Problem::new(BAD_HEADER, "deleting by prefix does not accept If-Match or If-None-Match"));
     }
     match asked.query.take_deletion()? {
         Some(prefix) => Ok(Operation::DeletePrefix(prefix.in_database(asked.database()))),
@@ -400,7 +392,7 @@ pub(super) fn increment<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     Ok(Operation::Run(one_key::increment(key, &mut asked.query, condition)?))
 }
 
-/// A key that is changed, on which condition, and whether the answer is to show it.
+/// Parses the key, condition and response options of a request that modifies one key.
 fn changed<'a>(asked: &mut Asked<'a, '_>) -> Result<(Key<'a>, Condition), Problem> {
     asked.answers_message(Format::Json)?;
     asked.answer.returning = asked.head.wants_representation.then_some(Returning::New);

@@ -1,7 +1,6 @@
-//! A reply to the bytes of its answer. Judges what HTTP leaves to the answering side: conditions of a read, the range, HEAD.
-//! Knows nothing of how a reply came about. Value bytes are handed on, never copied.
+//! Converts store replies to HTTP responses without copying values, and handles conditional reads, ranges and HEAD.
 //!
-//! Content-Length is left to the HTTP server, which knows the body; only answers to HEAD carry their own.
+//! The HTTP server sets Content-Length from the body. Only responses to HEAD set it here.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -32,18 +31,17 @@ pub use super::store::Store;
 use super::transaction;
 use super::ttl::{self, KVD_TTL};
 
-/// The revision an answer is about.
+/// The header with the revision that a response reflects.
 pub(crate) const KVD_REVISION: HeaderName = HeaderName::from_static("kvd-revision");
 
-/// The epoch of the store that an answer comes from, where that is to be compared.
+/// The header with the store's epoch, which lets clients detect a different store.
 pub(crate) const KVD_STORE: HeaderName = HeaderName::from_static("kvd-store");
 
 const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
 
-/// The headers of every answer that carries a value, some still to be filled in. Such an answer begins with a copy: to insert one
-/// after the other would hash every name, byte by byte.
+/// A header template for responses that contain a value. Cloning it is faster than inserting, and hashing, each name.
 pub(super) static VALUE_HEADERS: LazyLock<HeaderMap> = LazyLock::new(|| {
     let to_fill_in = HeaderValue::from_static("");
     HeaderMap::from_iter([
@@ -51,36 +49,34 @@ pub(super) static VALUE_HEADERS: LazyLock<HeaderMap> = LazyLock::new(|| {
         (ETAG, to_fill_in.clone()),
         (KVD_REVISION, to_fill_in),
         (ACCEPT_RANGES, HeaderValue::from_static("bytes")),
-        // A stored page must not become a page of this server in somebody's browser.
+        // Prevent browsers from running a stored HTML page under this server's origin.
         (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
         (CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox")),
         (CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("same-origin")),
     ])
 });
 
-/// What the answer to a write of one key shows of it.
+/// The value to return in the response to a single-key write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Returning {
-    /// What it held before.
     Previous,
-    /// What it holds now.
     New,
 }
 
-/// What of a request matters for its answer.
+/// The request options that determine how the response is built.
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub(super) head: bool,
     pub(super) format: Format,
-    /// Whether `?enc=base64` was asked for.
+    /// Whether the request has `?enc=base64`.
     pub(super) base64: bool,
-    /// The array of the request's body that held the items, for JSON pointers.
+    /// The name of the request's item array, used in JSON pointers.
     pub(super) array: &'static str,
-    /// Set for a GET that asks for more than the value.
+    /// The conditions and range of a GET, if it has any.
     pub(super) read: Option<Box<Read>>,
-    /// Set for a write whose answer is to show the key.
+    /// The value to return from a write, if the request asks for one.
     pub(super) returning: Option<Returning>,
-    /// Whether the request may say how new what it reads must be, as a plain GET may; and what it says.
+    /// Whether the request accepts a read consistency level. `reads` is the level that it specifies.
     pub(super) is_read: bool,
     pub(super) reads: Option<Reads>,
 }
@@ -100,25 +96,22 @@ impl Default for Answer {
     }
 }
 
-/// Conditions and range of a GET.
+/// The conditions and range of a GET.
 #[derive(Clone, Debug)]
 pub(super) struct Read {
     pub(super) if_match: Option<TagList>,
     pub(super) if_none_match: Option<TagList>,
     pub(super) range: Option<ByteRange>,
-    /// The version that `range` is meant for; none within matches no version.
+    /// The `If-Range` tag. `Some(None)` matches no version.
     pub(super) if_range: Option<Option<Etag>>,
 }
 
 impl Answer {
-    /// The answer to a command that was carried out.
-    ///
-    /// # Errors
-    /// What HTTP calls a failure and the store does not: a missing key, a read whose condition does not hold, a range outside
-    /// of the value.
+    /// Builds the response to an executed command. Fails for outcomes that are errors only in HTTP: a missing key, a
+    /// failed read condition or an unsatisfiable range.
     pub fn respond(&self, store: Store, command: &Command<'_>, reply: Reply) -> Result<Response<Bytes>, Problem> {
         match (reply, command) {
-            // What is left of an old version's time to live is nothing of now.
+            // The remaining TTL of an old version is meaningless, so omit it.
             (Reply::Got { entry: Some(entry), .. }, Command::GetAt { .. }) => {
                 self.value(store, Entry { expiry: None, ..entry })
             }
@@ -190,76 +183,70 @@ impl Answer {
         }
     }
 
-    /// The answer to a deletion of all keys, or of all with a prefix.
+    /// Builds the response to deleting all keys, or all keys with a prefix.
     pub fn deleted_all(&self, revision: Revision, deleted: u64) -> Response<Bytes> {
         self.message(revision, &DeletePrefixAnswer { deleted, revision })
     }
 
-    /// 201: a transaction is open.
+    /// Builds the 201 response for a new transaction.
     pub fn begun(&self, begun: &BeginAnswer) -> Response<Bytes> {
         let mut response = self.message(begun.revision, begun);
         *response.status_mut() = StatusCode::CREATED;
         let location = format!("{}/{}", transaction::PATH, begun.id);
-        response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).expect("names are ASCII"));
+        response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).expect("transaction IDs are ASCII"));
         response
     }
 
-    /// The answer to a commit.
     pub fn committed(&self, revision: Revision) -> Response<Bytes> {
         self.message(revision, &CommitAnswer { revision })
     }
 
-    /// 204: it is done, and there is nothing to tell of it.
+    /// Builds an empty 204 response.
     pub fn done(&self) -> Response<Bytes> {
         no_content()
     }
 
-    /// How new what is read must be: `default` where the request does not say.
+    /// Returns the request's read consistency level, or `default` if it specifies none.
     pub fn reads(&self, default: Reads) -> Reads {
         if self.is_read { self.reads.unwrap_or(default) } else { Reads::Linearizable }
     }
 
-    /// Whoever answers has made sure before that it finds the newest.
+    /// Makes the read local. The caller must already have ensured that the local data is up to date.
     pub fn read_as_it_is(&mut self) {
         self.reads = Some(Reads::Local(Revision(0)));
     }
 
-    /// Whether the answer is to have no body, since HEAD asks.
+    /// Returns whether the request method is HEAD.
     pub fn is_head(&self) -> bool {
         self.head
     }
 
-    /// The answer to an import.
     pub fn imported(&self, imported: &ImportAnswer) -> Response<Bytes> {
         self.message(imported.revision, imported)
     }
 
-    /// The answer to `GET /v1/stats`.
     pub fn stats(&self, stats: &StatsAnswer) -> Response<Bytes> {
         self.message(Revision(stats.revision), stats)
     }
 
-    /// The answer to `GET /metrics`.
     pub fn metrics(&self, version: &str, stats: &StatsAnswer, cluster: metrics::OfCluster<'_>) -> Response<Bytes> {
         self.text(metrics::CONTENT_TYPE, metrics::text(version, stats, cluster).into())
     }
 
-    /// The answer to `GET /v1/admin/tokens`.
     pub fn tokens(&self, toml: String) -> Response<Bytes> {
         self.text("application/toml", toml.into())
     }
 
-    /// The answer to `GET /v1/info`.
     pub fn info(&self, info: &InfoAnswer) -> Response<Bytes> {
         self.message(Revision(info.revision), info)
     }
 
-    /// The answer to `GET /v1/cluster`, `GET /v1/health` or `GET /v1/partitions`.
+    /// Builds the response to `GET /v1/cluster`, `GET /v1/health` or `GET /v1/partitions`.
     pub fn cluster(&self, revision: Revision, cluster: &impl Message) -> Response<Bytes> {
         self.message(revision, cluster)
     }
 
-    /// The answer of a probe that has nothing to complain about, and perhaps a warning. Otherwise it is a [`Problem`].
+    /// Builds the response to a successful probe, with an optional warning. A failed probe returns a [`Problem`].
     pub fn probe(&self, warning: Option<&str>) -> Response<Bytes> {
         let warned = |warning| serde_json::json!({"status": "ok", "warning": warning}).to_string().into();
         let body = warning.map_or(Bytes::from_static(b"{\"status\":\"ok\"}"), warned);
@@ -272,7 +259,7 @@ impl Answer {
         self.finish(response)
     }
 
-    /// The configuration was read again: 204 when all of it is in force, else 200 with the settings that need a restart.
+    /// Builds the response to a reload: 204 if all changes took effect, or 200 with the settings that need a restart.
     pub fn reloaded(&self, needs_restart: Vec<String>) -> Response<Bytes> {
         if needs_restart.is_empty() {
             return no_content();
@@ -280,25 +267,24 @@ impl Answer {
         self.text(Format::Json.content_type(), ReloadAnswer { needs_restart }.encode(Format::Json, false).into())
     }
 
-    /// What can be asked here, for programs that write clients.
     pub fn openapi(&self) -> Response<Bytes> {
         self.text(Format::Json.content_type(), openapi::document())
     }
 
-    /// The answer to `OPTIONS *`.
     pub fn options(&self) -> Response<Bytes> {
         let mut response = Response::new(Bytes::new());
         let taken = TAKEN.each_ref().map(Method::as_str).join(", ");
-        response.headers_mut().insert(ALLOW, HeaderValue::try_from(taken).expect("method names are letters"));
+        response.headers_mut().insert(ALLOW, HeaderValue::try_from(taken).expect("method names are valid header \
+             values"));
         response
     }
 
-    /// 204: a snapshot of this revision is made.
+    /// Builds the 204 response for a completed snapshot at `revision`.
     pub fn snapshotted(&self, revision: Revision) -> Response<Bytes> {
         bodiless(StatusCode::NO_CONTENT, None, revision)
     }
 
-    /// 202: what was asked for is being done.
+    /// Builds the 202 response for work that continues in the background.
     pub fn accepted(&self) -> Response<Bytes> {
         let mut response = Response::new(Bytes::new());
         *response.status_mut() = StatusCode::ACCEPTED;
@@ -345,7 +331,7 @@ impl Answer {
         Ok(self.message(revision, &TransactionAnswer { revision, failed_checks, results }))
     }
 
-    /// The answer to a write with the read that stood beside it.
+    /// Builds the response to a write that returns the previous or new value.
     fn returned(&self, store: Store, returning: Returning, replies: Vec<Reply>) -> Result<Response<Bytes>, Problem> {
         let mut replies = replies.into_iter();
         match (returning, replies.next(), replies.next()) {
@@ -356,7 +342,7 @@ impl Answer {
                     _ => return Err(Problem::internal()),
                 };
                 let Some(entry) = entry else { return Ok(bodiless(otherwise, etag, revision)) };
-                // The body is the old value, tag and revision are the write's.
+                // The body is the old value, but the ETag and revision describe the write.
                 Ok(written_value(store, StatusCode::OK, etag, revision, entry))
             }
             (Returning::New, Some(Reply::Set { revision, created }), Some(Reply::Got { entry: Some(entry), .. })) => {
@@ -368,7 +354,7 @@ impl Answer {
         }
     }
 
-    /// Says that the new state is shown, where that was asked for.
+    /// Adds `Preference-Applied` if the request asked for the new state.
     fn with_preference(&self, mut response: Response<Bytes>) -> Response<Bytes> {
         if self.returning == Some(Returning::New) {
             response.headers_mut().insert(PREFERENCE_APPLIED, HeaderValue::from_static("return=representation"));
@@ -385,7 +371,7 @@ impl Answer {
             Some(read) if read.if_match.as_ref().is_some_and(|list| !list.matches(etag)) => {
                 let have = Etag { epoch: store.epoch, revision: entry.revision };
                 let error = ItemProblem { have: Some(Some(have)), ..ItemProblem::default() };
-                return Err(Problem::new(PRECONDITION_FAILED, "If-Match does not name the key's version")
+                return Err(Problem::new(PRECONDITION_FAILED, "If-Match does not match the key's current version")
                     .with_errors(vec![error]));
             }
             Some(read) if read.if_none_match.as_ref().is_some_and(|list| list.matches(etag)) => {
@@ -417,7 +403,7 @@ impl Answer {
         self.finish(response)
     }
 
-    /// Takes the body out of an answer to HEAD and says how long it was.
+    /// For a HEAD request, removes the body and sets Content-Length to its length.
     pub(super) fn finish(&self, mut response: Response<Bytes>) -> Response<Bytes> {
         if self.head {
             let body = std::mem::take(response.body_mut());
@@ -436,7 +422,7 @@ impl Read {
     }
 }
 
-/// A value in the answer to a write: with the tag and the revision of the write, and not for ranges.
+/// Builds a response that contains a value, with the ETag and revision of the write and without range support.
 fn written_value(
     store: Store,
     status: StatusCode,
@@ -460,7 +446,7 @@ fn value_headers(
 ) -> HeaderMap {
     let mut headers = VALUE_HEADERS.clone();
     if let Some(given) = content_type {
-        let given = HeaderValue::from_maybe_shared(given.as_bytes().clone()).expect("checked when it was stored");
+        let given = HeaderValue::from_maybe_shared(given.as_bytes().clone()).expect("stored content types are valid");
         headers.insert(CONTENT_TYPE, given);
     }
     match etag {

@@ -1,27 +1,26 @@
-//! The paths of routes: what each names, and how documents write it.
+//! Matches request paths against route patterns, and formats the patterns for documentation.
 
 use kvd_types::Key;
 
 use super::path::{BadKey, decode, decode_base64url};
 use super::transaction::TransactionId;
 
-/// A path, and what it names.
+/// The path pattern of a route.
 pub(super) enum Path {
     Exact(&'static str),
-    /// A key follows: percent-encoded behind the first, in base64url behind the second.
+    /// Two prefixes that precede a key: the first for a percent-encoded key, the second for base64url.
     Key(&'static str, &'static str),
-    /// A transaction, with this behind its name.
+    /// A transaction ID followed by this suffix.
     Transaction(&'static str),
 }
 
-/// What stands before the name of a transaction.
 const TRANSACTION: &str = "/v1/tx/";
 
-/// What a path has named.
+/// The parameter extracted from a path.
 pub(super) enum Named<'a> {
     Nothing,
     Key(Result<Key<'a>, BadKey>),
-    /// None for what is the name of no transaction, open or not.
+    /// A transaction ID, or `None` if it is malformed.
     Transaction(Option<TransactionId>),
 }
 
@@ -40,7 +39,7 @@ impl Path {
         }
     }
 
-    /// As documents write it, and its other spelling.
+    /// Returns the OpenAPI path templates. For key routes, the second one is the base64url variant.
     pub(super) fn templates(&self) -> Vec<String> {
         match self {
             Path::Exact(path) => vec![(*path).to_owned()],

@@ -1,5 +1,5 @@
-//! Every route, one record for each method of a path. From it come the reading of requests, the 405 with what the path takes,
-//! openapi.json and the table in docs/rest.md. A new route is one record here and one function in `request`.
+//! The route table, with one entry per method and path. It drives request parsing, 405 responses, openapi.json and the
+//! table in docs/rest.md. To add a route, add an entry here and a parser in `request`.
 
 use http::Method;
 
@@ -8,64 +8,64 @@ use super::request::{self, Asked, Operation};
 use super::route_path::{Named, Path};
 use crate::rest::problem::Problem;
 
-/// A path, and what can be done there.
+/// A path and the methods that it supports.
 pub(super) struct Route {
     pub(super) path: Path,
     pub(super) records: &'static [Record],
 }
 
-/// One method of a path.
+/// The definition of one method on a path.
 pub(super) struct Record {
     pub(super) method: Method,
-    /// Its name in openapi.json.
+    /// The `operationId` in openapi.json.
     pub(super) name: &'static str,
     pub(super) summary: &'static str,
     pub(super) body: Body,
-    /// It can be carried out in an open transaction.
+    /// Whether the request can run in an open transaction.
     pub(super) is_in_transaction: bool,
-    /// It is answered to clients that are not known, too.
+    /// Whether the request needs no authentication.
     pub(super) is_open: bool,
-    /// It is about this server, and no other member of a cluster can answer it.
+    /// Whether the request concerns this server and is never forwarded.
     pub(super) is_local: bool,
-    /// It says how new what it reads must be.
+    /// Whether the request accepts a read consistency level.
     pub(super) is_read: bool,
-    /// What the query field `db` means here; none where it is refused.
+    /// The meaning of the `db` parameter, or `None` if it is not accepted.
     pub(super) db: Option<DbField>,
-    /// Query fields and headers that it knows, by their names in components.json.
+    /// The accepted query parameters and headers, by their names in components.json.
     pub(super) fields: &'static [&'static str],
     pub(super) answers: &'static [Answer],
-    /// Statuses that it refuses with, beside those that any route can have.
+    /// The error statuses in addition to those that any route can return.
     pub(super) refusals: &'static [u16],
-    /// What a request asks for.
+    /// The parser that converts a request to an operation.
     pub(super) read: for<'a, 'h> fn(&mut Asked<'a, 'h>) -> Result<Operation<'a>, Problem>,
 }
 
-/// The meanings of the query field `db`.
+/// The meaning of the `db` query parameter on a route.
 #[derive(Clone, Copy)]
 pub(super) enum DbField {
     /// The database of the request's keys.
     Keys,
-    /// The only database of an open transaction.
+    /// The database to which a new transaction is restricted.
     Begin,
-    /// The database to export, or all.
+    /// The database to export, or `all`.
     Export,
-    /// The database that takes all items of a file.
+    /// The database that receives all imported items.
     Import,
 }
 
-/// What a request brings.
+/// The kind of request body that a route accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Body {
     Nothing,
-    /// Nothing, for which some libraries send an empty object.
+    /// No body, but `{}` is tolerated because some libraries send it.
     EmptyObject,
     Value,
-    /// JSON or CBOR of this schema.
+    /// JSON or CBOR with the named schema.
     Message(&'static str),
     File,
 }
 
-/// An answer that is no refusal.
+/// The description of a successful response.
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) text: &'static str,
@@ -73,18 +73,18 @@ pub(super) struct Answer {
 }
 
 impl Route {
-    /// The route of a path, and what the path names.
+    /// Returns the route that matches `path`, and the path parameter.
     pub(super) fn find(path: &str) -> Option<(&'static Route, Named<'_>)> {
         ROUTES.iter().find_map(|route| Some((route, route.path.read(path)?)))
     }
 
-    /// The record of a method: HEAD is answered wherever GET is.
+    /// Returns the entry for a method. HEAD uses the entry for GET.
     pub(super) fn record(&self, method: &Method) -> Option<&'static Record> {
         let method = if *method == Method::HEAD { &Method::GET } else { method };
         self.records.iter().find(|record| record.method == *method)
     }
 
-    /// What the path takes.
+    /// Returns the methods that the route supports.
     pub(super) fn methods(&self) -> Vec<Method> {
         let with_head = |record: &Record| {
             let head = (record.method == Method::GET).then_some(Method::HEAD);
@@ -173,24 +173,24 @@ const TOML: Shows = Shows::Other(&[("application/toml", "Text")], &[]);
 
 const STATUS: Shows = Shows::Other(&[("application/json", "Status")], &[]);
 
-/// The shortest and the most frequent first.
+/// All routes. They are matched in order, so the most frequent come first.
 pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Key("/v1/keys/", "/v1/k64/"),
         records: &[
-            record(Method::GET, "get", "the value's bytes; one `Range`; `?rev=` for an old version", request::get)
+            record(Method::GET, "get", "get a value, a `Range` of it, or an old version (`?rev=`)", request::get)
                 .in_transaction()
                 .read()
                 .fields(&["Rev", "Range", "IfRange", "IfMatch", "IfNoneMatch"])
                 .answers(
                     &[
                         answer(200, "The value", Shows::Value),
-                        answer(206, "A range of it", Shows::Part),
-                        answer(304, "The client has it", Shows::Version),
+                        answer(206, "The requested range", Shows::Part),
+                        answer(304, "Not modified", Shows::Version),
                     ],
                     &[404, 409, 410, 412, 416, 422],
                 ),
-            record(Method::PUT, "put", "set; the body is the value", request::put)
+            record(Method::PUT, "put", "set a key to the body", request::put)
                 .with(Body::Value)
                 .in_transaction()
                 .fields(&["Ttl", "Return", "Prefer", "IfMatch", "IfNoneMatch"])
@@ -198,7 +198,7 @@ pub(super) static ROUTES: &[Route] = &[
                     &[
                         answer(201, "Created", Shows::Created),
                         answer(204, "Replaced", Shows::Version),
-                        answer(200, "The previous or the new value, as asked", Shows::Written),
+                        answer(200, "The previous or new value, if requested", Shows::Written),
                     ],
                     &[409, 410, 412, 413, 422, 507],
                 ),
@@ -209,7 +209,7 @@ pub(super) static ROUTES: &[Route] = &[
                 .answers(
                     &[
                         answer(204, "Deleted", Shows::Revision),
-                        answer(200, "The previous value, as asked", Shows::Deleted),
+                        answer(200, "The previous value, if requested", Shows::Deleted),
                     ],
                     &[404, 409, 410, 412, 422, 507],
                 ),
@@ -217,7 +217,7 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/mget"),
-        records: &[record(Method::POST, "mget", "many values of one revision", request::get_many)
+        records: &[record(Method::POST, "mget", "get several keys at one revision", request::get_many)
             .with(Body::Message("Keys"))
             .in_transaction()
             .read()
@@ -226,21 +226,21 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/mset"),
-        records: &[record(Method::POST, "mset", "many sets, all or none", request::set_many)
+        records: &[record(Method::POST, "mset", "set several keys atomically", request::set_many)
             .with(Body::Message("Sets"))
             .in_transaction()
             .answers(&[done("ManyWritten")], &[409, 410, 412, 422, 507])],
     },
     Route {
         path: Path::Exact("/v1/mdelete"),
-        records: &[record(Method::POST, "mdelete", "many deletes, all or none", request::delete_many)
+        records: &[record(Method::POST, "mdelete", "delete several keys atomically", request::delete_many)
             .with(Body::Message("Deletes"))
             .in_transaction()
             .answers(&[done("ManyDeleted")], &[404, 409, 410, 412, 422, 507])],
     },
     Route {
         path: Path::Exact("/v1/txn"),
-        records: &[record(Method::POST, "txn", "checks and operations as one commit", request::transact)
+        records: &[record(Method::POST, "txn", "run a transaction in one request", request::transact)
             .db(DbField::Keys)
             .with(Body::Message("Transaction"))
             .fields(&["Enc"])
@@ -249,12 +249,12 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/keys"),
         records: &[
-            record(Method::GET, "list", "a page of keys, sorted and as folders if asked", request::list)
+            record(Method::GET, "list", "list keys, optionally sorted or grouped", request::list)
                 .in_transaction()
                 .read()
                 .fields(&["Prefix", "Sort", "Delimiter", "Limit", "Cursor", "Values", "Enc"])
                 .answers(&[done("Page")], &[409, 410, 422]),
-            record(Method::DELETE, "deletePrefix", "all keys that begin so, or all there are", request::delete_prefix)
+            record(Method::DELETE, "deletePrefix", "delete keys by prefix, or all keys", request::delete_prefix)
                 .db(DbField::Keys)
                 .fields(&["Deletion"])
                 .answers(&[done("Deleted")], &[507]),
@@ -263,15 +263,15 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Key("/v1/ttl/", "/v1/ttl64/"),
         records: &[
-            record(Method::GET, "getTtl", "when the key goes by itself", request::ttl)
+            record(Method::GET, "getTtl", "get a key's expiry", request::ttl)
                 .in_transaction()
                 .read()
                 .answers(&[done("Expiry")], &[404, 409, 410, 422]),
-            record(Method::PUT, "putTtl", "another time to live", request::set_ttl)
+            record(Method::PUT, "putTtl", "set a key's TTL", request::set_ttl)
                 .in_transaction()
                 .fields(&["NewTtl", "Prefer", "IfMatch", "IfNoneMatch"])
                 .answers(EXPIRED, &[404, 409, 410, 412, 422, 507]),
-            record(Method::DELETE, "deleteTtl", "the key stays", request::delete_ttl)
+            record(Method::DELETE, "deleteTtl", "remove a key's expiry", request::delete_ttl)
                 .in_transaction()
                 .fields(&["Prefer", "IfMatch", "IfNoneMatch"])
                 .answers(EXPIRED, &[404, 409, 410, 412, 422, 507]),
@@ -279,7 +279,7 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Key("/v1/incr/", "/v1/incr64/"),
-        records: &[record(Method::POST, "incr", "add to a decimal value", request::increment)
+        records: &[record(Method::POST, "incr", "increment an integer value", request::increment)
             .in_transaction()
             .fields(&["By", "Prefer", "IfMatch", "IfNoneMatch"])
             .answers(
@@ -289,14 +289,14 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Key("/v1/history/", "/v1/history64/"),
-        records: &[record(Method::GET, "history", "the versions that are kept", request::history)
+        records: &[record(Method::GET, "history", "list a key's retained versions", request::history)
             .db(DbField::Keys)
             .read()
             .answers(&[done("History")], &[404, 409])],
     },
     Route {
         path: Path::Key("/v1/rollback/", "/v1/rollback64/"),
-        records: &[record(Method::POST, "rollback", "an old value becomes a new version", request::rollback)
+        records: &[record(Method::POST, "rollback", "restore an old version of a key", request::rollback)
             .db(DbField::Keys)
             .with(Body::Message("RollbackTo"))
             .fields(&["IfMatch", "IfNoneMatch"])
@@ -304,31 +304,31 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/tx"),
-        records: &[record(Method::POST, "begin", "open a transaction", request::begin)
+        records: &[record(Method::POST, "begin", "begin a transaction", request::begin)
             .db(DbField::Begin)
             .with(Body::Message("Begin"))
             .answers(&[answer(201, "Open", Shows::Message("Begun", &["Location"]))], &[422, 429])],
     },
     Route {
         path: Path::Transaction("/commit"),
-        records: &[record(Method::POST, "commit", "commit it", request::commit)
+        records: &[record(Method::POST, "commit", "commit a transaction", request::commit)
             .answers(&[done("Committed")], &[409, 410, 507])],
     },
     Route {
         path: Path::Transaction(""),
-        records: &[record(Method::DELETE, "abort", "give it up", request::abort)
-            .answers(&[answer(204, "Given up", Shows::Nothing)], &[409, 410])],
+        records: &[record(Method::DELETE, "abort", "abort a transaction", request::abort)
+            .answers(&[answer(204, "Aborted", Shows::Nothing)], &[409, 410])],
     },
     Route {
         path: Path::Exact("/v1/watch"),
-        records: &[record(Method::GET, "watch", "commits as they come, and those before", request::watch)
+        records: &[record(Method::GET, "watch", "stream new and recent commits", request::watch)
             .db(DbField::Keys)
             .fields(&["Watched", "From", "LastEventId", "Enc"])
-            .answers(&[answer(200, "A stream", Shows::Other(&[("text/event-stream", "WatchEvent")], STREAM))], &[410])],
+            .answers(&[answer(200, "Events", Shows::Other(&[("text/event-stream", "WatchEvent")], STREAM))], &[410])],
     },
     Route {
         path: Path::Exact("/v1/export"),
-        records: &[record(Method::GET, "export", "all keys as a file, as of one revision", request::export)
+        records: &[record(Method::GET, "export", "export keys at one revision", request::export)
             .db(DbField::Export)
             .read()
             .fields(&["Prefix", "Sort"])
@@ -336,7 +336,7 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/import"),
-        records: &[record(Method::POST, "import", "set the keys of such a file", request::import)
+        records: &[record(Method::POST, "import", "import keys from an export", request::import)
             .db(DbField::Import)
             .with(Body::File)
             .fields(&["Mode", "Skip"])
@@ -344,42 +344,42 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/stats"),
-        records: &[record(Method::GET, "stats", "counters and sizes", request::stats)
+        records: &[record(Method::GET, "stats", "show statistics", request::stats)
             .local()
             .answers(&[done("Stats")], &[])],
     },
     Route {
         path: Path::Exact("/metrics"),
-        records: &[record(Method::GET, "metrics", "the same for Prometheus", request::metrics)
+        records: &[record(Method::GET, "metrics", "show Prometheus metrics", request::metrics)
             .local()
-            .answers(&[answer(200, "The text format", Shows::Other(&[("text/plain", "Text")], &[]))], &[])],
+            .answers(&[answer(200, "The metrics", Shows::Other(&[("text/plain", "Text")], &[]))], &[])],
     },
     Route {
         path: Path::Exact("/v1/info"),
-        records: &[record(Method::GET, "info", "version, epoch, limits", request::info)
+        records: &[record(Method::GET, "info", "show version and limits", request::info)
             .local()
             .answers(&[done("Info")], &[])],
     },
     Route {
         path: Path::Exact("/v1/cluster"),
-        records: &[record(Method::GET, "cluster", "the members of the cluster, and which leads", request::cluster)
+        records: &[record(Method::GET, "cluster", "list the members and their roles", request::cluster)
             .answers(&[done("Cluster")], &[])],
     },
     Route {
         path: Path::Exact("/v1/health"),
-        records: &[record(Method::GET, "health", "the redundancy of the store, and its alarms", request::health)
+        records: &[record(Method::GET, "health", "show redundancy and alarms", request::health)
             .local()
             .answers(&[done("Health")], &[])],
     },
     Route {
         path: Path::Exact("/v1/partitions"),
-        records: &[record(Method::GET, "partitions", "the nodes, and where each partition is", request::partitions)
+        records: &[record(Method::GET, "partitions", "list nodes and partitions", request::partitions)
             .local()
             .answers(&[done("Partitions")], &[])],
     },
     Route {
         path: Path::Exact("/v1/whoami"),
-        records: &[record(Method::GET, "whoami", "who asks, and with which rights", request::whoami)
+        records: &[record(Method::GET, "whoami", "show your identity and permissions", request::whoami)
             .answers(&[done("Whoami")], &[])],
     },
     Route {
@@ -387,18 +387,18 @@ pub(super) static ROUTES: &[Route] = &[
         records: &[record(
             Method::POST,
             "snapshot",
-            "put all data into a snapshot; with `?wait=true` it answers when that is made",
+            "take a snapshot; with `?wait=true`, respond when it is complete",
             request::snapshot,
         )
         .local()
         .fields(&["Wait"])
-        .answers(&[answer(202, "It will be made", Shows::Nothing), answer(204, "It is made", Shows::Snapshot)], &[])],
+        .answers(&[answer(202, "Started", Shows::Nothing), answer(204, "Completed", Shows::Snapshot)], &[])],
     },
     Route {
         path: Path::Exact("/v1/admin/reload"),
-        records: &[record(Method::POST, "reload", "read the configuration again", request::reload).local().answers(
+        records: &[record(Method::POST, "reload", "reload the configuration", request::reload).local().answers(
             &[
-                answer(204, "All of it is in force", Shows::Nothing),
+                answer(204, "All changes took effect", Shows::Nothing),
                 answer(200, "Some settings need a restart", Shows::Other(&[("application/json", "Reloaded")], &[])),
             ],
             &[422],
@@ -406,36 +406,36 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/admin/lead"),
-        records: &[record(Method::POST, "lead", "have another member of the cluster lead", request::lead)
+        records: &[record(Method::POST, "lead", "transfer leadership to a member", request::lead)
             .fields(&["Member"])
-            .answers(&[answer(204, "It leads", Shows::Nothing)], &[409])],
+            .answers(&[answer(204, "Transferred", Shows::Nothing)], &[409])],
     },
     Route {
         path: Path::Exact("/v1/admin/remove"),
-        records: &[record(Method::POST, "remove", "take a member out of the cluster", request::remove)
+        records: &[record(Method::POST, "remove", "remove a member from the cluster", request::remove)
             .fields(&["Member"])
-            .answers(&[answer(204, "It is none any more", Shows::Nothing)], &[409])],
+            .answers(&[answer(204, "Removed", Shows::Nothing)], &[409])],
     },
     Route {
         path: Path::Exact("/v1/admin/tokens"),
         records: &[
-            record(Method::GET, "tokens", "who may use the server, as in tokens.toml", request::tokens)
+            record(Method::GET, "tokens", "list tokens in tokens.toml format", request::tokens)
                 .answers(&[answer(200, "The tokens, without secrets", TOML)], &[]),
-            record(Method::POST, "createTokens", "let clients in, on all members of a cluster", request::create_tokens)
+            record(Method::POST, "createTokens", "create tokens on all members", request::create_tokens)
                 .with(Body::Value)
-                .answers(&[answer(204, "They may come in", Shows::Nothing)], &[409, 422]),
-            record(Method::DELETE, "revokeToken", "let a client in no more, likewise", request::revoke_token)
+                .answers(&[answer(204, "Created", Shows::Nothing)], &[409, 422]),
+            record(Method::DELETE, "revokeToken", "revoke a token on all members", request::revoke_token)
                 .fields(&["Name"])
-                .answers(&[answer(204, "It stays out", Shows::Nothing)], &[409, 422]),
+                .answers(&[answer(204, "Revoked", Shows::Nothing)], &[409, 422]),
         ],
     },
     Route {
         path: Path::Exact("/healthz"),
         records: &[
-            record(Method::GET, "healthz", "whether the process serves at all", request::healthz)
+            record(Method::GET, "healthz", "check liveness", request::healthz)
                 .open()
                 .answers(&[answer(200, "Yes", STATUS)], &[]),
-            record(Method::OPTIONS, "healthzOptions", "the same, for balancers that ask so", request::healthz)
+            record(Method::OPTIONS, "healthzOptions", "check liveness with OPTIONS", request::healthz)
                 .open()
                 .answers(&[answer(200, "Yes", STATUS)], &[]),
         ],
@@ -443,17 +443,17 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/readyz"),
         records: &[
-            record(Method::GET, "readyz", "whether it serves what it is for", request::readyz)
+            record(Method::GET, "readyz", "check readiness", request::readyz)
                 .open()
                 .answers(&[answer(200, "Yes", STATUS)], &[]),
-            record(Method::OPTIONS, "readyzOptions", "the same, for balancers that ask so", request::readyz)
+            record(Method::OPTIONS, "readyzOptions", "check readiness with OPTIONS", request::readyz)
                 .open()
                 .answers(&[answer(200, "Yes", STATUS)], &[]),
         ],
     },
     Route {
         path: Path::Exact("/openapi.json"),
-        records: &[record(Method::GET, "openapi", "all of this for programs: OpenAPI 3.1", request::openapi)
+        records: &[record(Method::GET, "openapi", "get the OpenAPI 3.1 document", request::openapi)
             .open()
             .answers(&[answer(200, "The document", Shows::Other(&[("application/json", "Any")], &[]))], &[])],
     },
@@ -461,20 +461,21 @@ pub(super) static ROUTES: &[Route] = &[
 
 const EXPIRED: &[Answer] = &[
     answer(204, "Done", Shows::Version),
-    answer(200, "The new state, as asked", Shows::Message("Expiry", &["Preference-Applied"])),
+    answer(200, "The new expiry, if requested", Shows::Message("Expiry", &["Preference-Applied"])),
 ];
 
 const FILE: &[(&str, &str)] = &[("application/x-ndjson", "ExportLines"), ("application/cbor-seq", "Any")];
 
-/// Headers of answers without an end.
+/// The headers of a watch response.
 const STREAM: &[&str] = &["Kvd-Store", "Kvd-Revision", "Kvd-Revisions", "X-Accel-Buffering", "X-Content-Type-Options"];
 const EXPORT: &[&str] =
     &["Kvd-Store", "Kvd-Revision", "Kvd-Revisions", "Kvd-Other-Databases", "Vary", "X-Content-Type-Options"];
 
-/// The methods that any route takes.
+/// The methods listed in the response to `OPTIONS *`.
 pub(super) const TAKEN: [Method; 5] = [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
 
-/// Whether HTTP defines the method: one that it does a route can refuse, another the whole server does not have.
+/// Returns whether `method` is a standard HTTP method. Routes reject unsupported standard methods with 405; all others
+/// get 501.
 pub(super) fn is_known(method: &Method) -> bool {
     TAKEN.contains(method) || [Method::OPTIONS, Method::PATCH, Method::TRACE, Method::CONNECT].contains(method)
 }

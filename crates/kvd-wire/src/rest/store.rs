@@ -1,28 +1,28 @@
-//! The store as answers tell of it: which one it is, and how long its values have left. Knows no header and no format.
+//! Computes the entity tags and expiry times that appear in responses.
 
 use kvd_types::{Entry, Epoch, Etag, Now, Revision};
 
-/// What an answer needs to know of the store.
+/// The store's epoch and current time, as needed to build a response.
 #[derive(Clone, Copy, Debug)]
 pub struct Store {
-    /// Which one it is.
+    /// The epoch that identifies the store.
     pub epoch: Epoch,
-    /// Its time.
+    /// The store's current time.
     pub now: Now,
 }
 
 impl Store {
-    /// None of a write that is not committed: it has no revision yet, and 0 stands for it.
+    /// Returns the entity tag for a revision, or `None` for revision 0, which marks an uncommitted write.
     pub(super) fn etag(self, revision: Revision) -> Option<Etag> {
         (revision != Revision(0)).then_some(Etag { epoch: self.epoch, revision })
     }
 
-    /// When a value goes by the system clock, in milliseconds since 1970; none for never.
+    /// Returns the expiry time in Unix milliseconds, or `None` if the entry does not expire.
     pub(super) fn expires_at_ms(self, entry: &Entry) -> Option<u64> {
         entry.expiry.map(|expiry| self.now.wall_ms_at(expiry))
     }
 
-    /// How long a value has left; none for ever.
+    /// Returns the remaining TTL in milliseconds, or `None` if the entry does not expire.
     pub(super) fn ttl_ms(self, entry: &Entry) -> Option<u64> {
         entry.expiry.map(|expiry| self.now.left_ms(expiry))
     }

@@ -1,20 +1,18 @@
-//! Open transactions on the wire: what they are called, and in which modes there are. Knows nothing of what is done in them.
+//! The IDs and modes of interactive transactions.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The header that says in which open transaction a request runs.
+/// The header that identifies the open transaction in which a request runs.
 pub const KVD_TX: &str = "kvd-tx";
 
-/// Where transactions are opened; what stands before the name of one is this and a slash.
+/// The path for beginning a transaction. An open transaction is at this path followed by a slash and its ID.
 pub const PATH: &str = "/v1/tx";
 
-/// The name of an open transaction: random, so that nobody can guess another's.
-///
-/// # Shape
-/// 32 lower-case hexadecimal digits.
+/// The ID of an open transaction, written as 32 lower-case hexadecimal digits. IDs are random so that they cannot be
+/// guessed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TransactionId(pub u128);
 
@@ -27,7 +25,7 @@ impl fmt::Display for TransactionId {
 impl FromStr for TransactionId {
     type Err = ();
 
-    /// Reads exactly what [`Display`](fmt::Display) writes. Anything else names no transaction.
+    /// Accepts only the exact format that [`Display`](fmt::Display) produces.
     fn from_str(text: &str) -> Result<Self, ()> {
         let id = TransactionId(u128::from_str_radix(text, 16).map_err(drop)?);
         if id.to_string() == text { Ok(id) } else { Err(()) }
@@ -38,9 +36,9 @@ impl FromStr for TransactionId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "&'static str", try_from = "String")]
 pub enum Mode {
-    /// It reads the state of one revision, which no commit of others ends.
+    /// The transaction reads a snapshot at one revision, and never conflicts with other commits.
     ReadOnly,
-    /// It reads one state with its own writes on top, and commits if nothing that it has read was changed since.
+    /// The transaction reads a snapshot plus its own writes, and commits only if nothing that it read has changed.
     #[default]
     ReadWrite,
 }
@@ -59,6 +57,6 @@ impl TryFrom<String> for Mode {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let named = [Mode::ReadOnly, Mode::ReadWrite].into_iter().find(|mode| text == <&str>::from(*mode));
-        named.ok_or("a mode is `read-only` or `read-write`")
+        named.ok_or("expected `read-only` or `read-write` as the mode")
     }
 }

@@ -1,31 +1,28 @@
-//! A time to live as clients write it, both directions: `30s`, `keep`, `none`. The same spelling in headers, queries and bodies.
-//! Knows nothing of clocks: what a time to live comes to is for the store to say.
+//! Parses and formats TTLs such as `30s`, `keep` and `none`. Headers, queries and bodies use the same syntax.
 
 use http::{HeaderName, HeaderValue};
 use kvd_types::Ttl;
 
-/// The header that carries one: on a PUT what is wanted, on a value what is left of it.
+/// The header that carries the requested TTL in a PUT, and the remaining TTL in a response.
 pub(crate) const KVD_TTL: HeaderName = HeaderName::from_static("kvd-ttl");
 
-/// Longest that is taken: a hundred years, so that sums of times keep far from their end.
+/// The maximum TTL in days (100 years), which keeps time arithmetic far from overflow.
 const DAYS_MAX: u64 = 36_500;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// In milliseconds. The longer name of two that end alike comes first.
+/// The unit suffixes and their lengths in milliseconds. `ms` must precede `s`, because the first matching suffix wins.
 const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 60 * 60_000), ("d", DAY_MS)];
 
-/// Text that is no time to live.
+/// An error for an invalid TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a time to live is a whole number above 0 with one of the units ms s m h d (`30s`), at most {DAYS_MAX}d, or `keep` or `none`"
+    "a time to live must be a positive integer with a unit (ms, s, m, h or d) such as `30s`, up to {DAYS_MAX}d, or \
+     `keep` or `none`"
 )]
 pub struct InvalidTtl;
 
-/// Reads a time to live.
-///
-/// # Errors
-/// [`InvalidTtl`] says what there is.
+/// Parses a TTL such as `30s`, `keep` or `none`.
 pub fn parse(text: &str) -> Result<Ttl, InvalidTtl> {
     match text {
         "keep" => return Ok(Ttl::Keep),
@@ -41,8 +38,8 @@ pub fn parse(text: &str) -> Result<Ttl, InvalidTtl> {
     if (1..=DAYS_MAX * DAY_MS).contains(&ms) { Ok(Ttl::Ms(ms)) } else { Err(InvalidTtl) }
 }
 
-/// Writes a time to live. None where nothing is to be written, which stands for the store's default, and where nothing can be:
-/// an absolute time.
+/// Formats a TTL. Returns `None` for the store's default, which is expressed by omission, and for an absolute time,
+/// which has no text form.
 pub fn to_text(ttl: Ttl) -> Option<String> {
     match ttl {
         Ttl::Default | Ttl::At(_) => None,
@@ -52,7 +49,7 @@ pub fn to_text(ttl: Ttl) -> Option<String> {
     }
 }
 
-/// What is left of a value's time, as its header says it.
+/// Formats a remaining TTL for the `Kvd-TTL` header.
 pub(crate) fn header_of_rest(ms: u64) -> HeaderValue {
-    HeaderValue::try_from(format!("{ms}ms")).expect("digits and letters")
+    HeaderValue::try_from(format!("{ms}ms")).expect("digits and letters are a valid header value")
 }

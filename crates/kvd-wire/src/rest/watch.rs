@@ -1,9 +1,7 @@
-//! `/v1/watch`: which commits a request asks for, and commits as server-sent events, written piece by piece: no piece is long and
-//! none takes long to make, whatever the size of a value. Knows nothing of where commits come from or who reads the pieces.
+//! Parses `/v1/watch` requests and encodes commits as server-sent events (HTML standard, section 9.2). Values are
+//! encoded in chunks, so the size and time of each step are bounded.
 //!
-//! # Source
-//! The HTML standard, section 9.2 "Server-sent events": lines of fields, ended by an empty line; an `id` without data moves a
-//! client's place and is no event.
+//! An `id` line without data advances the client's position without dispatching an event.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -22,51 +20,50 @@ use super::problem::Problem;
 use super::query::{Query, digits, push_key};
 use super::response::{KVD_REVISION, KVD_STORE};
 
-/// The media type of server-sent events.
 const EVENT_STREAM: &str = "text/event-stream";
 
-/// Bytes of a value that are written at once. A multiple of three, so that base64 can go on after each.
+/// The number of value bytes encoded per step. It is a multiple of three, so that base64 chunks can be concatenated.
 const PIECE_BYTES: usize = 3 << 10;
 
-/// Bytes of a value that are looked at at once, before it is known how it is to be written.
+/// The number of value bytes checked for valid UTF-8 per step.
 const CHECKED_BYTES: usize = 256 << 10;
 
-/// Tells reverse proxies to hand every event on at once.
+/// The header that disables response buffering in reverse proxies.
 const X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
-/// What a request wants to watch.
+/// The parameters of a watch request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watch<'a> {
-    /// On which keys.
+    /// The keys to watch.
     pub filter: Filter<'a>,
-    /// The first commit wanted; none for those to come.
+    /// The first revision to deliver, or `None` for future commits only.
     pub from: Option<Revision>,
-    /// Values always as `value_b64`.
+    /// Whether values are always sent as `value_b64`.
     pub base64: bool,
 }
 
-/// Keys that are watched.
+/// The set of keys that a watch covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Filter<'a> {
-    /// Those that begin so.
+    /// All keys with this prefix.
     Prefix(Key<'a>),
-    /// This one.
+    /// A single key.
     Key(Key<'a>),
 }
 
 impl Filter<'_> {
-    /// The database that is watched.
+    /// Returns the watched database.
     pub fn database(&self) -> Database {
         let (Filter::Prefix(key) | Filter::Key(key)) = self;
         key.database()
     }
 
-    /// Whether an effect changes that database.
+    /// Returns whether an effect applies to the watched database.
     pub fn has_database_of(&self, effect: &Effect<'_>) -> bool {
         database_of(effect) == self.database()
     }
 
-    /// Whether a key of that database is one of them.
+    /// Returns whether a key in the watched database passes the filter.
     pub fn matches(&self, key: &[u8]) -> bool {
         match self {
             Filter::Prefix(prefix) => key.starts_with(prefix.as_bytes()),
@@ -74,7 +71,6 @@ impl Filter<'_> {
         }
     }
 
-    /// The same, outliving its request.
     pub fn into_owned(self) -> Filter<'static> {
         match self {
             Filter::Prefix(prefix) => Filter::Prefix(prefix.into_owned()),
@@ -84,7 +80,7 @@ impl Filter<'_> {
 }
 
 impl<'a> Watch<'a> {
-    /// The path and query that ask for this, for clients; `Selection::ask` adds the database.
+    /// Returns the path and query of the request. `Selection::ask` adds the database.
     pub fn url(&self) -> String {
         let mut url = String::from("/v1/watch?");
         match &self.filter {
@@ -107,13 +103,13 @@ impl<'a> Watch<'a> {
         let filter = match (key, prefix) {
             (Some(key), None) => Filter::Key(key.in_database(database)),
             (None, prefix) => Filter::Prefix(prefix.unwrap_or(Key::empty()).in_database(database)),
-            (Some(_), Some(_)) => return Err(Problem::new(BAD_QUERY, "`key` and `prefix` exclude each other")),
+            (Some(_), Some(_)) => return Err(Problem::new(BAD_QUERY, "`key` and `prefix` cannot be used together")),
         };
         let base64 = query.take_base64()?;
         Ok(Watch { filter, from: query.take_revision("from")?, base64 })
     }
 
-    /// A client that comes back asks the same URL again, and says how far it had come.
+    /// Applies `Last-Event-ID`, which overrides `from` because a reconnecting client repeats its original URL.
     pub(super) fn resumed(self, headers: &HeaderMap) -> Result<Watch<'a>, Problem> {
         let from = last_event_id(headers)?.map(|seen| Revision(seen.0.saturating_add(1))).or(self.from);
         Ok(Watch { from, ..self })
@@ -133,14 +129,12 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
     let Some(value) = first else { return Ok(None) };
     match digits(value.as_bytes()) {
         Some(revision) if second.is_none() => Ok(Some(Revision(revision))),
-        _ => Err(Problem::new(BAD_HEADER, "Last-Event-ID is the `id` of an event of this stream: one revision")),
+        _ => Err(Problem::new(BAD_HEADER, "Last-Event-ID must be the `id` of an event from this stream: a single \
+             revision")),
     }
 }
 
-/// The head of the answer. What follows are the commits after `place` of the store `epoch`.
-///
-/// # Panics
-/// Never: hexadecimal digits are a header's value.
+/// Builds the response headers for a stream of the commits after revision `place`.
 pub fn head(epoch: Epoch, place: Revision) -> Response<()> {
     let mut response = Response::new(());
     let headers = response.headers_mut();
@@ -148,24 +142,25 @@ pub fn head(epoch: Epoch, place: Revision) -> Response<()> {
     headers.insert(CACHE_CONTROL, KEEP_NOTHING);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(X_ACCEL_BUFFERING, HeaderValue::from_static("no"));
-    headers.insert(KVD_STORE, epoch.to_string().parse().expect("hexadecimal digits are a header's value"));
+    headers.insert(KVD_STORE, epoch.to_string().parse().expect("hexadecimal digits are a valid header value"));
     headers.insert(KVD_REVISION, HeaderValue::from(place.0));
     response
 }
 
-/// A comment, and the place: who comes back with it goes on after the commit `place`.
+/// Writes a comment and an event ID. A client that reconnects with this ID resumes after `place`.
 pub fn write_place(comment: &str, place: impl Display, to: &mut Vec<u8>) {
     write(to, format_args!(": {comment}\nid: {place}\n\n"));
 }
 
-/// The event that a watch ends with when it was too slow.
+/// Writes the final event of a watch that fell too far behind.
 pub fn write_lagged(lagged: WatchLagged, to: &mut Vec<u8>) {
     to.extend_from_slice(b"event: lagged\ndata: ");
     to.extend_from_slice(&lagged.encode(Format::Json, false));
     to.extend_from_slice(b"\n\n");
 }
 
-/// The same where one partition was too fast. A client that comes back with the event's `id` goes on behind the gap.
+/// Writes the final event of a watch that fell behind in one partition. A client that reconnects with the event's `id`
+/// resumes after the gap.
 pub fn write_lagged_in(
     partition: u16,
     WatchLagged { revision, oldest }: WatchLagged,
@@ -176,38 +171,38 @@ pub fn write_lagged_in(
     write(to, format_args!("id: {id}\nevent: lagged\ndata: {data}\n\n"));
 }
 
-/// An event that was written by [`CommitText::in_partition`], with its `id`.
+/// Writes `id` followed by an event that was encoded with [`CommitText::in_partition`].
 pub fn write_event(id: impl Display, event: &[u8], to: &mut Vec<u8>) {
     write(to, format_args!("id: {id}\n"));
     to.extend_from_slice(event);
 }
 
-/// One commit on its way to becoming an event.
+/// An incremental encoder for the event of one commit.
 #[derive(Clone, Debug)]
 pub struct CommitText {
-    /// The commit's.
+    /// The entity tag of the commit.
     etag: Etag,
     base64: bool,
-    /// In a store with partitions.
+    /// The commit's partition, if the store has partitions.
     partition: Option<u16>,
-    /// Something was written: there is an event to end.
+    /// Whether the event has been started and must be terminated.
     has_begun: bool,
-    /// The value that is being written.
+    /// The progress of the value that is being encoded.
     value: Option<Value>,
 }
 
-/// A value of which some is written.
+/// A partly encoded value.
 #[derive(Clone, Copy, Debug)]
 struct Value {
     spelling: Spelling,
-    /// Bytes of it that are written.
+    /// The number of value bytes encoded so far.
     written: usize,
 }
 
-/// How a value is written.
+/// The encoding of a value in an event.
 #[derive(Clone, Copy, Debug)]
 enum Spelling {
-    /// It depends on what it holds; so many bytes are known to be UTF-8.
+    /// Not decided yet. The first `checked` bytes are valid UTF-8.
     Unknown {
         checked: usize,
     },
@@ -216,23 +211,23 @@ enum Spelling {
 }
 
 impl CommitText {
-    /// A commit of which nothing is written yet; with `base64` values are never written as text.
+    /// Creates an encoder. If `base64` is set, all values are encoded in base64.
     pub fn new(etag: Etag, base64: bool) -> CommitText {
         CommitText { etag, base64, partition: None, has_begun: false, value: None }
     }
 
-    /// The same commit, which says its partition. It has no `id`, since that tells of other partitions too.
+    /// Adds the partition number to the event. The `id` is omitted, because it also depends on the other partitions.
     #[must_use]
     pub fn in_partition(self, partition: u16) -> CommitText {
         CommitText { partition: Some(partition), ..self }
     }
 
-    /// Whether something was written.
     pub fn has_begun(&self) -> bool {
         self.has_begun
     }
 
-    /// Writes the next effect, or some more of it. Returns whether it is written; if not, go on with the same one.
+    /// Encodes the next chunk of an effect. Returns `true` when the effect is complete; otherwise, call it again with
+    /// the same effect.
     pub fn write(&mut self, effect: &Effect<'_>, to: &mut Vec<u8>) -> bool {
         let begun = self.value.take();
         if begun.is_none() {
@@ -246,14 +241,14 @@ impl CommitText {
         is_written
     }
 
-    /// Ends the event. A commit of which nothing was written is none.
+    /// Terminates the event. Writes nothing if no effect was written.
     pub fn end(self, to: &mut Vec<u8>) {
         if self.has_begun {
             to.extend_from_slice(b"]}\n\n");
         }
     }
 
-    /// All of an effect but its value.
+    /// Writes everything in an effect except its value.
     fn begin(&mut self, effect: &Effect<'_>, to: &mut Vec<u8>) {
         let revision = self.etag.revision;
         if self.has_begun {
@@ -272,7 +267,7 @@ impl CommitText {
             &EventWire::without_value(&event, database_of(effect), Format::Json),
         ));
         if matches!(effect, Effect::Put { .. }) {
-            // Its last brace comes after the value.
+            // Remove the closing brace, which is written after the value.
             to.pop();
         }
     }
@@ -290,12 +285,12 @@ impl Value {
         }
         let mut end = value.len().min(self.written + PIECE_BYTES);
         if let Spelling::Text = self.spelling {
-            // Not within a character.
+            // Do not split a UTF-8 character.
             while value.get(end).is_some_and(|byte| byte & 0xc0 == 0x80) {
                 end -= 1;
             }
-            let text = std::str::from_utf8(&value[self.written..end]).expect("it was checked");
-            let quoted = serde_json::to_vec(text).expect("text can be written");
+            let text = std::str::from_utf8(&value[self.written..end]).expect("the value was validated as UTF-8");
+            let quoted = serde_json::to_vec(text).expect("a string is always serializable");
             to.extend_from_slice(&quoted[1..quoted.len() - 1]);
         } else {
             write(to, format_args!("{}", Base64Display::new(&value[self.written..end], &STANDARD)));
@@ -308,13 +303,13 @@ impl Value {
         is_written
     }
 
-    /// Looks at some more of the value.
+    /// Validates the next chunk of the value as UTF-8, to choose between text and base64.
     fn choose(&mut self, value: &[u8]) {
         let Spelling::Unknown { checked } = self.spelling else { return };
         let end = value.len().min(checked + CHECKED_BYTES);
         let checked = match std::str::from_utf8(&value[checked..end]) {
             Ok(_) => end,
-            // A character may go on after what was looked at.
+            // The chunk ends in the middle of a character.
             Err(error) if error.error_len().is_none() && end < value.len() => checked + error.valid_up_to(),
             Err(_) => {
                 self.spelling = Spelling::Base64;
@@ -326,5 +321,5 @@ impl Value {
 }
 
 fn write(to: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
-    to.write_fmt(text).expect("writing to memory");
+    to.write_fmt(text).expect("writing to a Vec cannot fail");
 }

@@ -1,5 +1,4 @@
-//! What the batches and the list answer: what is known, and how it follows from a reply. How it is written is for
-//! `answer_wire` to know.
+//! Response types for batch and list requests. Their serialization is in `answer_wire`.
 
 use bytes::Bytes;
 use kvd_types::{ContentType, Entry, Etag, Key, ListValues, Page, PageItem, Revision, Set, SortedPage};
@@ -10,101 +9,102 @@ use crate::rest::path::URL_KEY_BYTES_MAX;
 use crate::rest::query::{cursor_text, sorted_cursor_text};
 use crate::rest::response::Store;
 
-/// What is known of a key's current version, besides its value.
+/// The metadata of a key's current version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ItemMeta {
-    /// Store and revision; none of a transaction's own write, which has no revision yet.
+    /// The entity tag, or `None` for an uncommitted write of the current transaction.
     pub etag: Option<Etag>,
     /// The value's length in bytes.
     pub size: u64,
-    /// How long it has left, in milliseconds; none for ever.
+    /// The remaining TTL in milliseconds, or `None` if the key does not expire.
     pub ttl_ms: Option<u64>,
-    /// None stands for [`ContentType::DEFAULT`].
+    /// The content type. `None` means [`ContentType::DEFAULT`].
     pub content_type: Option<ContentType>,
 }
 
-/// What a multi-get found of a key.
+/// The value and metadata of a key that a multi-get found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Its version.
+    /// The metadata of the value.
     pub meta: ItemMeta,
-    /// Its value.
+    /// The stored value.
     pub value: Bytes,
 }
 
-/// One key of a multi-get.
+/// The result for one key of a multi-get.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GetItem<'a> {
     /// The key.
     pub key: Key<'a>,
-    /// None when it is missing.
+    /// The value and metadata, or `None` if the key does not exist.
     pub found: Option<Found>,
 }
 
-/// The answer to `/v1/mget`.
+/// The response to `/v1/mget`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MultiGetAnswer<'a> {
-    /// The one revision all of it was read at.
+    /// The revision at which all keys were read.
     pub revision: Revision,
-    /// In the order of the request.
+    /// The results, in request order.
     pub items: Vec<GetItem<'a>>,
 }
 
-/// One key of a multi-set.
+/// The result for one key of a multi-set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetItem<'a> {
     /// The key.
     pub key: Key<'a>,
-    /// Its new version; none inside a transaction, where it has no revision yet.
+    /// The new entity tag, or `None` inside a transaction, where the write has no revision yet.
     pub etag: Option<Etag>,
 }
 
-/// The answer to `/v1/mset`.
+/// The response to `/v1/mset`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MultiSetAnswer<'a> {
-    /// The commit's; 0 inside a transaction, where it is not known yet.
+    /// The revision of the commit, or 0 inside a transaction.
     pub revision: Revision,
-    /// Keys that had no value before.
+    /// The number of keys that did not exist before.
     pub created: u64,
-    /// Keys that had one.
+    /// The number of existing keys that were overwritten.
     pub replaced: u64,
-    /// In the order of the request.
+    /// The results, in request order.
     pub items: Vec<SetItem<'a>>,
 }
 
-/// The answer to `/v1/mdelete`.
+/// The response to `/v1/mdelete`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MultiDeleteAnswer {
-    /// The commit's, 0 inside a transaction; where nothing was deleted, the one at which all keys were missing.
+    /// The revision of the commit, or 0 inside a transaction. If nothing was deleted, this is the revision at which all
+    /// keys were missing.
     #[serde(with = "RevisionDef")]
     pub revision: Revision,
-    /// Keys that had a value.
+    /// The number of keys deleted.
     pub deleted: u64,
-    /// Keys that had none.
+    /// The number of keys that did not exist.
     pub missing: u64,
 }
 
-/// One key of a list.
+/// One entry of a key listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListItem {
     /// The key.
     pub key: Key<'static>,
-    /// None with `values=none`.
+    /// The key's metadata, or `None` with `values=none`.
     pub meta: Option<ItemMeta>,
-    /// Only with `values=full`.
+    /// The value, present only with `values=full`.
     pub value: Option<Bytes>,
 }
 
-/// The answer to `GET /v1/keys`: one page.
+/// One page of the response to `GET /v1/keys`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListAnswer {
-    /// The one revision all of the page was read at.
+    /// The revision at which the page was read.
     pub revision: Revision,
-    /// In index order, which is no order of keys, or sorted if that was asked for. May be empty although more follow.
+    /// The keys, in unspecified order unless sorting was requested. A page can be empty even if more pages follow.
     pub items: Vec<ListItem>,
-    /// With a delimiter: what other keys begin with, up to the delimiter and with it.
+    /// The common prefixes up to and including the delimiter, if the request has a delimiter.
     pub prefixes: Option<Vec<Key<'static>>>,
-    /// What the next page is asked for with; none when the walk has ended.
+    /// The cursor for the next page, or `None` when the scan is complete.
     pub cursor: Option<String>,
 }
 
@@ -162,19 +162,21 @@ impl ListAnswer {
         ListAnswer { revision: page.revision, items: ListItem::all(store, values, page.items), prefixes: None, cursor }
     }
 
-    /// One partition's part of a page, without a cursor: the node that merges the parts makes that.
+    /// Builds one partition's share of a page. It has no cursor, because the node that merges the shares creates the
+    /// cursor.
     pub fn of_partition(store: Store, values: ListValues, page: SortedPage) -> ListAnswer {
         let items = ListItem::all(store, values, page.items);
         ListAnswer { revision: page.revision, items, prefixes: Some(page.prefixes), cursor: None }
     }
 
-    /// Where it can, the page ends with a key that the next URL has room for; else the cursor has to stand in a header.
+    /// Builds a sorted page. If possible, the page ends with a key short enough for a URL; otherwise the client must
+    /// send the cursor in a header.
     pub(crate) fn sorted(store: Store, values: ListValues, has_delimiter: bool, mut page: SortedPage) -> ListAnswer {
         let is_short = |key: &Key<'_>| key.len() <= URL_KEY_BYTES_MAX;
         let has_short = page.items.iter().map(|item| &item.key).chain(&page.prefixes).any(is_short);
         while has_short && page.after.as_ref().is_some_and(|after| !is_short(after)) {
             page.after = drop_last(&mut page);
-            // They begin behind what was dropped.
+            // `rest` describes the keys after the dropped entry, so it is no longer valid.
             page.rest = None;
         }
         ListAnswer {
@@ -186,7 +188,7 @@ impl ListAnswer {
     }
 }
 
-/// Leaves the last item or prefix of a page to the next one. Returns what is the last now.
+/// Removes the last item or prefix from a page and returns the new last key.
 fn drop_last(page: &mut SortedPage) -> Option<Key<'static>> {
     if page.items.last().map(|item| &item.key) > page.prefixes.last() {
         page.items.pop();

@@ -1,5 +1,5 @@
-//! How answers are written: one wire type for every item and one for every answer that has items, of which each answer has
-//! some of the fields. What the fields mean is said in `answer`.
+//! Serialization of responses. All items share one wire type with optional fields, as do all responses that contain
+//! items. The fields are documented in `answer`.
 
 mod binary;
 mod text;
@@ -25,7 +25,7 @@ use super::transaction_answer::{
 };
 use super::{Format, Message};
 
-/// Up to here a float is any whole number, and that is how JavaScript, jq and others read numbers.
+/// The largest integer that JavaScript, jq and other parsers that use 64-bit floats can read exactly.
 const EXACT_MAX: u64 = (1 << 53) - 1;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ struct ItemWire<'a> {
     deleted: Option<bool>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     value: Option<PlainOrNumber<'a>>,
-    /// The digits of a number that is not read as what it is everywhere. A pointer, since items are moved about.
+    /// The decimal form of a number too large for a float. It is boxed to keep items small.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     value_text: Option<Box<Digits>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -51,7 +51,7 @@ struct ItemWire<'a> {
     etag: Option<EtagText>,
     #[serde(skip_serializing_if = "Option::is_none")]
     size: Option<u64>,
-    /// `null` says that there is no expiry, where that is what was asked.
+    /// Serialized as `null` in the result of an expire operation if the key has no expiry.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -73,7 +73,7 @@ struct AnswerWire<'a> {
     items: Vec<ItemWire<'a>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     prefixes: Option<Vec<Plain<'a>>>,
-    /// Those that JSON can't write as text.
+    /// The prefixes that are not valid UTF-8 (JSON only).
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     prefixes_b64: Option<Vec<Base64<'a>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,7 +81,8 @@ struct AnswerWire<'a> {
 }
 
 impl AnswerWire<'_> {
-    /// Writes an answer that has no items yet with these. Each is written as it is made, so that none is moved about.
+    /// Encodes this response, whose own item list must be empty, with `items`. Each item is written as soon as it is
+    /// converted, to avoid moving it.
     #[inline]
     fn encode<'a, T>(
         &self,
@@ -90,7 +91,7 @@ impl AnswerWire<'_> {
         bytes_of: impl Fn(&T) -> usize,
         wire: impl Fn(&'a T, Format) -> ItemWire<'a>,
     ) -> Vec<u8> {
-        /// Room for an item without its key and value, in bytes.
+        /// The estimated encoded size of an item without its key and value, in bytes.
         const ITEM_BYTES: usize = 160;
         let mut to = Vec::with_capacity(items.iter().fold(ITEM_BYTES, |sum, item| sum + ITEM_BYTES + bytes_of(item)));
         match format {
@@ -207,11 +208,11 @@ impl<'a> ItemWire<'a> {
             Some(PlainOrNumber::Number(value)) => {
                 Ok(IncrementAnswer { key: self.take_key()?, value, etag: self.etag() })
             }
-            _ => Err(lacks("a number as its `value`")),
+            _ => Err(lacks("a numeric `value`")),
         }
     }
 
-    /// By the fields that are there: each operation answers others.
+    /// Converts to an operation result, inferring the operation from the fields that are present.
     fn into_op(mut self) -> Result<OpResult<'static>, InvalidMessage> {
         if let Some(deleted) = self.deleted {
             return Ok(OpResult::Deleted { key: self.take_key()?, deleted });
@@ -237,7 +238,7 @@ fn key_of(bytes: Cow<'_, [u8]>, place: &'static str) -> Result<Key<'static>, Inv
 }
 
 fn lacks(what: &str) -> InvalidMessage {
-    InvalidMessage::invalid("#/items", format!("an item lacks {what}"))
+    InvalidMessage::invalid("#/items", format!("an item is missing {what}"))
 }
 
 impl Message for GetItem<'_> {
@@ -250,7 +251,7 @@ impl Message for GetItem<'_> {
     }
 }
 
-/// One key that was written, by itself: the answer to a rollback.
+/// A single written key is the response to a rollback.
 impl Message for SetItem<'_> {
     fn encode(&self, format: Format, _base64: bool) -> Vec<u8> {
         encode(format, &ItemWire::of_set(self, format))
@@ -294,7 +295,8 @@ impl Message for MultiSetAnswer<'_> {
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let wire: AnswerWire<'_> = decode_answer(format, body)?;
-        let count = |count: Option<u64>| count.ok_or_else(|| InvalidMessage::invalid("#", "a count is missing"));
+        let count = |count: Option<u64>| count.ok_or_else(|| InvalidMessage::invalid("#", "`created` or `replaced` \
+             is missing"));
         Ok(MultiSetAnswer {
             revision: Revision(wire.revision),
             created: count(wire.created)?,
@@ -322,7 +324,6 @@ impl Message for ListAnswer {
     }
 }
 
-/// The answer to a transaction.
 #[derive(Serialize, Deserialize)]
 struct TransactionWire<'a> {
     committed: bool,
@@ -334,7 +335,7 @@ struct TransactionWire<'a> {
     results: Vec<ItemWire<'a>>,
 }
 
-/// Which operations were carried out.
+/// The branch of a transaction that was executed.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Branch {
@@ -355,7 +356,8 @@ impl Message for TransactionAnswer<'_> {
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let wire: TransactionWire<'_> = decode_answer(format, body)?;
         if wire.committed != wire.failed_checks.is_empty() || wire.committed != (wire.branch == Branch::Ops) {
-            return Err(InvalidMessage::invalid("#/branch", "the answer contradicts itself"));
+            return Err(InvalidMessage::invalid("#/branch", "`committed`, `branch` and `failed_checks` are \
+                 inconsistent"));
         }
         let results = wire.results.into_iter().map(ItemWire::into_op).collect::<Result<_, _>>()?;
         let failed_checks = wire.failed_checks;
@@ -373,7 +375,7 @@ impl Message for IncrementAnswer<'_> {
     }
 }
 
-/// The answer to a question for an expiry: it says so when there is none.
+/// The response to a TTL query. Both time fields are `null` if the key has no expiry.
 #[derive(Serialize, Deserialize)]
 struct TtlWire<'a> {
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -397,7 +399,7 @@ impl Message for TtlAnswer<'_> {
     }
 }
 
-/// Keys that stand in two arrays, by what they can be written as.
+/// Splits keys into those that `format` can represent directly and those that need base64.
 fn pairs<'a>(keys: &'a [Key<'_>], format: Format) -> (Option<Vec<Plain<'a>>>, Option<Vec<Base64<'a>>>) {
     let (mut plain, mut base64) = (Vec::new(), Vec::new());
     for key in keys {
@@ -408,7 +410,7 @@ fn pairs<'a>(keys: &'a [Key<'_>], format: Format) -> (Option<Vec<Plain<'a>>>, Op
     (Some(plain), (!base64.is_empty()).then_some(base64))
 }
 
-/// The keys of both arrays, sorted as they were; none where there is neither.
+/// Merges the plain and base64 keys in sorted order. Returns `None` if both arrays are absent.
 fn unpairs(
     plain: Option<Vec<Plain<'_>>>,
     base64: Option<Vec<Base64<'_>>>,
@@ -423,7 +425,7 @@ fn unpairs(
     Ok(Some(keys))
 }
 
-/// Answers without keys and values are written as they are.
+/// Implements `Message` through serde for responses that contain no keys or values.
 macro_rules! plain_messages {
     ($($message:ty),*) => {$(
         impl Message for $message {

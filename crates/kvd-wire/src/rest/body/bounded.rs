@@ -1,5 +1,4 @@
-//! Arrays that hold only so many items, counted while they are read: what follows one too many is never looked at. Knows
-//! nothing of what the items are.
+//! Deserialization of arrays with a length limit. Parsing stops at the first item over the limit.
 
 use std::cell::Cell;
 use std::fmt;
@@ -12,11 +11,11 @@ use serde::de::{DeserializeSeed, Deserializer, Error, SeqAccess, Visitor};
 use super::codec::InvalidMessage;
 use crate::rest::problem::Problem;
 
-/// How many items an array of one body may have.
+/// The maximum number of items in each array of a request body.
 pub(super) struct Room {
     limit: Limit,
     items_max: usize,
-    /// Serde's errors are only text, so that this one is noted beside them.
+    /// Set when the limit is exceeded, because serde errors carry only text.
     is_exceeded: Cell<bool>,
 }
 
@@ -25,12 +24,12 @@ impl Room {
         Room { limit, items_max, is_exceeded: Cell::new(false) }
     }
 
-    /// An array of at most so many items.
+    /// Returns a seed that deserializes an array within this limit.
     pub(super) fn array<T>(&self) -> ArraySeed<'_, T> {
         ArraySeed { room: self, items: PhantomData }
     }
 
-    /// The answer to a body that could not be read.
+    /// Converts a decoding error to an error response, reporting an exceeded limit as such.
     pub(super) fn refusal(&self, why: InvalidMessage) -> Problem {
         if self.is_exceeded.get() {
             let max = self.items_max as u64;
@@ -40,7 +39,7 @@ impl Room {
     }
 }
 
-/// Takes a field that may come once.
+/// Stores a field's value, or fails if the field is a duplicate.
 pub(super) fn once<T, E: Error>(slot: &mut Option<T>, name: &'static str, value: T) -> Result<(), E> {
     match slot.replace(value) {
         None => Ok(()),
@@ -48,7 +47,6 @@ pub(super) fn once<T, E: Error>(slot: &mut Option<T>, name: &'static str, value:
     }
 }
 
-/// Reads an array.
 pub(super) struct ArraySeed<'r, T> {
     room: &'r Room,
     items: PhantomData<T>,
@@ -70,7 +68,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ArraySeed<'_, T> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Vec<T>, A::Error> {
-        // Grows as items come: the length that CBOR announces is only a claim.
+        // Do not preallocate: the array length declared in CBOR is untrusted.
         let mut items = Vec::new();
         while let Some(item) = array.next_element()? {
             if items.len() == self.room.items_max {

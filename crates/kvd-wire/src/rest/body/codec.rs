@@ -1,5 +1,4 @@
-//! The schema's types to bytes and back, in either format; and, when a body is not what it should be, where in it. Knows
-//! nothing of what the types mean.
+//! Encodes and decodes bodies as JSON or CBOR, and locates the invalid part of a rejected body.
 
 use std::marker::PhantomData;
 
@@ -15,26 +14,26 @@ use crate::rest::path::RESERVED;
 use crate::rest::problem::Problem;
 use crate::text;
 
-/// Most of a stranger's text that an error repeats, in bytes.
+/// The maximum number of bytes of untrusted input quoted in an error.
 const QUOTE_BYTES_MAX: usize = 400;
 
-/// A body is not what the protocol says.
+/// An error for a body that does not follow the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMessage {
-    /// It is not of its format at all.
+    /// The body is not well-formed JSON or CBOR.
     #[error("not {}: {detail}", .format.content_type())]
     Malformed {
-        /// What it should be.
+        /// The expected format.
         format: Format,
-        /// What the parser says.
+        /// The parser's error message.
         detail: String,
     },
-    /// It is of its format, but not of the schema.
+    /// The body is well-formed but does not match the schema.
     #[error("{detail} (at {pointer})")]
     Invalid {
-        /// JSON pointer to the part at fault, as a URI fragment.
+        /// A JSON pointer to the invalid part, as a URI fragment.
         pointer: String,
-        /// What is wrong with it.
+        /// A description of the error.
         detail: String,
     },
 }
@@ -46,7 +45,6 @@ impl InvalidMessage {
 }
 
 impl From<InvalidMessage> for Problem {
-    /// The answer to a request with such a body.
     fn from(why: InvalidMessage) -> Problem {
         match why {
             InvalidMessage::Malformed { .. } => Problem::new(MALFORMED_BODY, format!("the body is {why}")),
@@ -57,8 +55,8 @@ impl From<InvalidMessage> for Problem {
 
 pub(in crate::rest) fn encode(format: Format, message: &impl Serialize) -> Vec<u8> {
     match format {
-        Format::Json => serde_json::to_vec(message).expect("the schema has no maps but with text for keys"),
-        Format::Cbor => minicbor_serde::to_vec(message).expect("writing to memory"),
+        Format::Json => serde_json::to_vec(message).expect("all map keys are strings"),
+        Format::Cbor => minicbor_serde::to_vec(message).expect("writing to a Vec cannot fail"),
     }
 }
 
@@ -66,7 +64,8 @@ pub(super) fn decode<'b, T: Deserialize<'b>>(format: Format, body: &'b [u8]) -> 
     decode_seed(format, body, || PhantomData)
 }
 
-/// Reads a whole body. The place of an error is found by a second, slower reading, so that good bodies don't pay for it.
+/// Decodes a request body. On failure, a slower second pass locates the error, so valid bodies do not pay for path
+/// tracking.
 pub(super) fn decode_seed<'b, S: DeserializeSeed<'b>>(
     format: Format,
     body: &'b [u8],
@@ -78,12 +77,14 @@ pub(super) fn decode_seed<'b, S: DeserializeSeed<'b>>(
     })
 }
 
-/// Reads an answer. An error has no place in it: no user wrote the answer, and to find the place takes a compiler as long again.
+/// Decodes a response body. Errors have no location, because users do not write responses and path tracking would
+/// double the compile time.
 pub(super) fn decode_answer<'b, T: Deserialize<'b>>(format: Format, body: &'b [u8]) -> Result<T, InvalidMessage> {
     read(format, body, PhantomData)
 }
 
-/// Reads a whole body. What is wrong is said of all of it. The compiler does this for each type, so the rest is elsewhere.
+/// Decodes a body without locating errors. This function is instantiated for each type, so non-generic work belongs in
+/// helpers.
 fn read<'b, S: DeserializeSeed<'b>>(format: Format, body: &'b [u8], seed: S) -> Result<S::Value, InvalidMessage> {
     let body = check_format(format, body)?;
     match format {
@@ -101,7 +102,7 @@ fn read<'b, S: DeserializeSeed<'b>>(format: Format, body: &'b [u8], seed: S) -> 
     }
 }
 
-/// The document, without a mark before it.
+/// Strips a leading byte order mark or CBOR tag, and validates the structure of CBOR.
 fn check_format(format: Format, body: &[u8]) -> Result<&[u8], InvalidMessage> {
     match format {
         Format::Json => text::without_mark(body).map_err(|why| malformed(format, &why)),
@@ -124,7 +125,7 @@ fn malformed(format: Format, detail: &dyn std::fmt::Display) -> InvalidMessage {
     InvalidMessage::Malformed { format, detail: brief(detail) }
 }
 
-/// Where the first error of a body is that `read` has refused for its schema.
+/// Returns a JSON pointer to the first schema error in a body that `read` rejected.
 fn place<'b, S: DeserializeSeed<'b>>(format: Format, body: &'b [u8], seed: S) -> String {
     let mut track = Track::new();
     match format {
@@ -140,7 +141,8 @@ fn place<'b, S: DeserializeSeed<'b>>(format: Format, body: &'b [u8], seed: S) ->
     pointer(&track.path())
 }
 
-/// RFC 6901, section 6: a pointer as a URI fragment. Ends before a name that is too long to repeat.
+/// Formats a JSON pointer as a URI fragment (RFC 6901, section 6). The pointer stops before a name that is too long to
+/// quote.
 fn pointer(path: &Path) -> String {
     let mut pointer = String::from("#");
     for segment in path {
@@ -159,7 +161,7 @@ fn pointer(path: &Path) -> String {
     pointer
 }
 
-/// An error's text may repeat what it is about, and that comes from outside.
+/// Truncates an error message, which may quote untrusted input.
 fn brief(why: &dyn std::fmt::Display) -> String {
     let mut text = why.to_string();
     if text.len() > QUOTE_BYTES_MAX {

@@ -1,5 +1,5 @@
-//! One commit as `/v1/watch` shows it: what it holds, and how that is written. The server writes large values in pieces, by
-//! `rest::watch`; the text is the same.
+//! The commit events of `/v1/watch` and their serialization. `rest::watch` produces the same output but streams large
+//! values in chunks.
 
 use std::borrow::Cow;
 
@@ -12,49 +12,50 @@ use super::field::{Base64, EtagText, MediaType, Plain, RevisionDef, pair, unpair
 use super::{Format, Message};
 use crate::rest::database::shown;
 
-/// One commit, of which a watch shows what is on its keys.
+/// The changes that one commit made to the watched keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchCommit {
-    /// The commit's.
+    /// The revision of the commit.
     pub revision: Revision,
-    /// At least one; no key comes twice.
+    /// The changes. The list is never empty and has at most one event per key.
     pub events: Vec<WatchEvent<'static>>,
 }
 
-/// What a commit did to one key, or to all.
+/// A change to one key or to the entire database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEvent<'a> {
-    /// The key has this value from now on.
+    /// A key was set.
     Set {
         /// The key.
         key: Key<'a>,
-        /// Its version.
+        /// The new entity tag.
         etag: Etag,
-        /// None stands for [`ContentType::DEFAULT`].
+        /// The content type. `None` means [`ContentType::DEFAULT`].
         content_type: Option<ContentType>,
-        /// When it goes by itself, in milliseconds since 1970; none for never.
+        /// The expiry time in Unix milliseconds, or `None` if the key does not expire.
         expires_at_ms: Option<u64>,
-        /// The whole value.
+        /// The new value.
         value: Bytes,
     },
-    /// The key has no value from now on.
+    /// A key was removed.
     Removed {
         /// The key.
         key: Key<'a>,
-        /// Why it went.
+        /// The reason for the removal.
         reason: Reason,
     },
-    /// No key of the watched database has a value from now on.
+    /// All keys of the watched database were removed.
     Cleared,
 }
 
-/// The last event of a watch that was too slow.
+/// The final event of a watch that fell too far behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchLagged {
-    /// The newest commit that it has seen.
+    /// The last revision that the watch delivered.
     #[serde(with = "RevisionDef")]
     pub revision: Revision,
-    /// The oldest commit that is still kept: those between are not.
+    /// The oldest revision that the server still retains. The commits between `revision` and this one are no longer
+    /// available.
     #[serde(with = "RevisionDef")]
     pub oldest: Revision,
 }
@@ -77,7 +78,7 @@ pub(in crate::rest) struct EventWire<'a> {
     content_type: Option<MediaType>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_ms: Option<u64>,
-    /// Last, so that it can be written when the rest is.
+    /// The value is the last field so that it can be streamed after the others.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     value: Option<Plain<'a>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -97,7 +98,7 @@ const REMOVALS: [(Reason, &str); 3] =
     [(Reason::Asked, "delete"), (Reason::Expired, "expire"), (Reason::Evicted, "evict")];
 
 impl<'a> WatchEvent<'a> {
-    /// What an effect of the commit `etag` tells of is shown as.
+    /// Converts an effect of the commit identified by `etag` to an event.
     pub(in crate::rest) fn new(effect: &'a Effect<'_>, etag: Etag) -> WatchEvent<'a> {
         match effect {
             Effect::Put { key, value, content_type, expires_at_ms } => WatchEvent::Set {
@@ -114,7 +115,7 @@ impl<'a> WatchEvent<'a> {
 }
 
 impl<'a> EventWire<'a> {
-    /// All but the value.
+    /// Converts an event, leaving out its value.
     pub(in crate::rest) fn without_value(
         event: &'a WatchEvent<'_>,
         database: Database,
@@ -134,7 +135,8 @@ impl<'a> EventWire<'a> {
                 ..named(SET, key)
             },
             WatchEvent::Removed { key, reason } => {
-                let (_, op) = REMOVALS.iter().find(|(known, _)| known == reason).expect("the table has all reasons");
+                let (_, op) = REMOVALS.iter().find(|(known, _)| known == reason).expect("REMOVALS covers every \
+                     reason");
                 named(op, key)
             }
             WatchEvent::Cleared => EventWire { op: Cow::Borrowed(CLEAR), db, ..EventWire::default() },
@@ -158,7 +160,7 @@ impl<'a> EventWire<'a> {
             return Ok(WatchEvent::Removed { key, reason: *reason });
         }
         if self.op != SET {
-            return Err(InvalidMessage::invalid("#/events", format!("`{}` is no `op` that is known", self.op)));
+            return Err(InvalidMessage::invalid("#/events", format!("unknown `op`: `{}`", self.op)));
         }
         let value = unpair((self.value, self.value_b64)).ok_or_else(|| lacks("`value` or `value_b64`"))?;
         Ok(WatchEvent::Set {
@@ -172,11 +174,11 @@ impl<'a> EventWire<'a> {
 }
 
 fn lacks(what: &str) -> InvalidMessage {
-    InvalidMessage::invalid("#/events", format!("an event lacks {what}"))
+    InvalidMessage::invalid("#/events", format!("an event is missing {what}"))
 }
 
 impl WatchCommit {
-    /// As a watch of this database shows it.
+    /// Encodes the commit for a watch on `database`.
     pub fn encode_in(&self, database: Database, format: Format, base64: bool) -> Vec<u8> {
         let events = self.events.iter().map(|event| EventWire::new(event, database, format, base64)).collect();
         encode(format, &CommitWire { revision: self.revision.0, events })

@@ -1,5 +1,5 @@
-//! What single fields of a body hold. The name of a field tells how a key or value is written in it: `key` and `value` hold
-//! it as it is (in JSON only UTF-8 can be), `key_b64` and `value_b64` hold base64. Which fields go together is not known here.
+//! Types of individual body fields. `key` and `value` hold raw bytes (only UTF-8 in JSON), while `key_b64` and
+//! `value_b64` hold base64.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -17,21 +17,22 @@ use super::Format;
 use super::request::NoBatchForm;
 use crate::rest::ttl;
 
-/// Bytes as they are: text in JSON, a byte string in CBOR (where text is understood too).
+/// Unencoded bytes: a string in JSON, or a byte string in CBOR, where text strings are also accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Plain<'a> {
     Text(Cow<'a, str>),
     Bytes(Cow<'a, [u8]>),
 }
 
-/// Bytes in base64.
+/// Bytes that are serialized as base64.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Base64<'a>(Cow<'a, [u8]>);
 
-/// A string of bytes as two fields, of which one is there.
+/// The plain and base64 fields of a byte string. Exactly one should be present.
 pub(super) type Pair<'a> = (Option<Plain<'a>>, Option<Base64<'a>>);
 
-/// `bytes` in the field that `format` can write them in; always in base64 if so `forced`.
+/// Puts `bytes` in the plain field if `format` can represent them and `forced` is false, and in the base64 field
+/// otherwise.
 #[inline]
 pub(super) fn pair(bytes: &[u8], format: Format, forced: bool) -> Pair<'_> {
     let plain = match format {
@@ -45,7 +46,7 @@ pub(super) fn pair(bytes: &[u8], format: Format, forced: bool) -> Pair<'_> {
     }
 }
 
-/// The bytes of a pair; none unless exactly one of its fields is there.
+/// Returns the bytes of a pair, or `None` unless exactly one field is present.
 pub(super) fn unpair((plain, base64): Pair<'_>) -> Option<Cow<'_, [u8]>> {
     match (plain, base64) {
         (Some(plain), None) => Some(plain.into_bytes()),
@@ -99,7 +100,6 @@ impl<'de: 'a, 'a> Deserialize<'de> for Plain<'a> {
     }
 }
 
-/// A value as it is, or one that is a number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PlainOrNumber<'a> {
     Plain(Plain<'a>),
@@ -173,15 +173,15 @@ impl Serialize for Base64<'_> {
 impl<'de> Deserialize<'de> for Base64<'_> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         parsed(deserializer, "base64 text", |text| {
-            // Both alphabets are read, each by itself, with and without padding.
+            // Accept the standard or the URL-safe alphabet, but not a mix. Padding is optional.
             let url_safe = text.bytes().any(|byte| matches!(byte, b'-' | b'_'));
             let engine = if url_safe { &URL_SAFE_PAD_INDIFFERENT } else { &STANDARD_PAD_INDIFFERENT };
-            engine.decode(text).map(|bytes| Base64(Cow::Owned(bytes))).map_err(|why| format!("not base64: {why}"))
+            engine.decode(text).map(|bytes| Base64(Cow::Owned(bytes))).map_err(|why| format!("invalid base64: {why}"))
         })
     }
 }
 
-/// An entity tag, bare: without the quotes that headers put around it.
+/// An entity tag without the quotes that it has in HTTP headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EtagText(pub(super) Etag);
 
@@ -194,17 +194,16 @@ impl Serialize for EtagText {
 impl<'de> Deserialize<'de> for EtagText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         parsed(deserializer, "an entity tag", |text| {
-            text.parse().map(EtagText).map_err(|()| "an entity tag looks like e1b2c3d4-42, without quotes")
+            text.parse().map(EtagText).map_err(|()| "expected an entity tag such as e1b2c3d4-42, without quotes")
         })
     }
 }
 
-/// A revision, for types that carry one as it is.
+/// Serializes a revision as a plain number.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Revision")]
 pub(super) struct RevisionDef(u64);
 
-/// A content type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MediaType(Option<ContentType>);
 
@@ -221,7 +220,7 @@ impl MediaType {
         self.0.is_none()
     }
 
-    /// None for the default, which is not stored.
+    /// Returns the content type to store, or `None` for the default.
     pub(super) fn stored(self) -> Option<ContentType> {
         self.0
     }
@@ -242,12 +241,11 @@ impl<'de> Deserialize<'de> for MediaType {
     }
 }
 
-/// A time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TtlText(pub(super) Ttl);
 
 impl TtlText {
-    /// None for the store's default, which is asked for by saying nothing.
+    /// Returns `None` for the store's default TTL, which is requested by omitting the field.
     pub(super) fn of(ttl: Ttl) -> Result<Option<TtlText>, NoBatchForm> {
         match ttl {
             Ttl::Default => Ok(None),
@@ -259,7 +257,7 @@ impl TtlText {
 
 impl Serialize for TtlText {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&ttl::to_text(self.0).expect("one that can be written, by `of`"))
+        serializer.serialize_str(&ttl::to_text(self.0).expect("`of` accepts only TTLs with a text form"))
     }
 }
 
@@ -269,7 +267,7 @@ impl<'de> Deserialize<'de> for TtlText {
     }
 }
 
-/// The only value that a flag can have: to ask for the opposite is to leave it out.
+/// A flag that can only be `true`. To turn it off, a request omits the field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct True;
 
@@ -281,23 +279,24 @@ impl Serialize for True {
 
 impl<'de> Deserialize<'de> for True {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        if bool::deserialize(deserializer)? { Ok(True) } else { Err(D::Error::custom("this can only be true")) }
+        if bool::deserialize(deserializer)? { Ok(True) } else { Err(D::Error::custom("expected true; omit the field \
+             instead of setting it to false")) }
     }
 }
 
-/// For a field of a request: what is there must be of its type, also `null` is not.
+/// Deserializes an optional field, rejecting an explicit `null` unless `T` accepts it.
 pub(super) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
 }
 
-/// As [`present`], for a field that holds a map.
+/// Like [`present`], but for a field that holds a map.
 pub(super) fn present_object<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     Object::deserialize(deserializer).map(|Object(value)| Some(value))
 }
 
-/// Something with named fields, written as a map: what serde derives would take the fields in an array as well.
+/// A struct that must be encoded as a map. Derived `Deserialize` implementations would also accept an array.
 pub(super) struct Object<T>(pub(super) T);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
@@ -318,7 +317,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
     }
 }
 
-/// For a plain value of a request: CBOR has a type for bytes, so text is not taken for them there.
+/// Deserializes the `value` field of a request. In CBOR it must be a byte string, not a text string.
 pub(super) fn present_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Plain<'de>>, D::Error> {
     if deserializer.is_human_readable() {
         return present(deserializer);
@@ -326,7 +325,7 @@ pub(super) fn present_value<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
     <&[u8]>::deserialize(deserializer).map(|bytes| Some(Plain::Bytes(Cow::Borrowed(bytes))))
 }
 
-/// A string that `parse` makes something of.
+/// Deserializes a string and converts it with `parse`.
 pub(super) fn parsed<'de, D: Deserializer<'de>, T, E: fmt::Display>(
     deserializer: D,
     expected: &'static str,

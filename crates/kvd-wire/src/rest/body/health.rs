@@ -36,7 +36,7 @@ pub struct HealthAlarm {
     pub member: Option<u64>,
     /// The address at which the other members reach the affected member.
     pub address: Option<String>,
-    /// What is wrong and how to fix it.
+    /// A description of the problem and how to fix it.
     pub detail: String,
 }
 

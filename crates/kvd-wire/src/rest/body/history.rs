@@ -1,4 +1,4 @@
-//! The bodies of `/v1/history` and `/v1/rollback`. What a version is is said in `kvd-types`.
+//! The bodies of `/v1/history` and `/v1/rollback`.
 
 use std::marker::PhantomData;
 
@@ -10,12 +10,12 @@ use super::field::{Base64, Object, Plain, pair, unpair};
 use super::{Format, Message};
 use crate::rest::problem::Problem;
 
-/// The answer to `GET /v1/history/{key}`.
+/// The response to `GET /v1/history/{key}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistoryAnswer<'a> {
     /// The key.
     pub key: Key<'a>,
-    /// Newest first.
+    /// The versions of the key, newest first.
     pub items: Vec<HistoryItem>,
 }
 
@@ -33,7 +33,7 @@ struct VersionWire {
     revision: u64,
     op: Op,
     size: u64,
-    /// Null where it was not kept.
+    /// The commit time, or `null` if it was not recorded.
     time_ms: Option<u64>,
 }
 
@@ -83,19 +83,19 @@ impl Message for HistoryAnswer<'_> {
     }
 }
 
-/// What `POST /v1/rollback/{key}` takes.
+/// The request body of `POST /v1/rollback/{key}`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RollbackWire {
     to_revision: u64,
 }
 
-/// The body of a rollback, for clients.
+/// Encodes the body of a rollback request.
 pub fn encode_rollback(to: Revision, format: Format) -> Vec<u8> {
     encode(format, &RollbackWire { to_revision: to.0 })
 }
 
-/// The revision in a rollback's body.
+/// Decodes the target revision from the body of a rollback request.
 pub(crate) fn decode_rollback(format: Format, body: &[u8]) -> Result<Revision, Problem> {
     let Object(RollbackWire { to_revision }) = decode_seed(format, body, || PhantomData)?;
     Ok(Revision(to_revision))

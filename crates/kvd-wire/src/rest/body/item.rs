@@ -1,5 +1,4 @@
-//! One item of a batch: the fields it has on the wire, and the key, set or delete that they mean. What fields can't go
-//! together is refused here; bodies as a whole are `request`'s business.
+//! Converts batch items to and from keys, sets and deletes, and rejects invalid combinations of fields.
 
 use std::borrow::Cow;
 
@@ -14,7 +13,7 @@ use super::field::{
 use super::request::NoBatchForm;
 use crate::rest::problem::{ItemProblem, Problem};
 
-/// Where an item stands, for the error about it.
+/// The position of an item in a request body, used in error messages.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub(super) array: &'static str,
@@ -23,14 +22,14 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// JSON pointer to the item, or with `below` (`/if`) to a part of it.
+    /// Returns a JSON pointer to the item, followed by the suffix `below` (such as `/if`).
     pub(super) fn pointer(self, below: &str) -> String {
         format!("#/{}/{}{below}", self.array, self.index)
     }
 
     pub(super) fn key<'a>(self, plain: Option<Plain<'a>>, base64: Option<Base64<'a>>) -> Result<Key<'a>, Problem> {
         let bytes = unpair((plain, base64))
-            .ok_or_else(|| Problem::invalid_item(self.pointer(""), "an item has exactly one of `key` and `key_b64`"))?;
+            .ok_or_else(|| Problem::invalid_item(self.pointer(""), "expected exactly one of `key` and `key_b64`"))?;
         Key::new(bytes).map_err(|KeyTooLong { actual }| {
             let (max, actual) = (self.key_bytes_max as u64, Some(actual as u64));
             let error = ItemProblem { pointer: Some(self.pointer("")), ..ItemProblem::default() };
@@ -41,7 +40,7 @@ impl Place {
 
     pub(super) fn value(self, plain: Option<Plain<'_>>, base64: Option<Base64<'_>>) -> Result<Bytes, Problem> {
         unpair((plain, base64)).map(owned).ok_or_else(|| {
-            Problem::invalid_item(self.pointer(""), "this item has exactly one of `value` and `value_b64`")
+            Problem::invalid_item(self.pointer(""), "expected exactly one of `value` and `value_b64`")
         })
     }
 
@@ -49,17 +48,18 @@ impl Place {
         wire.map_or(Ok(Condition::Always), |wire| self.condition_at("/if", wire))
     }
 
-    /// A condition whose fields stand in the map `below`.
+    /// Converts a condition whose fields are at the path `below` within the item.
     pub(super) fn condition_at(self, below: &str, wire: ConditionWire<'_>) -> Result<Condition, Problem> {
         wire.into_condition().ok_or_else(|| {
             let detail =
-                "a condition has exactly one of `etag`, `revision`, `absent`, `exists`, `value` and `value_b64`";
+                "a condition must have exactly one of `etag`, `revision`, `absent`, `exists`, `value` and \
+                 `value_b64`";
             Problem::invalid_item(self.pointer(below), detail)
         })
     }
 }
 
-/// An item that names a key: to read or to delete.
+/// A batch item that names a key to read or delete.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct KeyWire<'a> {
@@ -88,14 +88,14 @@ impl<'a> KeyWire<'a> {
         Ok(KeyWire { condition, ..KeyWire::of_get(&delete.key, format) })
     }
 
-    /// As an element of `keys`, where nothing but the key is said.
+    /// Creates an item from an element of the `keys` array.
     pub(super) fn bare(key: Plain<'a>) -> KeyWire<'a> {
         KeyWire { key: Some(key), key_b64: None, condition: None }
     }
 
     pub(super) fn into_get(self, place: Place) -> Result<Key<'a>, Problem> {
         if self.condition.is_some() {
-            return Err(Problem::invalid_item(place.pointer("/if"), "a read takes no condition"));
+            return Err(Problem::invalid_item(place.pointer("/if"), "a read cannot have a condition"));
         }
         place.key(self.key, self.key_b64)
     }
@@ -105,11 +105,11 @@ impl<'a> KeyWire<'a> {
     }
 }
 
-/// An item that gives a key a value.
+/// A batch item that sets a key.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SetWire<'a> {
-    /// Only in the records of a file.
+    /// The database number, allowed only in export records.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub(super) db: Option<u64>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -149,7 +149,7 @@ impl<'a> SetWire<'a> {
         Ok(SetWire { db: None, key, key_b64, value, value_b64, content_type, condition, ttl, expires_at_ms })
     }
 
-    /// The same, with its value in base64.
+    /// Replaces the value with its base64 form.
     pub(super) fn with_base64(self, value: &'a [u8]) -> SetWire<'a> {
         let (value, value_b64) = pair(value, Format::Json, true);
         SetWire { value, value_b64, ..self }
@@ -157,7 +157,7 @@ impl<'a> SetWire<'a> {
 
     pub(super) fn into_set(self, place: Place) -> Result<Set<'a>, Problem> {
         if self.db.is_some() {
-            let detail = "only the items of an export name a database; a batch names one for all its items, as `?db=N`";
+            let detail = "`db` is allowed only in export records; use `?db=N` to select the database of a batch";
             return Err(Problem::invalid_item(place.pointer("/db"), detail));
         }
         let key = place.key(self.key, self.key_b64)?;
@@ -168,7 +168,7 @@ impl<'a> SetWire<'a> {
             (Some(TtlText(ttl)), None) => ttl,
             (None, Some(at_ms)) => Ttl::At(at_ms),
             (Some(_), Some(_)) => {
-                let detail = "`ttl` and `expires_at_ms` exclude each other";
+                let detail = "`ttl` and `expires_at_ms` cannot be used together";
                 return Err(Problem::invalid_item(place.pointer(""), detail));
             }
         };
@@ -176,7 +176,7 @@ impl<'a> SetWire<'a> {
     }
 }
 
-/// What must be true of a key for its write to happen. One of the fields is there.
+/// The precondition of a write. Exactly one field must be present.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ConditionWire<'a> {
@@ -195,7 +195,7 @@ pub(super) struct ConditionWire<'a> {
 }
 
 impl<'a> ConditionWire<'a> {
-    /// None for no condition.
+    /// Converts a condition, returning `None` for an unconditional write.
     pub(super) fn of(condition: &'a Condition, format: Format) -> Result<Option<ConditionWire<'a>>, NoBatchForm> {
         let mut wire = ConditionWire::default();
         match condition {
@@ -228,7 +228,7 @@ impl<'a> ConditionWire<'a> {
     }
 }
 
-/// A value of its own: it outlives the body, and may not keep all of it in memory.
+/// Copies a value into its own allocation, so that storing it does not keep the entire request body in memory.
 pub(super) fn owned(bytes: Cow<'_, [u8]>) -> Bytes {
     Bytes::from(bytes.into_owned().into_boxed_slice())
 }

@@ -1,22 +1,21 @@
-//! The bodies of both directions: one schema, written as JSON or as CBOR. The server reads requests and writes answers with
-//! it, the client the other way round.
+//! Request and response bodies, shared by the server and the client. One schema is encoded as either JSON or CBOR.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `request` | the bodies that `/v1/mget`, `/v1/mset`, `/v1/mdelete` take |
-//! | `plain` | the same in one pass, where items have only keys and values |
-//! | `transaction` | those of `/v1/txn` and `/v1/tx` |
-//! | `answer`, `answer_wire` | what batches and lists answer |
-//! | `transaction_answer` | what transactions, and the single keys that have documents, answer |
-//! | `history` | what `/v1/history` answers, and `/v1/rollback` takes |
-//! | `record` | what `/v1/export` answers and `/v1/import` takes, record by record |
-//! | `commit` | what one event of `/v1/watch` holds |
+//! | `request` | Requests to `/v1/mget`, `/v1/mset` and `/v1/mdelete` |
+//! | `plain` | A fast parser for batches that contain only keys and values |
+//! | `transaction` | Requests to `/v1/txn` and `/v1/tx` |
+//! | `answer`, `answer_wire` | Batch and list responses |
+//! | `transaction_answer` | Transaction, TTL and increment responses |
+//! | `history` | `/v1/history` and `/v1/rollback` |
+//! | `record` | Records of `/v1/export` and `/v1/import` |
+//! | `commit` | Events of `/v1/watch` |
 //! | `report` | `/v1/stats`, `/v1/info` and `/v1/whoami` |
 //! | `health` | `/v1/health` |
-//! | `refusal` | problems |
-//! | `item`, `field` | their items, and what single fields hold: bytes as they are or in base64, entity tags ... |
-//! | `bounded` | arrays of at most so many items |
-//! | `codec`, `cbor` | schema to bytes and back, and where in a body an error is |
+//! | `refusal` | Error responses |
+//! | `item`, `field` | Batch items and individual fields |
+//! | `bounded` | Arrays with a length limit |
+//! | `codec`, `cbor` | Encoding, decoding and error locations |
 
 mod answer;
 mod answer_wire;
@@ -68,18 +67,18 @@ pub(super) use refusal::encode_problem;
 pub(super) use request::{Bounds, Verb, decode_request};
 pub(super) use transaction::{CHECKS, ELSE, OPS, decode_begin};
 
-/// The two spellings of the one schema.
+/// The encoding of a request or response body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
-    /// Text; bytes that are no UTF-8 travel as base64.
+    /// JSON. Keys and values that are not valid UTF-8 are encoded in base64.
     #[default]
     Json,
-    /// Binary; keys and values are byte strings.
+    /// CBOR. Keys and values are byte strings.
     Cbor,
 }
 
 impl Format {
-    /// Its media type.
+    /// Returns the media type of a single document.
     pub const fn content_type(self) -> &'static str {
         match self {
             Format::Json => "application/json",
@@ -87,7 +86,7 @@ impl Format {
         }
     }
 
-    /// The media type of many documents one after the other: a line each, or as RFC 8742 has it.
+    /// Returns the media type of a sequence of documents: newline-delimited JSON or a CBOR sequence (RFC 8742).
     pub const fn sequence_type(self) -> &'static str {
         match self {
             Format::Json => "application/x-ndjson",
@@ -96,15 +95,12 @@ impl Format {
     }
 }
 
-/// An answer's body: written by the server, read by the client.
+/// A response body that the server encodes and the client decodes.
 pub trait Message: Sized {
-    /// `base64` is `?enc=base64`: values always as `value_b64`.
+    /// Encodes the message. If `base64` is set (`?enc=base64`), values are always written as `value_b64`.
     fn encode(&self, format: Format, base64: bool) -> Vec<u8>;
 
-    /// Reads what [`encode`](Message::encode) wrote. Unknown fields are passed over, so that an older client understands a
-    /// newer server.
-    ///
-    /// # Errors
-    /// [`InvalidMessage`] when it is something else.
+    /// Decodes the output of [`encode`](Message::encode). Unknown fields are ignored, so that older clients work with
+    /// newer servers.
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage>;
 }

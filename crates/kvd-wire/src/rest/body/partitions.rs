@@ -1,5 +1,4 @@
-//! The answer to `GET /v1/partitions`: where the replicas of a store with partitions are. Also reads the `revisions` field
-//! of responses from several partitions.
+//! The response to `GET /v1/partitions`, and the `revisions` field of cross-partition responses.
 
 use std::collections::BTreeMap;
 
@@ -29,64 +28,64 @@ pub fn decode_revisions(format: Format, body: &[u8]) -> Result<BTreeMap<u16, Rev
     revisions.into_iter().map(entry).collect()
 }
 
-/// What the nodes have reported last. Both lists are empty for a store without partitions.
+/// The latest state reported by the nodes. Both lists are empty for a store without partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionsAnswer {
-    /// In the order of their numbers.
+    /// The nodes, ordered by ID.
     pub nodes: Vec<PartitionNode>,
-    /// Likewise.
+    /// The partitions, ordered by number.
     pub partitions: Vec<PartitionPlace>,
 }
 
-/// A node, and how much it holds.
+/// A node and the amount of data that it stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionNode {
-    /// Its number as a member of the cluster.
+    /// The node's member ID in the cluster.
     pub id: u64,
-    /// Where the others reach it.
+    /// The address at which the other nodes reach this node.
     pub address: String,
-    /// Whether it reports. Otherwise its figures are 0.
+    /// Whether the node is reporting its state. If not, its counts are 0.
     pub answers: bool,
-    /// It gives its replicas away, and is removed then.
+    /// Whether the node is being drained. It is removed once its replicas have moved.
     pub is_leaving: bool,
-    /// Replicas that it holds.
+    /// The number of replicas on the node.
     pub replicas: u64,
-    /// Keys in them.
+    /// The number of keys in the node's replicas.
     pub keys: u64,
-    /// Lengths of these keys and of their values.
+    /// The total size of the keys and values on the node, in bytes.
     pub bytes: u64,
 }
 
-/// A partition. Nodes are named by their numbers.
+/// The placement and size of a partition. Nodes are identified by member ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionPlace {
-    /// From 0.
+    /// The partition number, starting at 0.
     pub number: u16,
-    /// Its first slot and its last.
+    /// The first and last hash slot of the partition.
     pub slots: [u16; 2],
-    /// As it stands in the ETags of its keys.
+    /// The epoch that appears in the ETags of the partition's keys.
     pub epoch: String,
-    /// The node that leads it; null while none does.
+    /// The ID of the partition's leader, or `None` if it has no leader.
     pub leader: Option<u64>,
-    /// The nodes whose replicas vote. Without a leader, those that report one.
+    /// The nodes with a voting replica. If the partition has no leader, these are the nodes that report a replica.
     pub replicas: Vec<u64>,
-    /// The nodes that are to hold it. The first is to lead.
+    /// The desired placement of the replicas. The first node is the preferred leader.
     pub wanted: Vec<u64>,
-    /// Its newest commit.
+    /// The partition's latest revision.
     pub revision: u64,
-    /// Its keys.
+    /// The number of keys in the partition.
     pub keys: u64,
-    /// Lengths of these keys and of their values.
+    /// The total size of the partition's keys and values, in bytes.
     pub bytes: u64,
 }
 
 impl PartitionPlace {
-    /// Replicas that have yet to be copied.
+    /// Returns the number of replicas that still need to be copied.
     pub fn missing(&self) -> usize {
         self.wanted.iter().filter(|node| !self.replicas.contains(node)).count()
     }
 
-    /// Whether its replicas and its leader are where they belong.
+    /// Returns whether the replicas and the leader match the desired placement.
     pub fn is_settled(&self) -> bool {
         self.missing() == 0 && self.replicas.len() == self.wanted.len() && self.leader == self.wanted.first().copied()
     }

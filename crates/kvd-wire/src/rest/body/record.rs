@@ -1,5 +1,5 @@
-//! What an export consists of: its first record, one for each key, and its last. The same items as an mset takes, each by itself,
-//! so that a file is never held as a whole. Where one record ends and the next begins is `import`'s business.
+//! The records of an export: a header, one record per key, and a trailer. Key records have the format of mset items and
+//! are encoded one at a time, so a file is never held in memory. `import` splits a file into records.
 
 use kvd_types::{Condition, Database, Entry, KEY_BYTES_CEILING, Key, Now, Revision, Set, Ttl, UnknownDatabase};
 use serde::{Deserialize, Serialize};
@@ -13,22 +13,23 @@ use crate::rest::database::shown;
 use crate::rest::problem::Problem;
 use crate::text;
 
-/// The version of the format that is written, and the only one that is read.
+/// The export format version. No other version is accepted.
 const VERSION: u64 = 1;
 
-/// The answer to an import.
+/// The response to an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportAnswer {
-    /// The last commit's; where nothing was set, the newest one.
+    /// The revision of the import's last commit, or the current revision if nothing was written.
     #[serde(with = "RevisionDef")]
     pub revision: Revision,
-    /// Items in the file: the sum of those that follow.
+    /// The number of items in the file: the sum of `created`, `replaced` and `skipped`.
     pub items: u64,
-    /// Keys that had no value before.
+    /// The number of keys that did not exist before.
     pub created: u64,
-    /// Keys that had one.
+    /// The number of existing keys that were overwritten.
     pub replaced: u64,
-    /// Items that changed nothing: by `skip`, by the mode, by their `if`, or since their time had passed.
+    /// The number of items that were not written because of `skip`, the import mode, a failed `if` condition or a past
+    /// expiry time.
     pub skipped: u64,
 }
 
@@ -38,10 +39,10 @@ struct BeginWire {
     kvd_export: u64,
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     revision: Option<u64>,
-    /// Items without an expiry get that of the store, as by a set.
+    /// Whether items without an expiry get the store's default TTL.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     default_ttl: bool,
-    /// Lets an import into one database refuse the file before it sets anything.
+    /// Lets an import into one database reject the file before it writes anything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     all_databases: bool,
 }
@@ -53,36 +54,37 @@ struct EndWire {
     items: u64,
 }
 
-/// The first record.
+/// Encodes the header record.
 pub(in crate::rest) fn encode_begin_record(format: Format, revision: Option<Revision>, all_databases: bool) -> Vec<u8> {
     let revision = revision.map(|revision| revision.0);
     encode(format, &BeginWire { kvd_export: VERSION, revision, default_ttl: false, all_databases })
 }
 
-/// One key and what it holds.
+/// Encodes the record for one key.
 pub(in crate::rest) fn encode_item(format: Format, key: Key<'_>, entry: Entry, now: Now) -> Vec<u8> {
     let Entry { value, content_type, expiry, revision: _ } = entry;
     let ttl = expiry.map_or(Ttl::Default, |expiry| Ttl::At(now.wall_ms_at(expiry)));
     let set = Set { key, value, content_type, ttl, condition: Condition::Always };
-    let mut wire = SetWire::of(&set, format).expect("an item without a condition can be written");
+    let mut wire = SetWire::of(&set, format).expect("an unconditional item is always encodable");
     wire.db = shown(set.key.database()).map(u64::from);
     let is_long_as_text = format == Format::Json && text_bytes(&set.value) > base64_bytes(&set.value);
     encode(format, &if is_long_as_text { wire.with_base64(&set.value) } else { wire })
 }
 
-/// An item that was read from a file, as one that [`decode_record`] reads the same.
+/// Re-encodes an imported item as CBOR for [`decode_record`].
 pub(in crate::rest) fn encode_set(set: &Set<'_>) -> Vec<u8> {
-    let mut wire = SetWire::of(set, Format::Cbor).expect("what a file has said can be written");
+    let mut wire = SetWire::of(set, Format::Cbor).expect("a decoded item is always encodable");
     wire.db = shown(set.key.database()).map(u64::from);
     encode(Format::Cbor, &wire)
 }
 
-/// The last record.
+/// Encodes the trailer record.
 pub(in crate::rest) fn encode_end_record(format: Format, items: u64) -> Vec<u8> {
     encode(format, &EndWire { end: True, items })
 }
 
-/// How long a value is as JSON text. One of zeros would be six times as long as it is, and no import could take it.
+/// Returns the length of a value as an escaped JSON string. Escaping can make a value six times longer, which could
+/// exceed the import limit.
 fn text_bytes(value: &[u8]) -> usize {
     let escaped = |byte: &u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 8 | 12 => 2,
@@ -96,28 +98,29 @@ fn base64_bytes(value: &[u8]) -> usize {
     value.len().div_ceil(3) * 4
 }
 
-/// What a record behind the first one is.
+/// A record after the header.
 pub(in crate::rest) enum Record<'b> {
     Item(Set<'b>),
-    /// The last one: how many items there are.
+    /// The trailer, with the number of items in the file.
     End(u64),
 }
 
-/// Reads the first record: what items get that have no expiry, and whether the file is an export of all databases.
+/// Decodes the header record. Returns the TTL for items without an expiry, and whether the file covers all databases.
 pub(in crate::rest) fn decode_begin_record(format: Format, record: &[u8]) -> Result<(Ttl, bool), Problem> {
     match decode::<Object<BeginWire>>(format, record) {
         Ok(Object(BeginWire { kvd_export: VERSION, default_ttl, all_databases, .. })) => {
             Ok((if default_ttl { Ttl::Default } else { Ttl::None }, all_databases))
         }
         Ok(Object(BeginWire { kvd_export, .. })) => {
-            let detail = format!("the file is of version {kvd_export}, and this server reads version {VERSION}");
+            let detail = format!("the file has format version {kvd_export}, but this server supports only version \
+                 {VERSION}");
             Err(Problem::new(INVALID_ITEM, detail))
         }
         Err(_) => {
             let detail = match text::without_mark(record) {
                 Err(why) if format == Format::Json => why.to_string(),
-                _ => "no export begins like this: its first record is {\"kvd_export\":1}. Items without that are taken by \
-                      /v1/mset, and by `kvcli set --from`"
+                _ => "not an export file: expected {\"kvd_export\":1} as the first record; to load plain items, use \
+                     /v1/mset or `kvcli set --from`"
                     .to_owned(),
             };
             Err(Problem::new(INVALID_ITEM, detail))
@@ -125,7 +128,7 @@ pub(in crate::rest) fn decode_begin_record(format: Format, record: &[u8]) -> Res
     }
 }
 
-/// Reads an item, the one with this `index` in the file, or the last record. An item without an expiry gets `ttl`.
+/// Decodes the item at `index` in the file, or the trailer. An item without an expiry gets `ttl`.
 pub(in crate::rest) fn decode_record(
     format: Format,
     record: &[u8],
@@ -149,7 +152,7 @@ pub(in crate::rest) fn decode_record(
     }
 }
 
-/// How many items the file has, if this is its last record.
+/// Returns the file's item count if `record` is the trailer.
 pub(in crate::rest) fn items_of_end(format: Format, record: &[u8]) -> Option<u64> {
     decode::<Object<EndWire>>(format, record).ok().map(|Object(end)| end.items)
 }

@@ -1,4 +1,4 @@
-//! The body of a problem, RFC 9457. Always JSON on the way to a client, whatever the request was written in.
+//! The body of an error response (RFC 9457). Clients always receive it as JSON, regardless of the request's format.
 
 use std::borrow::Cow;
 
@@ -12,7 +12,7 @@ use super::{Format, Message};
 use crate::rest::database::shown;
 use crate::rest::problem::{ItemProblem, LimitHit, Parts, Problem};
 
-/// What stands before the code in a problem's type.
+/// The prefix that turns an error code into a problem type URI.
 const TYPE_PREFIX: &str = "urn:kvd:problem:";
 
 #[derive(Serialize, Deserialize)]
@@ -49,12 +49,12 @@ struct ItemWire<'a> {
     key: Option<Plain<'a>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     key_b64: Option<Base64<'a>>,
-    /// `null` says that the key is absent.
+    /// The key's current entity tag, or `null` if the key does not exist.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     have: Option<Option<EtagText>>,
 }
 
-/// The body that is sent: with the name that the server's log has for the request.
+/// Encodes an error body. `request_id` identifies the request in the server's log.
 pub(in crate::rest) fn encode_problem(problem: &Parts, format: Format, request_id: Option<&str>) -> Vec<u8> {
     encode(
         format,

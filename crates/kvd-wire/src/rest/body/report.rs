@@ -1,5 +1,4 @@
-//! What the server tells of itself and of who asks: `/v1/stats`, `/v1/info`, `/v1/whoami` and `/v1/admin/reload`. Only names and
-//! units; the figures come from the server.
+//! Response types for `/v1/stats`, `/v1/info`, `/v1/cluster`, `/v1/whoami` and `/v1/admin/reload`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -7,66 +6,67 @@ use std::collections::BTreeMap;
 use kvd_types::{LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limits, URL_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-/// The answer to `GET /v1/stats`. A figure of something this version does not have is 0 or null.
+/// The response to `GET /v1/stats`. Statistics that do not apply to the server are 0 or `None`.
 ///
-/// # Units
-/// Sizes in bytes, times in the unit the name ends with; operation counts are per key and start at 0 with the process.
+/// Sizes are in bytes, and the suffix of a time field gives its unit. Operations are counted per key since the process
+/// started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatsAnswer {
-    /// Keys that have a value.
+    /// The number of keys.
     pub keys: u64,
-    /// Sum of the lengths of all current values.
+    /// The total size of all current values.
     pub value_bytes: u64,
-    /// Sum of the lengths of all keys that have a value.
+    /// The total size of all keys.
     pub key_bytes: u64,
-    /// Operations by kind.
+    /// Operation counts by type.
     pub ops: OperationStats,
-    /// Keys that have an expiry.
+    /// The number of keys with an expiry.
     #[serde(default)]
     pub expires: u64,
-    /// Gets that found a value.
+    /// The number of reads that found the key.
     pub hits: u64,
-    /// Gets that found none.
+    /// The number of reads of keys that did not exist.
     pub misses: u64,
-    /// Deletes of keys that had no value.
+    /// The number of deletes of keys that did not exist.
     pub delete_misses: u64,
-    /// Operations that were refused.
+    /// The number of rejected operations.
     pub rejected: u64,
-    /// Keys removed because their time was over.
+    /// The number of keys removed because they expired.
     pub expired: u64,
-    /// Keys removed to make room.
+    /// The number of keys evicted to free memory.
     pub evicted: u64,
-    /// How far the sweep of expired keys is behind.
+    /// The delay between the expiry of keys and their removal.
     pub expiry_lag_ms: u64,
-    /// Where memory goes.
+    /// Memory usage by category.
     pub memory: MemoryStats,
-    /// Open connections.
+    /// The number of open connections.
     pub connections: u64,
-    /// Open transactions.
+    /// The number of open transactions.
     pub transactions: u64,
-    /// Who watches.
+    /// Watch statistics.
     pub watch: WatchStats,
-    /// Requests with a missing or wrong token.
+    /// The number of requests with a missing or invalid token.
     #[serde(default)]
     pub auth_failures: u64,
-    /// When the certificate for TLS ends, in seconds since 1970; null without one.
+    /// The expiry time of the TLS certificate in Unix seconds, or `None` without TLS.
     #[serde(default)]
     pub certificate_expires_s: Option<u64>,
-    /// Since the process started.
+    /// The time since the process started.
     pub uptime_s: u64,
-    /// The newest commit.
+    /// The latest revision.
     pub revision: u64,
-    /// What would survive a crash.
+    /// The state of the journal and snapshots.
     pub durability: DurabilityStats,
-    /// How the system clock is doing.
+    /// The state of the system clock.
     #[serde(default)]
     pub clock: ClockStats,
-    /// By number, each database other than 0 that has keys. The figures above are sums over all databases.
+    /// Statistics for each non-empty database other than 0, by database number. The other fields are totals over all
+    /// databases.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "by_number")]
     pub databases: BTreeMap<u8, DatabaseStats>,
 }
 
-/// A map whose keys are numbers, written as text in CBOR as in JSON.
+/// Serializes a map's numeric keys as strings, in both JSON and CBOR.
 mod by_number {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
@@ -83,98 +83,99 @@ mod by_number {
     }
 }
 
-/// What one database holds.
+/// The size of one database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseStats {
-    /// Keys that have a value.
+    /// The number of keys.
     pub keys: u64,
-    /// Keys that have an expiry.
+    /// The number of keys with an expiry.
     pub expires: u64,
-    /// Sum of the lengths of its keys.
+    /// The total size of the keys, in bytes.
     pub key_bytes: u64,
-    /// Sum of the lengths of its current values.
+    /// The total size of the current values, in bytes.
     pub value_bytes: u64,
 }
 
-/// How the system clock is doing.
+/// The state of the server's system clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockStats {
-    /// How far it was set ahead since the process started; negative where it was set back.
+    /// How far the clock has been set forward since the process started. The value is negative if the clock was set
+    /// back.
     pub set_ms: i64,
-    /// What is wrong with it; null where nothing is known to be.
+    /// A description of a detected clock problem, if any.
     pub warning: Option<String>,
 }
 
-/// Operations by kind, counted per key.
+/// Operation counts by type. A batch counts once per key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationStats {
-    /// Keys read.
+    /// The number of keys read.
     pub get: u64,
-    /// Keys given a value.
+    /// The number of keys written.
     pub set: u64,
-    /// Keys named in deletes.
+    /// The number of keys in delete requests.
     pub delete: u64,
-    /// All of them.
+    /// The total number of operations.
     pub total: u64,
 }
 
-/// Who watches commits.
+/// Statistics about watches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchStats {
-    /// Open watches.
+    /// The number of open watches.
     pub watches: u64,
-    /// Watches that were too slow, and lost their place.
+    /// The number of watches that were closed because they fell too far behind.
     pub lagged: u64,
-    /// Bytes of the commits that are kept for them.
+    /// The size of the commits retained for watches, in bytes.
     pub retained_bytes: u64,
 }
 
-/// Where memory goes, in bytes.
+/// Memory usage by category, in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryStats {
-    /// What the store accounts for.
+    /// The total memory that the store accounts for.
     pub used: u64,
-    /// What it may use; null without a limit.
+    /// The memory limit, or `None` if there is no limit.
     pub limit: Option<u64>,
-    /// The index.
+    /// Memory used by the index.
     pub index: u64,
-    /// Versions beside the newest: kept as history, or for readers.
+    /// Memory used by old versions, which are kept as history or for open readers.
     pub history: u64,
-    /// Removed, waiting for their last reader.
+    /// Memory of removed entries that cannot be freed until their readers finish.
     pub retired: u64,
-    /// Requests and answers under way, and commits kept for watches.
+    /// Memory used by in-flight requests and responses, and by commits retained for watches.
     pub buffers: u64,
-    /// The process's resident set, as the system tells it; null where it doesn't.
+    /// The resident set size of the process, or `None` if the operating system does not report it.
     pub rss: Option<u64>,
 }
 
-/// What would survive a crash.
+/// The state of the journal and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DurabilityStats {
-    /// `in-memory`: nothing.
+    /// The durability policy. With `in-memory`, all data is lost when the server stops.
     pub policy: Cow<'static, str>,
-    /// The newest commit that is safe on disk; null without a disk.
+    /// The latest revision that is durable on disk, or `None` for an in-memory store.
     pub revision_durable: Option<u64>,
-    /// Length of the journal.
+    /// The size of the journal in bytes.
     pub journal_bytes: u64,
-    /// The commit of the newest snapshot; null without one.
+    /// The revision of the latest snapshot, if there is one.
     pub snapshot_revision: Option<u64>,
-    /// Keys read at start.
+    /// The number of keys loaded at startup.
     pub loaded_keys: u64,
-    /// Bytes read at start.
+    /// The number of bytes loaded at startup.
     pub loaded_bytes: u64,
-    /// Why writes are refused; null when they are not.
+    /// The reason why writes are being rejected, or `None` if writes are accepted.
     pub error: Option<String>,
 }
 
-/// The answer to `GET /v1/cluster`.
+/// The response to `GET /v1/cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterAnswer {
-    /// The number of the member that answers; null on a server that is in no cluster.
+    /// The ID of the responding member, or `None` on a standalone server.
     pub member: Option<u64>,
-    /// All of them, in order of their numbers.
+    /// All members, ordered by ID.
     pub members: Vec<ClusterMember>,
-    /// The number of the newest vote on who leads.
+    /// The current Raft term.
     #[serde(default)]
     pub term: u64,
 }
@@ -182,76 +183,76 @@ pub struct ClusterAnswer {
 /// A member of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterMember {
-    /// Its number.
+    /// The member ID.
     pub id: u64,
-    /// Where the others reach it.
+    /// The address at which the other members reach this member.
     pub address: String,
-    /// `leader`, `follower`, or `joining` for one that has no vote yet.
+    /// `leader`, `follower`, or `joining` for a member that cannot vote yet.
     pub role: Cow<'static, str>,
-    /// Entries of the log that it lacks, as the leader knows; null where nobody does.
+    /// The number of log entries by which the member trails the leader, or `None` if unknown.
     pub behind: Option<u64>,
-    /// How long ago the leader has heard of it, in milliseconds; null as above.
+    /// The milliseconds since the leader last heard from the member, or `None` if unknown.
     pub heard_ms: Option<u64>,
-    /// How far its clock is ahead of that of the member that answers, in milliseconds; null where that is not known.
+    /// The milliseconds by which the member's clock is ahead of the responding member's clock, or `None` if unknown.
     #[serde(default)]
     pub clock_ahead_ms: Option<i64>,
 }
 
-/// The answer to `GET /v1/whoami`. Rights are told by what keys begin with; an empty text is every key.
+/// The response to `GET /v1/whoami`. Permissions are key prefixes, and the empty prefix matches every key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WhoamiAnswer {
-    /// The token's name; null where the server asks for none.
+    /// The token's name, or `None` if the server does not require authentication.
     pub name: Option<String>,
-    /// Keys that may be read.
+    /// The key prefixes that the client may read.
     pub read: Vec<String>,
-    /// The same for beginnings that are no text, in base64.
+    /// The readable prefixes that are not valid UTF-8, in base64.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub read_b64: Vec<String>,
-    /// Keys that may be read and written.
+    /// The key prefixes that the client may read and write.
     pub write: Vec<String>,
-    /// As `read_b64`.
+    /// The writable prefixes that are not valid UTF-8, in base64.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub write_b64: Vec<String>,
-    /// The databases in which these rights apply; none for all.
+    /// The databases in which the permissions apply, or `None` for all databases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub databases: Option<Vec<u8>>,
-    /// Whether everything is allowed.
+    /// Whether the client has all permissions.
     pub admin: bool,
-    /// When the token ends, in milliseconds since 1970; null for never.
+    /// The token's expiry time in Unix milliseconds, or `None` if it does not expire.
     pub expires_at_ms: Option<u64>,
 }
 
-/// The answer to `POST /v1/admin/reload`, where there is something to tell.
+/// The response to `POST /v1/admin/reload` when some changes need a restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadAnswer {
-    /// Settings, as `section.key`, that have changed and are not in force.
+    /// The changed settings that take effect only after a restart, as `section.key`.
     pub needs_restart: Vec<String>,
 }
 
-/// The answer to `GET /v1/info`.
+/// The response to `GET /v1/info`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InfoAnswer {
     /// The server's version.
     pub version: Cow<'static, str>,
-    /// The version of this protocol: 1.
+    /// The REST API version, currently 1.
     pub api: u32,
-    /// The store's epoch, as it stands in entity tags.
+    /// The store's epoch, as it appears in entity tags.
     pub epoch: String,
-    /// The newest commit.
+    /// The latest revision.
     pub revision: u64,
-    /// The limits in force.
+    /// The server's current limits.
     pub limits: InfoLimits,
-    /// Time to live of what is set without one; null for ever.
+    /// The TTL of keys that are set without one, or `None` if such keys do not expire.
     pub default_ttl_ms: Option<u64>,
-    /// What this server can do beyond the plain routes, by name.
+    /// The names of the optional features that the server supports.
     pub features: Vec<Cow<'static, str>>,
-    /// Since the process started.
+    /// The number of seconds since the process started.
     pub uptime_s: u64,
 }
 
-/// The limits in force, by the names they have in errors and in the configuration.
+/// The server's current limits, under the names used in errors and in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each is the field of the same name in kvd_types")]
+#[expect(missing_docs, reason = "each field mirrors the field of the same name in kvd_types")]
 pub struct InfoLimits {
     pub key_bytes_max: u64,
     pub value_bytes_max: u64,
@@ -271,12 +272,13 @@ pub struct InfoLimits {
     pub header_timeout_ms: u64,
     pub body_idle_timeout_ms: u64,
     pub keep_alive_timeout_ms: u64,
-    /// Older versions kept of each key: `history.versions`, 0 where there is no history.
+    /// The number of old versions kept per key (`history.versions`), or 0 if history is disabled.
     #[serde(default)]
     pub history_versions: u64,
-    /// Most bytes of memory; null without a limit.
+    /// The memory limit in bytes, or `None` if there is no limit.
     pub memory_bytes_max: Option<u64>,
-    /// What happens to a write that needs more: `reject` or `evict`; null without a limit.
+    /// The policy for writes that would exceed the memory limit: `reject` or `evict`. It is `None` if there is no
+    /// limit.
     pub memory_policy: Option<Cow<'static, str>>,
 }
 

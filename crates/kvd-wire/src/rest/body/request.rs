@@ -1,6 +1,5 @@
-//! The bodies of `/v1/mget`, `/v1/mset` and `/v1/mdelete` to commands and back; those of transactions are `transaction`'s.
-//! Unknown fields are refused, and the number of items is held while they are read. Whether a key or value is too long, or
-//! comes twice, is for the store to say.
+//! Converts between commands and the bodies of `/v1/mget`, `/v1/mset` and `/v1/mdelete`. Decoding rejects unknown
+//! fields and enforces the item limit. The store checks key and value sizes and duplicate keys.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -19,7 +18,7 @@ use super::{plain, transaction};
 use crate::rest::problem::Problem;
 use crate::rest::transaction::Mode;
 
-/// What a batch does with its items.
+/// The operation that a batch performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verb {
     Get,
@@ -28,26 +27,25 @@ pub(crate) enum Verb {
     Transact,
 }
 
-/// A command as a batch: what to POST where.
+/// A command encoded as a POST request to a batch route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchRequest {
     /// `/v1/mget`, `/v1/mset`, `/v1/mdelete` or `/v1/txn`.
     pub path: &'static str,
-    /// In the format that was asked for.
+    /// The request body in the chosen format.
     pub body: Vec<u8>,
 }
 
-/// The command has no batch form: a list, anything about old versions, an absolute expiry in a transaction, or a condition
-/// that only headers can express (several tags, or none of some).
+/// An error for a command that cannot be sent as a batch. Examples are lists, history commands, an absolute expiry in a
+/// transaction, and conditions that only headers can express (several entity tags, or `If-None-Match` with tags).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this command can't be written as a batch")]
+#[error("this command cannot be sent as a batch")]
 pub struct NoBatchForm;
 
-/// A get, set or delete as a batch, one of a single key as a batch of one; what changes a key by a rule, and transactions, as a
-/// transaction.
+/// Encodes a command as a batch request. A single get, set or delete becomes a batch with one item. Read-modify-write
+/// commands and transactions use `/v1/txn`.
 ///
-/// # Errors
-/// [`NoBatchForm`].
+/// Returns [`NoBatchForm`] if the command cannot be expressed as a batch.
 pub fn encode_request(command: &Command<'_>, format: Format) -> Result<BatchRequest, NoBatchForm> {
     let (path, body) = match command {
         Command::Get { key } => ("/v1/mget", get_body(std::slice::from_ref(key), false, format)),
@@ -92,7 +90,6 @@ fn delete_body(deletes: &[Delete<'_>], require_all: bool, format: Format) -> Res
     Ok(encode(format, &BodyWire { items, require_all }))
 }
 
-/// A body to write.
 #[derive(Serialize)]
 struct BodyWire<T> {
     items: Vec<T>,
@@ -100,12 +97,12 @@ struct BodyWire<T> {
     require_all: bool,
 }
 
-/// What bounds the reading of a body.
+/// The limits that apply while a body is decoded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     pub(super) items_max: usize,
     pub(super) ops_max: usize,
-    /// For the error about a key that is longer than any configuration allows.
+    /// The limit reported in the error for a key that is longer than any configuration allows.
     pub(super) key_bytes_max: usize,
 }
 
@@ -119,8 +116,8 @@ impl From<&Limits> for Bounds {
     }
 }
 
-/// The command in `body`, and the name of the array that its items came in. If the body is `shared`, short values may be parts
-/// of it.
+/// Decodes a batch, and returns its command and the name of the array that held the items. If `shared` is given, short
+/// values may reference it instead of being copied.
 pub(crate) fn decode_request<'b>(
     verb: Verb,
     format: Format,
@@ -131,7 +128,7 @@ pub(crate) fn decode_request<'b>(
     plain::decode(verb, format, body, shared, bounds).map_or_else(|| decode_any(verb, format, body, bounds), Ok)
 }
 
-/// The same for a body of any shape.
+/// Decodes any batch body with the general, serde-based parser.
 pub(super) fn decode_any(
     verb: Verb,
     format: Format,
@@ -174,13 +171,14 @@ pub(super) fn convert<W, T>(
 fn decode_sets(format: Format, body: &[u8], bounds: Bounds) -> Result<Vec<Object<SetWire<'_>>>, Problem> {
     match decode_body(format, body, bounds)? {
         Body { items: Some(items), keys: None, require_all: None } => Ok(items),
-        Body { keys: Some(_), .. } => Err(Problem::invalid_item("#/keys", "a set has only `items`")),
-        Body { require_all: Some(_), .. } => Err(Problem::invalid_item("#/require_all", "a set has only `items`")),
+        Body { keys: Some(_), .. } => Err(Problem::invalid_item("#/keys", "an mset body can contain only `items`")),
+        Body { require_all: Some(_), .. } => Err(Problem::invalid_item("#/require_all", "an mset body can contain \
+             only `items`")),
         Body { items: None, .. } => Err(Problem::invalid_item("#", "`items` is missing")),
     }
 }
 
-/// Name of the array, its items, and whether all keys must be there.
+/// The name of the array, its items and the `require_all` flag.
 type Keys<'b> = (&'static str, Vec<Object<KeyWire<'b>>>, bool);
 
 fn decode_keys(format: Format, body: &[u8], bounds: Bounds) -> Result<Keys<'_>, Problem> {
@@ -188,12 +186,12 @@ fn decode_keys(format: Format, body: &[u8], bounds: Bounds) -> Result<Keys<'_>, 
     let (array, items) = match (items, keys) {
         (Some(items), None) => ("items", items),
         (None, Some(keys)) => ("keys", keys.into_iter().map(KeyWire::bare).map(Object).collect()),
-        _ => return Err(Problem::invalid_item("#", "the body has exactly one of `items` and `keys`")),
+        _ => return Err(Problem::invalid_item("#", "the body must have exactly one of `items` and `keys`")),
     };
     Ok((array, items, require_all.unwrap_or(false)))
 }
 
-/// A body as it was read: not yet known is which of its fields may be there together.
+/// A decoded body whose combination of fields has not been validated yet.
 struct Body<'b, T> {
     items: Option<Vec<T>>,
     keys: Option<Vec<Plain<'b>>>,

@@ -1,5 +1,4 @@
-//! The bodies of `/v1/txn` and `/v1/tx` to commands and back: checks, operations, and what is done instead. Which fields an
-//! operation takes is known here; what it does is the store's business.
+//! Converts between commands and the bodies of `/v1/txn` and `/v1/tx`, and validates the fields of each operation.
 
 use std::fmt;
 
@@ -19,7 +18,7 @@ use crate::rest::code::EMPTY_BATCH;
 use crate::rest::problem::{ItemProblem, Problem};
 use crate::rest::transaction::Mode;
 
-/// The arrays of a transaction's body.
+/// The names of the arrays in a transaction body.
 pub(in crate::rest) const OPS: &str = "ops";
 pub(in crate::rest) const ELSE: &str = "else";
 pub(in crate::rest) const CHECKS: &str = "checks";
@@ -31,18 +30,18 @@ struct BeginWire {
     mode: Mode,
 }
 
-/// The body that opens a transaction.
+/// Encodes the body of a request that begins a transaction.
 pub fn encode_begin(mode: Mode, format: Format) -> Vec<u8> {
     super::codec::encode(format, &BeginWire { mode })
 }
 
-/// The mode of a transaction that is to be opened.
+/// Decodes the mode from the body of a request that begins a transaction.
 pub(in crate::rest) fn decode_begin(format: Format, body: &[u8]) -> Result<Mode, Problem> {
     let Object(BeginWire { mode }) = super::codec::decode(format, body)?;
     Ok(mode)
 }
 
-/// What an operation does with its key.
+/// The type of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "&'static str", try_from = "String")]
 enum Name {
@@ -65,7 +64,7 @@ impl TryFrom<String> for Name {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let named = Name::ALL.into_iter().find(|name| text == name.as_str());
-        named.ok_or("an operation is `get`, `set`, `delete`, `incr`, `append` or `expire`")
+        named.ok_or("unknown operation: expected `get`, `set`, `delete`, `incr`, `append` or `expire`")
     }
 }
 
@@ -83,7 +82,7 @@ impl Name {
         }
     }
 
-    /// The fields it takes besides its key.
+    /// Returns the fields that the operation accepts in addition to its key.
     fn fields(self) -> &'static [&'static str] {
         match self {
             Name::Get => &[],
@@ -96,7 +95,7 @@ impl Name {
     }
 }
 
-/// One operation: of these fields those that its name takes.
+/// One operation of a transaction. The allowed fields depend on `op`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct OpWire<'a> {
@@ -184,8 +183,9 @@ impl<'a> OpWire<'a> {
                 Some(TtlText(ttl @ (Ttl::Ms(_) | Ttl::None))) => {
                     modify(key, Rule::Expire { ttl, only: ExpiryCondition::Always })
                 }
-                Some(_) => Err(Problem::invalid_item(place.pointer("/ttl"), "`expire` takes a duration or `none`")),
-                None => Err(Problem::invalid_item(place.pointer(""), "`expire` needs a `ttl`")),
+                Some(_) => Err(Problem::invalid_item(place.pointer("/ttl"), "the `ttl` of `expire` must be a \
+                     duration or `none`")),
+                None => Err(Problem::invalid_item(place.pointer(""), "`expire` requires a `ttl`")),
             },
             Name::Set => Ok(Command::Set(Set {
                 key,
@@ -200,7 +200,7 @@ impl<'a> OpWire<'a> {
     fn check_fields(&self, mode: Mode, place: Place) -> Result<(), Problem> {
         let name = self.op.as_str();
         if mode == Mode::ReadOnly && self.op != Name::Get {
-            let detail = format!("a read-only transaction takes no `{name}`");
+            let detail = format!("`{name}` is not allowed in a read-only transaction");
             return Err(Problem::invalid_item(place.pointer("/op"), detail));
         }
         let given = [
@@ -215,13 +215,13 @@ impl<'a> OpWire<'a> {
             None => Ok(()),
             Some((field, _)) => {
                 let pointer = place.pointer(&format!("/{field}"));
-                Err(Problem::invalid_item(pointer, format!("`{name}` takes no `{field}`")))
+                Err(Problem::invalid_item(pointer, format!("`{name}` does not accept `{field}`")))
             }
         }
     }
 }
 
-/// A key and what must be true of it, in one map.
+/// A transaction check: a key and a condition, flattened into one map.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct CheckWire<'a> {
@@ -258,7 +258,6 @@ impl<'a> CheckWire<'a> {
     }
 }
 
-/// A body to write.
 #[derive(Serialize)]
 struct BodyWire<'a> {
     mode: Mode,
@@ -269,7 +268,7 @@ struct BodyWire<'a> {
     r#else: Option<Vec<OpWire<'a>>>,
 }
 
-/// A transaction as the body of `/v1/txn`.
+/// Encodes a transaction as the body of `/v1/txn`.
 pub(super) fn encode(
     mode: Mode,
     checks: &[Check<'_>],
@@ -291,7 +290,7 @@ fn branch<'c>(commands: &'c [Command<'_>], format: Format) -> Result<Vec<OpWire<
     commands.iter().map(|command| OpWire::of(command, format)).collect()
 }
 
-/// The transaction in a body.
+/// Decodes the body of `/v1/txn`.
 pub(super) fn decode(format: Format, body: &[u8], bounds: Bounds) -> Result<Command<'_>, Problem> {
     let room = Room::new(Limit::TransactionOps, bounds.ops_max);
     let body = decode_seed(format, body, || BodySeed { room: &room }).map_err(|why| room.refusal(why))?;
@@ -322,7 +321,6 @@ fn commands<'b>(
     convert(bounds, array, ops, |Object(op), place| op.into_command(mode, place))
 }
 
-/// A body as it was read.
 #[derive(Default)]
 struct Body<'b> {
     mode: Option<Mode>,

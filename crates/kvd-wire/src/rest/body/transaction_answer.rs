@@ -1,5 +1,5 @@
-//! What transactions answer, and the single keys whose answer is a document: what is known, and how it follows from a reply. How
-//! it is written is for `answer_wire` to know.
+//! Response types for transactions, prefix deletes, TTL queries and increments. Their serialization is in
+//! `answer_wire`.
 
 use kvd_types::{Command, Entry, Etag, Key, Modify, Reply, Revision, Rule};
 use serde::{Deserialize, Serialize};
@@ -9,108 +9,108 @@ use super::field::RevisionDef;
 use crate::rest::response::Store;
 use crate::rest::transaction::Mode;
 
-/// The answer to `POST /v1/tx`.
+/// The response to `POST /v1/tx`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginAnswer {
-    /// What the transaction is called from now on.
+    /// The ID that identifies the transaction in later requests.
     pub id: String,
-    /// Whether it may write.
+    /// Whether the transaction is read-only or read-write.
     pub mode: Mode,
-    /// The revision that it reads.
+    /// The revision at which the transaction reads.
     #[serde(with = "RevisionDef")]
     pub revision: Revision,
-    /// It ends when it is left alone for so long.
+    /// The idle time after which the server aborts the transaction, in milliseconds.
     pub idle_timeout_ms: u64,
 }
 
-/// The answer to a transaction's commit.
+/// The response to committing a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitAnswer {
-    /// The commit's; where nothing was written, the one that was read.
+    /// The revision of the commit, or the revision that was read if the transaction wrote nothing.
     #[serde(with = "RevisionDef")]
     pub revision: Revision,
 }
 
-/// The answer to `DELETE /v1/keys`.
+/// The response to `DELETE /v1/keys`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletePrefixAnswer {
-    /// Keys that went.
+    /// The number of keys deleted.
     pub deleted: u64,
-    /// The last commit's; where nothing was deleted, the one that was looked at.
+    /// The revision of the last commit, or the revision that was read if nothing was deleted.
     #[serde(with = "RevisionDef")]
     pub revision: Revision,
 }
 
-/// The answer to `/v1/ttl`: when a key goes by itself, both none without an expiry.
+/// The response to `/v1/ttl`. Both time fields are `None` if the key does not expire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TtlAnswer<'a> {
     /// The key.
     pub key: Key<'a>,
-    /// How long it has left.
+    /// The remaining TTL in milliseconds.
     pub ttl_ms: Option<u64>,
-    /// When it goes, in milliseconds since 1970 by the system clock.
+    /// The expiry time in Unix milliseconds, according to the server's system clock.
     pub expires_at_ms: Option<u64>,
 }
 
-/// The answer to `/v1/incr`.
+/// The response to `/v1/incr`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IncrementAnswer<'a> {
     /// The key.
     pub key: Key<'a>,
-    /// The sum.
+    /// The value after the increment.
     pub value: i64,
-    /// The key's new version; none inside a transaction, where it has no revision yet.
+    /// The new entity tag, or `None` inside a transaction, where the write has no revision yet.
     pub etag: Option<Etag>,
 }
 
-/// The answer to `/v1/txn`.
+/// The response to `/v1/txn`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionAnswer<'a> {
-    /// The commit's; where nothing was written, the one that was read.
+    /// The revision of the commit, or the revision that was read if the transaction wrote nothing.
     pub revision: Revision,
-    /// Checks that did not hold, by their position: with one, `else` was carried out instead of `ops`.
+    /// The indexes of the checks that failed. If any check failed, `else` was executed instead of `ops`.
     pub failed_checks: Vec<u64>,
-    /// One for each operation, in order.
+    /// The result of each operation, in request order.
     pub results: Vec<OpResult<'a>>,
 }
 
 impl TransactionAnswer<'_> {
-    /// Whether all checks held and `ops` were carried out.
+    /// Returns whether all checks passed, in which case `ops` was executed.
     pub fn is_committed(&self) -> bool {
         self.failed_checks.is_empty()
     }
 }
 
-/// What one operation of a transaction came to.
+/// The result of one operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpResult<'a> {
-    /// `get`
+    /// The result of `get`.
     Got(GetItem<'a>),
-    /// `set`
+    /// The result of `set`.
     Set(SetItem<'a>),
-    /// `delete`
+    /// The result of `delete`.
     Deleted {
         /// The key.
         key: Key<'a>,
-        /// Whether it had a value.
+        /// Whether the key existed.
         deleted: bool,
     },
-    /// `incr`
+    /// The result of `incr`.
     Incremented(IncrementAnswer<'a>),
-    /// `append`
+    /// The result of `append`.
     Appended {
         /// The key.
         key: Key<'a>,
         /// The value's new length in bytes.
         size: u64,
     },
-    /// `expire`
+    /// The result of `expire`.
     Expired {
         /// The key.
         key: Key<'a>,
-        /// Whether it has a value.
+        /// Whether the key exists.
         found: bool,
-        /// How long it has left; none without an expiry.
+        /// The remaining TTL in milliseconds, or `None` if the key does not expire.
         ttl_ms: Option<u64>,
     },
 }
@@ -122,7 +122,7 @@ impl<'a> TtlAnswer<'a> {
 }
 
 impl<'a> IncrementAnswer<'a> {
-    /// None for a value that is no sum of the store's.
+    /// Returns `None` if the stored value is not an integer.
     pub(in crate::rest) fn new(store: Store, key: &'a Key<'_>, entry: &Entry) -> Option<IncrementAnswer<'a>> {
         let value = std::str::from_utf8(&entry.value).ok()?.parse().ok()?;
         Some(IncrementAnswer { key: key.borrow(), value, etag: store.etag(entry.revision) })
@@ -130,7 +130,7 @@ impl<'a> IncrementAnswer<'a> {
 }
 
 impl<'a> OpResult<'a> {
-    /// None where reply and command don't belong together.
+    /// Returns `None` if the reply does not match the command.
     pub(in crate::rest) fn new(store: Store, command: &'a Command<'_>, reply: Reply) -> Option<OpResult<'a>> {
         match (command, reply) {
             (Command::Get { key }, Reply::Got { entry, .. }) => Some(OpResult::Got(GetItem::new(store, key, entry))),

@@ -1,4 +1,4 @@
-//! Requests about the server itself, or its cluster: what it tells of itself, and what it can be told to do.
+//! Parsers for the status and administration routes.
 
 use super::{Asked, Operation, Read};
 use crate::rest::body::Format;

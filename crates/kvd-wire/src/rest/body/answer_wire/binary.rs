@@ -1,11 +1,12 @@
-//! Answers that have items as CBOR, the items put together by hand: serde encodes each name anew and formats each entity tag
-//! into a string of its own. The bytes are those that serde would write. What fields mean is said in `answer`.
+//! A specialized CBOR encoder for responses with items. It produces the same bytes as serde, but avoids re-encoding
+//! field names and allocating a string per entity tag.
 
 use super::{AnswerWire, ItemWire};
 use crate::rest::body::field::{EtagText, Plain, PlainOrNumber};
 use crate::rest::etag::write_etag;
 
-/// An `items` without any, and its name. Before it an answer has numbers alone, and none below 2^53 has these bytes.
+/// The encoding of an empty `items` field. Only numbers precede this field, and no number below 2^53 contains these
+/// bytes.
 const NO_ITEMS: &[u8] = b"\x65items\x80";
 
 /// Major types of CBOR, each with a length of 0 (RFC 8949, section 3.1).
@@ -15,12 +16,12 @@ const TEXT: u8 = 0x60;
 const ARRAY: u8 = 0x80;
 const MAP: u8 = 0xa0;
 
-/// Writes an answer with these items behind `to`.
+/// Appends a response with `items` to `to`.
 #[inline]
 pub(super) fn encode<'a>(frame: &AnswerWire<'_>, items: impl ExactSizeIterator<Item = ItemWire<'a>>, to: &mut Vec<u8>) {
     let mut bytes = Vec::new();
     write_other(frame, &mut bytes);
-    let place = memchr::memmem::find(&bytes, NO_ITEMS).expect("`items` is always there") + NO_ITEMS.len();
+    let place = memchr::memmem::find(&bytes, NO_ITEMS).expect("`items` is always serialized") + NO_ITEMS.len();
     to.extend_from_slice(&bytes[..place - 1]);
     write_head(ARRAY, items.len() as u64, to);
     for item in items {
@@ -62,11 +63,11 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
         + field(to, b"\x64size", size, |size, to| write_head(NUMBER, *size, to))
         + field(to, b"\x66ttl_ms", ttl_ms, write_other)
         + field(to, b"\x6ccontent_type", content_type, |given, to| write_string(TEXT, given.as_str().as_bytes(), to));
-    // Up to 23 fit into the head itself.
+    // A map length of up to 23 fits in the initial byte.
     to[begin] = MAP | fields;
 }
 
-/// Returns how many fields it has written.
+/// Writes the field if it is present, and returns the number of fields written (0 or 1).
 #[inline(always)]
 fn field<T>(to: &mut Vec<u8>, name: &[u8], value: &Option<T>, write: impl FnOnce(&T, &mut Vec<u8>)) -> u8 {
     let Some(value) = value else { return 0 };
@@ -75,7 +76,7 @@ fn field<T>(to: &mut Vec<u8>, name: &[u8], value: &Option<T>, write: impl FnOnce
     1
 }
 
-/// A major type with its number, in the shortest form.
+/// Writes a CBOR major type and its argument in the shortest form.
 #[inline(always)]
 fn write_head(major: u8, number: u64, to: &mut Vec<u8>) {
     let [.., a, b, c, d] = number.to_be_bytes();
@@ -112,7 +113,7 @@ fn write_tag(EtagText(etag): &EtagText, to: &mut Vec<u8>) {
 }
 
 fn write_other(value: &impl serde::Serialize, to: &mut Vec<u8>) {
-    value.serialize(&mut minicbor_serde::Serializer::new(to)).expect("writing to memory");
+    value.serialize(&mut minicbor_serde::Serializer::new(to)).expect("writing to a Vec cannot fail");
 }
 
 #[cfg(test)]
@@ -124,8 +125,8 @@ mod tests {
     use crate::rest::body::{self, Format, Found, GetItem, ItemMeta, Message, MultiGetAnswer};
 
     #[test]
-    fn items_put_together_by_hand_are_what_serde_writes() {
-        // Each side of every length that a head can have.
+    fn specialized_encoder_matches_serde() {
+        // Values on both sides of each boundary between CBOR integer widths.
         let numbers = [0, 1, 23, 24, 255, 256, 65_535, 65_536, (1 << 32) - 1, 1 << 32, (1 << 53) - 1_u64];
         let item = |at: usize| {
             let number = numbers[at % numbers.len()];

@@ -1,16 +1,16 @@
-//! Answers that have items as JSON text, the items put together by hand: serde_json writes every name, quote and comma by itself
-//! and looks for escapes byte by byte, which was most of what a key of a multi-get cost. What fields mean is said in `answer`.
+//! A specialized JSON encoder for responses with items. serde_json writes each name, quote and comma separately and
+//! checks for escapes byte by byte, which would dominate the cost of a multi-get.
 
 use super::{AnswerWire, ItemWire};
 use crate::rest::body::field::{EtagText, Plain, PlainOrNumber};
 use crate::rest::etag::write_etag;
 
-/// Writes an answer with these items behind `to`.
+/// Appends a response with `items` to `to`.
 #[inline]
 pub(super) fn encode<'a>(frame: &AnswerWire<'_>, items: impl Iterator<Item = ItemWire<'a>>, to: &mut Vec<u8>) {
-    let frame = serde_json::to_vec(frame).expect("the schema has no maps but with text for keys");
-    // Before the items there are numbers alone.
-    let place = frame.iter().position(|byte| *byte == b'[').expect("`items` is always there") + 1;
+    let frame = serde_json::to_vec(frame).expect("all map keys are strings");
+    // Only numeric fields precede `items`, so the first `[` opens that array.
+    let place = frame.iter().position(|byte| *byte == b'[').expect("`items` is always serialized") + 1;
     to.extend_from_slice(&frame[..place]);
     for (index, item) in items.enumerate() {
         if index > 0 {
@@ -60,7 +60,7 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
         true => to.extend_from_slice(b"\"application/octet-stream\""),
         false => write_text(given.as_str(), to),
     });
-    // Every item has a key, which began with a comma.
+    // Replace the comma before the key, which is always present, with the opening brace.
     to[begin] = b'{';
     to.push(b'}');
 }
@@ -85,7 +85,7 @@ fn write_plain(plain: &Plain<'_>, to: &mut Vec<u8>) {
 }
 
 fn write_text(text: &str, to: &mut Vec<u8>) {
-    // Without a way out in the middle, so that the compiler takes many bytes at once.
+    // The loop has no early exit so that the compiler can vectorize it.
     let has_escapes = text.bytes().fold(false, |has, byte| has | (byte < b' ') | (byte == b'"') | (byte == b'\\'));
     if has_escapes {
         return write_other(text, to);
@@ -96,5 +96,5 @@ fn write_text(text: &str, to: &mut Vec<u8>) {
 }
 
 fn write_other(value: &(impl serde::Serialize + ?Sized), to: &mut Vec<u8>) {
-    serde_json::to_writer(to, value).expect("writing to memory");
+    serde_json::to_writer(to, value).expect("writing to a Vec cannot fail");
 }

@@ -1,4 +1,4 @@
-//! The parts of a plain batch in CBOR, with definite lengths. Knows no field.
+//! The CBOR tokenizer of the fast batch parser. It accepts only definite lengths.
 
 use std::borrow::Cow;
 
@@ -6,7 +6,7 @@ use minicbor::Decoder;
 
 use super::Syntax;
 
-/// The major type of a text, with a length of 0 (RFC 8949, section 3.1).
+/// The initial byte of an empty text string (RFC 8949, section 3.1).
 const TEXT: u8 = 0x60;
 
 pub(super) struct Cbor<'b>(Decoder<'b>);
@@ -43,7 +43,7 @@ impl<'b> Syntax<'b> for Cbor<'b> {
         is_named
     }
 
-    /// A byte string, or a text.
+    /// Reads a byte string or a text string.
     #[inline(always)]
     fn key(&mut self) -> Option<Cow<'b, [u8]>> {
         let is_text = self.rest().first()? & 0xe0 == TEXT;

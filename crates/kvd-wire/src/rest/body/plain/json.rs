@@ -1,4 +1,4 @@
-//! The parts of a plain batch in JSON. A string with escapes is serde_json's to read. Knows no field.
+//! The JSON tokenizer of the fast batch parser. Strings with escapes are delegated to serde_json.
 
 use std::borrow::Cow;
 
@@ -6,7 +6,7 @@ use memchr::memchr2;
 
 use super::Syntax;
 
-/// What is left of a body that is UTF-8.
+/// The unread remainder of a body that is known to be valid UTF-8.
 pub(super) struct Json<'b>(&'b [u8]);
 
 impl<'b> Json<'b> {
@@ -21,14 +21,14 @@ impl<'b> Json<'b> {
         }
     }
 
-    /// Goes past these bytes if they come next, spaces aside.
+    /// Skips whitespace, then consumes `bytes` if they come next.
     #[inline(always)]
     fn take(&mut self, bytes: &[u8]) -> bool {
         self.skip_space();
         self.0.strip_prefix(bytes).map(|rest| self.0 = rest).is_some()
     }
 
-    /// Parts with commas between them.
+    /// Parses a comma-separated list between `open` and `close`.
     #[inline(always)]
     fn list(&mut self, [open, close]: [u8; 2], mut part: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
         self.take(&[open]).then_some(())?;
@@ -48,7 +48,7 @@ impl<'b> Json<'b> {
         self.skip_space();
         let inside = self.0.strip_prefix(b"\"")?;
         let (text, rest) = inside.split_at(memchr2(b'"', b'\\', inside)?);
-        // Without a way out in the middle, so that the compiler takes many bytes at once.
+        // The loop has no early exit so that the compiler can vectorize it.
         if rest[0] != b'"' || text.iter().fold(false, |has_control, byte| has_control | (*byte < b' ')) {
             return self.escaped_string();
         }

@@ -1,6 +1,5 @@
-//! Batches whose items have a key, perhaps a value, and nothing else. Most batches are such, and here they are read in one pass,
-//! without the wire types that serde needs. Any other body, and any mistake, is left to `request`, which has the words
-//! for it.
+//! A single-pass parser for the common case: batches whose items have only a key and possibly a value. It bypasses
+//! serde. All other bodies, including invalid ones, fall back to `request`, which reports the errors.
 
 mod cbor;
 mod json;
@@ -15,15 +14,15 @@ use super::item::owned;
 use super::request::{Bounds, Verb};
 use crate::resp::parse::LARGE_BYTES;
 
-/// The parts of a document, one after the other. Each call goes past what it reads; none where something else comes.
+/// A pull parser. Each method consumes what it reads, and returns `None` on unexpected input.
 trait Syntax<'b> {
-    /// Calls `field` for each field of a map. That reads its name and its value.
+    /// Calls `field` for each entry of a map. The callback must consume the name and the value.
     fn map(&mut self, field: impl FnMut(&mut Self) -> Option<()>) -> Option<()>;
 
     /// Calls `item` for each item of an array.
     fn array(&mut self, item: impl FnMut(&mut Self) -> Option<()>) -> Option<()>;
 
-    /// Whether the field that comes next has this name, of at most 23 bytes. If not, nothing is read.
+    /// Consumes the next field name if it equals `name`, which must be at most 23 bytes long.
     fn is_named(&mut self, name: &str) -> bool;
 
     fn key(&mut self) -> Option<Cow<'b, [u8]>>;
@@ -35,10 +34,10 @@ trait Syntax<'b> {
     fn is_at_end(&mut self) -> bool;
 }
 
-/// Room for items from the start: a vector that grows is copied.
+/// The initial capacity of the item vector, chosen to avoid reallocation.
 const ITEMS_AT_FIRST: usize = 128;
 
-/// As `decode_request`; none for a body that is not plain.
+/// Like `decode_request`, but returns `None` if the body needs the general parser.
 pub(super) fn decode<'b>(
     verb: Verb,
     format: Format,
@@ -47,7 +46,7 @@ pub(super) fn decode<'b>(
     bounds: Bounds,
 ) -> Option<(Command<'b>, &'static str)> {
     let value_of = |value| match (value, shared) {
-        // Never a large one: the store keeps that instead of a copy, and would keep the whole body.
+        // Large values must be copied: the store retains their buffer, which would keep the entire body in memory.
         (Cow::<[u8]>::Borrowed(value), Some(shared)) if value.len() < LARGE_BYTES => shared.slice_ref(value),
         (value, _) => owned(value),
     };
@@ -85,7 +84,7 @@ fn read<'b, S: Syntax<'b>>(
     body.is_at_end().then_some(decoded)
 }
 
-/// The name of the array, its keys, and whether all must be there.
+/// Returns the name of the array, its keys and the `require_all` flag.
 fn keys<'b, S: Syntax<'b>>(body: &mut S, items_max: usize) -> Option<(&'static str, Vec<Key<'b>>, bool)> {
     let (mut array, mut require_all) = (None, None);
     body.map(|body| {
@@ -115,7 +114,6 @@ fn items<'b, S: Syntax<'b>, T>(body: &mut S, items_max: usize, item: impl Fn(&mu
     Some(items)
 }
 
-/// A key and its value, if it has one.
 type Item<'b> = (Key<'b>, Option<Cow<'b, [u8]>>);
 
 #[inline(always)]
@@ -149,7 +147,7 @@ mod tests {
 
     const ITEMS_MAX: usize = 3;
 
-    /// The bodies that our client writes, and those of others: bare keys, spaces between the parts.
+    /// Returns the bodies that kvd's client sends, plus variants with bare keys and whitespace.
     fn bodies(pairs: &[(String, String)], require_all: bool) -> Vec<(Verb, Format, Vec<u8>)> {
         let keys: Vec<_> = pairs.iter().map(|(key, _)| Key::new(key.as_bytes()).unwrap()).collect();
         let sets = keys.iter().zip(pairs).map(|(key, (_, value))| Set::new(key.clone(), value.clone())).collect();
@@ -176,7 +174,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 3_000, rng_seed: RngSeed::Fixed(28), ..ProptestConfig::default() })]
 
         #[test]
-        fn a_plain_body_means_what_it_means_to_the_general_reader(
+        fn fast_parser_agrees_with_general_parser(
             pairs in vec(("[a-c\"\\\\\n\u{1}é𝄞]{0,6}", "[a\"\\\\]{0,3}|[a-z]{20,30}"), 0..ITEMS_MAX + 2),
             require_all: bool,
             damages in vec((any::<Index>(), 0..4, prop_oneof![any::<u8>(), select(&b"\"\\,:{}[] \n\x0c"[..])]), 1..4),
@@ -196,7 +194,7 @@ mod tests {
                         0 => body[at] = *byte,
                         1 => body.insert(at + 1, *byte),
                         2 => drop(body.remove(at)),
-                        // A part comes twice.
+                        // Duplicate a range of bytes.
                         _ => body = [&body[..body.len().min(at + usize::from(byte % 24))], &body[at..]].concat(),
                     }
                 }
