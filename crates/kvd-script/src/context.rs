@@ -1,7 +1,7 @@
-//! What the Rust functions of one Lua state share, and how their errors reach a script.
+//! State shared by the Rust functions of one Lua state, and the propagation of their errors to scripts.
 //!
-//! mlua raises a Rust error as a userdata, but scripts expect strings and tables. So a function leaves the real value
-//! in `thrown`, and everything that catches errors passes them through [`Context::caught`].
+//! mlua raises a Rust error as a userdata, but scripts expect strings and tables. A failing function therefore stores
+//! the real error value in `thrown`, and all code that catches errors passes them through [`Context::caught`].
 
 use std::cell::Cell;
 
@@ -12,24 +12,24 @@ use crate::limits::Limits;
 use crate::run::Failure;
 
 pub(crate) const READ_ONLY: &str = "Attempt to modify a readonly table";
-/// The name of our own Lua code, as error messages would show it.
+/// The chunk name under which kvd's own Lua code appears in error messages.
 pub(crate) const OWN_CHUNK: &str = "=kvd_sandbox";
 
 pub(crate) struct Context {
     pub(crate) limits: Limits,
     /// Whether `wide.lua` wraps the functions that run commands.
     pub(crate) is_wide: bool,
-    /// Counts the runs, so that a library can tell that its settings are those of an earlier run.
+    /// The sequence number of the current run. Libraries use it to detect settings left over from an earlier run.
     pub(crate) run_number: Cell<u64>,
-    /// What `redis.setresp` has chosen in this run.
+    /// Whether the script has selected RESP3 with `redis.setresp` in this run.
     pub(crate) is_resp3: Cell<bool>,
     /// The state of `math.random`.
     pub(crate) random: Cell<u64>,
     /// Maps each read-only proxy to the table behind it.
     pub(crate) proxies: Table,
-    /// Lua's own `pcall`.
+    /// Lua's original `pcall`, saved before the sandbox replaces it.
     pcall: Function,
-    /// The error that a Rust function has raised and nothing has caught yet.
+    /// The error value that a Rust function has raised and that has not been caught yet.
     thrown: Cell<Value>,
 }
 
@@ -53,15 +53,16 @@ impl Context {
         Ok(Value::String(lua.create_string(bytes)?))
     }
 
-    /// Calls a function and returns its first result. `Function::call` would turn an error's value into text.
+    /// Calls a Lua function and returns its first result. Unlike `Function::call`, this does not convert error values
+    /// to strings.
     pub(crate) fn invoke(&self, lua: &Lua, function: &Function, arguments: impl IntoLuaMulti) -> Outcome<Value> {
         let (is_ok, value): (bool, Value) = self.pcall.call((function, arguments))?;
-        // No hook runs in a C function.
+        // The instruction hook does not run inside C functions, so check the limits here.
         self.limits.on_hook(lua)?;
         if is_ok { Ok(value) } else { raise(self.caught(lua, value)?) }
     }
 
-    /// Turns the fault of the running Rust function into the error that it returns to mlua.
+    /// Converts the fault of the running Rust function into the error to return to mlua.
     #[cold]
     pub(crate) fn throw(&self, lua: &Lua, fault: Fault) -> Error {
         let placed = |message: String| {
@@ -84,7 +85,7 @@ impl Context {
         }
     }
 
-    /// The value that a script may see of a caught error. Fails if the error ends the run.
+    /// Converts a caught error into the value that the script sees. Fails if the error must abort the run.
     pub(crate) fn caught(&self, lua: &Lua, error: Value) -> Outcome<Value> {
         let thrown = self.thrown.take();
         self.limits.check()?;
@@ -96,7 +97,7 @@ impl Context {
                 Error::RuntimeError(text) => self.string(lua, text.lines().next().unwrap_or_default().as_bytes()),
                 other => self.string(lua, other.to_string().as_bytes()),
             },
-            // Lua's `pcall` tells a failed allocation by this text alone.
+            // This message is the only sign of an allocation failure that Lua's `pcall` gives.
             Value::String(text) if text == "not enough memory" => Err(self.limits.end(Failure::Memory)),
             Value::String(text) => self.without_own_place(lua, text),
             other => Ok(other),
@@ -119,7 +120,8 @@ pub(crate) fn cause(error: &Error) -> &Error {
     }
 }
 
-/// The current line of the function at a level of the call stack, if that function is part of the script.
+/// Returns the current line of the function at `level` of the call stack, if that function is part of the user's
+/// script.
 pub(crate) fn script_line(lua: &Lua, level: usize) -> Option<usize> {
     lua.inspect_stack(level, |frame| {
         frame.current_line().filter(|_| frame.source().source.as_deref() != Some(OWN_CHUNK))

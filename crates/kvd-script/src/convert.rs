@@ -1,4 +1,4 @@
-//! A command's RESP reply as a Lua value, and a script's result as RESP, both by the rules of Redis.
+//! Converts RESP replies to Lua values and script results to RESP, following the rules of Redis.
 
 use std::str::FromStr;
 
@@ -10,7 +10,8 @@ use crate::native::{Call, until_nul};
 use crate::number;
 use crate::run::{Failure, Run};
 
-/// The fields that give a table a RESP type. Making these strings for each reply would be slow.
+/// The field names that mark a Lua table as a RESP type. They are cached because creating them for each reply would be
+/// slow.
 pub(crate) struct Fields {
     pub(crate) err: LuaString,
     pub(crate) ok: LuaString,
@@ -35,12 +36,12 @@ impl Fields {
     }
 }
 
-/// A table with one field.
+/// Creates a table with a single field.
 pub(crate) fn tagged(lua: &Lua, field: &LuaString, value: Value) -> Outcome<Value> {
     Ok(Value::Table(lua.create_table_from([(field, value)])?))
 }
 
-/// Takes one reply of the host from the front of `rest`.
+/// Parses one RESP reply from the front of `rest` into a Lua value.
 pub(crate) fn read(call: &Call<'_>, fields: &Fields, rest: &mut &[u8]) -> Outcome<Value> {
     call.limits.spend_values(1)?;
     let lua = call.lua;
@@ -95,7 +96,7 @@ fn malformed() -> Fault {
     Fault::Message("the command's reply is not valid RESP".to_owned())
 }
 
-/// Appends a script's result. No Lua code runs meanwhile, because tables are read without their metatables.
+/// Appends a script's result to `out` as RESP. This runs no Lua code, because table reads bypass metatables.
 pub(crate) fn write(
     context: &Context,
     fields: &Fields,
@@ -110,9 +111,9 @@ pub(crate) fn write(
 struct Writer<'a> {
     context: &'a Context,
     fields: &'a Fields,
-    /// The client's protocol.
+    /// Whether the client uses RESP3.
     is_resp3: bool,
-    /// The length that `out` may reach.
+    /// The maximum length of `out`.
     end_max: usize,
     out: &'a mut Vec<u8>,
 }
@@ -155,7 +156,7 @@ impl Writer<'_> {
         (1..=count).try_for_each(|index| self.value(&table.raw_get(index)?, depth))
     }
 
-    /// Writes a table that stands for a single value. Returns whether it is such a table.
+    /// Writes the table if it represents a single value, such as an error or a double. Returns whether it did.
     fn scalar(&mut self, table: &Table) -> Outcome<bool> {
         if let Value::String(text) = table.raw_get(&self.fields.err)? {
             self.line(b"-", &one_line(trim_newlines(until_nul(&text.as_bytes()))))?;
@@ -179,12 +180,12 @@ impl Writer<'_> {
         } else {
             return Ok(false);
         }
-        // The work may have been much more than the output shows.
+        // Charge extra steps, because the conversion can cost much more than the output size suggests.
         self.context.limits.spend_values(32)?;
         Ok(true)
     }
 
-    /// The head is written last, because a weak table can lose members while it is read.
+    /// Writes a map or set. The header is written last, because a weak table can lose entries during iteration.
     fn members(&mut self, table: &Table, is_map: bool, depth: usize) -> Outcome<()> {
         let (start, mut count) = (self.out.len(), 0_usize);
         for pair in table.pairs::<Value, Value>() {

@@ -5,15 +5,15 @@ use mlua::Value;
 pub(crate) type Outcome<T> = Result<T, Fault>;
 
 pub(crate) enum Fault {
-    /// A message that gets the caller's line in front.
+    /// A message that is prefixed with the caller's line number.
     Message(String),
-    /// What is wrong with an argument. The first argument has the number 1.
+    /// An invalid argument: its position, starting at 1, and the reason.
     Argument(usize, String),
-    /// A value that is raised as it is.
+    /// A Lua value that is raised unchanged.
     Value(Box<Value>),
-    /// A failure inside mlua, mostly for lack of memory.
+    /// An mlua error, usually an allocation failure.
     Lua(Box<mlua::Error>),
-    /// The run is over. `Limits` has the reason.
+    /// The run has been aborted. `Limits` records the reason.
     Breach,
 }
 

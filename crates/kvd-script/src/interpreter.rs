@@ -1,5 +1,5 @@
-//! One Lua state with its compiled scripts, and the steps of a run. The state is made at the first use. It is dropped
-//! when a run lacks memory, and when compiled scripts take too much of its memory.
+//! Compiles and runs scripts in a Lua state. The state is created on first use. It is dropped when a run exhausts its
+//! memory, or when cached scripts take up too much of it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -19,13 +19,14 @@ use crate::run::{Failure, Host, Run};
 use crate::sandbox;
 use crate::script::{Digest, Script};
 
-/// The limit for compiling outside a run.
+/// The time limit for compiling a script outside a run.
 const COMPILE_TIME_MAX: Duration = Duration::from_secs(5);
-/// Such a text compiles in a few milliseconds at worst.
+/// The size up to which a script compiles within a few milliseconds in the worst case.
 const SHORT_TEXT_BYTES_MAX: usize = 8 << 10;
-/// The compiler gets its text in pieces, and the clock is read between them. Some texts take quadratic time.
+/// The size of the chunks fed to the compiler. The deadline is checked between chunks, because some scripts take
+/// quadratic time to compile.
 const PIECE_BYTES: usize = 256;
-/// What Lua needs for a string in an array, beside its bytes.
+/// Lua's memory overhead for each string in an array.
 const ELEMENT_BYTES: usize = 64;
 
 /// Runs scripts on one thread, which needs a stack of 2 MiB.
@@ -38,15 +39,15 @@ pub struct Interpreter {
 }
 
 impl Interpreter {
-    /// The limit includes the libraries and the compiled scripts, so it should be 512 KiB or more.
-    /// The interpreter borrows the host only while it calls the host.
+    /// Creates an interpreter. The memory limit includes the libraries and the compiled scripts, so it should be at
+    /// least 512 KiB. `host` is borrowed only for the duration of each call to it.
     pub fn new(host: Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> Interpreter {
-        // To mlua, 0 means no limit.
+        // mlua treats 0 as unlimited.
         Interpreter { host, memory_bytes_max: memory_bytes_max.max(1), state: None, is_wide: false }
     }
 
-    /// Checks that a script compiles, and keeps the result. It gives up after 5 s.
-    /// An interpreter of at most 2 MiB must not take long, so it refuses more than 8 KiB with [`Failure::Time`].
+    /// Compiles a script and caches the result, with a timeout of 5 s. Interpreters limited to 2 MiB or less must
+    /// return quickly, so they reject scripts larger than 8 KiB with [`Failure::Time`].
     pub fn compile(&mut self, script: &Script) -> Result<(), Failure> {
         if self.memory_bytes_max <= SMALL_STATE_BYTES_MAX && script.code().len() > SHORT_TEXT_BYTES_MAX {
             return Err(Failure::Time);
@@ -54,7 +55,7 @@ impl Interpreter {
         self.with_state(Instant::now() + COMPILE_TIME_MAX, None, |state| state.function(script).map(drop))
     }
 
-    /// Runs a script and appends its result to `reply` as RESP. After a failure, `reply` is as it was.
+    /// Runs a script and appends its result to `reply` as RESP. On failure, `reply` is unchanged.
     pub fn run(&mut self, script: &Script, run: &Run<'_>, reply: &mut Vec<u8>) -> Result<(), Failure> {
         let start = reply.len();
         self.with_state(run.deadline, run.stop.clone(), |state| state.run(script, run, reply))
@@ -72,7 +73,7 @@ impl Interpreter {
         wide.run(script, run, reply)
     }
 
-    /// The memory that Lua holds now.
+    /// Returns the number of bytes that Lua currently has allocated.
     pub fn memory_bytes(&self) -> usize {
         self.state.as_ref().map_or(0, |state| state.lua.used_memory())
     }
@@ -86,7 +87,8 @@ impl Interpreter {
         let mut state = match self.state.take() {
             Some(state) => state,
             None => {
-                // A short script must not time out because it is the first one.
+                // Exclude the creation of the state from the time limit, so that the first script does not time out
+                // because of it.
                 let start = Instant::now();
                 let state =
                     State::new(&self.host, self.memory_bytes_max, self.is_wide).map_err(|error| failure(&error))?;
@@ -123,19 +125,20 @@ fn printable(text: &[u8]) -> String {
 struct State {
     context: Rc<Context>,
     fields: Rc<Fields>,
-    /// In the registry, because mlua has room for only 8,000 handles.
+    /// Compiled scripts. They are kept in the Lua registry because mlua supports only 8,000 handles.
     compiled: HashMap<Digest, RegistryKey>,
-    /// The table behind the proxy of the globals.
+    /// The real globals table, which scripts see through a read-only proxy.
     globals: Table,
-    /// `KEYS` and `ARGV`.
+    /// The strings `KEYS` and `ARGV`.
     input_names: [LuaString; 2],
-    /// Kept alive here, because Lua's parser does not protect the name from the collector.
+    /// The chunk name of scripts. It is kept alive here because Lua's parser does not protect it from the garbage
+    /// collector.
     chunk_name: LuaString,
-    /// Lua's own functions of these names.
+    /// Lua's original `load`, `tostring` and `xpcall`.
     load: Function,
     tostring: Function,
     xpcall: Function,
-    /// The handler of uncaught errors. It sets `error_line` while the stack still shows the line.
+    /// The handler for uncaught errors. It records `error_line` before the stack is unwound.
     note_line: Function,
     error_line: Rc<Cell<Option<usize>>>,
     lua: Lua,
@@ -195,7 +198,7 @@ impl State {
 
     fn compile(&self, code: &[u8]) -> Outcome<Function> {
         self.context.limits.allow_bytes(code.len())?;
-        // After a space, Lua can't take the text for bytecode.
+        // The leading space prevents Lua from interpreting the script as bytecode.
         let (text, position) = ([b" ", code].concat(), Cell::new(0));
         let read = move |call: &Call<'_>| {
             call.limits.check()?;
@@ -233,7 +236,8 @@ impl State {
             self.collect()?;
             limits.allow_bytes(lua.used_memory() + bytes)?;
         }
-        // The input is known to fit. With a limit, mlua would guard each allocation by a slow protected call.
+        // The input is known to fit, so lift the limit. Otherwise mlua would wrap each allocation in a slow protected
+        // call.
         lua.set_memory_limit(0)?;
         let outcome = self.input_names.iter().zip(lists).try_for_each(|(name, list)| {
             let table = lua.create_table_with_capacity(list.len(), 0)?;
@@ -262,16 +266,16 @@ impl State {
         Ok(printable(&self.tostring.call::<LuaString>(value)?.as_bytes()))
     }
 
-    /// Frees all that earlier runs have left.
+    /// Frees the input and garbage of earlier runs.
     fn collect(&self) -> mlua::Result<()> {
         self.input_names.iter().try_for_each(|name| self.globals.raw_set(name, false))?;
         self.lua.gc_collect()?;
-        // A collection turns the automatic collector on again.
+        // A full collection re-enables the automatic collector.
         self.lua.gc_stop();
         Ok(())
     }
 
-    /// Makes room for the next run. Returns false if only a new state has enough.
+    /// Frees memory for the next run. Returns false if too much is still in use and the state must be replaced.
     fn shrink(&self) -> bool {
         let limits = &self.context.limits;
         self.lua.used_memory() <= limits.idle_bytes_max()

@@ -1,15 +1,15 @@
-//! Lua scripts as Redis runs them, in a sandbox with limits on time and memory. The crate knows no store and no
-//! command: a [`Host`] runs the commands of a script.
+//! Runs Redis-compatible Lua scripts in a sandbox with time and memory limits. This crate is independent of the store:
+//! a [`Host`] executes the commands that a script issues.
 //!
-//! | module | owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `script`, `run` | what the caller hands in and gets back |
-//! | `interpreter` | one Lua state, its compiled scripts, and the steps of a run |
-//! | `sandbox` | which globals a script sees, and that it can't change them |
-//! | `library` | the functions that Redis adds to Lua, and those of Lua that need a bound |
-//! | `convert` | RESP to Lua values and back |
-//! | `native`, `context`, `fault` | how a Rust function takes arguments and raises errors |
-//! | `limits` | time, memory and stack |
+//! | `script`, `run` | input and result types |
+//! | `interpreter` | compiling and running scripts in a Lua state |
+//! | `sandbox` | the read-only globals visible to scripts |
+//! | `library` | the libraries that Redis adds, and interruptible replacements for Lua's functions |
+//! | `convert` | conversion between RESP and Lua values |
+//! | `native`, `context`, `fault` | argument and error handling for Rust functions |
+//! | `limits` | time, memory and stack limits |
 
 mod context;
 mod convert;

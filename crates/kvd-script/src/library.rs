@@ -1,7 +1,7 @@
-//! The functions that scripts call. Redis adds `redis`, `cjson`, `cmsgpack`, `struct` and `bit` to Lua.
+//! The functions available to scripts. Redis adds `redis`, `cjson`, `cmsgpack`, `struct` and `bit` to Lua.
 //!
-//! Nothing can interrupt a C function. So one of Lua's own functions stays only if its time is linear in the size of
-//! one argument, and if it can't write to a proxy. The others are replaced here.
+//! C functions cannot be interrupted. A built-in Lua function is therefore kept only if it runs in time linear in the
+//! size of one argument and cannot write to a read-only proxy. All others are replaced here.
 
 mod base;
 mod bit;

@@ -1,18 +1,20 @@
-//! The time, memory and stack of a run. A breach is final: every later check in the run fails too.
+//! Enforces the time, memory and stack limits of a script run. Once a limit is exceeded, every later check in the run
+//! fails too.
 //!
 //! # Time
 //!
-//! Work is counted in steps of some nanoseconds, and the clock is read after a fixed number of steps. Rust functions
-//! count their own steps. Lua code is interrupted by a hook. One instruction can compare or copy a whole string, so the
-//! hook runs every few instructions and counts steps in proportion to the memory in use.
+//! Work is counted in steps of a few nanoseconds, and the clock is read after a fixed number of steps. Rust functions
+//! count their own steps. Lua code is interrupted by a hook. A single instruction can compare or copy an entire string,
+//! so the hook runs every few instructions and charges steps in proportion to the memory in use.
 //!
 //! # Memory
 //!
-//! Lua 5.1 does not collect garbage when an allocation fails. So the hook and the Rust functions collect it early.
+//! Lua 5.1 does not collect garbage when an allocation fails, so the hook and the Rust functions collect it ahead of
+//! time.
 //!
-//! Lua's automatic collector is off, because it could start inside the hook. There, Lua 5.1 can underestimate the
-//! registers of the interrupted function, and a collection would free a part of its stack. Our collections run in a
-//! function whose own registers cover those.
+//! Lua's automatic collector is disabled because it could start inside the hook. There, Lua 5.1 can underestimate the
+//! registers of the interrupted function, and a collection would free part of its stack. Explicit collections run in a
+//! function whose frame is large enough to cover those registers.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -24,37 +26,38 @@ use mlua::{Error, Function, Lua};
 use crate::fault::{Fault, Outcome};
 use crate::run::Failure;
 
-/// A state up to this size serves short runs, which must end on time. In a larger one, speed matters more.
+/// The largest memory limit of a state for short runs, where precise deadlines matter. Larger states favor throughput.
 pub(crate) const SMALL_STATE_BYTES_MAX: usize = 2 << 20;
 const STEPS_BETWEEN_CHECKS: usize = 8192;
-/// What it costs to move a value between Lua and Rust.
+/// The cost, in steps, of moving a value between Lua and Rust.
 const STEPS_PER_VALUE: usize = 64;
-/// Less garbage is not worth a collection, unless memory is short.
+/// The minimum amount of garbage that justifies a collection, unless memory is low.
 const GARBAGE_BYTES_MIN: usize = 128 << 10;
-/// How deep the tables of a reply, of JSON and of MessagePack may nest.
+/// The maximum nesting depth of replies, JSON and MessagePack.
 pub(crate) const DEPTH_MAX: usize = 1000;
-/// Half of a thread's usual stack. Lua itself nests at most 200 C calls, which take less.
+/// The native stack limit: half of a typical thread stack. Lua itself nests at most 200 C calls, which use less than
+/// this.
 const STACK_BYTES_MAX: usize = 1 << 20;
-/// How many values a function may return: the size of Lua's C stack.
+/// The maximum number of values that a function can return, which is the size of Lua's C stack.
 pub(crate) const RESULTS_MAX: usize = 8000;
-/// The most memory that Lua allocates to grow a stack to that size.
+/// The maximum memory that Lua allocates to grow a stack to `RESULTS_MAX` values.
 const FULL_STACK_BYTES: usize = 2 * RESULTS_MAX * 16;
 
 pub(crate) struct Limits {
     pub(crate) memory_bytes_max: usize,
     deadline: Cell<Instant>,
     stop: RefCell<Option<Arc<AtomicBool>>>,
-    /// The steps until the clock is read. It stays 0 after a breach.
+    /// The number of steps until the next deadline check. It stays 0 once the run is aborted.
     steps_left: Cell<usize>,
-    /// Collects garbage, in a frame as wide as that of any Lua function.
+    /// A Lua function that collects garbage from a frame as large as that of any Lua function.
     collector: Function,
-    /// The memory in use at which garbage is collected next.
+    /// The memory usage that triggers the next garbage collection.
     collect_at_bytes: Cell<usize>,
-    /// The buffers of Rust functions that have called back into the script.
+    /// The total size of the buffers held by Rust functions that have called back into the script.
     held_bytes: Cell<usize>,
     /// An address on the stack at the start of the run.
     stack_start: Cell<usize>,
-    /// Why the run is over.
+    /// The reason the run was aborted, if it was.
     breach: RefCell<Option<Failure>>,
 }
 
@@ -84,7 +87,7 @@ impl Limits {
         self.stack_start.set(stack_address());
     }
 
-    /// The most memory that a state has between runs, garbage included.
+    /// Returns the maximum memory that a state may keep between runs, including garbage.
     pub(crate) fn idle_bytes_max(&self) -> usize {
         self.memory_bytes_max / 8 * 3
     }
@@ -103,20 +106,21 @@ impl Limits {
         self.breach.take()
     }
 
-    /// Ends the run. The first reason counts.
+    /// Aborts the run. Only the first reason is recorded.
     pub(crate) fn end(&self, reason: Failure) -> Fault {
         self.breach.borrow_mut().get_or_insert(reason);
         self.steps_left.set(0);
         Fault::Breach
     }
 
-    /// Ends the run because a stack could not grow. mlua does not say whether it lacked slots or memory.
+    /// Aborts the run because a Lua stack could not grow. mlua does not report whether slots or memory ran out, so this
+    /// infers the cause.
     pub(crate) fn end_for_stack(&self, lua: &Lua) -> Fault {
         let has_memory = lua.used_memory() + FULL_STACK_BYTES <= self.memory_bytes_max;
         self.end(if has_memory { Failure::Stack } else { Failure::Memory })
     }
 
-    /// Counts work. Looking at a byte is one step.
+    /// Charges `steps` of work, and checks the deadline when due. Examining one byte is one step.
     #[inline]
     pub(crate) fn spend(&self, steps: usize) -> Outcome<()> {
         let left = self.steps_left.get().saturating_sub(steps);
@@ -128,7 +132,7 @@ impl Limits {
         self.spend(count * STEPS_PER_VALUE)
     }
 
-    /// Reads the clock and the stop flag now.
+    /// Fails if the run has been aborted, the stop flag is set, or the deadline has passed.
     pub(crate) fn check(&self) -> Outcome<()> {
         if self.breach.borrow().is_some() {
             return Err(Fault::Breach);
@@ -144,7 +148,7 @@ impl Limits {
         Ok(())
     }
 
-    /// Bounds a buffer outside Lua, whose memory Lua does not count.
+    /// Checks the size of a Rust-side buffer against the memory limit, because Lua does not account for such buffers.
     pub(crate) fn allow_bytes(&self, bytes: usize) -> Outcome<()> {
         if bytes.saturating_add(self.held_bytes.get()) > self.memory_bytes_max {
             Err(self.end(Failure::Memory))
@@ -153,7 +157,8 @@ impl Limits {
         }
     }
 
-    /// Counts a buffer while the script runs on, so that the buffers of nested calls share one bound.
+    /// Charges a buffer of `bytes` against the memory limit while `work` runs, so that the buffers of nested calls
+    /// share one limit.
     pub(crate) fn holding<T>(&self, bytes: usize, work: impl FnOnce() -> T) -> T {
         let before = self.held_bytes.replace(self.held_bytes.get() + bytes);
         let result = work();
@@ -168,7 +173,7 @@ impl Limits {
         Ok(())
     }
 
-    /// Collects garbage if Lua might otherwise have no room for so many bytes.
+    /// Collects garbage if allocating `bytes` would cross the collection threshold.
     pub(crate) fn make_room(&self, lua: &Lua, bytes: usize) -> Outcome<()> {
         if lua.used_memory() + bytes > self.collect_at_bytes.get() { self.collect(lua) } else { Ok(()) }
     }
@@ -177,14 +182,14 @@ impl Limits {
         // The hook can interrupt the collector, and must not start it again.
         let due_at_bytes = self.collect_at_bytes.replace(usize::MAX);
         let collected = self.collector.call::<()>(());
-        // A collection turns the automatic collector on again.
+        // A full collection re-enables the automatic collector.
         lua.gc_stop();
         if matches!(collected, Err(Error::StackError)) {
-            // The frame is full of arguments or results, so the collection waits for the next hook.
+            // The frame is full of arguments or results, so postpone the collection until the next hook.
             self.collect_at_bytes.set(due_at_bytes);
             return self.check();
         }
-        // Unless the run is over already, it has failed for lack of memory or stack.
+        // Unless the run was already aborted, a failed collection means that memory or stack ran out.
         collected.map_err(|_| self.end(Failure::Memory))?;
         let live = lua.used_memory();
         let free = self.memory_bytes_max.saturating_sub(live);
@@ -192,7 +197,7 @@ impl Limits {
         self.check()
     }
 
-    /// Whether a recursive function must not go on at this depth.
+    /// Returns whether recursion at `depth` exceeds the nesting limit or the native stack limit.
     pub(crate) fn is_too_deep(&self, depth: usize) -> bool {
         depth > DEPTH_MAX || self.stack_start.get().abs_diff(stack_address()) > STACK_BYTES_MAX
     }

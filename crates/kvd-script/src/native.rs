@@ -1,4 +1,4 @@
-//! Rust functions that scripts call. They read their arguments by the rules of Lua's C library, with its error texts.
+//! Support for Rust functions that scripts call. Argument conversion and error messages match Lua's C library.
 
 use std::ops::Deref;
 use std::rc::Rc;
@@ -12,7 +12,8 @@ use crate::number;
 
 type Body<R> = Box<dyn Fn(&Call<'_>) -> Outcome<R>>;
 
-/// Makes a Lua function. The body is boxed so that mlua's generic code exists once for each type of result.
+/// Wraps `body` in a Lua function. The body is boxed so that mlua's generic code is instantiated only once per result
+/// type.
 pub(crate) fn function<R>(lua: &Lua, context: &Rc<Context>, body: Body<R>) -> mlua::Result<Function>
 where
     R: IntoLuaMulti + 'static,
@@ -26,7 +27,7 @@ where
     })
 }
 
-/// A table that is being filled with functions.
+/// A builder that adds Rust functions to a Lua library table.
 pub(crate) struct Library<'a> {
     pub(crate) lua: &'a Lua,
     pub(crate) context: &'a Rc<Context>,
@@ -42,7 +43,7 @@ impl Library<'_> {
     }
 }
 
-/// A string, or a number where a string is expected.
+/// A string argument. As in Lua, a number is accepted and converted to a string.
 pub(crate) enum Text {
     String(BorrowedBytes),
     Number(Vec<u8>),
@@ -83,7 +84,7 @@ impl Call<'_> {
         self.values.len()
     }
 
-    /// Nil for a missing argument.
+    /// Returns the argument at position `at`, or nil if it is missing.
     pub(crate) fn value(&self, at: usize) -> &Value {
         self.values.get(at - 1).unwrap_or(&Value::Nil)
     }
@@ -96,7 +97,7 @@ impl Call<'_> {
         Text::of(self.value(at)).map_or_else(|| self.expected(at, "string"), Ok)
     }
 
-    /// A number, or the number that a string spells.
+    /// Converts a number or a numeric string to a number.
     pub(crate) fn to_number(&self, value: &Value) -> Outcome<Option<f64>> {
         let Value::String(string) = value else { return Ok(number::of(value)) };
         self.limits.spend(string.as_bytes().len())?;
@@ -107,7 +108,7 @@ impl Call<'_> {
         self.to_number(self.value(at))?.map_or_else(|| self.expected(at, "number"), Ok)
     }
 
-    /// Clamped to 53 bits, so that sums of positions can't overflow.
+    /// Returns an integer argument, clamped to 53 bits so that sums of positions cannot overflow.
     pub(crate) fn integer(&self, at: usize) -> Outcome<i64> {
         Ok(number::truncate(self.number(at)?).clamp(-(1 << 53), 1 << 53))
     }
@@ -124,7 +125,7 @@ impl Call<'_> {
         self.value(at).as_table().map_or_else(|| self.expected(at, "table"), Ok)
     }
 
-    /// The table behind a read-only proxy. A script must never get hold of it.
+    /// Returns the underlying table if `table` is a read-only proxy. The result must never be exposed to a script.
     pub(crate) fn behind(&self, table: &Table) -> Outcome<Option<Table>> {
         if table.has_metatable() { Ok(self.context.proxies.raw_get(table)?) } else { Ok(None) }
     }
@@ -147,7 +148,7 @@ impl Call<'_> {
     }
 }
 
-/// What Lua's `type` says.
+/// Returns the type name as reported by Lua's `type`.
 pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",
@@ -160,7 +161,7 @@ pub(crate) fn is_true(value: &Value) -> bool {
     !matches!(value, Value::Nil | Value::Boolean(false))
 }
 
-/// The part of a string that a C function sees.
+/// Returns the bytes before the first NUL, which is all that a C function sees of a string.
 pub(crate) fn until_nul(bytes: &[u8]) -> &[u8] {
     &bytes[..memchr::memchr(0, bytes).unwrap_or(bytes.len())]
 }

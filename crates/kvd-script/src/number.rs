@@ -1,13 +1,13 @@
-//! Lua's numbers, truncated and formatted as Lua and Redis 7.4 do it.
+//! Truncates and formats numbers in the same way as Lua and Redis 7.4.
 
 use mlua::Value;
 
-/// The significant digits of `tostring`.
+/// The number of significant digits that Lua's `tostring` prints.
 pub(crate) const LUA_DIGITS: usize = 14;
-/// Redis prints whole numbers up to this magnitude with all their digits.
+/// The largest magnitude up to which Redis prints all digits of an integer.
 const EXACT_INTEGER_MAX: f64 = (1_u64 << 62) as f64;
 
-/// Lua 5.1 has only doubles, but mlua hands whole ones over as integers.
+/// Returns the value of a Lua number. Lua 5.1 has only doubles, but mlua represents integral ones as integers.
 pub(crate) fn of(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(integer) => Some(*integer as f64),
@@ -16,12 +16,12 @@ pub(crate) fn of(value: &Value) -> Option<f64> {
     }
 }
 
-/// Drops the fraction. A number out of range gives the lowest integer, as in Redis on x86-64.
+/// Truncates toward zero. Out-of-range numbers yield `i64::MIN`, as in Redis on x86-64.
 pub(crate) fn truncate(number: f64) -> i64 {
     if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
 }
 
-/// Appends what C's `%.*g` prints, for 1 to 17 digits.
+/// Appends `number` formatted like C's `%.*g`, with 1 to 17 significant digits.
 pub(crate) fn write(out: &mut Vec<u8>, number: f64, digits: usize) {
     if number.is_sign_negative() {
         out.push(b'-');
@@ -44,7 +44,7 @@ pub(crate) fn write(out: &mut Vec<u8>, number: f64, digits: usize) {
     }
 }
 
-/// Appends a number that is an argument of a command. Negative zero loses its sign there.
+/// Appends `number` formatted as a command argument. Negative zero is written without its sign.
 pub(crate) fn write_argument(out: &mut Vec<u8>, number: f64) {
     write_shortest(out, if number == 0.0 { 0.0 } else { number });
 }

@@ -1,23 +1,23 @@
-//! What a run needs from its caller, and how it can fail.
+//! The inputs and failure modes of a script run.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-/// The host ends the run. No `pcall` can catch that.
+/// The error with which the host aborts a run. Scripts cannot catch it with `pcall`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Halt;
 
-/// The server, as a script sees it.
+/// The interface through which a script accesses the server.
 pub trait Host {
     /// Runs one command and appends its reply to `reply` as RESP. A failed command has a RESP error as its reply.
     /// `arguments` begins with the command's name. `is_resp3` is set after `redis.setresp(3)`.
     fn call(&mut self, arguments: &[&[u8]], is_resp3: bool, reply: &mut Vec<u8>) -> Result<(), Halt>;
 
-    /// Answers `redis.acl_check_cmd`. The error is a whole Redis error text, which the script gets as a Lua error.
+    /// Implements `redis.acl_check_cmd`. The error is a complete Redis error message, which is raised in the script.
     fn allows(&mut self, arguments: &[&[u8]]) -> Result<bool, String>;
 
-    /// Takes a line of `redis.log`. The levels go from 0 (debug) to 3 (warning).
+    /// Logs a message from `redis.log`. Levels range from 0 (debug) to 3 (warning).
     fn log(&mut self, level: u8, text: &[u8]);
 }
 
@@ -28,22 +28,21 @@ pub struct Run<'a> {
     pub keys: &'a [&'a [u8]],
     /// The script's `ARGV`.
     pub arguments: &'a [&'a [u8]],
-    /// Whether the client speaks RESP3.
     pub is_resp3: bool,
     /// The seed of `math.random`.
     pub seed: u64,
-    /// When the run fails with [`Failure::Time`]. The time for making a new Lua state is added to it.
+    /// The time at which the run fails with [`Failure::Time`]. It is extended by any time spent creating a Lua state.
     pub deadline: Instant,
-    /// Another thread sets this flag to end the run with [`Failure::Stopped`].
+    /// A flag that another thread sets to abort the run with [`Failure::Stopped`].
     pub stop: Option<Arc<AtomicBool>>,
-    /// A longer reply fails with [`Failure::Memory`].
+    /// The maximum reply size. A longer reply fails with [`Failure::Memory`].
     pub reply_bytes_max: usize,
 }
 
-/// Why a script has no reply.
+/// The reason a script failed to produce a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The script does not compile, or has raised an error. This is the whole Redis error text, in one line.
+    /// The script did not compile or raised an error. Contains the complete, single-line Redis error message.
     Error(String),
     /// The deadline has passed.
     Time,
@@ -51,9 +50,9 @@ pub enum Failure {
     Stopped,
     /// The script needs too much memory, or its reply is too long.
     Memory,
-    /// A function got or returned nearly 8,000 values. Undo the run's commands and try
+    /// A function received or returned nearly 8,000 values. The caller should undo the run's commands and retry with
     /// [`Interpreter::run_wide`](crate::Interpreter::run_wide).
     Stack,
-    /// The host has returned [`Halt`].
+    /// The host returned [`Halt`].
     Halted,
 }

@@ -1,4 +1,4 @@
--- The functions that catch errors. Each one passes the error through `caught`, which raises again if the run is over.
+-- Replaces the functions that catch errors. Each passes the error through `caught`, which re-raises it if the run was aborted.
 local caught = ...
 local error, pcall, rawget, type = error, pcall, rawget, type
 local create, resume = coroutine.create, coroutine.resume
@@ -15,7 +15,7 @@ function _G.pcall(...)
   return after_pcall(pcall(...))
 end
 
--- The handler runs after the stack is unwound. Lua's own xpcall could run it inside the hook, where no hook ends it.
+-- Runs the handler after unwinding. Lua's own xpcall could run it inside the hook, where it could not be interrupted.
 local function after_xpcall(handler, is_ok, ...)
   if is_ok then return true, ... end
   local problem = caught((...))

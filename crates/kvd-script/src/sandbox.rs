@@ -1,5 +1,5 @@
-//! The globals that a script sees. Every table that outlives a run is hidden behind an empty proxy that refuses
-//! writes, so a script leaves nothing for the next one.
+//! Sets up the globals visible to scripts. Every table that outlives a run is hidden behind an empty proxy that rejects
+//! writes, so a script cannot leave state behind for the next one.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ const LIBRARIES: &str = "bit cjson cmsgpack coroutine math os redis string struc
 const OTHER_GLOBALS: &str = "_VERSION assert collectgarbage error gcinfo getmetatable ipairs next pairs pcall rawequal \
                              rawget rawset select setmetatable tonumber tostring type unpack xpcall";
 
-/// Turns a new Lua state into a sandbox. Returns the table behind the proxy of the globals.
+/// Turns a new Lua state into a sandbox. Returns the real globals table, which scripts see only through a proxy.
 pub(crate) fn build(
     lua: &Lua,
     context: &Rc<Context>,

@@ -1,18 +1,17 @@
-//! The text of a script, its name and its flags. Nothing here needs Lua.
+//! A script's source, digest and shebang flags. This module does not depend on Lua.
 
 use std::fmt;
 
-/// The SHA-1 of a script's text, by which clients name the script.
+/// The SHA-1 hash of a script's source, which clients use to identify the script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Digest([u8; 20]);
 
 impl Digest {
-    /// The digest of a text.
     pub fn of(text: &[u8]) -> Digest {
         Digest(sha1_smol::Sha1::from(text).digest().bytes())
     }
 
-    /// Reads 40 hexadecimal digits in any case.
+    /// Parses 40 hexadecimal digits in upper or lower case.
     pub fn parse(hex: &[u8]) -> Option<Digest> {
         let hex: &[u8; 40] = hex.try_into().ok()?;
         let digit = |at: usize| char::from(hex[at]).to_digit(16);
@@ -30,22 +29,19 @@ impl fmt::Display for Digest {
     }
 }
 
-/// A script that all threads can share. Each interpreter compiles it for itself.
+/// A script that can be shared between threads. Each interpreter compiles it separately.
 #[derive(Debug)]
 pub struct Script {
     digest: Digest,
     text: Box<[u8]>,
-    /// Where the Lua code begins: at the newline of a `#!` line, so that line numbers stay correct.
+    /// The offset of the Lua code. After a `#!` line it points at the newline, so that line numbers stay correct.
     code_start: usize,
     is_read_only: bool,
 }
 
 impl Script {
-    /// Takes a text, which may begin with a line like `#!lua flags=no-writes`.
-    ///
-    /// # Errors
-    ///
-    /// A Redis error text, if that line is wrong.
+    /// Creates a script from its source, which may begin with a line like `#!lua flags=no-writes`. Returns a Redis
+    /// error message if that line is invalid.
     pub fn new(text: &[u8]) -> Result<Script, String> {
         let (mut code_start, mut is_read_only) = (0, false);
         if text.starts_with(b"#!") {
@@ -55,17 +51,15 @@ impl Script {
         Ok(Script { digest: Digest::of(text), text: text.into(), code_start, is_read_only })
     }
 
-    /// The digest of the whole text.
     pub fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// The whole text.
     pub fn text(&self) -> &[u8] {
         &self.text
     }
 
-    /// Whether the script has the flag `no-writes`. The host enforces it.
+    /// Returns whether the script has the `no-writes` flag, which the host must enforce.
     pub fn is_read_only(&self) -> bool {
         self.is_read_only
     }

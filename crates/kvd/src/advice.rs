@@ -1,5 +1,5 @@
-//! What is said where somebody types a command of the client, or a word that other servers have: what does the same here. Advice
-//! can be followed as it stands.
+//! Adds hints to usage errors when the user types a `kvcli` command or a command from another server. Each hint gives
+//! an equivalent that can be used as written.
 
 use std::ffi::OsString;
 
@@ -9,24 +9,25 @@ use clap::error::{ContextKind, ContextValue};
 
 use crate::flags::Flags;
 
-/// Commands of `kvcli` that people expect here.
+/// `kvcli` commands that users may pass to `kvd` by accident.
 const OF_CLIENT: [&str; 27] = [
     "get", "set", "put", "delete", "del", "rm", "exists", "incr", "append", "ttl", "expire", "persist", "list", "ls",
     "keys", "head", "history", "rollback", "txn", "tx", "shell", "watch", "export", "import", "stats", "ping", "info",
 ];
 
-/// Commands that a guess may not name: they end a server, or leave out data.
+/// Commands that are never suggested for a typo, because they can stop a server or discard data.
 const HARMFUL: [&str; 4] = ["stop", "restart", "salvage", "serve"];
 
 const LOG: &str =
-    "the log of `kvd start` is kvd.log in the data directory, which `kvd config show | grep storage.dir` tells";
-const BACKUP: &str = "`kvcli export --db all -f FILE` writes a backup, `kvcli import FILE` sets what is in it";
+    "`kvd start` logs to kvd.log in the data directory; find the directory with `kvd config show | grep storage.dir`";
+const BACKUP: &str = "back up with `kvcli export --db all -f FILE`, and restore with `kvcli import FILE`";
 const RESTART: &str =
-    "a restart takes the flags of before: for others `kvd stop`, then `kvd start` with all that are wanted";
+    "`kvd restart` reuses the previous flags; to change them, run `kvd stop`, then `kvd start` with the full set of \
+     flags";
 
-const PREFIX: &str = "the prefix stands behind `=`: --read=PREFIX, --write=PREFIX";
+const PREFIX: &str = "attach the prefix with `=`: --read=PREFIX, --write=PREFIX";
 
-/// What the command line says. Where that is nothing, says so and ends the program.
+/// Parses the command line. On a usage error, prints the error with a hint and exits.
 pub(crate) fn flags() -> Flags {
     let words: Vec<OsString> = std::env::args_os().collect();
     Flags::try_parse_from(&words).unwrap_or_else(|error| advise(error, &words).exit())
@@ -41,7 +42,7 @@ fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error {
         (Some("log" | "logs"), _) => LOG,
         (Some("backup" | "restore" | "snapshot" | "save"), _) => BACKUP,
         (Some(word), _) if OF_CLIENT.contains(&word) && words.get(1).is_some_and(|first| first == word) => {
-            "this is a command of the client: write `kvcli` instead of `kvd`"
+            "this is a client command: use `kvcli` instead of `kvd`"
         }
         (None, Some(word)) if follows(words, &word, &["--read", "--write"]) => PREFIX,
         (None, Some(flag)) if flag.starts_with("--") && words.get(1).is_some_and(|word| word == "restart") => RESTART,
@@ -64,7 +65,7 @@ fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error {
     error
 }
 
-/// Whether the word stands behind one of these flags.
+/// Returns whether `word` directly follows one of `flags`.
 fn follows(words: &[OsString], word: &str, flags: &[&str]) -> bool {
     words.windows(2).any(|pair| pair[1] == word && flags.iter().any(|flag| pair[0] == *flag))
 }
@@ -74,9 +75,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_of_another_program_is_answered_with_what_does_the_same() {
+    fn commands_of_other_programs_get_a_hint() {
         for (line, advice) in [
-            ("get a", "this is a command of the client: write `kvcli` instead of `kvd`"),
+            ("get a", "this is a client command: use `kvcli` instead of `kvd`"),
             ("logs", LOG),
             ("restart --history 5", RESTART),
             ("restore", BACKUP),
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_of_other_servers_are_known() {
+    fn flags_of_other_servers_are_accepted() {
         for line in ["kvd start --memory 100MB --port 8000", "kvd stop --port 8000"] {
             assert!(Flags::try_parse_from(line.split(' ')).is_ok(), "{line}");
         }

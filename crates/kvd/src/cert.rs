@@ -1,5 +1,5 @@
-//! `kvd cert`: an authority of one's own, and certificates that it signs. Certificates in general, and how others make them, are
-//! for docs/security.md.
+//! `kvd cert`: creates a private certificate authority and issues certificates from it. See docs/security.md for using
+//! certificates from other sources.
 
 mod authority;
 
@@ -22,7 +22,7 @@ use crate::service_group::{let_read, service_group};
 use crate::tokens::check_name;
 use crate::{note, say};
 
-/// What stands in the certificate's file before its hosts, for people and the next one.
+/// The prefix of the line in `server.pem` that lists its hosts. Renewal reads the hosts from this line.
 const HOSTS: &str = "hosts: ";
 
 pub(crate) fn cert(command: &CertCommand) -> anyhow::Result<ExitCode> {
@@ -33,7 +33,7 @@ pub(crate) fn cert(command: &CertCommand) -> anyhow::Result<ExitCode> {
 }
 
 fn server(dir: &Path, hosts: &[String]) -> anyhow::Result<ExitCode> {
-    make_shared_dir(dir).with_context(|| format!("can't make the directory {}", dir.display()))?;
+    make_shared_dir(dir).with_context(|| format!("cannot create directory {}", dir.display()))?;
     let (cert, key) = (dir.join("server.pem"), dir.join("server.key"));
     let hosts = if hosts.is_empty() { hosts_of(&cert)? } else { hosts.to_vec() };
     let mut names = Vec::new();
@@ -51,13 +51,13 @@ fn server(dir: &Path, hosts: &[String]) -> anyhow::Result<ExitCode> {
     names.extend([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].map(SanType::IpAddress));
     let authority = Authority::open(dir)?;
     let signed = authority.sign(&hosts[0], names, ExtendedKeyUsagePurpose::ServerAuth)?;
-    // With the authority behind it: whoever may read this file can trust the server.
+    // Append the CA certificate, so that clients can also use this file to verify the server.
     let ca = read_text(&authority.path)?;
     write_key(&key, &signed.key, true)?;
     write(&cert, 0o644, &format!("{HOSTS}{}\n{}{ca}", hosts.join(" "), signed.cert))?;
     say(&format!("{} is valid until {}, for {}", cert.display(), signed.valid_until, hosts.join(", ")))?;
     note(&format!(
-        "write into kvd.toml, if it is not there yet:\n[tls]\ncert = {:?}\nkey = {:?}\nClients need {}",
+        "add this to kvd.toml if it is not there yet:\n[tls]\ncert = {:?}\nkey = {:?}\nClients need {}",
         shown(&cert)?,
         shown(&key)?,
         shown(&dir.join("ca.pem"))?
@@ -67,14 +67,15 @@ fn server(dir: &Path, hosts: &[String]) -> anyhow::Result<ExitCode> {
 
 fn client(dir: &Path, name: &str) -> anyhow::Result<ExitCode> {
     check_name(name)?;
-    // Else another certificate would go, or the server could not read the name.
+    // The names `ca` and `server` would overwrite other certificates, and the server can read only valid DNS names.
     if ["ca", "server"].contains(&name) || DnsName::try_from(name).is_err() {
         bail!(
-            "a certificate can't have the name {name:?}: take letters, digits and dashes, beginning and ending with a letter"
+            "invalid certificate name {name:?}: use letters, digits and dashes, start and end with a letter, and \
+             avoid `ca` and `server`"
         );
     }
     if !dir.join("ca.key").exists() {
-        bail!("there is no authority in {}; `kvd cert new {} --host NAME` creates it", dir.display(), quote(dir));
+        bail!("no certificate authority in {}; create one with `kvd cert new {} --host NAME`", dir.display(), quote(dir));
     }
     let names = vec![SanType::DnsName(name.try_into()?)];
     let signed = Authority::open(dir)?.sign(name, names, ExtendedKeyUsagePurpose::ClientAuth)?;
@@ -83,7 +84,7 @@ fn client(dir: &Path, name: &str) -> anyhow::Result<ExitCode> {
     write(&cert, 0o644, &signed.cert)?;
     say(&format!("{} and {} are valid until {}", cert.display(), key.display(), signed.valid_until))?;
     note(&format!(
-        "the server asks for such certificates with tls.client_ca = {:?}, and takes the client for the token {name}",
+        "set tls.client_ca = {:?} to require client certificates; this client then authenticates as the token {name}",
         shown(&dir.join("ca.pem"))?
     ));
     Ok(ExitCode::SUCCESS)
@@ -93,23 +94,25 @@ fn shown(path: &Path) -> anyhow::Result<String> {
     Ok(std::path::absolute(path)?.display().to_string())
 }
 
-/// The hosts of the certificate that is to be renewed.
+/// Returns the hosts listed in an existing certificate file, for renewal.
 fn hosts_of(cert: &Path) -> anyhow::Result<Vec<String>> {
     let text = if cert.exists() { read_text(cert)? } else { String::new() };
     let hosts = text.lines().find_map(|line| line.strip_prefix(HOSTS));
     let hosts: Vec<String> = hosts.into_iter().flat_map(str::split_whitespace).map(str::to_owned).collect();
     if hosts.is_empty() {
-        bail!("say by which names or addresses clients call the server: --host db1.example --host 10.0.0.5");
+        bail!("specify the host names or addresses that clients use to reach the server: --host db1.example --host \
+             10.0.0.5");
     }
     Ok(hosts)
 }
 
-/// The time since 1970.
+/// Returns the time since the Unix epoch.
 fn now() -> anyhow::Result<Duration> {
     SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")
 }
 
-/// Writes a key for its owner alone. `is_servers`: where there is a user for the service, its group may read it, too.
+/// Writes a private key that only its owner can read. If root writes a server key, the service group, if any, can read
+/// it too.
 fn write_key(path: &Path, key: &KeyPair, is_servers: bool) -> anyhow::Result<()> {
     write(path, 0o600, &key.serialize_pem())?;
     let group = service_group().filter(|_| is_servers && geteuid().is_root());
@@ -121,7 +124,7 @@ fn write(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
         draft.write_all(text.as_bytes())?;
         draft.replace()
     });
-    written.with_context(|| format!("can't write {}", path.display()))
+    written.with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]
@@ -132,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_renewed_for_the_same_hosts_by_the_same_authority() {
+    fn renewal_keeps_the_hosts_and_the_authority() {
         let dir = tempfile::tempdir().unwrap();
         assert!(server(dir.path(), &[]).unwrap_err().to_string().contains("--host"));
         server(dir.path(), &["db1.example".to_owned(), "10.0.0.5".to_owned()]).unwrap();

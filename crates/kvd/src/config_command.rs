@@ -1,4 +1,4 @@
-//! `kvd config`: shows what the configuration comes to, and writes a first one. What a configuration is, `config` knows.
+//! `kvd config`: checks or shows the effective configuration, or writes a default configuration file.
 
 use std::fs::{self, Permissions};
 use std::io::{ErrorKind, Write};
@@ -13,7 +13,7 @@ use rustix::process::geteuid;
 use crate::config::{AvailableMemory, ConfigError, EXAMPLE, Loaded, known_keys};
 use crate::{say, server};
 
-/// Prints what was set, and by whom.
+/// Prints the explicit settings with their origins and any warnings, then checks the files that they refer to.
 pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     match &loaded.file {
         Some(file) => say(&format!("configuration file {}", file.display()))?,
@@ -38,7 +38,7 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints every setting in effect, as a file that would set the same.
+/// Prints all effective settings as a valid configuration file.
 pub(crate) fn show(loaded: &Loaded, with_origin: bool) -> anyhow::Result<ExitCode> {
     for name in known_keys() {
         let Some(value) = loaded.value(&name) else {
@@ -54,7 +54,7 @@ pub(crate) fn show(loaded: &Loaded, with_origin: bool) -> anyhow::Result<ExitCod
     Ok(ExitCode::SUCCESS)
 }
 
-/// Writes a file with every setting, its meaning and its default; `-` is standard output. Never over one that exists.
+/// Writes the documented default configuration to `path`, or to standard output for `-`. Never overwrites a file.
 pub(crate) fn init(path: &Path) -> anyhow::Result<ExitCode> {
     if path.as_os_str() == "-" {
         say(EXAMPLE.trim_end())?;
@@ -64,7 +64,7 @@ pub(crate) fn init(path: &Path) -> anyhow::Result<ExitCode> {
     let missing = path.ancestors().skip(1).take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists());
     let made: Vec<_> = missing.collect();
     if let Some(dir) = path.parent() {
-        make_dir(dir, 0o777).with_context(|| format!("can't make the directory {}", dir.display()))?;
+        make_dir(dir, 0o777).with_context(|| format!("cannot create directory {}", dir.display()))?;
     }
     let written = Draft::new(path).and_then(|mut draft| {
         draft.write_all(EXAMPLE.as_bytes())?;
@@ -72,20 +72,21 @@ pub(crate) fn init(path: &Path) -> anyhow::Result<ExitCode> {
     });
     match written {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            bail!("{shown} exists and was left as it is; name another file, or `-` to see what would be written")
+            bail!("{shown} already exists and was not changed; specify another file, or `-` to print the default \
+                 configuration")
         }
-        written => written.with_context(|| format!("can't write {shown}"))?,
+        written => written.with_context(|| format!("cannot write {shown}"))?,
     }
     if geteuid().is_root() {
-        // The service has a user of its own, who is to read this whatever the umask is. There are no secrets in it.
+        // The service user must be able to read the file regardless of root's umask. It contains no secrets.
         let opened = made.iter().map(|dir| (*dir, 0o755)).chain([(path, 0o644)]);
         for (path, mode) in opened {
             let opened = fs::set_permissions(path, Permissions::from_mode(mode));
-            opened.with_context(|| format!("can't let others read {}", path.display()))?;
+            opened.with_context(|| format!("cannot make {} world-readable", path.display()))?;
         }
     }
     say(&format!(
-        "{shown} has every setting with its default; `kvd config check --config {shown}` tries what you change"
+        "wrote the default configuration to {shown}; after editing it, run `kvd config check --config {shown}`"
     ))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,5 +1,5 @@
-//! Turns damage in a data directory into an error with the right remedy. A standalone server is salvaged or restored from a
-//! copy. A member or a replica must never be: it gets its data from the cluster again.
+//! Adds the right recovery advice to errors about a damaged data directory. A standalone server is salvaged or restored
+//! from a backup. A member or replica must instead copy its data from the cluster again.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use kvd_journal::{Error, RealDisk};
 use crate::daemon::quoted;
 use crate::server::{PARTITIONS_DIR, SECRET_FILE};
 
-/// Returns `error`, with the remedy for a member or a replica if it reports damage in such a directory.
+/// Converts `error`, adding recovery advice if it reports damage in the directory of a member or replica.
 pub(crate) fn explain(error: Error, dir: &Path) -> anyhow::Error {
     let finding = match &error {
         Error::Damaged { file, offset, what } => format!("{file} is damaged at byte {offset}: {what}"),

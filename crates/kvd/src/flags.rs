@@ -1,5 +1,4 @@
-//! The command line of `kvd`: what can be typed, and its help. Says which settings the flags stand for; knows nothing
-//! of what the commands do.
+//! Defines the command line of `kvd` and its help text, and maps flags to settings.
 
 mod cluster;
 mod security;
@@ -16,10 +15,10 @@ use crate::daemon::Which;
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use security::{CertCommand, NewToken, TokenCommand};
 
-/// kvd: an in-memory key-value store behind a REST API and the Redis protocol.
+/// kvd: an in-memory key-value store with a REST API and the Redis protocol.
 ///
-/// All data is in memory, and a journal and snapshots in the data directory bring it back after a stop or a crash.
-/// `--fsync` says how much a crash may cost; with `--in-memory` nothing is kept.
+/// All data is held in memory, and is recovered from a journal and snapshots after a restart or crash. `--fsync`
+/// controls how many recent writes can be lost in a crash. With `--in-memory`, nothing is persisted.
 #[derive(Parser)]
 #[command(name = "kvd", version, arg_required_else_help = true, after_help = EXAMPLES)]
 pub(crate) struct Flags {
@@ -30,56 +29,55 @@ pub(crate) struct Flags {
 const EXAMPLES: &str = "\
 Examples:
   kvd start                          serve http://127.0.0.1:7480 in the background
-  kvd status                         is it ready, and where
-  kvd stop                           end it, requests under way included
-  kvd serve --listen 127.0.0.1:8000  stay in the foreground, log to standard error
-  kvd config check                   try the configuration without starting
-  kvd check DIR                      is the data of a stopped server whole
+  kvd status                         show whether the server is ready, and its addresses
+  kvd stop                           finish in-flight requests, then stop
+  kvd serve --listen 127.0.0.1:8000  run in the foreground and log to standard error
+  kvd config check                   validate the configuration without starting
+  kvd check DIR                      verify the data of a stopped server
 
-`kvd COMMAND --help` tells more; `kvd config --help` is about the configuration.
-Exit status: 0 done; 1 failed; 2 wrong usage or configuration; of `status` also 3 not running, 4 not ready.";
+See `kvd COMMAND --help` for details, and `kvd config --help` for the configuration.
+Exit status: 0 success; 1 failure; 2 invalid usage or configuration; for `status` also 3 not running, 4 not ready.";
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Serve in the foreground, until SIGTERM or Ctrl-C
+    /// Run the server in the foreground until SIGTERM or Ctrl-C
     ///
-    /// One line on standard output tells the addresses once the server is ready; the log goes to standard error. Data
-    /// of the data directory is loaded first; its end, and how long it took, are in the log.
+    /// Loads the data directory, then prints one line with the listen addresses to standard output. The log goes to
+    /// standard error, and includes the result and duration of recovery.
     #[command(after_help = "\
 Examples:
   kvd serve
-  kvd serve --listen 127.0.0.1:0 --log-format json   any free port; the startup line as JSON
-  kvd serve --max-memory 4GiB --set memory.policy=evict   a cache: keys of little use make room
+  kvd serve --listen 127.0.0.1:0 --log-format json   use a free port and print the startup line as JSON
+  kvd serve --max-memory 4GiB --set memory.policy=evict   run as a cache that evicts rarely used keys
   kvd serve --set limits.value_bytes_max=1MiB
 
-Every setting is a key of kvd.toml: see `kvd config --help`.")]
+Every setting is a key in kvd.toml: see `kvd config --help`.")]
     Serve {
         #[command(flatten)]
         args: ServeArgs,
-        /// Begin a session of its own: this is the process that `kvd start` leaves behind. The number is that of its files where
-        /// servers share a directory; if another has them, the next.
+        /// Run as a daemon in a new session (used by `kvd start`). The value is the first instance number to try when
+        /// servers share a directory.
         #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "1")]
         daemon: Option<u32>,
     },
-    /// Serve in the background; return once the server is ready
+    /// Start the server in the background and wait until it is ready
     ///
-    /// Prints the server's startup line; while data is loaded, a terminal shows how far that is. The log goes to kvd.log
-    /// in the data directory. If the server can't start, shows what it logged and exits with 1, as it does when a server
-    /// with this data directory is running already.
+    /// Shows loading progress on a terminal, then prints the startup line. The log goes to kvd.log in the data
+    /// directory. If the server cannot start, shows its log and exits with 1. Also exits with 1 if a server is already
+    /// running with this data directory.
     #[command(after_help = "\
 Examples:
   kvd start
   kvd start --data-dir ./data --listen 127.0.0.1:8000
   kvd stop --data-dir ./data
 
-`kvd stop` and `kvd status` find the server by the same --config or --data-dir.")]
+Pass the same --config or --data-dir to `kvd stop` and `kvd status`.")]
     Start(ServeArgs),
-    /// End the server of this data directory and wait until it has ended
+    /// Stop the server and wait for it to exit
     ///
-    /// Sends SIGTERM: the server takes no new connections and finishes the requests under way. Exits with 0 when
-    /// nothing is running, and with 1 when the server hasn't ended in time, or something else listens on the address of
-    /// --listen. After the disk has failed only the server may have what was written last: then it goes on, unless --force is
-    /// given.
+    /// Sends SIGTERM: the server stops accepting connections and finishes in-flight requests. Exits with 0 if no server
+    /// is running. Exits with 1 on timeout, or if another process is using the --listen address. After a disk failure,
+    /// recent writes may exist only in memory, so the server is not stopped unless you pass --force.
     #[command(after_help = "\
 Examples:
   kvd stop
@@ -91,11 +89,12 @@ Examples:
         #[command(flatten)]
         ending: Ending,
     },
-    /// End the server of this data directory and start it again as it was started
+    /// Restart the server with its original flags
     ///
-    /// With the flags and variables of then, in the directory of then, and the configuration file as it is now. If that has a
-    /// mistake, the old one goes on, and the exit status is 2. It goes on, too, when the disk has failed or is full, unless
-    /// --force is given. One that was killed is started again. One that runs in the foreground is left to its owner.
+    /// Reuses the original flags, environment and working directory, and reads the current configuration file. If the
+    /// configuration is invalid, the server keeps running and the exit status is 2. It also keeps running if the disk
+    /// is full or has failed, unless you pass --force. A killed server is started again. A foreground server cannot be
+    /// restarted with this command.
     #[command(after_help = "\
 Examples:
   kvd restart
@@ -106,57 +105,58 @@ Examples:
         #[command(flatten)]
         ending: Ending,
     },
-    /// Have the server of this data directory read its configuration again
+    /// Reload the configuration of a running server
     ///
-    /// At once change http.allowed_hosts, limits.inbound_bytes_max, log.level, memory.max, security.tokens, server.stop_timeout
-    /// and `[tls]`, with the files that they name; of the others that differ it says that they need a restart. With a mistake in
-    /// the configuration nothing changes, and the exit status is 2. SIGHUP does the same. Either begins a new log file where the
-    /// old one was moved away.
+    /// Changes to http.allowed_hosts, limits.inbound_bytes_max, log.level, memory.max, security.tokens,
+    /// server.stop_timeout and `[tls]`, and to the files that they name, take effect immediately. Other changed
+    /// settings are listed as needing a restart. If the configuration is invalid, nothing changes and the exit status
+    /// is 2. SIGHUP also triggers a reload. A reload reopens the log file, which supports log rotation.
     #[command(after_help = "\
 Examples:
   kvd reload
   kvd reload --data-dir ./data")]
     Reload {
-        /// The server with this process id, as a service manager knows it
+        /// Select the server by process ID, for use by service managers
         #[arg(long, value_name = "PID", conflicts_with_all = ["listen", "data_dir"])]
         pid: Option<u32>,
         #[command(flatten)]
         which: WhichArgs,
     },
-    /// Tell whether the server of this data directory is running and ready
+    /// Show whether the server is running and ready
     ///
-    /// Asks the server itself. Exits with 0 when it is ready, 3 when it isn't running, 4 when it is running but not
-    /// ready. Of several servers without data on disk it tells all, unless --listen says which.
+    /// Queries the server. Exits with 0 if it is ready, 3 if it is not running, and 4 if it is running but not ready.
+    /// If several in-memory servers share the directory, shows all of them unless --listen selects one.
     #[command(after_help = "\
 Examples:
   kvd status
   kvd status --data-dir ./data
   kvd status --listen 127.0.0.1:8000")]
     Status(WhichArgs),
-    /// Check the data of a server that is not running: is it whole, and what is in it
+    /// Verify the data directory of a stopped server and summarize its contents
     ///
-    /// Only reads, also where nothing can be written. Exits with 0 when a server could start with it, else with 1 and
-    /// what is wrong; a directory without data of kvd is wrong, too. A node's directory is checked with all its replicas.
+    /// Does not modify the directory, and works on read-only storage. Exits with 0 if a server could start from it. If
+    /// it is damaged or contains no kvd data, prints the problem and exits with 1. For a node, all replicas are checked
+    /// too.
     #[command(after_help = "\
 Examples:
   kvd check ./data")]
     Check(DataDir),
-    /// Print everything in a data directory's journal and snapshots, record by record
+    /// Print every record in a data directory's journal and snapshots
     ///
-    /// For people who want to see what happened, and when; the bytes are explained in docs/format.md. Only reads; the
-    /// server must not be running.
+    /// Use this to see what was written and when. docs/format.md describes the format. Does not modify the directory.
+    /// The server must be stopped.
     #[command(after_help = "\
 Examples:
   kvd dump ./data
   kvd dump ./data | grep bad")]
     Dump(DataDir),
-    /// Save what is whole of a damaged data directory into a new one
+    /// Copy the intact data of a damaged data directory to a new directory
     ///
-    /// That is the store as it was before the damage: the newest whole snapshot, and the commits after it up to the first that
-    /// can't be read. For when there is no copy and no export to go back to. The damaged directory is only read.
+    /// Recovers the newest intact snapshot and the commits after it, up to the first unreadable commit. Later commits
+    /// are lost. Use this if you have no backup or export. The damaged directory is not modified.
     ///
-    /// A cluster member or a partition replica is saved as a standalone store. Use that only for the last copy: while the other
-    /// members have a quorum, move the damaged directory away and join again.
+    /// A cluster member or a partition replica is saved as a standalone store. Do this only for the last copy: if the
+    /// other members have a quorum, move the damaged directory away and join again.
     #[command(after_help = "\
 Examples:
   kvd salvage ./data ./saved
@@ -164,43 +164,45 @@ Examples:
     Salvage {
         /// The damaged data directory
         dir: PathBuf,
-        /// The new one; made if it isn't there
+        /// The new data directory; created if it does not exist
         to: PathBuf,
     },
-    /// Make, show and end tokens: who may use the server, and for what
+    /// Create, list and revoke access tokens
     ///
-    /// They are in the file that security.tokens names. With it the server refuses every client that says no secret of them.
+    /// Tokens are stored in the file named by security.tokens. When that is set, the server rejects clients without a
+    /// valid token.
     Token {
         #[command(subcommand)]
         command: TokenCommand,
     },
-    /// Make a cluster: several servers with the same data, of which any serves any request
+    /// Create or recover a replicated cluster
     ///
-    /// It goes on as long as most of its members are there. What is acknowledged is on the disks of most of them.
+    /// Every member stores the same data and can serve any request. The cluster is available while a quorum (a majority
+    /// of members) is up. A write is acknowledged once a quorum has it on disk.
     Cluster {
         #[command(subcommand)]
         command: ClusterCommand,
     },
-    /// Make certificates for TLS: for the server, and for clients
+    /// Create TLS certificates for the server and for clients
     ///
-    /// They are of an authority that is made with the first one. Certificates of any other do as well.
+    /// The first use creates a private certificate authority. You can also use certificates from any other authority.
     Cert {
         #[command(subcommand)]
         command: CertCommand,
     },
-    /// Check, show or begin a configuration
+    /// Check, show or create a configuration
     #[command(after_help = config_help())]
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Print a script by which a shell completes what is typed behind `kvd`
+    /// Print a shell completion script for `kvd`
     #[command(after_help = "\
 Examples:
   source <(kvd completions bash)             in ~/.bashrc
   kvd completions fish > ~/.config/fish/completions/kvd.fish")]
     Completions {
-        /// The shell it is for
+        /// The shell to generate the script for
         shell: clap_complete::Shell,
     },
     /// Write manual pages, one for each command
@@ -209,131 +211,132 @@ Examples:
   kvd man ~/.local/share/man/man1
   man kvd-serve")]
     Man {
-        /// Where to; made if it isn't there
+        /// The output directory; created if it does not exist
         dir: PathBuf,
     },
     /// Print the version
     Version,
 }
 
-/// Whose files are looked at.
+/// The data directory to inspect, given as an argument or a flag.
 #[derive(Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct DataDir {
     /// The data directory
     dir: Option<PathBuf>,
-    /// The same, as for other commands
+    /// The data directory, as an alternative to the positional argument
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }
 
-/// How a server is ended.
+/// Options for stopping a server.
 #[derive(Args)]
 pub(crate) struct Ending {
-    /// Wait so long for the server to end, such as 30s or 2m [default: server.stop_timeout + 5s]
+    /// How long to wait for the server to exit, such as 30s or 2m [default: server.stop_timeout + 5s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) timeout: Option<Duration>,
-    /// End it also after its disk has failed, which loses what only its memory has, and restart it also on a full one
+    /// Proceed even if the disk is full or has failed; data that exists only in memory is lost
     #[arg(long)]
     pub(crate) force: bool,
 }
 
 #[derive(Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Print what is set, and by whom; then `ok`, or the mistake with exit status 2
+    /// Validate the configuration and show where each setting comes from; print `ok`, or the error and exit with 2
     #[command(after_help = "\
 Examples:
   kvd config check
   kvd config check --config ./kvd.toml --listen 127.0.0.1:8000")]
     Check(ServeArgs),
-    /// Print every setting in effect, defaults too, as a file that would set the same
+    /// Show all effective settings, including defaults, as a configuration file
     #[command(after_help = "\
 Examples:
   kvd config show
-  kvd config show --origin   with who set it: a line of the file, a variable, a flag, or nobody")]
+  kvd config show --origin   include each value's source: file line, variable, flag or default")]
     Show {
         #[command(flatten)]
         args: ServeArgs,
-        /// Say behind each setting who set it
+        /// Show the source of each setting
         #[arg(long)]
         origin: bool,
     },
-    /// Write a file with every setting, what it does, and its default
+    /// Write a configuration file that documents every setting and its default
     ///
-    /// Never over a file that exists.
+    /// An existing file is never overwritten.
     #[command(after_help = "\
 Examples:
   kvd config init
   kvd config init /etc/kvd/kvd.toml
   kvd config init -   to standard output")]
     Init {
-        /// The file
+        /// The file to create, or - for standard output
         #[arg(default_value = "kvd.toml")]
         file: PathBuf,
     },
 }
 
-/// What finds the configuration, and with it the server of a data directory.
+/// Flags that locate the configuration and the data directory.
 #[derive(Args, Clone)]
 pub(crate) struct ConfigArgs {
     /// Read this configuration file
     /// [default: $KVD_CONFIG, ./kvd.toml, $XDG_CONFIG_HOME/kvd/kvd.toml, /etc/kvd/kvd.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Directory of journal, snapshots, pid file and log
-    /// [default: /var/lib/kvd for root, else $XDG_STATE_HOME/kvd, which is ~/.local/state/kvd]
+    /// Directory for the journal, snapshots, pid file and log [default: /var/lib/kvd for root, else
+    /// $XDG_STATE_HOME/kvd, which is ~/.local/state/kvd]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Keep nothing on disk: all data is gone when the server stops. Several such servers may share a directory. The pid file and
-    /// the log are in $XDG_RUNTIME_DIR/kvd or /run [default directory of other users: $XDG_STATE_HOME/kvd/in-memory]
+    /// Disable persistence: all data is lost when the server stops. Several in-memory servers can share a directory for
+    /// their pid files and logs [default directory: $XDG_RUNTIME_DIR/kvd, else /run for root and
+    /// $XDG_STATE_HOME/kvd/in-memory for other users]
     #[arg(long)]
     in_memory: bool,
 }
 
-/// What finds a server that runs.
+/// Flags that select a running server.
 #[derive(Args)]
 pub(crate) struct WhichArgs {
-    /// The server that listens here, whatever its data directory is [default: the one of the data directory]
+    /// Select the server by listen address, in any data directory [default: select by data directory]
     #[arg(long, alias = "port", value_name = "HOST:PORT|unix:PATH")]
     listen: Vec<String>,
     #[command(flatten)]
     common: ConfigArgs,
 }
 
-/// What a server is started with.
+/// Flags that configure a server.
 #[derive(Args, Clone)]
 pub(crate) struct ServeArgs {
     #[arg(long, alias = "port", value_name = "[tls:]HOST:PORT|unix:PATH", help = listen_help())]
     listen: Vec<String>,
     #[arg(long, value_name = "[tls:]HOST:PORT|unix:PATH|off", help = resp_help())]
     resp: Option<String>,
-    /// Serving threads [default: the number of cores]
+    /// Number of worker threads [default: the number of cores]
     #[arg(long, value_name = "N", value_parser = workers)]
     workers: Option<u16>,
-    /// When commits are on disk: before they are answered, every storage.interval, or when the system likes
-    /// [default: interval]
+    /// When to sync commits to disk: before acknowledging them, every storage.interval, or at the operating system's
+    /// discretion [default: interval]
     #[arg(long, value_name = "WHEN")]
     fsync: Option<Fsync>,
     /// Keep N older versions of each key, for `?rev=`, history and rollback [default: 0, none]
     #[arg(long, value_name = "N")]
     history: Option<u16>,
-    /// Limit memory to a size such as 4GiB, or to a share such as 75% of the container's or machine's memory; memory.policy
-    /// says what happens to a write that needs more [default: none]
+    /// Limit memory to a size such as 4GiB, or to a share such as 75% of the container's or machine's memory;
+    /// memory.policy controls what happens at the limit [default: none]
     #[arg(long, alias = "memory", value_name = "SIZE")]
     max_memory: Option<String>,
-    /// Where the other members of the cluster reach this server; one that has been a member remembers it
+    /// Address at which other cluster members reach this server; a member remembers it across restarts
     #[arg(long, value_name = "HOST:PORT")]
     cluster: Option<String>,
-    /// Join the cluster of this member, with an empty data directory; several with commas
+    /// Join a cluster through these members (comma-separated); requires an empty data directory
     #[arg(long, value_name = "HOST:PORT")]
     join: Option<String>,
-    /// Log events from this severity on [default: info]
+    /// Minimum severity of logged events [default: info]
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<LogLevel>,
-    /// Write the log and the startup line like this [default: text]
+    /// Format of the log and the startup line [default: text]
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<LogFormat>,
-    /// Set any key of the configuration, such as log.level=debug; lists with commas. Repeatable
+    /// Set any configuration key, such as log.level=debug; separate list items with commas. Repeatable
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
     #[command(flatten)]
@@ -342,20 +345,18 @@ pub(crate) struct ServeArgs {
 
 impl DataDir {
     pub(crate) fn path(self) -> PathBuf {
-        self.dir.or(self.data_dir).expect("one of them is required")
+        self.dir.or(self.data_dir).expect("clap requires one of the two arguments")
     }
 }
 
 impl WhichArgs {
-    /// What these say about the configuration. A server that runs may have got as flags what its addresses need.
+    /// Converts the flags to configuration input. Listen addresses are not validated, because the running server may
+    /// have received its token and TLS settings as flags.
     pub(crate) fn command_line(&self) -> CommandLine<'_> {
         CommandLine { is_unfinished: true, ..self.common.command_line() }
     }
 
-    /// Which server is meant.
-    ///
-    /// # Errors
-    /// An address is none.
+    /// Returns the server selection. Fails if a `--listen` address is invalid.
     pub(crate) fn which(&self) -> Result<Which, ConfigError> {
         let listen = config::addresses("--listen", &self.listen)?;
         Ok(Which { listen, is_dir_named: self.common.data_dir.is_some(), is_in_memory_named: self.common.in_memory })
@@ -363,7 +364,6 @@ impl WhichArgs {
 }
 
 impl ConfigArgs {
-    /// What these say about the configuration.
     pub(crate) fn command_line(&self) -> CommandLine<'_> {
         let mut flags = Vec::new();
         if let Some(dir) = &self.data_dir {
@@ -377,7 +377,6 @@ impl ConfigArgs {
 }
 
 impl ServeArgs {
-    /// What these say about the configuration.
     pub(crate) fn command_line(&self) -> CommandLine<'_> {
         let mut line = CommandLine { assignments: &self.set, ..self.common.command_line() };
         if !self.listen.is_empty() {
@@ -415,42 +414,42 @@ impl ServeArgs {
     }
 }
 
-/// In our own words: the library's speak of digits and offsets.
+/// Parses `--workers`, with a clearer error message than the default parser's.
 fn workers(text: &str) -> Result<u16, &'static str> {
-    text.parse().map_err(|_| "the number of threads is a whole number, such as 4")
+    text.parse().map_err(|_| "expected a whole number of threads, such as 4")
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    humantime::parse_duration(text).map_err(|_| "a duration is a number with a unit, such as 30s or 2m")
+    humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 30s or 2m")
 }
 
-/// A flag's choice as the file spells it.
+/// Converts an enum flag to its value in the configuration file.
 fn text(choice: impl serde::Serialize) -> Value {
     Value::try_from(choice).expect("a choice is a string")
 }
 
 fn listen_help() -> String {
     format!(
-        "Serve REST here; port 0 takes a free one, a port alone is one of 127.0.0.1, 0.0.0.0:PORT one of every address. \
-         Repeatable [default: {LISTEN_DEFAULT}]"
+        "Serve REST on this address; port 0 picks a free port, a bare port binds to 127.0.0.1, and 0.0.0.0:PORT \
+         binds to all interfaces. Repeatable [default: {LISTEN_DEFAULT}]"
     )
 }
 
 fn resp_help() -> String {
-    format!("Serve the Redis protocol here, or nowhere [default: {RESP_DEFAULT}]")
+    format!("Serve the Redis protocol on this address, or disable it with off [default: {RESP_DEFAULT}]")
 }
 
 fn config_help() -> String {
     let keys: Vec<String> = config::known_keys().map(|key| format!("  {key}")).collect();
     format!(
         "\
-Sources, each over the one before:
+Sources, in increasing precedence:
   1. a file: --config, else $KVD_CONFIG, ./kvd.toml, $XDG_CONFIG_HOME/kvd/kvd.toml or /etc/kvd/kvd.toml
   2. environment variables KVD_SECTION__KEY, such as KVD_SERVER__LISTEN=127.0.0.1:8000
   3. --set section.key=value
   4. flags such as --listen
 
-Keys (kvd.example.toml explains each; sizes are bytes or like 64MiB, durations like 10s):
+Keys (see kvd.example.toml; write sizes in bytes or like 64MiB, and durations like 10s):
 {}",
         keys.join("\n")
     )

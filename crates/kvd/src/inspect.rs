@@ -1,5 +1,5 @@
-//! `kvd check`, `kvd dump` and `kvd salvage`: looking at a data directory without serving it. Changes nothing in it, and needs no
-//! right to; what the files mean is the journal's to say, here is how it is told.
+//! `kvd check`, `kvd dump` and `kvd salvage`: offline inspection of a data directory, which needs only read access.
+//! `kvd_journal` interprets the files, and this module formats the output.
 
 mod member;
 
@@ -21,16 +21,16 @@ use crate::damage::explain;
 use crate::say;
 use crate::server::PARTITIONS_DIR;
 
-/// Of a key or a value, so many bytes are shown.
+/// The maximum number of bytes shown of a key or value.
 const SHOWN_BYTES: usize = 64;
 
-/// Whether a server could start with this directory, and what it would find.
+/// Checks that a server could start from `dir`, and prints a summary of its contents.
 pub(crate) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
     if dir.join(PARTITIONS_DIR).is_dir() {
         return member::check(dir);
     }
     let disk = open(dir)?;
-    // A server would begin a new store there; who asks whether theirs is whole has named another directory.
+    // A server would create a new store in an empty directory, but for a check it means that the path is wrong.
     data_files(&disk, dir)?;
     if kvd_journal::is_member(&disk)? {
         return member::check(dir);
@@ -55,11 +55,12 @@ pub(crate) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
 
 fn say_snapshots_damaged(Checked { report, older_damaged, .. }: &Checked) -> anyhow::Result<()> {
     for (file, what) in &report.snapshots_damaged {
-        say(&format!("damaged    {file}: {what}; an older snapshot and the journal since have it all"))?;
+        say(&format!("damaged    {file}: {what}; no data is lost, because an older snapshot and the journal cover it"))?;
     }
     for (file, what) in older_damaged {
         say(&format!(
-            "damaged    {file}: {what}; only needed if the newest is damaged too, and the next two will take its place"
+            "damaged    {file}: {what}; it is needed only if the newest snapshot is damaged too, and is replaced \
+             after two more snapshots"
         ))?;
     }
     Ok(())
@@ -68,22 +69,22 @@ fn say_snapshots_damaged(Checked { report, older_damaged, .. }: &Checked) -> any
 fn say_end(report: &Report) -> anyhow::Result<()> {
     match &report.cut {
         Some(cut) => say(&format!(
-            "end        {} bytes from byte {} of {} on were not on disk, or are damaged since: a start cuts them",
+            "end        {} bytes from byte {} of {} are incomplete or damaged: the next start truncates them",
             cut.bytes, cut.offset, cut.file
         )),
-        None if report.clean => say("end        stopped in order"),
-        None => say("end        not stopped in order, nothing is to be cut"),
+        None if report.clean => say("end        clean shutdown"),
+        None => say("end        unclean shutdown, nothing to truncate"),
     }
 }
 
-/// What would be loaded: all of it is read and decoded, and counted.
+/// A loader that decodes all data and only counts it.
 #[derive(Default)]
 struct Found {
-    /// Of the snapshot, without those that are deleted and have older versions.
+    /// The number of keys in the snapshot, excluding deleted keys that only have history.
     keys: u64,
-    /// After the snapshot's entries.
+    /// The number of puts replayed after the snapshot's entries.
     puts: u64,
-    /// Clears are among them.
+    /// The number of deletes and clears replayed.
     deletes: u64,
 }
 
@@ -106,10 +107,10 @@ impl Load for Found {
     }
 }
 
-/// Every record of every file, oldest first.
+/// Prints every record of every file, oldest first.
 pub(crate) fn dump(dir: &Path) -> anyhow::Result<ExitCode> {
     let disk = open(dir)?;
-    // A journal in use may end in the middle of a record, and its files go away.
+    // Lock the directory, because a live journal can end in the middle of a record, and its files can be purged.
     let _lock = kvd_journal::lock_shared(&disk)?;
     let names = data_files(&disk, dir)?;
     let mut out = io::BufWriter::new(io::stdout().lock());
@@ -121,70 +122,70 @@ pub(crate) fn dump(dir: &Path) -> anyhow::Result<ExitCode> {
             }
         });
         match inspected {
-            // Without its header nothing of it can be read; the others can.
+            // A file with a damaged header is unreadable, but the other files can still be dumped.
             Err(Error::Damaged { offset, what, .. }) => {
                 written = written.and_then(|()| writeln!(out, "{offset:>12} {:9} bad: {what}", ""));
             }
             inspected => inspected?,
         }
-        written.context("can't write to standard output")?;
+        written.context("cannot write to standard output")?;
     }
-    out.flush().context("can't write to standard output")?;
+    out.flush().context("cannot write to standard output")?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Saves what is whole of a damaged directory into a new one.
+/// Copies the intact data of the damaged directory `dir` to the new directory `to`.
 pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     let disk = open(dir)?;
     data_files(&disk, dir)?;
-    // Nothing is made when a server has it.
+    // Lock first, so that nothing is created if a server is using the directory.
     let _lock = kvd_journal::lock_shared(&disk)?;
-    let new = RealDisk::open(Home::create(to, "name another")?.dir())?;
-    if !new.list().with_context(|| format!("can't read {}", to.display()))?.is_empty() {
-        bail!("{} is not empty: name a new directory", to.display());
+    let new = RealDisk::open(Home::create(to, "choose another directory")?.dir())?;
+    if !new.list().with_context(|| format!("cannot read {}", to.display()))?.is_empty() {
+        bail!("{} is not empty: specify a new directory", to.display());
     }
-    let entropy = getrandom::u64().context("the system gives no random numbers")?;
-    // After an error the journal removes them itself.
-    let unfinished = Unfinished::files_in(to).context("can't watch for signals")?;
+    let entropy = getrandom::u64().context("cannot get random numbers from the operating system")?;
+    // Remove partial files if a signal arrives. After an error, the journal removes them itself.
+    let unfinished = Unfinished::files_in(to).context("cannot install signal handlers")?;
     let new: Arc<dyn Disk> = Arc::new(new);
     let salvaged = match kvd_journal::is_member(&disk)? {
         true => member::salvage(&disk, &new, entropy).map(|saved| (saved.files, Some((saved.keys, saved.tokens)))),
         false => kvd_journal::salvage(&disk, new, entropy).map(|saved| (saved, None)).map_err(anyhow::Error::from),
     };
-    // What is saved stays, whatever becomes of the words about it.
+    // Keep the salvaged files from here on, even if printing the report is interrupted.
     drop(unfinished);
     let (Salvaged { last, is_cut, damaged }, of_member) = salvaged?;
     for (file, what) in &damaged {
         say(&format!("damaged    {file}: {what}"))?;
     }
-    let later = if is_cut { "; what came later, if anything did, is lost" } else { ": that is all" };
+    let later = if is_cut { "; any later commits are lost" } else { ": nothing is missing" };
     say(&format!("saved      everything up to revision {last}{later}"))?;
     if let Some((keys, tokens)) = of_member {
         member::say_differences(keys, &tokens)?;
     }
-    say(&format!("to go on   kvd start --data-dir {}", quoted(to)))?;
+    say(&format!("next step  kvd start --data-dir {}", quoted(to)))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// The names of its snapshots and segments, oldest first; an error where there are none.
+/// Returns the names of the snapshots and journal segments, oldest first. Fails if there are none.
 fn data_files(disk: &RealDisk, dir: &Path) -> anyhow::Result<Vec<String>> {
-    let mut names = disk.list().with_context(|| format!("can't read {}", dir.display()))?;
+    let mut names = disk.list().with_context(|| format!("cannot read {}", dir.display()))?;
     names.retain(|name| name.ends_with(".snapshot") || name.ends_with(".journal"));
     names.sort_unstable();
     if names.is_empty() {
-        bail!("there is no data of kvd in {}: no journal and no snapshot", dir.display());
+        bail!("no kvd data in {}: found no journal and no snapshot", dir.display());
     }
     Ok(names)
 }
 
 fn open(dir: &Path) -> anyhow::Result<RealDisk> {
     if !dir.is_dir() {
-        bail!("{} is no directory", dir.display());
+        bail!("{} is not a directory", dir.display());
     }
     let partitions = dir.join(PARTITIONS_DIR);
     if partitions.is_dir() {
         bail!(
-            "{} is of a store with partitions: name one of the directories in {}",
+            "{} holds a partitioned store: specify one of the directories in {}",
             dir.display(),
             partitions.display()
         );
@@ -196,12 +197,12 @@ fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {
     write!(out, "{:>12} +{:<8} ", part.offset, part.bytes)?;
     match &part.what {
         What::Segment { number, size, filled, previous_end, base } => {
-            let after = format!("after revision {base}, the one before ends at byte {previous_end}");
-            writeln!(out, "segment {number} of {size} bytes, {after}, synced to byte {filled} when named")
+            let after = format!("after revision {base}, previous segment ends at byte {previous_end}");
+            writeln!(out, "segment {number} of {size} bytes, {after}, synced to byte {filled} at creation")
         }
-        What::Snapshot { begin } => writeln!(out, "snapshot begun at revision {begin}"),
+        What::Snapshot { begin } => writeln!(out, "snapshot started at revision {begin}"),
         What::Group { synced, now_ms, batches } => {
-            writeln!(out, "group of {} commits, time {now_ms}, durable to byte {synced} then", batches.len())?;
+            writeln!(out, "group of {} commits, time {now_ms}, durable to byte {synced} when written", batches.len())?;
             for Commit { revision, term, time_ms, effects } in batches {
                 let term = if *term > 0 { format!(", term {term}") } else { String::new() };
                 let time = time_ms.map_or(String::new(), |time_ms| format!(", time {time_ms}"));
@@ -211,11 +212,11 @@ fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {
             Ok(())
         }
         What::Mark { synced, now_ms, last, clean } => {
-            let kind = if *clean { "stopped in order" } else { "mark" };
+            let kind = if *clean { "clean shutdown" } else { "mark" };
             writeln!(out, "{kind}: revision {last}, time {now_ms}, durable to byte {synced}")
         }
         What::HardState(state) => writeln!(out, "vote of this member, {} bytes", state.len()),
-        What::Resume { now_ms, last } => writeln!(out, "start: goes on after revision {last}, time {now_ms}"),
+        What::Resume { now_ms, last } => writeln!(out, "start: resumes after revision {last}, time {now_ms}"),
         What::Entries(entries) => {
             writeln!(out, "{} keys", entries.len())?;
             for entry in entries {
@@ -230,9 +231,9 @@ fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {
             histories.iter().try_for_each(|history| print_history(out, history))
         }
         What::Past(Past { begins, jumps }) => {
-            writeln!(out, "history is known from revision {begins} on")?;
+            writeln!(out, "history starts at revision {begins}")?;
             jumps.iter().try_for_each(|jump| match jump.from == jump.to {
-                true => writeln!(out, "{:24}which were skipped before {} is not known", "", jump.to),
+                true => writeln!(out, "{:24}skipped revisions before {} are unknown", "", jump.to),
                 false => writeln!(out, "{:24}{} was followed by {}", "", jump.from, jump.to.0 + 1),
             })
         }
@@ -298,7 +299,7 @@ fn database_shown(database: Database) -> String {
     if database == Database::ZERO { String::new() } else { format!(" in database {database}") }
 }
 
-/// Quoted, with escapes, and cut where it is long.
+/// Quotes and escapes `bytes` for display, truncating long input.
 fn shown(bytes: &[u8]) -> String {
     let (begin, rest) = bytes.split_at(bytes.len().min(SHOWN_BYTES));
     format!("\"{}\"{}", begin.escape_ascii(), if rest.is_empty() { "" } else { ".." })

@@ -1,4 +1,4 @@
-//! Where the log goes and how it looks: standard error, one event a line. Knows nothing of what is logged.
+//! Sets up logging to standard error, one event per line.
 
 use std::fs::File;
 use std::io;
@@ -13,10 +13,10 @@ use tracing_subscriber::{Registry, fmt, reload};
 use crate::config::{Log, LogFormat, LogLevel};
 use crate::server::AUDIT;
 
-/// What can be changed of the log while it is written.
+/// A handle for changing the log level and destination at run time.
 pub(crate) struct Logging(reload::Handle<Targets, Registry>);
 
-/// Sends this process's events to standard error. To be called once.
+/// Installs the global logger. Must be called only once.
 pub(crate) fn start(log: &Log) -> anyhow::Result<Logging> {
     let (filter, handle) = reload::Layer::new(filter(log.level));
     let registry = tracing_subscriber::registry().with(filter);
@@ -25,26 +25,25 @@ pub(crate) fn start(log: &Log) -> anyhow::Result<Logging> {
         LogFormat::Text => registry.with(lines).try_init(),
         LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
     }
-    .map_err(|error| anyhow!("can't start logging: {error}"))?;
+    .map_err(|error| anyhow!("cannot start logging: {error}"))?;
     Ok(Logging(handle))
 }
 
 impl Logging {
-    /// From now on logs events from this severity on.
     pub(crate) fn set_level(&self, level: LogLevel) -> anyhow::Result<()> {
-        self.0.reload(filter(level)).context("can't change what is logged")
+        self.0.reload(filter(level)).context("cannot change the log level")
     }
 
-    /// Goes on in this file, with all that is written to standard error.
+    /// Redirects standard error, and therefore the log, to `file`.
     pub(crate) fn go_on_in(&self, file: &File) -> io::Result<()> {
         Ok(rustix::stdio::dup2_stderr(file)?)
     }
 }
 
-/// What the library writes at this level is for its own developers.
+/// The log target and level for openraft, whose warnings and info messages are useful only to its developers.
 const CONSENSUS: (&str, LevelFilter) = ("openraft", LevelFilter::ERROR);
 
-/// Who did what to the server is told at any level.
+/// Builds the filter for `level`. Audit events are logged at every level.
 fn filter(level: LogLevel) -> Targets {
     let level = match level {
         LogLevel::Trace => LevelFilter::TRACE,

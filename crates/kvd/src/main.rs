@@ -1,7 +1,6 @@
-//! `kvd`, the server's binary: from the command that was typed to the part that carries it out, and from its outcome to
-//! the exit status. Everything else is in the modules.
+//! The entry point of the `kvd` binary. It dispatches subcommands and maps their results to exit codes.
 
-// The future of work that has other work done is nested deeper than the compiler expects.
+// The futures that execute nested requests exceed the compiler's default recursion limit.
 #![recursion_limit = "256"]
 
 mod advice;
@@ -39,7 +38,7 @@ use kvd_files::{expand, write_manual};
 #[global_allocator]
 static ALLOCATOR: kvd_alloc::Mimalloc = kvd_alloc::Mimalloc;
 
-/// Wrong usage, as clap has it, or a wrong configuration.
+/// The exit status for an invalid configuration. clap uses the same status for usage errors.
 const EXIT_CONFIG: u8 = 2;
 
 fn main() -> ExitCode {
@@ -97,13 +96,13 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Flags::command(), "kvd", &mut script);
-            std::io::stdout().lock().write_all(&script).context("can't write to standard output")?;
+            std::io::stdout().lock().write_all(&script).context("cannot write to standard output")?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Man { dir } => {
             let dir = expand(&dir)?;
             let written = write_manual(Flags::command(), &dir);
-            written.with_context(|| format!("can't write manual pages to {}", dir.display()))?;
+            written.with_context(|| format!("cannot write manual pages to {}", dir.display()))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Version => {
@@ -113,7 +112,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// The data directory that is meant by a path, with a word on it if it is not the obvious one.
+/// Resolves a data directory argument, and prints a warning if the result is surprising.
 fn data_dir(written: &Path) -> anyhow::Result<PathBuf> {
     let DataDir { path, warning } = config::data_dir(Path::new(""), written)?;
     if let Some(warning) = warning {
@@ -122,8 +121,8 @@ fn data_dir(written: &Path) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
-/// The configuration of a command that looks for a running server: where its directory or address is named, a mistake in the file
-/// is no reason to leave it running.
+/// Loads the configuration for a command that only needs to find a server. If `--data-dir` or `--listen` is given, an
+/// invalid file is ignored, so that the server can still be stopped.
 fn load_to_find(line: &CommandLine<'_>, which: &Which) -> Result<Config, ConfigError> {
     let error = match config::load(line) {
         Ok(loaded) => return Ok(loaded.config),
@@ -133,33 +132,33 @@ fn load_to_find(line: &CommandLine<'_>, which: &Which) -> Result<Config, ConfigE
         Which { is_dir_named: true, .. } => "--data-dir",
         Which { listen, .. } if !listen.is_empty() => "--listen",
         _ => {
-            let advice = "--listen or --data-dir finds the server without the configuration file";
+            let advice = "use --listen or --data-dir to find the server without the configuration file";
             return Err(ConfigError::new(format!("{error}; {advice}")));
         }
     };
     let (flags, dir) = (line.flags.clone(), line.dir.clone());
     let loaded = config::load(&CommandLine { file: Some(Path::new("/dev/null")), flags, dir, ..*line })?;
-    report(&anyhow!("{error}; going by {named_by}"));
+    report(&anyhow!("{error}; ignoring the file and using {named_by}"));
     Ok(loaded.config)
 }
 
-/// Whether who reads our output has seen enough of it, as `head` does.
+/// Returns whether the error means that the reader closed our output early, as `head` does.
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
-/// One line to standard output.
+/// Prints a line to standard output.
 fn say(line: &str) -> anyhow::Result<()> {
-    writeln!(std::io::stdout().lock(), "{line}").context("can't write to standard output")
+    writeln!(std::io::stdout().lock(), "{line}").context("cannot write to standard output")
 }
 
-/// An error to standard error.
+/// Prints an error to standard error.
 fn report(error: &anyhow::Error) {
     note(&format!("kvd: {error:#}"));
 }
 
-/// What is for people alone, to standard error; where that is closed, the exit status has to do.
-#[expect(clippy::print_stderr, reason = "the one place for messages that belong to no log")]
+/// Prints a human-readable message to standard error.
+#[expect(clippy::print_stderr, reason = "the only place that prints messages outside the log")]
 fn note(text: &str) {
     eprintln!("{text}");
 }

@@ -1,33 +1,33 @@
-//! What the service manager that has started the server is told of it (sd_notify). Where there is none, nobody is told.
+//! Reports the server's state to systemd with sd_notify. Does nothing if there is no service manager.
 
 use sd_notify::NotifyState;
 use tracing::warn;
 
-/// The server serves, for the first time or again.
+/// Reports that the server is ready, after startup or a reload.
 pub(crate) fn ready() {
     tell(&[NotifyState::Ready, NotifyState::Status("ready")]);
 }
 
-/// The configuration is being read again; `ready` follows.
+/// Reports that a reload has started. The caller must call `ready` afterward.
 pub(crate) fn reloading() {
     match NotifyState::monotonic_usec_now() {
         Ok(now) => tell(&[NotifyState::Reloading, now]),
-        Err(error) => warn!(%error, "the system tells no time"),
+        Err(error) => warn!(%error, "cannot read the monotonic clock"),
     }
 }
 
-/// The server ends.
+/// Reports that the server is shutting down.
 pub(crate) fn stopping() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("stopping: requests under way finish")]);
+    tell(&[NotifyState::Stopping, NotifyState::Status("stopping: finishing in-flight requests")]);
 }
 
-/// What it is doing, for people.
+/// Sets the human-readable status text.
 pub(crate) fn status(text: &str) {
     tell(&[NotifyState::Status(text)]);
 }
 
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        warn!(%error, "the service manager can't be told how the server is");
+        warn!(%error, "cannot notify the service manager");
     }
 }

@@ -1,15 +1,14 @@
-//! How far a start has come, for people: one line on a terminal, which goes when it is done; and the way of such a line from a
-//! server in the background to the process that started it. Knows nothing of what the line says.
+//! Shows startup progress as a transient line on the terminal, and relays it from a background server to `kvd start`.
 
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::say;
 
-/// What a line begins with that a server in the background writes to its standard output before the startup line.
+/// The prefix of the progress lines that a background server writes to standard output before its startup line.
 const MARK: &str = "progress: ";
 
-/// The line, on standard error where that is a terminal; elsewhere nothing is written.
+/// A progress line on standard error, erased on drop. Nothing is written unless standard error is a terminal.
 pub(crate) struct Line {
     is_terminal: bool,
     is_shown: AtomicBool,
@@ -20,11 +19,11 @@ impl Line {
         Line { is_terminal: std::io::stderr().is_terminal(), is_shown: AtomicBool::new(false) }
     }
 
-    /// Takes the place of what was shown.
+    /// Replaces the displayed text.
     pub(crate) fn show(&self, text: &str) {
         if self.is_terminal {
-            self.is_shown.store(true, Ordering::Relaxed); // stands for nothing else
-            // Only for the eye: if it can't be written, nothing is missing.
+            self.is_shown.store(true, Ordering::Relaxed); // Relaxed: publishes no other data.
+            // Progress output is cosmetic, so write errors are ignored.
             let _ = write!(std::io::stderr().lock(), "\r\x1b[K{text}");
         }
     }
@@ -33,18 +32,18 @@ impl Line {
 impl Drop for Line {
     fn drop(&mut self) {
         if *self.is_shown.get_mut() {
-            let _ = write!(std::io::stderr().lock(), "\r\x1b[K"); // as above
+            let _ = write!(std::io::stderr().lock(), "\r\x1b[K"); // Cosmetic, so errors are ignored.
         }
     }
 }
 
-/// For a server in the background: passes the line on.
+/// Sends a progress line from a background server to its parent.
 pub(crate) fn send(text: &str) {
-    // Who started it may be gone; the server starts all the same.
+    // The parent may have exited, which must not prevent the server from starting.
     drop(say(&format!("{MARK}{text}")));
 }
 
-/// For the process that started it: the line, if this is one.
+/// Returns the progress text if `line` is a progress line from a background server.
 pub(crate) fn received(line: &str) -> Option<&str> {
     line.strip_prefix(MARK).map(str::trim_end)
 }

@@ -1,5 +1,5 @@
-//! The configuration of a running server, read again from where it came: what of it can be put in force at once, and what
-//! waits for a restart. Does the log's part itself; the server's part is done by the caller.
+//! Reloads the configuration of a running server, and determines which changes need a restart. This module applies the
+//! logging settings, and the caller applies the rest.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use crate::daemon::open_log;
 use crate::logging::Logging;
 use crate::notify;
 
-/// The settings that change while a server runs. `kvd reload --help` and kvd.example.toml name them.
+/// The settings that can change without a restart. They are also listed in `kvd reload --help` and kvd.example.toml.
 const AT_ONCE: [&str; 9] = [
     "http.allowed_hosts",
     "limits.inbound_bytes_max",
@@ -26,20 +26,20 @@ const AT_ONCE: [&str; 9] = [
     "tls.key",
 ];
 
-/// Reads all sources of the configuration once more.
+/// A function that reads all configuration sources again.
 pub(crate) type Read = dyn Fn() -> Result<Loaded, ConfigError> + Send + Sync;
 
-/// What is needed to do it, and to say what it came to.
+/// The state needed to reload the configuration and report what changed.
 pub(crate) struct Reload {
     read: Arc<Read>,
-    /// All settings as the server was started with them.
+    /// All settings at startup.
     started: Table,
     /// The Redis protocol's key limits at startup. They depend on whether a setting is explicit, which `started` does not show.
     started_resp_counts: [(&'static str, usize); 2],
-    /// The configuration that is in force.
+    /// The configuration currently in effect.
     in_force: Mutex<Config>,
     logging: Logging,
-    /// Where the log is, if it is ours to open: who rotates it moves the file away and sends SIGHUP.
+    /// The path of the log file, if kvd manages it. Log rotation renames the file and sends SIGHUP.
     log: Option<PathBuf>,
 }
 
@@ -50,18 +50,15 @@ impl Reload {
         Reload { read, started: loaded.settings.clone(), started_resp_counts, in_force, logging, log }
     }
 
-    /// Reads the configuration and has `apply` put the server's part of it in force. Returns the settings that differ from those
-    /// that the server runs with, and go on to.
-    ///
-    /// # Errors
-    /// The configuration can't be used, and everything stays as it is.
+    /// Reloads the configuration and calls `apply` with it. Returns the changed settings that need a restart. If the
+    /// configuration is invalid, no setting changes.
     pub(crate) async fn run(&self, apply: impl FnOnce(&Config) -> anyhow::Result<()>) -> anyhow::Result<Vec<String>> {
         notify::reloading();
-        // Whatever the configuration is like.
+        // Reopen the log even if the configuration turns out to be invalid.
         if let Some(log) = &self.log
             && let Err(error) = open_log(log).and_then(|file| Ok(self.logging.go_on_in(&file)?))
         {
-            error!("the log goes on in the old file: {error:#}");
+            error!("cannot reopen the log, so logging continues in the old file: {error:#}");
         }
         let outcome = self.read_and(apply).await;
         notify::ready();
@@ -70,7 +67,7 @@ impl Reload {
 
     async fn read_and(&self, apply: impl FnOnce(&Config) -> anyhow::Result<()>) -> anyhow::Result<Vec<String>> {
         let read = Arc::clone(&self.read);
-        // Names of hosts are looked up, which may take its time.
+        // Loading can block on DNS lookups.
         let loaded = tokio::task::spawn_blocking(move || read()).await.context("reading the configuration")??;
         let mut config = loaded.config;
         let kept = self.in_force().keep_guards(&mut config);
@@ -91,7 +88,7 @@ impl Reload {
         Ok(changed)
     }
 
-    /// It is whole between any two statements.
+    /// Locks the current configuration. Poisoning is ignored because the value is only ever replaced in one assignment.
     fn in_force(&self) -> MutexGuard<'_, Config> {
         self.in_force.lock().unwrap_or_else(PoisonError::into_inner)
     }

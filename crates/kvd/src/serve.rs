@@ -1,5 +1,5 @@
-//! The life of a serving process around the server itself: session, log, pid file, the startup line, and how it ends.
-//! Knows nothing of requests.
+//! `kvd serve`: the process lifecycle around the server, including daemonization, logging, the pid file, the startup
+//! line and the exit status.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,23 +16,24 @@ use crate::reload::Reload;
 use crate::server::{CannotListen, End};
 use crate::{logging, notify, progress, say, server, tuning};
 
-/// How often a file is tried again that a full disk did not take.
+/// The interval between attempts to write the ready file to a full disk.
 const WRITE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Serves until the process is told to stop. A daemon, whose files have a `number`, leaves the session of whoever started it.
+/// Runs the server until it is stopped. If an instance `number` is given, the process runs as a daemon in a new
+/// session.
 pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<ExitCode> {
     let daemon = number.is_some();
     if daemon {
-        rustix::process::setsid().context("can't begin a session")?;
+        rustix::process::setsid().context("cannot create a new session")?;
     }
     let loaded = config::load(&args.command_line())?;
     let logging = logging::start(&loaded.config.log)?;
-    let dir = std::env::current_dir().context("can't find the current directory")?;
-    // `serve --daemon` is before the flags.
+    let dir = std::env::current_dir().context("cannot determine the current directory")?;
+    // Skip `kvd serve --daemon`, which precedes the user's flags.
     let launch = if daemon { Some(Launch::of_this_process(3)?) } else { None };
     if daemon {
-        // The directory it was started in must not be kept from being unmounted.
-        std::env::set_current_dir("/").context("can't change to /")?;
+        // Leave the working directory so that its file system can be unmounted.
+        std::env::set_current_dir("/").context("cannot change to /")?;
     }
     let log = daemon.then(|| log(&loaded.config));
     let sources = Sources::new(&loaded, &dir);
@@ -46,19 +47,20 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
     })
 }
 
-/// Reads the same configuration from wherever the process is by then.
+/// Returns a function that reloads the configuration, resolving relative paths against the original directory `dir`.
 fn read_again(args: &ServeArgs, dir: PathBuf) -> Arc<crate::reload::Read> {
     let args = args.clone();
     Arc::new(move || config::load(&config::CommandLine { dir: dir.clone(), ..args.command_line() }))
 }
 
-/// Where a daemon logs: whoever started it has opened that file.
+/// Returns the path of a daemon's log, which `kvd start` opened as its standard error.
 fn log(config: &Config) -> PathBuf {
-    // Where there is no /proc, it can't tell servers apart either: then there is one.
+    // Without /proc, multiple instances cannot be distinguished anyway, so assume the first.
     std::fs::read_link("/proc/self/fd/2").unwrap_or_else(|_| Home::new(&config.data_dir).log_file())
 }
 
-/// `number` is that of a daemon's files, `launch` how it was started, and `log` where it logs.
+/// Locks the pid file and runs the server. For a daemon, `number` is the instance number, `launch` the launch
+/// parameters, and `log` the log file.
 fn run(
     config: &Config,
     reload: &Reload,
@@ -90,11 +92,11 @@ fn run(
             let mut ready = Ready::new(started, &home, log);
             ready.mended.extend(config.data_dir_warning.clone());
             if config.durability.is_none() && home.has_data() {
-                ready.mended.push("the store in that directory is left as it is, and not loaded".to_owned());
+                ready.mended.push("the existing store in that directory was neither loaded nor changed".to_owned());
             }
             let format = std::mem::take(&mut is_first).then_some(format);
             if let Err(error) = announce(ready, launch.clone(), sources, &home, &pid_file, format) {
-                // Clients can be served all the same.
+                // The server can still serve clients.
                 error!("{error:#}");
             }
             notify::ready();
@@ -109,13 +111,14 @@ fn run(
     ended.map_err(|error| match address_in_use(&error).and_then(in_the_way) {
         Some(other) => anyhow!("{error:#}. {other}"),
         None if is_port_of_root(config, &error) => anyhow!(
-            "{error:#}. Ports below 1024 are for root: choose a higher one, or give kvd the capability CAP_NET_BIND_SERVICE"
+            "{error:#}. Ports below 1024 require root: choose a higher port, or give kvd the CAP_NET_BIND_SERVICE \
+             capability"
         ),
         None => error,
     })
 }
 
-/// Returns the address if the start failed because it is in use. No other error is the fault of another server.
+/// Returns the address if startup failed because it is in use. No other error can be caused by another server.
 fn address_in_use(error: &anyhow::Error) -> Option<&config::Address> {
     let CannotListen(address) = error.downcast_ref()?;
     (error.downcast_ref::<std::io::Error>()?.kind() == std::io::ErrorKind::AddrInUse).then_some(address)
@@ -127,7 +130,7 @@ fn is_port_of_root(config: &Config, error: &anyhow::Error) -> bool {
     error.downcast_ref().is_some_and(is_denied) && addresses.any(|address| (1..1024).contains(&address.port()))
 }
 
-/// Where the progress of the loading is told.
+/// Returns the callback that reports loading progress.
 fn show(daemon: bool) -> server::Show {
     if daemon {
         return Box::new(progress::send);
@@ -139,7 +142,7 @@ fn show(daemon: bool) -> server::Show {
     })
 }
 
-/// Tells where the server is: `kvd status` by a file, and whoever started it by one line, for which `format` is.
+/// Writes the ready file for `kvd status`, and prints the startup line if `format` is given.
 fn announce(
     mut ready: Ready,
     launch: Option<Launch>,
@@ -155,13 +158,13 @@ fn announce(
     ready.launch = launch;
     ready.sources = Some(sources.clone());
     if let Err(error) = ready.write(home) {
-        error!("{error:#}; that is tried again, and until then no command finds this server ready");
+        error!("{error:#}; retrying, but kvd commands will not see this server as ready until then");
         tokio::spawn(write_later(ready, home.clone(), Arc::clone(pid_file)));
     }
     line.map_or(Ok(()), |line| say(&line?))
 }
 
-/// Writes the file as soon as the disk takes it. Ends with the server's runtime.
+/// Retries writing the ready file until it succeeds or the runtime shuts down.
 async fn write_later(ready: Ready, home: Home, pid_file: Arc<PidFile>) {
     let what = Arc::new((ready, home, pid_file));
     let mut tries = tokio::time::interval(WRITE_PERIOD);
@@ -172,11 +175,13 @@ async fn write_later(ready: Ready, home: Home, pid_file: Arc<PidFile>) {
             let (ready, home, pid_file) = &*what;
             pid_file.is_replaced() || ready.write(home).is_ok()
         };
-        // On a thread that may wait for the disk: this one accepts connections.
+        // Write on a blocking thread, because this thread accepts connections.
         match tokio::task::spawn_blocking(write).await {
             Ok(false) => {}
-            Ok(true) => return info!("this server is found from now on"),
-            Err(error) => return error!("this server is not found: {error}"),
+            Ok(true) => return info!("stopped retrying the ready file: it is now written, or belongs to another \
+                 server"),
+            Err(error) => return error!("cannot write the ready file, so kvd commands cannot find this server: \
+                 {error}"),
         }
     }
 }

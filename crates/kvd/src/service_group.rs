@@ -1,4 +1,4 @@
-//! The group of the service's user. Files that root makes for the server are readable for it, and for nobody else.
+//! Gives the `kvd` service group read access to private files that root creates for the server.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -10,20 +10,17 @@ use rustix::fs::{Gid, chown};
 
 const GROUP: &str = "kvd";
 
-/// None where no service is installed.
+/// Returns the ID of the `kvd` group, or `None` if the service is not installed.
 pub(crate) fn service_group() -> Option<Gid> {
     let groups = fs::read_to_string("/etc/group").ok()?;
     let line = groups.lines().find_map(|line| line.strip_prefix(GROUP)?.strip_prefix(':'))?;
     line.split(':').nth(1)?.parse().ok().map(Gid::from_raw)
 }
 
-/// Lets a group read a file of root's.
-///
-/// # Errors
-/// The system refuses it.
+/// Assigns a file to `group` and sets its mode to 0640.
 pub(crate) fn let_read(group: Gid, path: &Path) -> anyhow::Result<()> {
     let given = chown(path, None, Some(group)).map_err(io::Error::from);
     given
         .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o640)))
-        .with_context(|| format!("can't let the server's group read {}", path.display()))
+        .with_context(|| format!("cannot give the server's group read access to {}", path.display()))
 }

@@ -1,26 +1,25 @@
-//! Paths of Unix sockets. The address of one has room for some hundred bytes; a longer path is reached by its directory, which is
-//! open meanwhile.
+//! Works around the length limit of Unix socket addresses. A longer path is accessed through an open descriptor of its
+//! directory, under /proc/self/fd.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-/// Longest path in an address, in bytes: one more has to follow it.
+/// The maximum length of a socket path in bytes, excluding the terminating NUL.
 const BYTES_MAX: usize = 107;
 
-/// A path that fits an address for as long as the value is there.
+/// A path that fits in a socket address. It is valid until this value is dropped.
 pub(crate) struct SocketPath {
     path: PathBuf,
     _dir: Option<File>,
 }
 
 impl SocketPath {
-    /// # Errors
-    /// The directory of a long path can't be opened.
+    /// Shortens `path` if necessary, which fails if its directory cannot be opened.
     pub(crate) fn new(path: &Path) -> io::Result<SocketPath> {
         let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path names no file"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"));
         };
         if path.as_os_str().len() <= BYTES_MAX {
             return Ok(SocketPath { path: path.to_owned(), _dir: None });
@@ -30,7 +29,7 @@ impl SocketPath {
         Ok(SocketPath { path, _dir: Some(dir) })
     }
 
-    /// As it is written, be it too long: clients have to reach it, too.
+    /// Uses `path` unchanged even if it is too long, because clients must be able to connect with the same path.
     pub(crate) fn as_written(path: &Path) -> SocketPath {
         SocketPath { path: path.to_owned(), _dir: None }
     }
@@ -47,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_is_reached_however_long_its_path_is() {
+    fn long_socket_paths_can_be_bound_and_connected() {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("d".repeat(200));
         std::fs::create_dir(&deep).unwrap();

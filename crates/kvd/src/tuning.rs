@@ -1,5 +1,5 @@
-//! What would make a server faster on this machine, for the person who starts it. The defaults need no flag, so each hint is
-//! about the system or about a setting that was changed.
+//! Performance hints shown at startup. The defaults need no tuning, so each hint concerns the operating system or a
+//! changed setting.
 
 use std::fs;
 
@@ -10,18 +10,18 @@ use crate::server::{BACKLOG, OTHER_FILES};
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 
-/// What the system gives this process. What it does not tell is none, and gets no hint.
+/// The system's resources and limits. A value that cannot be determined is `None` and produces no hint.
 struct System {
     cores: Option<usize>,
-    /// The kernel's choices, with the chosen one in brackets.
+    /// The transparent huge page modes, with the active mode in brackets.
     huge_pages: Option<String>,
-    /// The hard limit: the server raises the soft one itself.
+    /// The hard limit on open files. The server raises the soft limit itself.
     open_files_max: Option<u64>,
-    /// Connections that may wait to be accepted.
+    /// The maximum listen backlog (`net.core.somaxconn`).
     backlog_max: Option<u32>,
 }
 
-/// One sentence for each thing to change; none on a machine that is set up well.
+/// Returns one hint for each recommended change.
 pub(crate) fn hints(config: &Config) -> Vec<String> {
     let system = System {
         cores: std::thread::available_parallelism().ok().map(usize::from),
@@ -40,7 +40,8 @@ fn hints_for(system: &System, workers: usize, connections_max: usize) -> Vec<Str
         ));
     }
     if let Some(cores) = system.cores.filter(|cores| *cores != workers) {
-        let effect = if workers < cores { "leaves cores unused" } else { "is slower, as workers take turns on a core" };
+        let effect = if workers < cores { "leaves cores unused" } else { "is slower, because workers compete for \
+             cores" };
         hints.push(format!(
             "server.workers = {workers} {effect}: stop kvd, and start it without that setting or with `--workers {cores}`"
         ));
@@ -55,8 +56,8 @@ fn hints_for(system: &System, workers: usize, connections_max: usize) -> Vec<Str
     }
     if let Some(backlog) = system.backlog_max.filter(|backlog| *backlog < BACKLOG) {
         hints.push(format!(
-            "only {backlog} new connections can wait, so a burst of them stalls: as root, \
-             `sysctl net.core.somaxconn={BACKLOG}`, and restart"
+            "the listen backlog is limited to {backlog}, so bursts of new connections stall: as root, `sysctl \
+             net.core.somaxconn={BACKLOG}`, and restart"
         ));
     }
     hints
@@ -72,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shortcoming_gets_one_hint_and_a_good_machine_none() {
+    fn each_problem_produces_exactly_one_hint() {
         let unknown = System { cores: None, huge_pages: None, open_files_max: None, backlog_max: None };
         assert!(hints_for(&good(), 4, 1_000).is_empty() && hints_for(&unknown, 4, 1_000).is_empty());
         for (system, advice) in [

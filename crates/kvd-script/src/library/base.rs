@@ -1,4 +1,4 @@
-//! The global functions that must know about proxies, and those that need a bound.
+//! Replacements for the global functions that must handle read-only proxies or respect the resource limits.
 
 use mlua::{Function, MultiValue, Value};
 
@@ -11,7 +11,7 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
     let next = stock_next.clone();
     library.add("next", move |call| {
         let table = call.table(1)?;
-        // An emptied table takes long to search.
+        // Check the limits, because finding the next key can be slow in a table whose entries were removed.
         call.limits.on_hook(call.lua)?;
         Ok(next.call::<MultiValue>((call.behind(table)?.as_ref().unwrap_or(table), call.value(2)))?)
     })?;
@@ -33,7 +33,7 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
     library.add("collectgarbage", collect_garbage)
 }
 
-/// The count of Lua's own `unpack` can overflow.
+/// Replaces Lua's `unpack`, whose element count can overflow.
 fn unpack(call: &Call<'_>) -> Outcome<MultiValue> {
     let table = call.table(1)?;
     let (first, last) = (call.integer_or(2, 1)?, call.integer_or(3, table.raw_len() as i64)?);
@@ -49,7 +49,8 @@ fn unpack(call: &Call<'_>) -> Outcome<MultiValue> {
     Ok(values)
 }
 
-/// Only counts. The collector's settings would outlive the run.
+/// Implements `collectgarbage`. Only the `count` option does anything, because collector settings would outlive the
+/// run.
 fn collect_garbage(call: &Call<'_>) -> Outcome<Value> {
     if call.value(1).is_nil() {
         return Ok(Value::Integer(0));

@@ -31,7 +31,8 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
     library.add("tohex", to_hex)
 }
 
-/// Adding 2^52 + 2^51 rounds a number and leaves its low bits at the end of the mantissa.
+/// Converts an argument to a 32-bit integer. Adding 2^52 + 2^51 rounds the number and leaves the result in the low bits
+/// of the mantissa.
 fn bits(call: &Call<'_>, at: usize) -> Outcome<i32> {
     Ok((call.number(at)? + (3_u64 << 51) as f64).to_bits() as i32)
 }

@@ -1,4 +1,4 @@
-//! The `cjson` library, with the interface of Lua CJSON 2.1.0: its settings and its encoder. Settings last for one run.
+//! The settings and encoder of the `cjson` library, compatible with Lua CJSON 2.1.0. Settings last for one run.
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
@@ -25,12 +25,12 @@ enum Setting {
     DecodeInvalid,
 }
 
-/// The values of all settings, in their order. A switch has the position of its word in `SWITCH`.
+/// The values of all settings, indexed by `Setting`. An on/off setting is stored as an index into `SWITCH`.
 type Values = [usize; 9];
 
 const DEFAULTS: Values = [0, 2, 10, 1000, 1000, 14, 1, 0, 1];
 const SWITCH: [&str; 3] = ["off", "on", "null"];
-/// The functions that change settings, with the setting of each argument.
+/// The configuration functions, each with the settings that its arguments control.
 const SETTERS: [(&str, &[Setting]); 7] = [
     ("encode_sparse_array", &[Setting::SparseAsObject, Setting::SparseRatio, Setting::SparseSafe]),
     ("encode_max_depth", &[Setting::EncodeDepth]),
@@ -41,7 +41,7 @@ const SETTERS: [(&str, &[Setting]); 7] = [
     ("decode_invalid_numbers", &[Setting::DecodeInvalid]),
 ];
 
-/// The values, with the number of the run that has set them.
+/// The current settings, tagged with the number of the run that set them.
 #[derive(Clone, Default)]
 struct Settings(Rc<Cell<Option<(u64, Values)>>>);
 
@@ -50,7 +50,7 @@ impl Settings {
         self.0.get().filter(|(run, _)| *run == call.context.run_number.get()).map_or(DEFAULTS, |(_, values)| values)
     }
 
-    /// Sets the settings whose arguments are not nil, and returns all of them.
+    /// Updates each setting whose argument is not nil, and returns the values of all of `settings`.
     fn change(&self, call: &Call<'_>, settings: &[Setting]) -> Outcome<MultiValue> {
         if call.count() > settings.len() {
             return bad_argument(settings.len() + 1, "found too many arguments");
@@ -231,7 +231,7 @@ impl Encoder<'_> {
         self.put(b"\":")
     }
 
-    /// 0 for a table that becomes an object.
+    /// Returns the table's length as a JSON array, or 0 if it must be encoded as an object.
     fn array_length(&self, table: &Table) -> Outcome<usize> {
         let Some((count, highest)) = super::table::indexes(self.limits, table)? else { return Ok(0) };
         let ratio = self.setting(Setting::SparseRatio);

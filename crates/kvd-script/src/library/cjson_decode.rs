@@ -1,11 +1,13 @@
-//! `cjson.decode`. A JSON library would not do: scripts rely on strings that are not UTF-8, and on these error texts.
+//! Implements `cjson.decode`. A general JSON library is unsuitable, because scripts rely on non-UTF-8 strings and on
+//! the exact error messages.
 
 use mlua::{Table, Value};
 
 use crate::fault::{Outcome, fail};
 use crate::native::{Call, until_nul};
 
-/// `is_lenient` allows the numbers that C reads and JSON forbids, such as `+1`, `01`, `0x1` and `inf`.
+/// Decodes the first argument. `is_lenient` allows numbers that C accepts but JSON forbids, such as `+1`, `01`, `0x1`
+/// and `inf`.
 pub(super) fn decode(call: &Call<'_>, depth_max: usize, is_lenient: bool) -> Outcome<Value> {
     let text = call.text(1)?;
     if matches!(*text, [0, _, ..] | [_, 0, ..]) {
@@ -23,7 +25,7 @@ pub(super) fn decode(call: &Call<'_>, depth_max: usize, is_lenient: bool) -> Out
 #[derive(Clone, Copy, PartialEq)]
 enum Token {
     Mark(u8),
-    /// Its bytes are in `Decoder::string`.
+    /// A string, whose contents are in `Decoder::string`.
     String,
     Number(f64),
     Boolean(bool),
@@ -36,7 +38,7 @@ struct Decoder<'a> {
     call: &'a Call<'a>,
     text: &'a [u8],
     at: usize,
-    /// Where the last token begins, or where it is invalid.
+    /// The offset of the last token, or of the error within it.
     token_start: usize,
     depth_max: usize,
     is_lenient: bool,
@@ -82,7 +84,7 @@ impl Decoder<'_> {
         Ok(self.call.lua.create_table()?)
     }
 
-    /// Returns the key, and the first token of its value.
+    /// Parses an object key. Returns the key and the first token of its value.
     fn key(&mut self, token: Token) -> Outcome<(Value, Token)> {
         if token != Token::String {
             return self.expected("object key string", token);
@@ -94,7 +96,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// The first token of the next member, if there is one.
+    /// Consumes a comma or closing bracket. Returns the first token of the next member, if any.
     fn after_member(&mut self, closer: u8) -> Outcome<Option<Token>> {
         match self.token()? {
             Token::Mark(b',') => self.token().map(Some),
@@ -206,13 +208,13 @@ fn code_unit(escape: &[u8]) -> Option<u16> {
         .try_fold(0, |unit, &digit| Some(unit * 16 + char::from(digit).to_digit(16)? as u16))
 }
 
-/// The length of a word for a number that is not finite.
+/// Returns the length of a leading `infinity`, `inf` or `nan`.
 fn number_word(text: &[u8]) -> Option<usize> {
     let begins = |word: &&str| text.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()));
     ["infinity", "inf", "nan"].into_iter().find(begins).map(str::len)
 }
 
-/// The length of digits with an optional fraction and an optional exponent.
+/// Returns the length of a leading number: digits with an optional fraction and exponent.
 fn numeral_length(text: &[u8], is_digit: fn(&u8) -> bool, exponent_letter: u8) -> Option<usize> {
     let skip = |at: usize, is_digit: fn(&u8) -> bool| at + text[at..].iter().take_while(|byte| is_digit(byte)).count();
     let mut end = skip(0, is_digit);

@@ -8,7 +8,7 @@ use crate::limits::{Limits, RESULTS_MAX};
 use crate::native::{Call, Library};
 use crate::number;
 
-/// A table at this depth is packed as nil, which ends cycles.
+/// The depth at which a table is packed as nil. This limit breaks cycles.
 const PACK_DEPTH_MAX: usize = 16;
 
 pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
@@ -41,7 +41,7 @@ impl Packer<'_> {
         self.limits.append(&mut self.out, &number.to_be_bytes()[8 - bytes..])
     }
 
-    /// The marker for a length of 32 bits always follows the one for 16 bits.
+    /// Writes a length header. In MessagePack, the marker for a 32-bit length is always the 16-bit marker plus one.
     fn length(&mut self, length: usize, short_marker: u8, marker_16: u8) -> Outcome<()> {
         match length {
             0..16 => self.put(short_marker + length as u8, 0, 0),
@@ -109,7 +109,8 @@ impl Packer<'_> {
     }
 }
 
-/// With a limit or an offset, the first result is the next offset, or -1 at the end of the input.
+/// Decodes MessagePack values. If a limit or offset is given, the first result is the next offset, or -1 at the end of
+/// the input.
 fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Outcome<MultiValue> {
     let input = call.text(1)?;
     if limit < 0 || offset < 0 {

@@ -21,7 +21,8 @@ fn extreme(call: &Call<'_>, beats: fn(&f64, &f64) -> bool) -> Outcome<f64> {
     })
 }
 
-/// The generator is `lrand48` of POSIX, so that `math.randomseed` leads to the same numbers as in Redis.
+/// Implements `math.random` with the POSIX `lrand48` generator, so that a given seed yields the same numbers as in
+/// Redis.
 fn random(call: &Call<'_>) -> Outcome<f64> {
     let state = call.context.random.get().wrapping_mul(0x5_DEEC_E66D).wrapping_add(11) % (1 << 48);
     call.context.random.set(state);

@@ -5,10 +5,11 @@ use std::time::Instant;
 
 use crate::native::Library;
 
-/// The moment at which `os.clock` is 0. All interpreters share it, so readings of different scripts can be compared.
+/// The epoch of `os.clock`. All interpreters share it, so readings from different scripts are comparable.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Redis returns the CPU time of its process. Here that would include all other threads, so the clock measures elapsed time.
+/// Installs `os.clock`, which measures elapsed time. Redis returns process CPU time, but in kvd that would include all
+/// other threads.
 pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
     LazyLock::force(&START);
     library.add("clock", |_| Ok(START.elapsed().as_micros() as f64 / 1e6))

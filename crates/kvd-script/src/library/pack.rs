@@ -1,4 +1,5 @@
-//! The `struct` library: values to binary records and back. The sizes are those of a 64-bit little-endian machine.
+//! The `struct` library, which converts between values and binary records. Type sizes are those of a 64-bit
+//! little-endian machine.
 
 use mlua::{MultiValue, Value};
 
@@ -17,9 +18,9 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
 
 struct Field {
     letter: u8,
-    /// 0 if the value decides the size.
+    /// The size of the field, or 0 if it depends on the value.
     bytes: usize,
-    /// Where the field begins in the record, after its padding.
+    /// The offset of the field in the record, after padding.
     start: usize,
 }
 
@@ -35,7 +36,7 @@ impl<'a> Format<'a> {
         Format { limits, rest: until_nul(text), is_big_endian: false, alignment: 1 }
     }
 
-    /// The next field of a record that has `offset` bytes so far.
+    /// Parses the next field of the format. `offset` is the length of the record so far.
     fn field(&mut self, offset: usize) -> Outcome<Option<Field>> {
         while let Some(&letter) = self.rest.split_off_first() {
             self.limits.spend_values(1)?;
@@ -55,7 +56,7 @@ impl<'a> Format<'a> {
                     continue;
                 }
             };
-            // Masks, as in Redis, also for a size that is no power of 2.
+            // Like Redis, compute the padding with a bit mask even if the size is not a power of 2.
             let unit = if letter == b'c' { 1 } else { bytes.clamp(1, self.alignment) };
             let padding = (unit - (offset & (unit - 1))) & (unit - 1);
             return Ok(Some(Field { letter, bytes, start: offset + padding }));
@@ -102,7 +103,7 @@ fn pack(call: &Call<'_>) -> Outcome<Value> {
         if is_text {
             let text = call.text(at)?;
             let Some(text) = text.get(..if bytes == 0 { text.len() } else { bytes }) else {
-                // Redis names the argument after the short one.
+                // Redis reports the position of the following argument in this error.
                 return bad_argument(at + 1, "string too short");
             };
             call.limits.append(&mut out, text)?;
@@ -125,7 +126,7 @@ fn pack(call: &Call<'_>) -> Outcome<Value> {
     call.string(&out)
 }
 
-/// The last result is the position after the record.
+/// Implements `struct.unpack`. The last result is the position after the record.
 fn unpack(call: &Call<'_>) -> Outcome<MultiValue> {
     let (text, data) = (call.text(1)?, call.text(2)?);
     let Ok(mut offset) = usize::try_from(call.integer_or(3, 1)? - 1) else {

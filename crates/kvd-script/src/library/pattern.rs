@@ -1,5 +1,5 @@
-//! Matches Lua's patterns (section 5.4.1 of its manual) by backtracking, and counts the steps. It does not recurse.
-//! As in Lua, a fault in a pattern is an error only when the match gets to it.
+//! A non-recursive backtracking matcher for Lua patterns (section 5.4.1 of the Lua manual) that counts its steps toward
+//! the time limit. As in Lua, a malformed pattern raises an error only when matching reaches the malformed part.
 
 use std::ops::Range;
 
@@ -15,22 +15,22 @@ pub(super) enum Capture {
     Position(usize),
 }
 
-/// A place in the subject and a place in the pattern.
+/// An offset into the subject and an offset into the pattern.
 type Places = (usize, usize);
 
-/// What to undo, or what to try next, after a mismatch.
+/// An entry of the backtracking stack: a change to undo or an alternative to try after a mismatch.
 enum Retreat {
     DropCapture,
     Reopen {
         index: usize,
         start: usize,
     },
-    /// A greedy item can end at each of these places, the last one first.
+    /// The remaining end offsets of a greedy item, which are tried from last to first.
     Shorter {
         ends: Range<usize>,
         next: usize,
     },
-    /// A lazy item can take the byte at this place too.
+    /// A lazy item that can be extended by the byte at offset `at`.
     Longer {
         at: usize,
         item: Range<usize>,
@@ -51,7 +51,7 @@ impl<'a> Matcher<'a> {
         Matcher { subject, captures: Vec::new(), pattern, retreats: Vec::new(), limits }
     }
 
-    /// The first match that begins at `from` or, unless it is anchored, later.
+    /// Returns the first match at or after `from`. An anchored pattern must match exactly at `from`.
     pub(super) fn find(&mut self, from: usize, is_anchored: bool) -> Outcome<Option<Range<usize>>> {
         for start in from..=if is_anchored { from } else { self.subject.len() } {
             if let Some(end) = self.match_at(start)? {
@@ -190,7 +190,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Where a byte, an escape or a set ends in the pattern.
+    /// Returns the end offset of the literal, escape or set that begins at `start` in the pattern.
     fn class_end(&self, start: usize) -> Outcome<usize> {
         let mut at = match self.pattern[start..] {
             [b'%'] => return fail("malformed pattern (ends with '%')"),

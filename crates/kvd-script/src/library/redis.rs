@@ -1,4 +1,4 @@
-//! The `redis` library: commands, which go to the host, and the helpers around them.
+//! The `redis` library: `redis.call` and `redis.pcall`, which pass commands to the host, and their helper functions.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -25,9 +25,9 @@ const CONSTANTS: [(&str, i32); 10] = [
     ("REPL_REPLICA", 2),
     ("REPL_ALL", 3),
 ];
-/// A larger buffer is freed after its command.
+/// The maximum capacity of a buffer that is kept for reuse after a command.
 const BUFFER_BYTES_MAX: usize = 16 << 10;
-/// A command with more arguments allocates their list.
+/// The maximum number of command arguments that are passed without a heap allocation.
 const INLINE_ARGUMENTS_MAX: usize = 8;
 
 pub(super) fn install(library: &Library<'_>, fields: &Rc<Fields>, host: &Rc<RefCell<dyn Host>>) -> mlua::Result<()> {
@@ -50,7 +50,7 @@ pub(super) fn install(library: &Library<'_>, fields: &Rc<Fields>, host: &Rc<RefC
     add("log", Redis::log)?;
     add("setresp", Redis::set_protocol)?;
     add("set_repl", Redis::set_replication)?;
-    // Replicas always get the effects, and there is no debugger.
+    // These functions are stubs, because kvd always replicates a script's effects and has no debugger.
     add("replicate_commands", |_, _| Ok(Value::Boolean(true)))?;
     add("breakpoint", |_, _| Ok(Value::Boolean(false)))?;
     add("debug", |_, _| Ok(Value::Nil))?;
@@ -61,13 +61,13 @@ pub(super) fn install(library: &Library<'_>, fields: &Rc<Fields>, host: &Rc<RefC
 struct Redis {
     host: Rc<RefCell<dyn Host>>,
     fields: Rc<Fields>,
-    /// The bytes of a command's arguments, and where each argument ends. All commands reuse the buffers.
+    /// A command's concatenated arguments and the end offset of each. The buffers are reused across commands.
     request: RefCell<(Vec<u8>, Vec<usize>)>,
     reply: RefCell<Vec<u8>>,
 }
 
 impl Redis {
-    /// The inner error is the table that `redis.call` raises and `redis.pcall` returns.
+    /// Executes a command. The inner error is the error table that `redis.call` raises and `redis.pcall` returns.
     fn command(&self, call: &Call<'_>) -> Outcome<Result<Value, Value>> {
         let mut reply = self.reply.take();
         let is_resp3 = call.context.is_resp3.get();
@@ -92,9 +92,10 @@ impl Redis {
         }
     }
 
-    /// Hands the call's arguments to the host as bytes. The inner error is an error table about the arguments.
+    /// Passes the call's arguments to the host as byte strings. The inner error is an error table for invalid
+    /// arguments.
     fn ask<T>(&self, call: &Call<'_>, ask: impl FnOnce(&mut dyn Host, &[&[u8]]) -> T) -> Outcome<Result<T, Value>> {
-        // `wide.lua` passes a table of the arguments, and their number.
+        // `wide.lua` passes the arguments as a table, followed by their count.
         let packed = if call.context.is_wide { Some(call.table(1)?) } else { None };
         let count = if packed.is_some() { call.integer(2)? as usize } else { call.count() };
         if count == 0 {
@@ -140,7 +141,7 @@ impl Redis {
         };
         let text = text.as_bytes();
         let text = trim_newlines(until_nul(text.strip_prefix(b"-").unwrap_or(&text)));
-        // The first of several words is the error's code.
+        // If the message has several words, the first is the error code.
         if text.contains(&b' ') { self.error(call, text) } else { self.error(call, &[b"ERR ", text].concat()) }
     }
 
@@ -192,7 +193,7 @@ impl Redis {
         Ok(Value::Nil)
     }
 
-    /// Checks the flags and ignores them: every write goes to the journal and to all members.
+    /// Validates the flags of `redis.set_repl` but ignores them, because every write is journaled and replicated.
     fn set_replication(&self, call: &Call<'_>) -> Outcome<Value> {
         match (call.count(), first_integer(call)?) {
             (1, None | Some(0..=3)) => Ok(Value::Nil),

@@ -1,4 +1,4 @@
-//! `string.find`, `match`, `gmatch` and `gsub`, on a matcher that can be interrupted.
+//! Implements `string.find`, `match`, `gmatch` and `gsub` with an interruptible matcher.
 
 use std::ops::Range;
 
@@ -10,7 +10,8 @@ use crate::context::OWN_CHUNK;
 use crate::fault::{Outcome, bad_argument, fail};
 use crate::native::{self, Call, Library, Text, is_true, type_name, until_nul};
 
-/// The iterator of `gmatch` is a Lua closure, so that Lua counts and collects its memory.
+/// Lua helpers for `gmatch` and `gsub`. The `gmatch` iterator is a Lua closure so that Lua accounts for its memory and
+/// collects it.
 const HELPERS: &str = "local next_match = ...
     return function(subject, pattern)
       local from = 0
@@ -60,7 +61,7 @@ fn search(call: &Call<'_>, is_find: bool) -> Outcome<MultiValue> {
     }
 }
 
-/// Returns where the next search begins, and then the captures.
+/// Advances a `gmatch` iterator. Returns the offset for the next search, followed by the captures.
 fn next_match(call: &Call<'_>) -> Outcome<MultiValue> {
     let (subject, pattern, from) = (call.text(1)?, call.text(2)?, call.integer(3)? as usize);
     let mut matcher = Matcher::new(call.limits, &subject, until_nul(&pattern));
@@ -76,7 +77,7 @@ fn captures(call: &Call<'_>, matcher: &Matcher<'_>, whole: &Range<usize>) -> Out
     (0..matcher.captures.len().max(1)).map(|index| capture(call, matcher, whole, index)).collect()
 }
 
-/// A pattern without captures has the whole match as its first one.
+/// Returns the capture at `index`. If the pattern has no captures, index 0 is the entire match.
 fn capture(call: &Call<'_>, matcher: &Matcher<'_>, whole: &Range<usize>, index: usize) -> Outcome<Value> {
     call.limits.spend_values(1)?;
     match matcher.captures.get(index) {
@@ -130,7 +131,7 @@ fn expand(
 ) -> Outcome<()> {
     while let Some(percent) = memchr::memchr(b'%', template) {
         call.limits.append(out, &template[..percent])?;
-        // After a `%` at the end, Lua reads the string's terminator.
+        // If the template ends with `%`, Lua reads the terminating NUL as the escaped character.
         match template.get(percent + 1).copied().unwrap_or(0) {
             b'0' => call.limits.append(out, &matcher.subject[whole.clone()])?,
             digit @ b'1'..=b'9' => {

@@ -16,14 +16,14 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
         let byte = |at| u8::try_from(call.integer(at)?).or_else(|_| bad_argument(at, "invalid value"));
         call.string(&(1..=call.count()).map(byte).collect::<Outcome<Vec<u8>>>()?)
     })?;
-    // Lua's own versions leave garbage of several times the string's size.
+    // Lua's built-in versions of these functions produce garbage several times the size of the string.
     library.add("lower", |call| call.string(&call.text(1)?.to_ascii_lowercase()))?;
     library.add("upper", |call| call.string(&call.text(1)?.to_ascii_uppercase()))?;
     library.add("reverse", |call| call.string(&call.text(1)?.iter().rev().copied().collect::<Vec<u8>>()))?;
     library.table.raw_set("dump", Value::Nil)
 }
 
-/// A negative position counts from the end.
+/// Converts a string position to count from the start. Negative positions count from the end.
 pub(super) fn from_start(position: i64, length: usize) -> usize {
     (if position < 0 { position + length as i64 + 1 } else { position }).max(0) as usize
 }
@@ -34,7 +34,7 @@ fn repeat(call: &Call<'_>) -> Outcome<Value> {
     call.string(&text.repeat(count))
 }
 
-/// Lua's own `byte` reports a lack of memory as an error that a script could catch.
+/// Replaces `string.byte`, which reports memory exhaustion as an error that a script could catch.
 fn bytes(call: &Call<'_>) -> Outcome<MultiValue> {
     let text = call.text(1)?;
     let first = from_start(call.integer_or(2, 1)?, text.len());
@@ -47,7 +47,8 @@ fn bytes(call: &Call<'_>) -> Outcome<MultiValue> {
     Ok(slice.iter().map(|&byte| Value::Integer(byte.into())).collect())
 }
 
-/// Hands the directives to Lua's own `format` one by one, apart from the most common ones.
+/// Implements `string.format`. Handles `%d` and `%s` directly, and passes other directives to the built-in `format` one
+/// at a time.
 fn format(call: &Call<'_>, stock: &Function) -> Outcome<Value> {
     let template = call.text(1)?;
     let (mut rest, mut out, mut at) = (&*template, Vec::new(), 1);
@@ -71,7 +72,7 @@ fn format(call: &Call<'_>, stock: &Function) -> Outcome<Value> {
                 continue;
             }
             b"%s" => {
-                // Lua passes only short strings through C's `sprintf`.
+                // Lua formats only short strings with C's `sprintf`, so only they are truncated at a NUL.
                 let text = call.text(at)?;
                 call.limits.append(&mut out, if text.len() < 100 { until_nul(&text) } else { &text })?;
                 continue;

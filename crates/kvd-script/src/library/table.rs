@@ -1,4 +1,5 @@
-//! The `table` library, with its steps counted. A table of 31 elements can have a length of a billion.
+//! A `table` library that counts its steps toward the time limit. This is necessary because a sparse table with 31
+//! elements can report a length of a billion.
 
 use mlua::{Function, MultiValue, Table, Value};
 
@@ -8,10 +9,10 @@ use crate::limits::Limits;
 use crate::native::{Call, Library, Text, type_name};
 use crate::number;
 
-/// Lua's `sort` adds two positions in a C `int`.
+/// The maximum length of a table to sort. Lua's `sort` adds two indexes in a C `int`, which must not overflow.
 const SORT_LENGTH_MAX: usize = 1 << 29;
 
-/// Every comparison runs Lua code, and so the hook.
+/// A wrapper for `table.sort` in which every comparison runs Lua code, so that the instruction hook can interrupt it.
 const SORT: &str = "local sort = table.sort
     local function less(a, b) return a < b end
     return function(list, order) sort(list, order and function(a, b) return order(a, b) end or less) end";
@@ -108,9 +109,9 @@ fn visit(call: &Call<'_>, pairs: impl Iterator<Item = mlua::Result<(Value, Value
     Ok(MultiValue::new())
 }
 
-/// How many keys a table has and which is the highest, if all of them are positive 32-bit integers.
+/// Returns the number of keys and the highest key of a table, if all keys are positive 32-bit integers.
 pub(super) fn indexes(limits: &Limits, table: &Table) -> Outcome<Option<(usize, usize)>> {
-    // An emptied table takes long to search.
+    // Charge extra steps, because iteration can be slow in a table whose entries were removed.
     limits.spend_values(16)?;
     let (mut count, mut highest) = (0, 0);
     for pair in table.pairs::<Value, Value>() {

@@ -27,7 +27,6 @@ pub(super) struct Authority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A new certificate.
 pub(super) struct Signed {
     /// The certificate in PEM.
     pub(super) cert: String,
@@ -127,7 +126,7 @@ fn params(common_name: &str, days: u32) -> anyhow::Result<CertificateParams> {
     Ok(params)
 }
 
-/// Keeps the ASN.1 string type, because verifiers compare names byte by byte.
+/// Converts a name attribute, preserving its ASN.1 string type because verifiers compare names byte by byte.
 fn name_value(attribute: &NameAttribute) -> Option<DnValue> {
     let text = str::from_utf8(&attribute.value).ok()?;
     match attribute.tag {

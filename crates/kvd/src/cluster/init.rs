@@ -1,4 +1,4 @@
-//! `kvd cluster init`: the store of a stopped server becomes a cluster's first member, and keeps its data.
+//! `kvd cluster init`: converts a stopped standalone server into the first member of a cluster, keeping its data.
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};
@@ -28,32 +28,34 @@ use crate::{note, say};
 /// How long an address in `cluster.join` may take to accept a connection, and again to complete the handshake.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Makes it, with a secret for all members unless there is one. `address` is where the others will reach it.
+/// Initializes the first member, and generates the cluster secret if there is none. Other members will connect to
+/// `address`.
 pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
     if config.durability.is_none() {
         let why =
-            "a member of a cluster keeps its data on disk: it has to remember how it has voted. Leave out --in-memory";
+            "a cluster member must persist its Raft votes and data on disk: remove --in-memory";
         return Err(ConfigError::new(why).into());
     }
-    // It can't be changed later.
+    // Validate the address now, because it cannot be changed later.
     if let Some(why) = no_member(address) {
         return Err(ConfigError::new(why).into());
     }
-    let home = Home::create(&config.data_dir, "name another one with --data-dir")?;
-    let owner = fs::metadata(&config.data_dir).context("can't read the data directory")?;
+    let home = Home::create(&config.data_dir, "choose another directory with --data-dir")?;
+    let owner = fs::metadata(&config.data_dir).context("cannot read the data directory")?;
     let secret = &secret_file(config);
     let (is_own, is_root) = (owner.uid() == geteuid().as_raw(), geteuid().is_root());
     ensure!(
         is_own || is_root,
-        "{} belongs to another user, whose server could not read the new files: run this as that user, with sudo -u",
+        "{} belongs to another user, whose server could not read the new files: run this command as that user with \
+         sudo -u",
         config.data_dir.display()
     );
-    TcpListener::bind(address).with_context(|| format!("this machine can't listen on {address}"))?;
-    // Nobody starts a server there meanwhile.
+    TcpListener::bind(address).with_context(|| format!("cannot listen on {address} on this machine"))?;
+    // The lock prevents a server from starting in this directory during initialization.
     let _lock = PidFile::acquire(&home)?;
     refuse_second_cluster(&config.cluster.join, secret)?;
     if make_secret(secret)? && is_root {
-        // What root makes is for the server, whose user may be another.
+        // The server may run as a user other than root, and must be able to read the secret.
         match service_group().filter(|_| !secret.starts_with(&config.data_dir)) {
             Some(group) => let_read(group, secret)?,
             None => chown(secret, Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())))?,
@@ -64,10 +66,10 @@ pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions
         None => found(config, address)?,
     }
     let split = partitions.map_or(String::new(), |partitions| format!(", with {} partitions", partitions.count()));
-    say(&format!("{} is the first member of a cluster now{split}", config.data_dir.display()))?;
+    say(&format!("{} is now the first member of a cluster{split}", config.data_dir.display()))?;
     note(&format!(
-        "Start it with the settings and flags that it had before. On each other machine, with the same settings and a copy of
-{} in the same place, it is
+        "Start it with the same settings and flags as before. On each other machine, use the same settings, copy
+{} to the same path, and run:
   kvd start --join {address}",
         secret.display()
     ));
@@ -84,7 +86,7 @@ fn refuse_second_cluster(members: &[String], secret: &Path) -> anyhow::Result<()
         Ok(contents) => Some(links_with_secret(secret, &contents)?),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => {
-            return Err(error).with_context(|| format!("can't read the cluster's secret, {}", secret.display()));
+            return Err(error).with_context(|| format!("cannot read the cluster secret {}", secret.display()));
         }
     };
     let probe = async |address: &String| {
@@ -115,12 +117,12 @@ fn refuse_second_cluster(members: &[String], secret: &Path) -> anyhow::Result<()
     )
 }
 
-/// Returns whether there was none.
+/// Generates the cluster secret unless the file exists. Returns whether it was created.
 fn make_secret(path: &Path) -> anyhow::Result<bool> {
-    let context = || format!("can't write the cluster's secret, {}", path.display());
+    let context = || format!("cannot write the cluster secret {}", path.display());
     match fs::metadata(path) {
         Ok(file) if file.len() > 0 => return Ok(false),
-        Ok(_) => bail!("{} is empty: remove it, and a secret is made", path.display()),
+        Ok(_) => bail!("{} is empty: remove it so that a new secret can be generated", path.display()),
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error).with_context(context),
     }

@@ -1,4 +1,4 @@
-//! `kvd cluster`: the first member of a cluster is made, and three are tried on one machine.
+//! `kvd cluster`: initializes or recovers a cluster, or runs a local three-member demo cluster.
 
 mod init;
 mod recover;

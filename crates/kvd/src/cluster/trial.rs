@@ -1,4 +1,4 @@
-//! `kvd cluster try`: three members on this machine, each a server of its own, as they would be on three.
+//! `kvd cluster try`: runs a three-member demo cluster on this machine, with one server process per member.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -10,12 +10,12 @@ use kvd_types::Partitions;
 use crate::server::{PARTITIONS_DIR, SECRET_FILE};
 use crate::{note, say};
 
-/// Where their data is.
+/// The directory that holds the members' data directories.
 const DIR: &str = "kvd-try";
 
 const MEMBERS: [Member; 3] = [Member(0), Member(1), Member(2)];
 
-/// One of them, counted from 0: its ports follow from that.
+/// A member of the demo cluster. Its zero-based index determines its ports.
 #[derive(Clone, Copy)]
 struct Member(u16);
 
@@ -37,7 +37,7 @@ impl Member {
     }
 }
 
-/// Starts those that don't run, and says where all are.
+/// Starts the members that are not running, and prints the addresses of all members.
 pub(crate) fn begin(partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
     let first = MEMBERS[0];
     let secret = first.dir().join(SECRET_FILE);
@@ -46,17 +46,17 @@ pub(crate) fn begin(partitions: Option<Partitions>) -> anyhow::Result<ExitCode> 
             (first.peers(), partitions.map(|partitions| format!("--partitions={}", partitions.count())));
         kvd(first, &["cluster", "init", &address].into_iter().chain(split.as_deref()).collect::<Vec<_>>())?;
     } else if partitions.is_some() && !first.dir().join(PARTITIONS_DIR).exists() {
-        bail!("{DIR} has a cluster without partitions: `kvd cluster try --stop`, remove {DIR}, and try again");
+        bail!("{DIR} holds a cluster without partitions: run `kvd cluster try --stop`, remove {DIR}, and try again");
     } else if partitions.is_some() {
-        note(&format!("{DIR} is there already, and keeps its number of partitions"));
+        note(&format!("{DIR} already exists, so its number of partitions is unchanged"));
     }
     for member in MEMBERS {
         let (rest, resp, peers, join) = (member.rest(), member.resp(), member.peers(), first.peers());
         let mut arguments = vec!["start", "--listen", &rest, "--resp", &resp];
         if member.0 > 0 {
             let dir = member.dir();
-            fs::create_dir_all(&dir).with_context(|| format!("can't make {}", dir.display()))?;
-            fs::copy(&secret, dir.join(SECRET_FILE)).context("can't copy the cluster's secret")?;
+            fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+            fs::copy(&secret, dir.join(SECRET_FILE)).context("cannot copy the cluster secret")?;
             arguments.extend(["--cluster", &peers, "--join", &join]);
         }
         if kvd(member, &["status"]).is_err() {
@@ -64,38 +64,38 @@ pub(crate) fn begin(partitions: Option<Partitions>) -> anyhow::Result<ExitCode> 
         }
         say(&format!("http://{rest}  redis://{resp}  data in {}", member.dir().display()))?;
     }
-    say("\nAny of them serves any request:
+    say("\nYou can send any request to any member:
   kvcli set greeting=hello
   kvcli --url http://127.0.0.1:7482 get greeting
   kvcli status
-`kvd cluster try --stop` stops them")?;
+Stop the cluster with `kvd cluster try --stop`")?;
     if first.dir().join(PARTITIONS_DIR).exists() {
-        say("A node may fail once the replicas are copied: `kvcli status --wait` returns then")?;
+        say("The cluster tolerates a node failure once all replicas are copied; `kvcli status --wait` waits for that")?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Stops them. Their data stays.
+/// Stops all members and keeps their data.
 pub(crate) fn end() -> anyhow::Result<ExitCode> {
     if !Path::new(DIR).exists() {
-        bail!("there is no {DIR} here: go to where `kvd cluster try` was run");
+        bail!("no {DIR} in this directory: change to the directory where you ran `kvd cluster try`");
     }
     for member in MEMBERS.into_iter().rev().filter(|member| member.dir().exists()) {
         kvd(member, &["stop"])?;
     }
-    say(&format!("they are stopped, and their data is in {DIR}"))?;
+    say(&format!("the cluster is stopped; its data is in {DIR}"))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs this program for one of them.
+/// Runs a `kvd` subcommand on a member's data directory.
 fn kvd(member: Member, arguments: &[&str]) -> anyhow::Result<()> {
-    let mut command = Command::new(env::current_exe().context("can't find this binary")?);
-    // No file of the user's has a say: what is tried is the same everywhere.
+    let mut command = Command::new(env::current_exe().context("cannot find the kvd executable")?);
+    // Ignore the user's configuration files, so that the demo behaves the same everywhere.
     command.args(arguments).args(["--config", "/dev/null", "--data-dir"]).arg(member.dir());
-    let output = command.output().context("can't run this binary again")?;
+    let output = command.output().context("cannot run the kvd executable")?;
     if !output.status.success() {
         let error = String::from_utf8_lossy(&output.stderr);
-        bail!("{}\n`kvd cluster try --stop` stops what runs", error.trim_end().trim_start_matches("kvd: "));
+        bail!("{}\nStop any running members with `kvd cluster try --stop`", error.trim_end().trim_start_matches("kvd: "));
     }
     Ok(())
 }

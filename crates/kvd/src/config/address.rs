@@ -1,5 +1,4 @@
-//! Where a protocol is served: an address of the network, or a socket in the file system. Knows how both are spelt, and nothing
-//! of listening.
+//! Parsing and formatting of listen addresses: TCP, TLS or Unix socket.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -8,13 +7,12 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// What stands before the path of a Unix socket.
+/// The prefix of a Unix socket path.
 pub(super) const UNIX: &str = "unix:";
 
-/// What stands before an address where clients have to use TLS.
+/// The prefix of an address that requires TLS.
 pub(super) const TLS: &str = "tls:";
 
-/// A place to listen at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) enum Address {
@@ -27,7 +25,7 @@ pub(crate) enum Address {
 }
 
 impl Address {
-    /// Its address in the network; none for a Unix socket.
+    /// Returns the TCP address, or `None` for a Unix socket.
     pub(crate) fn tcp(&self) -> Option<SocketAddr> {
         match self {
             Address::Tcp(address) | Address::Tls(address) => Some(*address),
@@ -46,7 +44,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// As it is displayed; names of hosts are resolved elsewhere.
+/// Parses the `Display` format. Host names are not resolved here.
 impl FromStr for Address {
     type Err = std::net::AddrParseError;
 

@@ -38,7 +38,7 @@ impl AvailableMemory {
         AvailableMemory { bytes: limit.unwrap_or(machine), is_cgroup_limit: limit.is_some() }
     }
 
-    /// Returns the bytes that a text such as `75%` or `87.5%` stands for, or `None` unless it is above 0% and at most 100%.
+    /// Converts a percentage such as `75%` or `87.5%` to bytes. Returns `None` unless it is above 0% and at most 100%.
     pub(super) fn share(self, text: &str) -> Option<usize> {
         let percent: f64 = text.trim().strip_suffix('%')?.trim_end().parse().ok()?;
         (percent > 0.0 && percent <= 100.0).then(|| (self.bytes as f64 * percent / 100.0) as usize)
@@ -120,7 +120,8 @@ fn has_memory(list: &str) -> bool {
     list.split(',').any(|name| name == "memory")
 }
 
-/// Returns an empty text for a file that cannot be read. Unrelated mounts may have names that are not UTF-8.
+/// Reads a file, or returns an empty string on error. Decoding is lossy because unrelated mounts may have non-UTF-8
+/// names.
 fn text(path: &Path) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }

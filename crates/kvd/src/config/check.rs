@@ -1,5 +1,5 @@
-//! What settings must be true together before a server may start with them. Knows nothing of how they were read; an
-//! error says who set each of the keys it names.
+//! Validates ranges and combinations of settings before a server starts. Each error names the source of the offending
+//! value.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -11,40 +11,41 @@ use kvd_wire::rest::origin::Access;
 use super::settings::{Fsync, MemoryPolicy, Settings};
 use super::{Address, ConfigError, Layers};
 
-/// More threads than any machine this version is meant for; a number above is a typing mistake.
+/// The maximum number of worker threads. A higher value is almost certainly a typo.
 const WORKERS_MAX: usize = 1024;
 
-/// Every write walks over the versions of its key; who wants more of them wants a log.
+/// The maximum number of versions per key. It is limited because every write traverses the versions of its key.
 const HISTORY_VERSIONS_MAX: usize = 1_000;
 
-/// With less memory, an interpreter takes only short scripts.
+/// The minimum Lua memory limit. With less memory, an interpreter accepts only short scripts.
 const SCRIPT_BYTES_MIN: usize = 4 << 20;
 
-/// The HTTP parser's smallest buffer.
+/// The minimum header limit, which is the smallest buffer that the HTTP parser supports.
 const HEADER_BYTES_MIN: usize = 8 << 10;
 
-/// Below it snapshots would follow each other without a pause.
+/// The minimum journal growth between snapshots. With less, snapshots would run continuously.
 const SNAPSHOT_BYTES_MIN: usize = 1 << 20;
 
-/// Room for an index, and for some keys.
+/// The minimum memory limit: enough for an index and a few keys.
 pub(crate) const MEMORY_BYTES_MIN: usize = 1 << 20;
 
-/// Below it watches would lose their place while they are being written to.
+/// The minimum watch buffer size. With less, a watch could fall out of the buffer while its events are still being
+/// sent.
 const WATCH_BYTES_MIN: usize = 1 << 20;
 
-/// Longer than any client waits. Keeps clocks' arithmetic far from its end.
+/// The maximum for any timeout. It is longer than any client waits, and keeps time arithmetic from overflowing.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A hundred years, as a time to live that a client gives.
+/// The maximum default TTL: 100 years, the same limit as for TTLs from clients.
 const TTL_MAX: Duration = Duration::from_secs(36_500 * 24 * 60 * 60);
 
-/// What is wrong with a key.
+/// A validation error for one setting.
 struct Problem {
     key: &'static str,
     text: String,
 }
 
-/// Refuses the first setting that can't work, alone or beside another.
+/// Validates the settings and returns the first error. With `is_unfinished`, listen addresses are not checked.
 pub(super) fn check(settings: &Settings, layers: &Layers, is_unfinished: bool) -> Result<(), ConfigError> {
     check_counts(settings)
         .and_then(|()| check_memory(settings))
@@ -76,24 +77,24 @@ fn check_counts(settings: &Settings) -> Result<(), Problem> {
     ];
     for (key, value, min, max) in counts {
         if value < min {
-            return Err(Problem { key, text: format!("{value} is too small, the least is {min}") });
+            return Err(Problem { key, text: format!("expected at least {min}, found {value}") });
         }
         if value > max {
-            return Err(Problem { key, text: format!("{value} is too large, the most is {max}") });
+            return Err(Problem { key, text: format!("expected at most {max}, found {value}") });
         }
     }
     Ok(())
 }
 
-/// A limit must be one that a store can keep, and a policy without a limit says nothing.
+/// Checks that the memory limit is large enough, and that eviction is enabled only together with a limit.
 fn check_memory(settings: &Settings) -> Result<(), Problem> {
     match (settings.memory.max, settings.memory.policy) {
         (Some(max), _) if max < MEMORY_BYTES_MIN => {
-            let text = format!("{max} is too small, the least is {MEMORY_BYTES_MIN}");
+            let text = format!("expected at least {MEMORY_BYTES_MIN}, found {max}");
             Err(Problem { key: "memory.max", text })
         }
         (None, MemoryPolicy::Evict) => {
-            let text = "nothing is evicted without a limit; give one with --max-memory, or memory.max".to_owned();
+            let text = "eviction requires a memory limit; set one with --max-memory or memory.max".to_owned();
             Err(Problem { key: "memory.policy", text })
         }
         _ => Ok(()),
@@ -114,7 +115,7 @@ fn check_timeouts(settings: &Settings) -> Result<(), Problem> {
         ("limits.keep_alive_timeout", limits.keep_alive_timeout),
     ];
     match timeouts.into_iter().find(|(_, timeout)| timeout.is_zero() || *timeout > TIMEOUT_MAX) {
-        Some((key, _)) => Err(Problem { key, text: "a time is more than 0 and at most 24h here".to_owned() }),
+        Some((key, _)) => Err(Problem { key, text: "expected a duration above 0 and at most 24h".to_owned() }),
         None => Ok(()),
     }
 }
@@ -122,14 +123,15 @@ fn check_timeouts(settings: &Settings) -> Result<(), Problem> {
 fn check_expiry(settings: &Settings) -> Result<(), Problem> {
     match settings.expiry.default_ttl {
         Some(ttl) if ttl < Duration::from_millis(1) || ttl > TTL_MAX => {
-            let text = "a time to live is at least 1ms and at most 36500d; \"none\" keeps values for ever".to_owned();
+            let text = "expected a TTL from 1ms to 36500d, or \"none\" for no expiry".to_owned();
             Err(Problem { key: "expiry.default_ttl", text })
         }
         _ => Ok(()),
     }
 }
 
-/// A value must fit into a batch, and a batch into the memory for all bodies, and into that for all transactions.
+/// Checks that a value fits in a batch, and that a batch fits in the total limits for request bodies and for
+/// transactions.
 fn check_sizes_fit(settings: &Settings, layers: &Layers) -> Result<(), Problem> {
     let limits = &settings.limits;
     let value = ("limits.value_bytes_max", limits.value_bytes_max);
@@ -139,7 +141,7 @@ fn check_sizes_fit(settings: &Settings, layers: &Layers) -> Result<(), Problem> 
     for ((key, bytes), (outer, outer_bytes)) in [(value, batch), (batch, inbound), (batch, transactions)] {
         if bytes > outer_bytes {
             let origin = layers.origin(outer);
-            let text = format!("{bytes} bytes don't fit into {outer} ({origin}), which is {outer_bytes}");
+            let text = format!("{bytes} bytes exceeds {outer} ({origin}), which is {outer_bytes}");
             return Err(Problem { key, text });
         }
     }
@@ -147,7 +149,7 @@ fn check_sizes_fit(settings: &Settings, layers: &Layers) -> Result<(), Problem> 
 }
 
 fn check_hosts(settings: &Settings) -> Result<(), Problem> {
-    // No scheme, no user, no port.
+    // Accept only a bare host, without a scheme, user or port.
     let is_host = |host: &&String| host.parse::<Authority>().is_ok_and(|authority| authority.host() == host.as_str());
     match settings.http.allowed_hosts.iter().find(|host| !is_host(host) || Access::new([host]).is_err()) {
         Some(host) => Err(Problem {
@@ -160,18 +162,18 @@ fn check_hosts(settings: &Settings) -> Result<(), Problem> {
     }
 }
 
-/// Why other members can't reach one by this text; none if they can.
+/// Returns an error message if other members could not connect to `address`.
 pub(crate) fn no_member(address: &str) -> Option<String> {
     let authority = address.parse::<Authority>().ok();
     let is_one = authority.is_some_and(|authority| {
         let everywhere = authority.host().trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
         !authority.host().is_empty() && !everywhere && authority.port_u16().is_some_and(|port| port > 0)
     });
-    let advice = "write HOST:PORT as the others reach it, such as 10.0.0.1:7490";
-    (!is_one).then(|| format!("{address:?} is no address of a member; {advice}"))
+    let advice = "use a HOST:PORT that other members can reach, such as 10.0.0.1:7490";
+    (!is_one).then(|| format!("invalid member address {address:?}; {advice}"))
 }
 
-/// A member is reached by others, and remembers how it has voted.
+/// Validates the member addresses and the election timeout, and rejects in-memory mode for cluster members.
 fn check_cluster(Settings { storage, cluster, .. }: &Settings) -> Result<(), Problem> {
     let own = cluster.address.iter().map(|address| ("cluster.address", address));
     let mut addresses = own.chain(cluster.join.iter().map(|address| ("cluster.join", address)));
@@ -184,7 +186,7 @@ fn check_cluster(Settings { storage, cluster, .. }: &Settings) -> Result<(), Pro
         return Err(Problem { key: "cluster.election_timeout", text });
     }
     if storage.in_memory && (cluster.address.is_some() || !cluster.join.is_empty()) {
-        let text = "a member of a cluster keeps its data on disk, so that it remembers how it has voted; leave out --in-memory";
+        let text = "a cluster member must persist its Raft votes and data on disk; remove --in-memory";
         return Err(Problem { key: "storage.in_memory", text: text.to_owned() });
     }
     Ok(())
@@ -208,7 +210,7 @@ fn check_advertise(Settings { resp, .. }: &Settings) -> Result<(), Problem> {
 
 fn check_listen(settings: &Settings) -> Result<(), Problem> {
     if settings.server.listen.is_empty() {
-        return Err(Problem { key: "server.listen", text: "there must be at least one address".to_owned() });
+        return Err(Problem { key: "server.listen", text: "expected at least one address".to_owned() });
     }
     let (rest, resp) = (&settings.server.listen, &settings.resp.listen);
     let addresses = rest.iter().map(|address| ("server.listen", address));
@@ -221,13 +223,14 @@ fn check_listen(settings: &Settings) -> Result<(), Problem> {
     Ok(())
 }
 
-/// What an address needs, and how to get it; none if it can be served.
+/// Returns an error message if serving `address` requires authentication or TLS settings that are missing.
 fn lacks(address: &Address, Settings { security, tls, .. }: &Settings) -> Option<&'static str> {
     let is_tls = matches!(address, Address::Tls(_));
     if is_tls && (tls.cert.is_none() || tls.key.is_none()) {
-        return Some("needs tls.cert and tls.key: `kvd cert new DIR --host NAME` makes them, and says what to write");
+        return Some("requires tls.cert and tls.key: `kvd cert new DIR --host NAME` creates them and prints the \
+             settings to add");
     }
-    // Who may use a Unix socket, its mode says. Mapped IPv4 addresses count as what they stand for.
+    // Unix sockets are protected by their file mode. IPv4-mapped addresses are treated as IPv4.
     let is_public = address.tcp().is_some_and(|address| !address.ip().to_canonical().is_loopback());
     if !is_public || security.insecure_no_auth {
         return None;
@@ -236,18 +239,18 @@ fn lacks(address: &Address, Settings { security, tls, .. }: &Settings) -> Option
     match (is_asked, is_tls || security.insecure_no_tls) {
         (true, true) => None,
         (false, _) => Some(
-            "can be reached from other machines, and everyone who connects could read and change everything: have the server \
-             ask for tokens (`kvd token create NAME --admin` makes the first, and says what to write), listen on 127.0.0.1, or \
-             allow it with --set security.insecure_no_auth=true",
+            "is reachable from other machines, so anyone who connects could read and change all data: require \
+             tokens (`kvd token create NAME --admin` creates one and prints the settings to add), listen on \
+             127.0.0.1, or accept the risk with --set security.insecure_no_auth=true",
         ),
         (true, false) => Some(
-            "can be reached from other machines, and would be sent secrets that others can read on the way: write tls: before \
-             it, or set security.insecure_no_tls = true if a proxy before it has TLS",
+            "is reachable from other machines, so tokens would cross the network unencrypted: prefix the address \
+             with tls:, or set security.insecure_no_tls = true if a proxy terminates TLS",
         ),
     }
 }
 
-/// What an operator has allowed, and should be reminded of at each start.
+/// Returns the startup warnings about insecure or ignored settings.
 pub(super) fn warnings(settings: &Settings) -> Vec<String> {
     let Settings { server, resp, security, tls, cluster, storage, .. } = settings;
     let addresses = server.listen.iter().chain(&resp.listen);
@@ -256,16 +259,16 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
         let is_tls = matches!(address, Address::Tls(_));
         if security.tokens.is_none() && !(is_tls && tls.client_ca.is_some()) {
             return Some(format!(
-                "security.insecure_no_auth: whoever reaches {address} may read and change everything"
+                "security.insecure_no_auth: anyone who can reach {address} can read and change all data"
             ));
         }
-        let text = "without TLS everybody on the way can read keys, values and secrets";
-        (!is_tls).then(|| format!("{address} is served to other machines, and {text}"))
+        let text = "without TLS anyone on the network path can read keys, values and tokens";
+        (!is_tls).then(|| format!("{address} is reachable from other machines, and {text}"))
     };
     let is_ignored = cluster.address.is_some() && storage.fsync != Fsync::default();
     let ignored = is_ignored.then(|| {
         let text =
-            "storage.fsync is for a server by itself, and ignored: a member answers when most members have it on disk";
+            "storage.fsync is ignored in a cluster: a write is acknowledged once a quorum has it on disk";
         text.to_owned()
     });
     public.filter_map(warning).chain(ignored).collect()

@@ -1,6 +1,5 @@
-//! The layers a configuration is made of: a file, the environment, `--set`, the flags, each laid over the one before.
-//! Checks every source by itself, so that an error names the place where the mistake was written, and remembers for
-//! each key where its value came from. Knows nothing of what the values mean together.
+//! Merges the configuration sources in increasing precedence: file, environment, `--set`, flags. Each source is
+//! validated separately so that errors can name their location, and the origin of each value is recorded.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -15,7 +14,7 @@ use toml::{Table, Value};
 use super::ConfigError;
 use super::settings::{Cluster, Memory, Security, Settings, Storage, Tls};
 
-/// Every key there is, with a value of its type: the defaults, as a table of tables.
+/// Every known key with a sample value of its type, usually the default, as a table of tables.
 static KNOWN: LazyLock<Table> = LazyLock::new(|| {
     let storage = Storage { dir: Some("/var/lib/kvd".into()), ..Storage::default() };
     let memory = Memory { max: Some(1 << 30), ..Memory::default() };
@@ -32,29 +31,30 @@ static KNOWN: LazyLock<Table> = LazyLock::new(|| {
         .expect("the defaults are valid TOML")
 });
 
-/// All keys as `section.key`, in order.
+/// Returns all keys as `section.key`, in order.
 pub(crate) fn known_keys() -> impl Iterator<Item = String> {
     KNOWN.iter().flat_map(|(section, keys)| {
         keys.as_table().into_iter().flatten().map(move |(key, _)| format!("{section}.{key}"))
     })
 }
 
-/// What all sources said so far; a later word on the same key replaces the earlier one.
+/// The settings collected from all sources so far. A later source overrides an earlier one.
 #[derive(Default)]
 pub(crate) struct Layers {
-    /// By `section.key`.
+    /// The settings, keyed by `section.key`.
     settings: BTreeMap<String, Setting>,
 }
 
-/// One key's value and who gave it.
+/// A setting's value and origin.
 pub(crate) struct Setting {
     pub(crate) value: Value,
-    /// For people: `kvd.toml:3:1`, `KVD_LOG__LEVEL`, `--set log.level=debug`, `--log-level`.
+    /// The source as shown in messages, such as `kvd.toml:3:1`, `KVD_LOG__LEVEL`, `--set log.level=debug` or
+    /// `--log-level`.
     pub(crate) origin: String,
 }
 
 impl Layers {
-    /// Lays a file's settings over the present ones.
+    /// Applies the settings of a configuration file on top of the current ones.
     pub(super) fn read_file(&mut self, path: &Path, text: &str) -> Result<(), ConfigError> {
         let at = |offset| {
             let (line, column) = line_and_column(text, offset);
@@ -83,7 +83,7 @@ impl Layers {
         Ok(())
     }
 
-    /// Lays the variables named `KVD_SECTION__KEY` over the present settings.
+    /// Applies the `KVD_SECTION__KEY` environment variables on top of the current settings.
     pub(super) fn read_environment(
         &mut self,
         variables: impl Iterator<Item = (OsString, OsString)>,
@@ -94,16 +94,16 @@ impl Layers {
             let origin = format!("environment variable {variable}");
             let refuse = |problem: &str| ConfigError::new(format!("{origin}: {problem}"));
             let Some((section, key)) = name.split_once("__") else {
-                // KVD_CONFIG names the file, KVD_URL and others are kvcli's; but one that is a setting but for an underscore
-                // was meant to be one.
+                // Variables such as KVD_CONFIG and KVD_URL are not settings. But a name that differs from a setting
+                // only by a missing underscore is probably a typo.
                 match key_with_one_underscore(name) {
-                    Some(meant) => return Err(refuse(&format!("no setting has this name; did you mean {meant}?"))),
+                    Some(meant) => return Err(refuse(&format!("unknown setting; did you mean {meant}?"))),
                     None => continue,
                 }
             };
             let capitals = variable.to_uppercase();
             if variable != capitals {
-                return Err(refuse(&format!("settings are written in capitals, as {capitals}")));
+                return Err(refuse(&format!("the name must be in upper case: {capitals}")));
             }
             let name = format!("{section}.{key}").to_lowercase();
             check_known(&name).map_err(|unknown| refuse(&unknown))?;
@@ -113,7 +113,7 @@ impl Layers {
         Ok(())
     }
 
-    /// Lays one `--set section.key=value` over the present settings.
+    /// Applies one `--set section.key=value` on top of the current settings.
     pub(super) fn read_assignment(&mut self, assignment: &str) -> Result<(), ConfigError> {
         let origin = format!("--set {assignment}");
         let (name, text) = assignment.split_once('=').ok_or_else(|| {
@@ -123,13 +123,13 @@ impl Layers {
         self.assign_text(name, text, origin)
     }
 
-    /// Sets one known key, read from `text` as its type demands.
+    /// Parses `text` according to the type of the known key `name`, and sets the key.
     fn assign_text(&mut self, name: &str, text: &str, origin: String) -> Result<(), ConfigError> {
         let value = match find(&KNOWN, name) {
             Some(Value::Boolean(_)) => text.parse().map_or_else(|_| text.into(), Value::Boolean),
             Some(Value::Integer(_)) => text.parse().map_or_else(|_| text.into(), Value::Integer),
             Some(Value::Array(_)) if text.is_empty() => Value::Array(Vec::new()),
-            // A text or a list in the file, too.
+            // `resp.listen` accepts either a string or a list, as it does in the file.
             Some(Value::String(_)) if !(name == "resp.listen" && text.contains(',')) => text.into(),
             Some(Value::Array(_) | Value::String(_)) => {
                 Value::Array(text.split(',').map(|item| item.trim().into()).collect())
@@ -139,7 +139,7 @@ impl Layers {
         self.assign(name, value, origin)
     }
 
-    /// Sets one known key.
+    /// Validates `value` and assigns it to the known key `name`.
     pub(super) fn assign(&mut self, name: &str, value: Value, origin: String) -> Result<(), ConfigError> {
         let mut alone = Layers::default();
         alone.settings.insert(name.to_owned(), Setting { value, origin: origin.clone() });
@@ -150,7 +150,7 @@ impl Layers {
         Ok(())
     }
 
-    /// All settings together, defaults where nothing was said.
+    /// Returns the merged settings, with defaults for keys that are not set.
     pub(super) fn resolve(&self) -> Result<Settings, toml::de::Error> {
         let mut document = Table::new();
         for (name, setting) in &self.settings {
@@ -161,29 +161,29 @@ impl Layers {
         Settings::deserialize(document)
     }
 
-    /// Where a key's value came from, for people.
+    /// Returns the source of a key's value, for use in messages.
     pub(crate) fn origin(&self, name: &str) -> &str {
         self.settings.get(name).map_or("the default", |setting| &setting.origin)
     }
 
-    /// Every key that some source set, with the value that won.
+    /// Returns every explicitly set key with its effective value.
     pub(crate) fn settings(&self) -> impl Iterator<Item = (&str, &Setting)> {
         self.settings.iter().map(|(name, setting)| (name.as_str(), setting))
     }
 
-    /// What some source set a key to, as it is written there.
+    /// Returns a key's value as written in its source, if it was set explicitly.
     pub(super) fn value(&self, name: &str) -> Option<&Value> {
         self.settings.get(name).map(|setting| &setting.value)
     }
 }
 
-/// A key, and where in the file it stands.
+/// A key and its position in the configuration file.
 struct KeyInFile {
-    /// `section.key`; the key alone when it stands outside of every table.
+    /// `section.key`, or just the key if it is outside any table.
     name: String,
     /// Offset of the key in the file.
     start: usize,
-    /// Offsets of its value.
+    /// The byte range of the value in the file.
     value: Range<usize>,
 }
 
@@ -208,7 +208,7 @@ fn keys_in(document: &DeTable<'_>) -> Vec<KeyInFile> {
     keys
 }
 
-/// How a known key is written where `origin` is, to be appended to an error.
+/// Returns an error suffix that shows how to set a known key in the syntax of `origin`.
 fn example(name: &str, origin: &str) -> String {
     let Some(default) = find(&KNOWN, name) else { return String::new() };
     let first = default.as_array().and_then(|items| items.first()).unwrap_or(default);
@@ -222,27 +222,27 @@ fn example(name: &str, origin: &str) -> String {
     } else {
         format!("{name} = {default}")
     };
-    format!("; write it like `{example}`")
+    format!("; for example: `{example}`")
 }
 
-/// The value of `section.key`.
+/// Looks up `section.key` in `document`.
 pub(super) fn find<'t>(document: &'t Table, name: &str) -> Option<&'t Value> {
     let (section, key) = name.split_once('.')?;
     document.get(section)?.get(key)
 }
 
-/// Whether `name` is a key that can be set; if not, what is wrong and what was probably meant.
+/// Checks that `name` is a known key. The error suggests similar names.
 fn check_known(name: &str) -> Result<(), String> {
     if find(&KNOWN, name).is_some() {
         return Ok(());
     }
     let (section, key) = name.split_once('.').unwrap_or((name, ""));
     if KNOWN.contains_key(name) {
-        return Err(format!("{name:?} is a table; its keys are set one by one, as {name}.KEY"));
+        return Err(format!("{name:?} is a table; set its keys individually, as {name}.KEY"));
     }
     let hints: Vec<String> = match KNOWN.get(section).and_then(Value::as_table) {
         Some(table) => closest(key, table.keys()).map(|key| format!("{section}.{key}")).into_iter().collect(),
-        // A key without its table, or a table misspelt.
+        // Either the table name is missing or it is misspelled.
         None => {
             let in_tables: Vec<_> = known_keys().filter(|known| known.ends_with(&format!(".{section}"))).collect();
             if in_tables.is_empty() { closest_in_tables(section, key).into_iter().collect() } else { in_tables }
@@ -256,21 +256,21 @@ fn check_known(name: &str) -> Result<(), String> {
     Err(format!("{what} {name:?}; did you mean {}?", hints.join(" or ")))
 }
 
-/// What was meant by a key in a table that is misspelt: the key there if it has one like it, else the table.
+/// Suggests a name for a misspelled table: the closest table, plus the closest key in it if there is one.
 fn closest_in_tables(section: &str, key: &str) -> Option<String> {
     let table = closest(section, KNOWN.keys())?;
     let keys = KNOWN[table].as_table().map(Table::keys).into_iter().flatten();
     Some(closest(key, keys).map_or_else(|| table.clone(), |key| format!("{table}.{key}")))
 }
 
-/// The variable that was meant by one that has a single underscore between section and key.
+/// Returns the correct variable name if `name` matches a setting but has only one underscore between section and key.
 fn key_with_one_underscore(name: &str) -> Option<String> {
     let name = name.to_lowercase();
     let known = known_keys().find(|known| known.replace('.', "_") == name)?;
     Some(format!("KVD_{}", known.replace('.', "__").to_uppercase()))
 }
 
-/// The known name that a typing mistake most probably made `name` of.
+/// Returns the known name most similar to `name`, if any is similar enough.
 fn closest<'k>(name: &str, known: impl Iterator<Item = &'k String>) -> Option<&'k String> {
     known
         .map(|candidate| (strsim::jaro_winkler(name, candidate), candidate))
@@ -279,7 +279,7 @@ fn closest<'k>(name: &str, known: impl Iterator<Item = &'k String>) -> Option<&'
         .map(|(_, candidate)| candidate)
 }
 
-/// Both from 1; columns count characters.
+/// Converts a byte offset to a one-based line and column. Columns count characters.
 fn line_and_column(text: &str, offset: usize) -> (usize, usize) {
     let before = &text[..offset];
     let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
@@ -300,9 +300,9 @@ mod tests {
     }
 
     #[test]
-    fn the_example_file_sets_every_key_to_its_default() {
+    fn example_file_sets_every_key_to_its_default() {
         assert_eq!(settings_of(EXAMPLE), Settings::default());
-        // What depends on the machine stands there as a comment, which must be valid too.
+        // Machine-dependent settings are commented out in the example, but must be valid too.
         let all = EXAMPLE.replace("\n#workers", "\nworkers").replace("\n#dir", "\ndir").replace("\n#max", "\nmax");
         let all =
             ["tokens", "cert", "key", "client_ca", "address", "secret_file", "batch_items_max", "transaction_ops_max"]
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_a_text_or_a_list_and_a_port_alone_is_one_of_this_machine() {
+    fn addresses_accept_a_string_a_list_or_a_bare_port() {
         let settings = settings_of("server.listen = '8000'\nresp.listen = [':1', '0.0.0.0:2']");
         let shown =
             |addresses: &[crate::config::Address]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_name_is_guessed_and_a_strange_one_is_not() {
+    fn only_similar_names_are_suggested() {
         for (name, meant) in [
             ("server.lisen", Some("server.listen")),
             ("limits.value_max_bytes", Some("limits.value_bytes_max")),

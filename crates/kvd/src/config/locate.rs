@@ -1,18 +1,16 @@
-//! The well-known places: which kvd.toml is read, and which data directory is used, when nobody names one.
-//! Reads the environment and the user id; knows nothing of what the files say.
+//! The default locations of kvd.toml and the data directory, which depend on the environment and the user ID.
 
 use std::env;
 use std::path::{Path, PathBuf};
 
 use super::ConfigError;
 
-/// Files read when none is named, the first that exists.
+/// Returns the default configuration file paths, in search order.
 pub(super) fn config_candidates() -> Vec<PathBuf> {
     let user = base_dir("XDG_CONFIG_HOME", ".config").map(|dir| dir.join("kvd/kvd.toml"));
     [Some(PathBuf::from("kvd.toml")), user, Some(PathBuf::from("/etc/kvd/kvd.toml"))].into_iter().flatten().collect()
 }
 
-/// The data directory when none is set.
 pub(super) fn default_data_dir(in_memory: bool) -> Result<PathBuf, ConfigError> {
     if in_memory { in_memory_dir() } else { default_state_dir() }
 }
@@ -22,13 +20,13 @@ fn default_state_dir() -> Result<PathBuf, ConfigError> {
         return Ok(PathBuf::from("/var/lib/kvd"));
     }
     let state = base_dir("XDG_STATE_HOME", ".local/state").ok_or_else(|| {
-        ConfigError::new("no data directory: neither XDG_STATE_HOME nor HOME is set; name one with --data-dir")
+        ConfigError::new("no data directory: neither XDG_STATE_HOME nor HOME is set; specify one with --data-dir")
     })?;
     Ok(state.join("kvd"))
 }
 
-/// For a server without data on disk: only the pid file and the log need a place, and none that outlives the machine's
-/// run.
+/// Returns the default directory of an in-memory server. It holds only the pid file and log, which need not survive a
+/// reboot.
 pub(crate) fn in_memory_dir() -> Result<PathBuf, ConfigError> {
     if let Some(dir) = absolute_var("XDG_RUNTIME_DIR") {
         return Ok(dir.join("kvd"));
@@ -36,7 +34,7 @@ pub(crate) fn in_memory_dir() -> Result<PathBuf, ConfigError> {
     if is_root() {
         return Ok(PathBuf::from("/run"));
     }
-    // Private to the user, which /tmp is not, and apart from the directory of a server that keeps data.
+    // Unlike /tmp, this is private to the user. It is also separate from a persistent server's directory.
     Ok(default_state_dir()?.join("in-memory"))
 }
 
@@ -44,7 +42,7 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// A directory of the XDG base directory specification, which has relative ones ignored.
+/// Returns an XDG base directory. As the specification requires, relative paths are ignored.
 fn base_dir(variable: &str, below_home: &str) -> Option<PathBuf> {
     absolute_var(variable).or_else(|| absolute_var("HOME").map(|home| home.join(below_home)))
 }

@@ -1,18 +1,16 @@
-//! The configuration: from its sources to the settings in effect.
+//! Loads, merges and validates the server's configuration.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `settings` | every key, its type and default |
+//! | `settings` | every key with its type and default |
 //! | `shared` | the settings that must be equal on all members of a cluster |
-//! | `address` | where a protocol can be served |
-//! | `units` | how sizes, durations and addresses are spelt |
+//! | `address` | listen addresses |
+//! | `units` | parsing of sizes, durations and addresses |
 //! | `available_memory` | the memory limit of the cgroup or the machine |
-//! | `layer` | file < environment < `--set` < flags, and who set what |
-//! | `check` | what must be true of the result |
-//! | `locate` | the well-known files and directories |
-//! | `paths` | what is made of a path that is relative, or begins with `~` |
-//!
-//! Knows nothing of commands and of the server that uses the settings.
+//! | `layer` | precedence (file < environment < `--set` < flags) and the origin of each value |
+//! | `check` | validation of the merged settings |
+//! | `locate` | default files and directories |
+//! | `paths` | resolution of relative paths and `~` |
 
 mod address;
 mod advertised;
@@ -50,82 +48,77 @@ pub(crate) use settings::{
     ReadsDefault, Script, Tls,
 };
 
-/// Every setting with its meaning and its default, as a file.
+/// A sample configuration file that documents every setting and its default.
 pub(crate) const EXAMPLE: &str = include_str!("../../../../kvd.example.toml");
 
-/// The settings in effect, checked.
+/// The validated, effective configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
-    /// Where REST is served, at least one. Port 0 is whichever port is free.
+    /// The REST listen addresses, at least one. Port 0 selects a free port.
     pub(crate) listen: Vec<Address>,
-    /// Whether somebody has set that, and it is not the default.
+    /// Whether `server.listen` was set explicitly.
     pub(crate) is_listen_set: bool,
-    /// Where RESP is served; empty for nowhere.
+    /// The RESP listen addresses. Empty if RESP is disabled.
     pub(crate) resp: Vec<Address>,
     /// The addresses announced to Redis Cluster clients instead of those in `resp`.
     pub(crate) advertise: Vec<Advertised>,
     /// Which keyspace notifications are sent until CONFIG SET changes it.
     pub(crate) notify: Events,
-    /// Who may connect to the Unix sockets among them: their permission bits.
+    /// The permission bits of Unix sockets.
     pub(crate) socket_mode: u32,
-    /// Serving threads, at least one.
+    /// The number of worker threads, at least one.
     pub(crate) workers: usize,
-    /// How long a stop waits for the requests that are under way.
+    /// How long shutdown waits for in-flight requests.
     pub(crate) stop_timeout: Duration,
     /// Host names, or patterns such as `*.example`, that clients may use besides localhost and IP addresses.
     pub(crate) allowed_hosts: Vec<String>,
-    /// Time to live of what is set without one, in milliseconds; none for ever.
+    /// The TTL of values that are set without one, in milliseconds. `None` means no expiry.
     pub(crate) default_ttl_ms: Option<u64>,
-    /// The bounds of what comes from outside. Request bodies together take no more than the memory limit leaves to them.
+    /// The limits on client requests. `inbound_bytes_max` is capped according to the memory limit.
     pub(crate) limits: Limits,
     /// The limits for the Redis protocol. They allow more keys than `limits`, unless the user has set those counts.
     pub(crate) resp_limits: Limits,
     /// `limits.inbound_bytes_max` as configured, before the memory limit caps it.
     pub(crate) uncapped_inbound_bytes_max: usize,
-    /// Where journal, snapshots, pid file and log are. Absolute; need not exist.
+    /// The absolute path of the directory for the journal, snapshots, pid file and log. It may not exist yet.
     pub(crate) data_dir: PathBuf,
-    /// What the user should know of how that directory was found, if anything.
+    /// A warning about how the data directory path was resolved, if any.
     pub(crate) data_dir_warning: Option<String>,
-    /// What the user has allowed and should know, if anything.
+    /// Warnings about insecure, ignored or surprising settings.
     pub(crate) warnings: Vec<String>,
-    /// How data is kept there; none for a store that never touches the disk.
+    /// The persistence settings, or `None` for an in-memory store.
     pub(crate) durability: Option<Durability>,
-    /// The limits of Lua scripts.
     pub(crate) script: Script,
-    /// What is kept of the past of keys.
     pub(crate) history: History,
-    /// How much memory is used, and what happens when that is not enough.
     pub(crate) memory: Memory,
-    /// Bytes of the newest commits that are kept for watches.
+    /// The size, in bytes, of the buffer of recent commits kept for watches.
     pub(crate) watch_bytes: u64,
-    /// Where the tokens of clients are; without a file every client may do everything.
+    /// The path of the token file. Without one, every client has full access.
     pub(crate) tokens: Option<PathBuf>,
-    /// What addresses with TLS need; both files are there if there is such an address.
+    /// The TLS files. The certificate and key are set if any listen address uses TLS.
     pub(crate) tls: Tls,
-    /// Of a member of a cluster.
     pub(crate) cluster: Cluster,
     /// The settings that must be equal on all members of a cluster, by name.
     pub(crate) shared_settings: BTreeMap<String, String>,
-    /// What is logged, and how.
     pub(crate) log: Log,
 }
 
-/// How data is kept on disk.
+/// The fsync and snapshot settings of a persistent store.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Durability {
-    /// When commits are put there.
     pub(crate) fsync: Fsync,
-    /// How often, with [`Fsync::Interval`].
+    /// The fsync interval for [`Fsync::Interval`].
     pub(crate) interval: Duration,
-    /// A snapshot is made when the journal has grown by this, and by as much as there is data.
+    /// The journal growth that triggers a snapshot, provided the journal has also grown by the size of the data.
     pub(crate) snapshot_journal_bytes: u64,
-    /// And when the last one is as old as this, if there are commits since.
+    /// The age of the last snapshot that triggers a new one, provided there are new commits.
     pub(crate) snapshot_interval: Duration,
 }
 
 impl Config {
-    /// Has `next`, which is to follow while the server serves, keep the addresses that are open, and whatever keeps clients out
-    /// there and `next` lacks: that goes by a restart alone. Returns what it keeps.
+    /// Copies into the reloaded configuration `next` the current listen addresses and any token or TLS settings that
+    /// `next` lacks, because removing those requires a restart. Returns the names of the security settings that were
+    /// kept.
     pub(crate) fn keep_guards(&self, next: &mut Config) -> Vec<&'static str> {
         (next.listen, next.resp) = (self.listen.clone(), self.resp.clone());
         let guards = [
@@ -143,7 +136,7 @@ impl Config {
             .collect()
     }
 
-    /// What becomes of the data, in a word.
+    /// Returns the name of the persistence policy, as shown in the startup line.
     pub(crate) fn policy(&self) -> &'static str {
         match self.durability.map(|durability| durability.fsync) {
             None => "in-memory",
@@ -154,7 +147,7 @@ impl Config {
     }
 }
 
-/// A configuration that can't be used. Says where the mistake is, what it is, and what to do.
+/// An invalid configuration. The message gives the location, the problem and the fix.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct ConfigError(String);
@@ -165,44 +158,44 @@ impl ConfigError {
     }
 }
 
-/// What the command line says about the configuration, weakest first.
+/// The configuration given on the command line, with sources in increasing precedence.
 #[derive(Debug, Default)]
 pub(crate) struct CommandLine<'a> {
-    /// The file to read instead of the well-known ones.
+    /// The file to read instead of the default locations.
     pub(crate) file: Option<&'a Path>,
     /// The `--set` arguments.
     pub(crate) assignments: &'a [String],
-    /// Key, flag, and the flag's value.
+    /// The settings given by flags, as (key, flag, value).
     pub(crate) flags: Vec<(&'static str, &'static str, Value)>,
-    /// Where relative paths begin; empty for the current directory.
+    /// The base directory for relative paths. Empty means the current directory.
     pub(crate) dir: PathBuf,
-    /// An address may still lack the tokens or the certificate that it needs.
+    /// Whether to skip checking that listen addresses have the tokens and certificates they require.
     pub(crate) is_unfinished: bool,
 }
 
-/// A configuration, and what it was made of.
+/// A configuration together with the sources it was loaded from.
 pub(crate) struct Loaded {
     pub(crate) config: Config,
     /// The file that was read, if any.
     pub(crate) file: Option<PathBuf>,
     pub(crate) layers: Layers,
-    /// All settings in effect, by table and key.
+    /// All effective settings, by table and key.
     pub(crate) settings: Table,
 }
 
 impl Loaded {
-    /// What `section.key` is set to: as it was written, or the default. None for one that has no default.
+    /// Returns the value of `section.key` as written, or its default. Returns `None` if it is unset and has no default.
     pub(crate) fn value(&self, name: &str) -> Option<&Value> {
         self.layers.value(name).or_else(|| layer::find(&self.settings, name))
     }
 }
 
-/// The keys whose values differ in two configurations, as `section.key`.
+/// Returns the keys whose values differ between two configurations, as `section.key`.
 pub(crate) fn differences(one: &Table, other: &Table) -> Vec<String> {
     known_keys().filter(|name| layer::find(one, name) != layer::find(other, name)).collect()
 }
 
-/// Returns the limits that bind the Redis protocol only when they are set, with their names.
+/// Returns the names and values of the limits that apply to the Redis protocol only when set explicitly.
 pub(crate) fn counts(limits: &Limits) -> [(&'static str, usize); 2] {
     [("limits.batch_items_max", limits.batch_items_max), ("limits.transaction_ops_max", limits.transaction_ops_max)]
 }
@@ -217,10 +210,7 @@ fn count_warnings(resp_limits: &Limits) -> impl Iterator<Item = String> {
     })
 }
 
-/// Reads all sources, lays them over each other, and checks the result.
-///
-/// # Errors
-/// The first mistake, by the name of the source it stands in.
+/// Reads, merges and validates all configuration sources. An error describes the first problem and names its source.
 pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
     let mut layers = Layers::default();
     let dir = &command_line.dir;
@@ -305,7 +295,7 @@ pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError
     Ok(Loaded { config, file: file.map(|(path, _)| path), layers, settings: table })
 }
 
-/// The file that was named, which must exist, or the first of the well-known ones that does.
+/// Reads the file given by `--config` or `KVD_CONFIG`, which must exist, or else the first default file that exists.
 fn read_file(named: Option<&Path>, dir: &Path) -> Result<Option<(PathBuf, String)>, ConfigError> {
     if let Some(path) = named {
         return read(path, dir, "--config").map(Some);
@@ -317,7 +307,7 @@ fn read_file(named: Option<&Path>, dir: &Path) -> Result<Option<(PathBuf, String
         match read_text(&dir.join(&path)) {
             Ok(text) => return Ok(Some((path, text))),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
-            Err(error) => return Err(unreadable(&path, &error, "; name another file with --config")),
+            Err(error) => return Err(unreadable(&path, &error, "; specify another file with --config")),
         }
     }
     Ok(None)
@@ -326,25 +316,22 @@ fn read_file(named: Option<&Path>, dir: &Path) -> Result<Option<(PathBuf, String
 fn read(path: &Path, dir: &Path, named_by: &str) -> Result<(PathBuf, String), ConfigError> {
     let path = expand_in(dir, path).map_err(|error| ConfigError::new(format!("{named_by}: {error}")))?;
     let text = read_text(&dir.join(&path)).map_err(|error| {
-        let make = if error.kind() == ErrorKind::NotFound { "; `kvd config init FILE` writes one" } else { "" };
-        unreadable(&path, &error, &format!(", named by {named_by}{make}"))
+        let make = if error.kind() == ErrorKind::NotFound { "; create one with `kvd config init FILE`" } else { "" };
+        unreadable(&path, &error, &format!(", specified by {named_by}{make}"))
     })?;
     Ok((path, text))
 }
 
-/// However an editor has saved it.
+/// Reads a UTF-8 text file, tolerating a byte order mark.
 fn read_text(path: &Path) -> io::Result<String> {
     decode_utf8(&fs::read(path)?).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
 
 fn unreadable(path: &Path, error: &std::io::Error, more: &str) -> ConfigError {
-    ConfigError::new(format!("can't read the configuration file {}: {error}{more}", path.display()))
+    ConfigError::new(format!("cannot read the configuration file {}: {error}{more}", path.display()))
 }
 
-/// The addresses that a flag names, as `server.listen` does.
-///
-/// # Errors
-/// One of them is no address.
+/// Parses and resolves the addresses given to `flag`, using the syntax of `server.listen`.
 pub(crate) fn addresses(flag: &str, texts: &[String]) -> Result<Vec<Address>, ConfigError> {
     let mut addresses = Vec::new();
     for text in texts {

@@ -1,5 +1,6 @@
-//! Paths in the configuration: relative ones begin where kvd is started, and `~` is the user's home directory. Knows one
-//! exception: a store in a folder that is really named `~`, which an earlier version made of such a path.
+//! Resolves paths in the configuration. Relative paths start at kvd's initial working directory, and `~` is the user's
+//! home directory. The exception is an existing store in a directory literally named `~`, which earlier versions
+//! created.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,22 +9,23 @@ use kvd_files::expand_in;
 
 use super::address::Address;
 
-/// A data directory.
+/// A resolved data directory path.
 pub(crate) struct DataDir {
-    /// Absolute; need not exist.
+    /// The absolute path. It may not exist yet.
     pub(crate) path: PathBuf,
-    /// What the user should know of it, if anything.
+    /// A warning about how the path was resolved, if any.
     pub(crate) warning: Option<String>,
 }
 
-/// The data directory that `written` names for a kvd that is started in `beginning`.
+/// Resolves the data directory `written` relative to the directory `beginning`.
 pub(crate) fn data_dir(beginning: &Path, written: &Path) -> anyhow::Result<DataDir> {
     let literal = std::path::absolute(beginning.join(written))?;
     if written.starts_with("~") && is_used(&literal) {
         let (written, literal_shown) = (written.display(), literal.display());
         let warning = format!(
-            "{written} stands for a folder in your home directory, but there is a store in a folder that is really named `~`, \
-             and that store is used. Write {literal_shown} instead of {written}: then it is found from everywhere"
+            "{written} normally refers to your home directory, but kvd is using an existing store in a directory \
+             literally named `~`. Replace {written} with {literal_shown} so that the store is found from any \
+             working directory"
         );
         return Ok(DataDir { path: literal, warning: Some(warning) });
     }
@@ -38,12 +40,12 @@ pub(super) fn complete(beginning: &Path, address: &mut Address) -> anyhow::Resul
     Ok(())
 }
 
-/// A daemon leaves the directory in which it is started, where relative paths begin.
+/// Expands `~` and makes a path absolute. This is needed because a daemon changes its working directory.
 pub(super) fn absolute(beginning: &Path, written: &Path) -> anyhow::Result<PathBuf> {
     Ok(std::path::absolute(beginning.join(expand_in(beginning, written)?))?)
 }
 
-/// Whether a store is kept there, or a server runs with it.
+/// Returns whether `dir` contains a store or a server's pid file.
 fn is_used(dir: &Path) -> bool {
     let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| PathBuf::from(entry.file_name()));
     names.into_iter().any(|name| {

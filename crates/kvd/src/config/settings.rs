@@ -1,6 +1,5 @@
-//! Every setting of the server, with its default: the one definition that the file, the environment, `--set` and the
-//! flags are read into. Knows how one value is spelt; which values fit together is `check`'s business, where they came
-//! from `layer`'s.
+//! Defines every server setting and its default. The file, the environment, `--set` and the flags are all deserialized
+//! into these types. `check` validates combinations of values, and `layer` tracks their origins.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::advertised::Advertised;
 use super::{Address, units};
 
-/// Where `kvd` and `kvcli` meet when nobody says anything else.
+/// The default REST address of both `kvd` and `kvcli`.
 pub(crate) const LISTEN_DEFAULT: &str = "127.0.0.1:7480";
 
-/// Where clients of Redis find it when nobody says anything else. Not Redis' own port: both can run on one machine.
+/// The default RESP address. The port differs from Redis's so that both can run on one machine.
 pub(crate) const RESP_DEFAULT: &str = "127.0.0.1:6679";
 
 /// All tables of kvd.toml.
@@ -43,16 +42,16 @@ pub(crate) struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Server {
-    /// REST listeners. Port 0 is whichever port is free.
+    /// The REST listen addresses. Port 0 selects a free port.
     #[serde(deserialize_with = "units::addresses")]
     pub(crate) listen: Vec<Address>,
-    /// Permission bits of Unix sockets, those of `[resp]` too.
+    /// The permission bits of Unix sockets, including those in `[resp]`.
     #[serde(with = "units::mode")]
     pub(crate) socket_mode: u32,
-    /// Serving threads; the machine's cores by default.
+    /// The number of worker threads. Defaults to the number of cores.
     #[serde(deserialize_with = "units::count")]
     pub(crate) workers: usize,
-    /// How long a stop waits for the requests that are under way.
+    /// How long shutdown waits for in-flight requests.
     #[serde(with = "units::duration")]
     pub(crate) stop_timeout: Duration,
 }
@@ -61,7 +60,7 @@ pub(crate) struct Server {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Resp {
-    /// RESP listeners; empty for none.
+    /// The RESP listen addresses. Empty if RESP is disabled.
     #[serde(with = "units::addresses_or_off")]
     pub(crate) listen: Vec<Address>,
     /// The addresses announced to Redis Cluster clients: at most one for plain connections and one for TLS.
@@ -76,10 +75,10 @@ pub(crate) struct Resp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Script {
-    /// How long a script may take, with all its repeats.
+    /// The time limit for a script, including all retries.
     #[serde(with = "units::duration")]
     pub(crate) time_max: Duration,
-    /// Lua's memory for one script, in bytes.
+    /// The Lua memory limit for one script, in bytes.
     #[serde(with = "units::size")]
     pub(crate) memory_max: usize,
 }
@@ -88,8 +87,8 @@ pub(crate) struct Script {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Http {
-    /// Host names, without a port, that a `Host` header may name besides localhost, loopback literals and the listen
-    /// addresses.
+    /// Host names, without a port, that are accepted in the `Host` header in addition to localhost, IP addresses and
+    /// the listen addresses.
     pub(crate) allowed_hosts: Vec<String>,
 }
 
@@ -97,20 +96,19 @@ pub(crate) struct Http {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Storage {
-    /// The data directory; none stands for a well-known one.
+    /// The data directory. `None` selects the default location.
     pub(crate) dir: Option<PathBuf>,
-    /// When commits are put on disk.
     pub(crate) fsync: Fsync,
-    /// How often, with [`Fsync::Interval`].
+    /// The fsync interval for [`Fsync::Interval`].
     #[serde(with = "units::duration")]
     pub(crate) interval: Duration,
-    /// A snapshot is made when the journal has grown by this, and by as much as there is data.
+    /// The journal growth that triggers a snapshot, provided the journal has also grown by the size of the data.
     #[serde(with = "units::size")]
     pub(crate) snapshot_journal_bytes: usize,
-    /// And when the last one is as old as this, if there are commits since.
+    /// The age of the last snapshot that triggers a new one, provided there are new commits.
     #[serde(with = "units::duration")]
     pub(crate) snapshot_interval: Duration,
-    /// Whether the user asked for a store that never touches the disk.
+    /// Whether persistence is disabled.
     pub(crate) in_memory: bool,
 }
 
@@ -118,10 +116,10 @@ pub(crate) struct Storage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct History {
-    /// Older versions kept of each key; 0 for none.
+    /// The number of older versions to keep for each key. 0 disables history.
     #[serde(deserialize_with = "units::count")]
     pub(crate) versions: usize,
-    /// The history of a deleted key is kept until so many keys were deleted after it.
+    /// The number of most recently deleted keys whose history is kept.
     #[serde(deserialize_with = "units::count")]
     pub(crate) deleted_keys: usize,
 }
@@ -130,7 +128,7 @@ pub(crate) struct History {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Watch {
-    /// Bytes of the newest commits that are kept for watches.
+    /// The size, in bytes, of the buffer of recent commits kept for watches.
     #[serde(with = "units::size")]
     pub(crate) retain_bytes: usize,
 }
@@ -139,21 +137,21 @@ pub(crate) struct Watch {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Expiry {
-    /// Time to live of what is set without one; none for ever.
+    /// The TTL of values that are set without one. `None` means no expiry.
     #[serde(with = "units::duration_or_none")]
     pub(crate) default_ttl: Option<Duration>,
 }
 
-/// When commits are put on disk.
+/// The policy for syncing commits to disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Fsync {
-    /// Before they are answered.
+    /// Sync before acknowledging each write.
     Always,
-    /// Every `storage.interval`.
+    /// Sync every `storage.interval`; recent writes can be lost in a power failure.
     #[default]
     Interval,
-    /// When the operating system likes.
+    /// Leave syncing to the operating system; recent writes can be lost in a power failure.
     Off,
 }
 
@@ -164,18 +162,17 @@ pub(crate) struct Memory {
     /// The limit in bytes, if there is one. A percentage is converted when the configuration is read.
     #[serde(deserialize_with = "units::memory_limit")]
     pub(crate) max: Option<usize>,
-    /// What happens to a write that finds memory full.
     pub(crate) policy: MemoryPolicy,
 }
 
 impl Memory {
-    /// The limit as the store has it.
+    /// Returns the limit in bytes, or `u64::MAX` if there is none.
     pub(crate) fn bytes_max(&self) -> u64 {
         self.max.map_or(u64::MAX, |max| max as u64)
     }
 
-    /// Most bytes of it that request bodies together may take. Keys make room for bodies under way, too, whether or not those
-    /// ever become values: half of a cache stays.
+    /// Returns how many bytes all in-flight request bodies may use. With eviction, this is half the limit, because keys
+    /// are evicted for request bodies even if those are never stored.
     pub(crate) fn inbound_bytes_max(&self) -> usize {
         let max = self.max.unwrap_or(usize::MAX);
         match self.policy {
@@ -185,18 +182,17 @@ impl Memory {
     }
 }
 
-/// What happens to a write that finds memory full.
+/// The policy for a write that would exceed the memory limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum MemoryPolicy {
-    /// It is refused.
     #[default]
     Reject,
-    /// The keys of least use make room for it.
+    /// Evict the least used keys to free memory for the write.
     Evict,
 }
 
-/// The `[limits]` table: the fields of [`Limits`], which knows nothing of configuration files.
+/// The `[limits]` table: a serde mirror of [`Limits`], which has no serialization of its own for configuration files.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Limits", default = "Limits::default", deny_unknown_fields, expecting = "a table")]
 struct LimitsTable {
@@ -236,39 +232,39 @@ struct LimitsTable {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Security {
-    /// The file with the tokens of clients; without it every client may do everything.
+    /// The path of the token file. Without one, every client has full access.
     pub(crate) tokens: Option<PathBuf>,
-    /// Whether addresses other than loopback may be served although every client is admin.
+    /// Whether non-loopback addresses may be served without authentication, which makes every client an admin.
     pub(crate) insecure_no_auth: bool,
-    /// Whether they may be served without TLS.
+    /// Whether non-loopback addresses may be served without TLS.
     pub(crate) insecure_no_tls: bool,
 }
 
-/// The `[tls]` table: files in PEM, for addresses that begin with `tls:`.
+/// The `[tls]` table: the PEM files for addresses that begin with `tls:`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Tls {
-    /// The server's certificate, and those that lead to its authority.
+    /// The server's certificate chain.
     pub(crate) cert: Option<PathBuf>,
     /// The certificate's private key.
     pub(crate) key: Option<PathBuf>,
-    /// Clients must have a certificate of one of these authorities.
+    /// The certificate authorities for client certificates. If set, clients must present a certificate.
     pub(crate) client_ca: Option<PathBuf>,
 }
 
-/// The `[cluster]` table: for a member of a cluster, or a server that is to become one.
+/// The `[cluster]` table, used by cluster members and by servers that are joining a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Cluster {
-    /// Where the other members reach this one, as `host:port`. What a member was told last it remembers.
+    /// The `host:port` at which other members reach this member. The last configured value is persisted.
     pub(crate) address: Option<String>,
-    /// The same of members that are there, for a new one to join.
+    /// The addresses of existing members, which a new member contacts to join.
     pub(crate) join: Vec<String>,
-    /// The file with what all members know, and nobody else.
+    /// The path of the file that contains the cluster's shared secret.
     pub(crate) secret_file: Option<PathBuf>,
-    /// How new reads must be that don't say it themselves.
+    /// The consistency level of reads that do not specify one.
     pub(crate) reads: ReadsDefault,
-    /// A node sends Redis clients to the node that leads a key's partition, as Redis Cluster does.
+    /// Whether a node redirects Redis clients to the leader of a key's partition, as Redis Cluster does.
     pub(crate) redirect: bool,
     /// How long the leader must be silent before a follower starts an election.
     #[serde(with = "units::duration")]
@@ -282,16 +278,16 @@ impl Default for Cluster {
     }
 }
 
-/// As [`Reads`](kvd_wire::rest::reads::Reads), without a revision.
+/// The default read consistency level: [`Reads`](kvd_wire::rest::reads::Reads) without the option of a revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ReadsDefault {
-    /// The newest.
+    /// Reads see every acknowledged write.
     #[default]
     Linearizable,
-    /// The same, by the clock.
+    /// Reads rely on the leader's lease, so they are linearizable only while clocks behave.
     Lease,
-    /// What the member has that is asked.
+    /// Reads use the receiving member's local data, which may be stale.
     Local,
 }
 
@@ -299,13 +295,13 @@ pub(crate) enum ReadsDefault {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Log {
-    /// The least severe events that are written.
+    /// The minimum severity of logged events.
     pub(crate) level: LogLevel,
-    /// How events, and the startup line, are written.
+    /// The format of log events and of the startup line.
     pub(crate) format: LogFormat,
 }
 
-/// Severities, the most talkative first.
+/// Log levels, from most to least verbose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogLevel {
@@ -317,14 +313,13 @@ pub(crate) enum LogLevel {
     Error,
 }
 
-/// Who reads the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
-    /// People: one line of text for each event.
+    /// One line of human-readable text per event.
     #[default]
     Text,
-    /// Programs: one JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -374,7 +369,7 @@ impl Default for Server {
         Server {
             listen: vec![LISTEN_DEFAULT.parse().expect("a literal address")],
             socket_mode: 0o600,
-            // One serving thread is right where the system doesn't tell.
+            // Fall back to one worker if the number of cores is unknown.
             workers: std::thread::available_parallelism().map_or(1, usize::from),
             stop_timeout: Duration::from_secs(25),
         }

@@ -8,7 +8,8 @@ use toml::Table;
 use super::counts;
 use super::layer::find;
 
-/// Limits on a server's own connections and buffers are missing on purpose: they may depend on the machine.
+/// The names of the settings that must match across members. Connection and buffer limits are excluded because they may
+/// depend on the machine.
 const NAMES: [&str; 13] = [
     "cluster.election_timeout",
     "expiry.default_ttl",
@@ -25,7 +26,7 @@ const NAMES: [&str; 13] = [
     "memory.policy",
 ];
 
-/// Returns their values among all `settings`.
+/// Extracts the values of the settings that must match across members.
 pub(super) fn of(settings: &Table, resp_limits: &Limits) -> BTreeMap<String, String> {
     let value = |name| find(settings, name).map_or("not set".to_owned(), ToString::to_string);
     // An explicit 10,000 differs from the default only for the Redis protocol.

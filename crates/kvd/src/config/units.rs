@@ -1,5 +1,4 @@
-//! How sizes, durations and addresses are spelt in the configuration. The parsing itself is done by libraries; this
-//! file fits them to serde.
+//! Serde adapters for sizes, durations and addresses in the configuration.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -11,7 +10,7 @@ use super::address::{Address, TLS, UNIX};
 use super::advertised::Advertised;
 use super::available_memory::AvailableMemory;
 
-/// Bytes: an integer, or text such as `64MiB` (1024s) and `64MB` (1000s).
+/// A size in bytes: an integer, or a string such as `64MiB` (powers of 1024) or `64MB` (powers of 1000).
 pub(super) mod size {
     use bytesize::ByteSize;
     use serde::{Deserializer, Serializer};
@@ -34,7 +33,7 @@ pub(super) mod size {
     }
 }
 
-/// A size, a percentage of the available memory such as `75%`, or `none`.
+/// Deserializes a size, a percentage of the available memory such as `75%`, or `none`.
 pub(super) fn memory_limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<usize>, D::Error> {
     let bytes = deserializer.deserialize_any(Whole {
         expected: "a size: bytes, a number with a unit such as \"4GiB\", a percentage above 0 and up to 100 such as \"75%\", or \
@@ -48,14 +47,14 @@ pub(super) fn memory_limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result
     Ok((bytes != usize::MAX).then_some(bytes))
 }
 
-/// A number of things.
+/// Deserializes a non-negative integer.
 pub(super) fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
     deserializer.deserialize_any(Whole { expected: "a whole number", from_text: |_| None })
 }
 
-/// Reads what is written as a number, or as a text that stands for one.
+/// A visitor that accepts a non-negative integer, or a string that `from_text` converts to an integer.
 struct Whole {
-    /// For the error.
+    /// The description of valid values, for error messages.
     expected: &'static str,
     from_text: fn(&str) -> Option<usize>,
 }
@@ -76,7 +75,7 @@ impl de::Visitor<'_> for Whole {
     }
 }
 
-/// A number with a unit, such as `500ms`, `10s` or `5m`.
+/// A duration with a unit, such as `500ms`, `10s` or `5m`.
 pub(super) mod duration {
     use std::time::Duration;
 
@@ -89,18 +88,17 @@ pub(super) mod duration {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
         let text = String::deserialize(deserializer)?;
         humantime::parse_duration(&text).map_err(|error| {
-            de::Error::custom(format_args!("{text:?} is no duration such as \"10s\" or \"5m\": {error}"))
+            de::Error::custom(format_args!("expected a duration such as \"10s\" or \"5m\", found {text:?}: {error}"))
         })
     }
 }
 
-/// As `duration`, or `none`.
+/// A duration with a unit, or `none`.
 pub(super) mod duration_or_none {
     use std::time::Duration;
 
     use serde::{Deserialize, Deserializer, Serializer, de};
 
-    /// What stands for no duration.
     const NONE: &str = "none";
 
     pub(crate) fn serialize<S: Serializer>(duration: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -117,17 +115,17 @@ pub(super) mod duration_or_none {
         }
         humantime::parse_duration(&text).map(Some).map_err(|error| {
             de::Error::custom(format_args!(
-                "{text:?} is neither \"none\" nor a duration such as \"10s\" or \"1h\": {error}"
+                "expected \"none\" or a duration such as \"10s\" or \"1h\", found {text:?}: {error}"
             ))
         })
     }
 }
 
-/// The permission bits of a file, in octal as chmod takes them: `0660`.
+/// File permission bits in octal, such as `0660`.
 pub(super) mod mode {
     use serde::{Deserialize, Deserializer, Serializer, de};
 
-    /// What `chmod` calls read, write and execute for owner, group and others.
+    /// Read, write and execute permission for owner, group and others.
     const MODE_MAX: u32 = 0o777;
 
     pub(crate) fn serialize<S: Serializer>(mode: &u32, serializer: S) -> Result<S::Ok, S::Error> {
@@ -137,11 +135,11 @@ pub(super) mod mode {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
         let text = String::deserialize(deserializer)?;
         let mode = u32::from_str_radix(&text, 8).ok().filter(|mode| *mode <= MODE_MAX);
-        mode.ok_or_else(|| de::Error::custom(format_args!("{text:?} is no mode in octal such as \"0660\"")))
+        mode.ok_or_else(|| de::Error::custom(format_args!("expected an octal mode such as \"0660\", found {text:?}")))
     }
 }
 
-/// Keyspace notifications, by Redis' letters.
+/// Keyspace notification classes, in the syntax of Redis's `notify-keyspace-events`.
 pub(super) mod events {
     use kvd_wire::resp::events::Events;
     use serde::{Deserialize, Deserializer, Serializer, de};
@@ -155,7 +153,7 @@ pub(super) mod events {
     }
 }
 
-/// One text, or a list of them.
+/// A string or a list of strings.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected HOST:PORT, tls:HOST:PORT or unix:PATH, or a list of them")]
 enum Listed {
@@ -163,7 +161,7 @@ enum Listed {
     Many(Vec<String>),
 }
 
-/// HOST:PORT, tls:HOST:PORT or unix:PATH, or a list of them. A name stands for all its addresses.
+/// Deserializes HOST:PORT, tls:HOST:PORT or unix:PATH, or a list of them. A host name expands to all its addresses.
 pub(super) fn addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Address>, D::Error> {
     let texts = match Listed::deserialize(deserializer)? {
         Listed::One(text) => vec![text],
@@ -176,7 +174,7 @@ pub(super) fn addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ve
     Ok(addresses)
 }
 
-/// HOST:PORT or tls:HOST:PORT, or a list of them. Names are not resolved.
+/// Deserializes HOST:PORT or tls:HOST:PORT, or a list of them, without resolving host names.
 pub(super) fn advertised<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Advertised>, D::Error> {
     let texts = match Listed::deserialize(deserializer)? {
         Listed::One(text) => vec![text],
@@ -185,7 +183,7 @@ pub(super) fn advertised<'de, D: Deserializer<'de>>(deserializer: D) -> Result<V
     texts.into_iter().map(|text| Advertised::try_from(text).map_err(de::Error::custom)).collect()
 }
 
-/// As `addresses`, or `off` for none.
+/// One or more listen addresses, or `off` for none.
 pub(super) mod addresses_or_off {
     use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -213,11 +211,11 @@ pub(super) mod addresses_or_off {
     }
 }
 
-/// All addresses of HOST:PORT or tls:HOST:PORT, or the one of unix:PATH.
+/// Resolves HOST:PORT, tls:HOST:PORT or unix:PATH to listen addresses.
 pub(super) fn resolve<E: de::Error>(text: &str) -> Result<Vec<Address>, E> {
     if let Some(path) = text.strip_prefix(UNIX) {
         if path.is_empty() || path.ends_with('/') {
-            return Err(E::custom(format_args!("{text:?} names no socket such as unix:/run/kvd.sock")));
+            return Err(E::custom(format_args!("expected a socket path such as unix:/run/kvd.sock, found {text:?}")));
         }
         return Ok(vec![Address::Unix(path.into())]);
     }
@@ -225,13 +223,13 @@ pub(super) fn resolve<E: de::Error>(text: &str) -> Result<Vec<Address>, E> {
         Some(address) => (address, Address::Tls),
         None => (text, Address::Tcp),
     };
-    // A port alone is served to this machine; who means every address says so.
+    // A bare port binds to loopback. Listening on all interfaces must be requested explicitly.
     if let Ok(port) = address.strip_prefix(':').unwrap_or(address).parse::<u16>() {
         return Ok(vec![of((Ipv4Addr::LOCALHOST, port).into())]);
     }
     address.to_socket_addrs().map(|addresses| addresses.map(of).collect()).map_err(|error| {
         E::custom(format_args!(
-            "{text:?} is no address HOST:PORT, tls:HOST:PORT or unix:PATH that can be listened on: {error}"
+            "expected a listen address (HOST:PORT, tls:HOST:PORT or unix:PATH), found {text:?}: {error}"
         ))
     })
 }

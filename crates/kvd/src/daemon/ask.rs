@@ -1,5 +1,5 @@
-//! One request to the server of a data directory: on the socket beside its pid file, which asks nothing of whoever may open it.
-//! Other users, and servers of a version without that socket, are served at the first address. Knows nothing of what is asked.
+//! Sends an HTTP request to a local server over the admin socket in its data directory, which requires no token. If the
+//! socket is missing or inaccessible, the server's first non-TLS listen address is used.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -19,10 +19,10 @@ use super::{Home, Ready};
 use crate::config::Address;
 use crate::socket_path::SocketPath;
 
-/// A server that takes longer to answer does not answer.
+/// The time after which a server is considered unresponsive.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The answer, read to its end.
+/// Sends a request to the server and returns the complete response.
 pub(super) fn ask(
     home: &Home,
     ready: &Ready,
@@ -30,7 +30,7 @@ pub(super) fn ask(
     path: &str,
     body: Bytes,
 ) -> anyhow::Result<Response<Bytes>> {
-    // Under this name every server is known, at whatever address.
+    // Every server accepts the host name `localhost`, on any address.
     let request = Request::builder().method(method).uri(path).header(HOST, "localhost").body(Full::new(body))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -39,22 +39,22 @@ pub(super) fn ask(
                 Ok(socket) => return exchange(socket, request).await,
                 Err(error) => error,
             };
-            // Without TLS, for which this process has no certificates.
+            // Skip TLS addresses, because this process has no certificates.
             let plain = ready.listen.iter().find(|address| !matches!(address, Address::Tls(_)));
             match plain {
                 Some(Address::Unix(path)) => exchange(UnixStream::connect(path).await?, request).await,
                 Some(Address::Tcp(address) | Address::Tls(address)) => {
                     exchange(TcpStream::connect(reachable(*address)).await?, request).await
                 }
-                None => Err(refused).with_context(|| format!("can't use {}", home.socket_file().display())),
+                None => Err(refused).with_context(|| format!("cannot connect to {}", home.socket_file().display())),
             }
         };
         let answer = tokio::time::timeout(TIMEOUT, exchange).await;
-        answer.map_err(|_| anyhow!("no answer within {TIMEOUT:?}")).flatten().context("the server does not answer")
+        answer.map_err(|_| anyhow!("timed out after {TIMEOUT:?}")).flatten().context("the server is not responding")
     })
 }
 
-/// Its owner's socket, where there is one that this process may open.
+/// Connects to the server's admin socket.
 async fn connect_private(home: &Home) -> std::io::Result<UnixStream> {
     let path = SocketPath::new(&home.socket_file())?;
     UnixStream::connect(path.get()).await
@@ -65,13 +65,13 @@ async fn exchange(
     request: Request<Full<Bytes>>,
 ) -> anyhow::Result<Response<Bytes>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
-    // Whoever waits for the answer learns what goes wrong with the connection.
+    // Connection errors surface through the response, so the task's result can be ignored.
     tokio::spawn(connection);
     let (head, body) = sender.send_request(request).await?.into_parts();
     Ok(Response::from_parts(head, body.collect().await?.to_bytes()))
 }
 
-/// Whether somebody accepts connections there.
+/// Returns whether any process accepts connections at `address`.
 pub(super) fn is_listened_on(address: &Address) -> bool {
     let refused = match address {
         Address::Tcp(address) | Address::Tls(address) => {
@@ -79,11 +79,11 @@ pub(super) fn is_listened_on(address: &Address) -> bool {
         }
         Address::Unix(path) => std::os::unix::net::UnixStream::connect(path).err(),
     };
-    // Another user's socket.
+    // A permission error means that the socket belongs to another user, so treat it as in use.
     refused.is_none_or(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
-/// The address to connect to for one that is listened on.
+/// Converts a listen address to an address to connect to, replacing a wildcard IP with loopback.
 pub(super) fn reachable(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),

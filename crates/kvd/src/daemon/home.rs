@@ -1,7 +1,7 @@
-//! The data directory as the process side sees it: the names of a server's files there. Knows nothing of what is in them.
+//! Locates a server's runtime files (pid file, ready file, log and admin socket) in its data directory.
 //!
-//! A store has one server, and its files begin with `kvd`. Servers that keep nothing on disk may share a directory: the files of
-//! a second one begin with `kvd-2`.
+//! A persistent store has one server, whose file names begin with `kvd`. In-memory servers can share a directory: the
+//! second server's file names begin with `kvd-2`, and so on.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -21,32 +21,32 @@ use super::which::choice;
 use super::{Launch, Ready, pidfile};
 use crate::config::in_memory_dir;
 
-/// How a server is given another data directory.
-pub(crate) const ANOTHER_DIR: &str = "name another by --data-dir";
+/// The hint shown when a data directory cannot be used.
+pub(crate) const ANOTHER_DIR: &str = "choose another directory with --data-dir";
 
-/// What stands behind the name of a pid file that was removed, where the system names it.
+/// The suffix that /proc appends to the path of an open file that has been deleted.
 pub(super) const DELETED: &str = " (deleted)";
 
-/// Of a data directory the files of one server.
+/// The paths of one server's runtime files in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Home {
     dir: PathBuf,
-    /// From 1.
+    /// The server's instance number within the directory, starting at 1.
     number: u32,
 }
 
 impl Home {
-    /// Names a directory, which need not exist.
+    /// Returns the paths of the first instance in `dir`, which need not exist.
     pub(crate) fn new(dir: &Path) -> Self {
         Home { dir: dir.to_owned(), number: 1 }
     }
 
-    /// The next server's in the same directory.
+    /// Returns the paths of the next instance in the same directory.
     pub(super) fn next(&self) -> Home {
         self.numbered(self.number + 1)
     }
 
-    /// That of another server in the same directory.
+    /// Returns the paths of instance `number` in the same directory.
     pub(crate) fn numbered(&self, number: u32) -> Home {
         Home { dir: self.dir.clone(), number }
     }
@@ -55,12 +55,13 @@ impl Home {
         self.number
     }
 
-    /// The same by another name of the directory.
+    /// Returns the same instance under another path to the directory.
     pub(super) fn at(&self, dir: PathBuf) -> Home {
         Home { dir, number: self.number }
     }
 
-    /// Where a server that keeps nothing on disk looks first for free files. Those of a killed store are left to its restart.
+    /// Returns the first instance that an in-memory server may try. A persistent server's files are skipped even if it
+    /// was killed, so that it can be restarted.
     pub(crate) fn beside_store(self) -> Home {
         match Ready::read(&self) {
             Ok(Some(ready)) if ready.policy != IN_MEMORY => self.next(),
@@ -68,16 +69,17 @@ impl Home {
         }
     }
 
-    /// Whether its server keeps nothing on disk.
+    /// Returns whether this instance is an in-memory server.
     pub(super) fn is_in_memory(&self) -> bool {
         match Ready::read(self) {
             Ok(Some(ready)) => ready.policy == IN_MEMORY,
-            // Not ready yet: then it is a store that loads, if there is one, and that has the first files.
+            // Without a ready file, assume that the first instance is a persistent server still loading, if the
+            // directory has data.
             _ => self.number > 1 || !self.has_data(),
         }
     }
 
-    /// That of every server which has left files in the directory, and that of the first.
+    /// Returns every instance that has files in `dir`. The first instance is always included.
     pub(super) fn all_in(dir: &Path) -> Vec<Home> {
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
         let numbers = entries.filter_map(|entry| number_in(entry.file_name().to_str()?));
@@ -85,7 +87,7 @@ impl Home {
         numbers.into_iter().map(|number| Home { dir: dir.to_owned(), number }).collect()
     }
 
-    /// That of a pid file.
+    /// Returns the instance that a pid file belongs to.
     pub(super) fn of_pid_file(path: &Path) -> Option<Home> {
         let name = path.file_name()?.to_str()?;
         let name = name.strip_suffix(DELETED).unwrap_or(name);
@@ -93,23 +95,23 @@ impl Home {
         Some(Home { dir: path.parent()?.to_owned(), number })
     }
 
-    /// Makes the directory, for its owner alone, unless it exists; it must be one that this process can use. `or_else` is what
-    /// else can be done where it is not.
+    /// Creates the directory with mode 0700 if it is missing, and checks that this process can use it. `or_else` is a
+    /// hint to append to errors.
     pub(crate) fn create(dir: &Path, or_else: &str) -> anyhow::Result<Self> {
         if dir.is_file() {
-            bail!("the data directory {} is a file, not a folder; {or_else}", dir.display());
+            bail!("the data directory {} is a file, not a directory; {or_else}", dir.display());
         }
         let made = make_dir(dir, 0o700);
-        made.map_err(|error| anyhow!("can't make the data directory {}: {error}; {or_else}", dir.display()))?;
-        // Told here, as what it is: else the first file that can't be written would have to tell.
+        made.map_err(|error| anyhow!("cannot create the data directory {}: {error}; {or_else}", dir.display()))?;
+        // Check access now, which gives a clearer error than the first failed write would.
         let usable = access(dir, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from);
         usable.map_err(|error| {
-            anyhow!("can't use the data directory {}: {error}; {}, or {or_else}", dir.display(), advice(&error))
+            anyhow!("cannot use the data directory {}: {error}; {}, or {or_else}", dir.display(), advice(&error))
         })?;
         Ok(Home::new(dir))
     }
 
-    /// Whether a store is kept there.
+    /// Returns whether the directory contains a journal.
     pub(crate) fn has_data(&self) -> bool {
         let names = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         names.into_iter().any(|entry| entry.path().extension().is_some_and(|extension| extension == "journal"))
@@ -119,77 +121,81 @@ impl Home {
         &self.dir
     }
 
-    /// What is said when no server is found by this directory, and how another one is.
+    /// Returns the message that no server is running in this directory, with a hint on how to find other servers.
     pub(super) fn not_running(&self) -> String {
         let nearby = pidfile::holder(&Home::new(Path::new("data")));
         let in_memory = in_memory_dir().ok().filter(|dir| *dir != self.dir).map(|dir| choice(&Home::all_in(&dir)));
         let beside = choice(&Home::all_in(&self.dir)).unwrap_or_default();
-        let beside = if beside.is_empty() { beside } else { format!("others run there, and are found by\n{beside}") };
+        let beside = if beside.is_empty() { beside } else { format!("other servers are running there; select one \
+             with:\n{beside}") };
         let hint = match (nearby, in_memory) {
             _ if self.killed().is_some() => {
-                let killed = format!("it was killed: `kvd restart {}` starts it again as it was", self.flags());
+                let killed = format!("it was killed: run `kvd restart {}` to start it with the same settings", self.flags());
                 [killed, beside].join("\n").trim_end().to_owned()
             }
             _ if !beside.is_empty() => beside,
             (Ok(Some(pid)), _) => {
                 let pid = pid.as_raw_nonzero();
-                format!("another (pid {pid}) is running with ./data, and found by --data-dir ./data")
+                format!("another server (pid {pid}) is running with ./data; select it with --data-dir ./data")
             }
             (_, Some(Ok(servers))) if !servers.is_empty() => {
-                format!("these keep nothing on disk, and are found by\n{servers}")
+                format!("in-memory servers are running; select one with:\n{servers}")
             }
             _ => {
-                "one with another directory is found by the --data-dir or --config that it was started with, or by --listen"
+                "to select another server, pass the --data-dir or --config that it was started with, or its \
+                 --listen address"
                     .to_owned()
             }
         };
         format!("kvd is not running with the data directory {}\n{hint}", self.dir.display())
     }
 
-    /// How the server was started that was killed here, if it was left behind in the background.
+    /// Returns the launch parameters that a background server left in this instance's ready file, for restarting it
+    /// after it was killed.
     pub(super) fn killed(&self) -> Option<Launch> {
         Ready::read(self).ok()?.filter(|ready| self.is_of(ready))?.launch
     }
 
-    /// Whether this is still the directory that the server was started with: not where it was moved.
+    /// Returns whether the server was started with this directory. This is false if the directory was moved since.
     pub(super) fn is_of(&self, ready: &Ready) -> bool {
         fs::canonicalize(&ready.data_dir).ok() == fs::canonicalize(&self.dir).ok()
     }
 
-    /// Whether somebody has removed all files of the server that runs with it, and maybe the directory.
+    /// Returns whether both the pid file and the journal are gone, for example because the directory was deleted.
     pub(super) fn is_emptied(&self) -> bool {
         !self.pid_file().exists() && !self.has_data()
     }
 
-    /// A file that somebody has removed or cut, if any, of those that the next start needs. The server that runs has it all.
+    /// Returns the name of a missing or damaged file that the next start needs, if any. The running server still has
+    /// the data in memory.
     pub(super) fn lost_file(&self) -> Option<String> {
-        // One that is starting may not have begun yet.
+        // A server that is still starting may not have created its files yet.
         Ready::read(self).ok()?.filter(|ready| ready.policy != IN_MEMORY)?;
         match kvd_journal::check_files(&RealDisk::open(&self.dir).ok()?) {
             Err(Error::Missing { file, .. } | Error::Damaged { file, .. }) => Some(file),
-            // What else may be wrong, the server knows better.
+            // Leave other errors for the server to report.
             _ => None,
         }
     }
 
-    /// What is said of the server that runs with it and is not, or not yet, to be asked.
+    /// Returns the message for a server that holds the lock: it is running, still starting, or its files were deleted.
     pub(super) fn running(&self, pid: Pid) -> String {
         let (dir, flags, pid) = (self.dir.display(), self.flags(), pid.as_raw_nonzero());
         if self.is_emptied() {
             return format!(
-                "kvd is running (pid {pid}), but its files were removed from {dir}, and only its memory has the data. {}; `kvd \
-                 stop --force {flags}` ends it",
+                "kvd is running (pid {pid}), but its files were removed from {dir}, so the data exists only in \
+                 memory and is lost when it stops. {}; stop it with `kvd stop --force {flags}`",
                 self.export()
             );
         }
         let (state, or_else) = match self.ready_file().exists() {
             true => ("already running", ""),
-            false => ("starting", ", unless somebody has removed its kvd.ready"),
+            false => ("starting", ", or its kvd.ready file was removed"),
         };
-        format!("kvd is {state} with the data directory {dir} (pid {pid}){or_else}; `kvd stop {flags}` ends it")
+        format!("kvd is {state} with the data directory {dir} (pid {pid}){or_else}; stop it with `kvd stop {flags}`")
     }
 
-    /// The flags by which a command finds this server.
+    /// Returns the command-line flags that select this server.
     pub(super) fn flags(&self) -> String {
         let flags = format!("--data-dir {}", quoted(&self.dir));
         let is_alone = self.number == 1 && Home::all_in(&self.dir).len() == 1;
@@ -200,10 +206,10 @@ impl Home {
         }
     }
 
-    /// What saves the data of the server that runs with it.
+    /// Returns a hint with the command that exports the running server's data.
     pub(super) fn export(&self) -> String {
         let url = Ready::read(self).ok().flatten().map_or("ITS-URL".to_owned(), |ready| ready.url());
-        format!("`kvcli --url {url} export --db all -f FILE` saves that for an import into a new store")
+        format!("Save the data with `kvcli --url {url} export --db all -f FILE`, to import it into a new store")
     }
 
     pub(crate) fn pid_file(&self) -> PathBuf {
@@ -218,7 +224,7 @@ impl Home {
         self.file("log")
     }
 
-    /// Where the server is asked by whoever may use its files.
+    /// Returns the path of the admin socket, which is protected only by file permissions.
     pub(crate) fn socket_file(&self) -> PathBuf {
         self.file("admin.sock")
     }
@@ -231,7 +237,7 @@ impl Home {
     }
 }
 
-/// Which server a file belongs to by its name.
+/// Returns the instance number in the name of a pid file or ready file.
 fn number_in(name: &str) -> Option<u32> {
     let (name, extension) = name.strip_prefix("kvd")?.split_once('.')?;
     if !["pid", "ready"].contains(&extension) {
@@ -240,28 +246,28 @@ fn number_in(name: &str) -> Option<u32> {
     if name.is_empty() { Some(1) } else { name.strip_prefix('-')?.parse().ok() }
 }
 
-/// A log, to be gone on with; made if it isn't there.
+/// Opens a log file for appending, and creates it if necessary.
 pub(crate) fn open_log(path: &Path) -> anyhow::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).append(true).create(true).mode(0o600);
-    // Not every file system that has become read-only says so before.
+    // Some file systems report that they have become read-only only when a file is opened.
     make_for_owner(path, 0o600).and_then(|()| options.open(path)).map_err(|error| {
-        anyhow!("can't open the log {}: {error}; {}, or {ANOTHER_DIR}", path.display(), advice(&error))
+        anyhow!("cannot open the log {}: {error}; {}, or {ANOTHER_DIR}", path.display(), advice(&error))
     })
 }
 
-/// A path in a command that people are to type.
+/// Quotes a path for use in a shell command.
 pub(crate) fn quoted(path: &Path) -> String {
     let path = path.to_string_lossy();
-    // What has a NUL is no path, and can't be typed either.
+    // Quoting fails only for a NUL byte, which a valid path cannot contain.
     shlex::try_quote(&path).unwrap_or(Cow::Borrowed(&path)).into_owned()
 }
 
-/// What to do with a file or directory that can't be used.
+/// Returns a hint on how to fix an inaccessible file or directory.
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
-        ErrorKind::ReadOnlyFilesystem => "mount it for writing",
-        ErrorKind::PermissionDenied => "give it to the user that kvd runs as",
-        _ => "see to that",
+        ErrorKind::ReadOnlyFilesystem => "mount it read-write",
+        ErrorKind::PermissionDenied => "change its owner to the user that kvd runs as",
+        _ => "fix the error",
     }
 }

@@ -1,5 +1,5 @@
-//! How a server in the background was started: flags, directory, and the variables that say something about the configuration. A
-//! restart is a start with the same. Knows nothing of what they mean.
+//! Records the flags, working directory and environment of a background server, so that `kvd restart` can start it the
+//! same way.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -10,32 +10,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::ConfigError;
 
-/// Variables that say where files are, beside those that are kvd's own.
+/// The environment variables, other than kvd's own, that affect default paths.
 const PLACES: [&str; 4] = ["HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"];
 
-/// All that a server's configuration comes from, but for the file.
+/// All inputs to a server's configuration, except the contents of the file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Launch {
     /// Flags of `kvd serve`.
     args: Vec<OsString>,
-    /// Where relative paths begin.
+    /// The working directory, against which relative paths are resolved.
     dir: OsString,
     variables: Vec<(OsString, OsString)>,
 }
 
 impl Launch {
-    /// As this process was started; its flags are behind the first `skipped` arguments.
+    /// Captures the launch parameters of this process, ignoring the first `skipped` arguments.
     pub(crate) fn of_this_process(skipped: usize) -> anyhow::Result<Launch> {
         Ok(Launch {
             args: env::args_os().skip(skipped).collect(),
-            dir: env::current_dir().context("can't find the current directory")?.into(),
+            dir: env::current_dir().context("cannot determine the current directory")?.into(),
             variables: env::vars_os().filter(|(name, _)| matters(name)).collect(),
         })
     }
 
-    /// `kvd` with this command and the same flags, in the same place.
+    /// Builds a `kvd` command with the recorded flags, environment and working directory.
     pub(super) fn command(&self, command: [&str; 2]) -> anyhow::Result<Command> {
-        let mut process = Command::new(env::current_exe().context("can't find this binary")?);
+        let mut process = Command::new(env::current_exe().context("cannot find the kvd executable")?);
         for (name, _) in env::vars_os().filter(|(name, _)| matters(name)) {
             process.env_remove(name);
         }
@@ -47,12 +47,9 @@ impl Launch {
         Ok(process)
     }
 
-    /// Whether a server could be started like this.
-    ///
-    /// # Errors
-    /// What is wrong with the configuration.
+    /// Runs `kvd config check` with these parameters, and returns its error if the configuration is invalid.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        let output = self.command(["config", "check"])?.output().context("can't run this binary again")?;
+        let output = self.command(["config", "check"])?.output().context("cannot run the kvd executable")?;
         if !output.status.success() {
             let error = String::from_utf8_lossy(&output.stderr);
             return Err(ConfigError::new(error.trim_end().trim_start_matches("kvd: ")).into());
@@ -61,7 +58,7 @@ impl Launch {
     }
 }
 
-/// Whether a variable has a say in the configuration.
+/// Returns whether an environment variable affects the configuration.
 fn matters(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     name == "KVD_CONFIG" || name.starts_with("KVD_") && name.contains("__") || PLACES.contains(&&*name)

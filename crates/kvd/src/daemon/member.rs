@@ -1,4 +1,4 @@
-//! Asking a running member of a cluster for what all members share, as its owner.
+//! Sends admin requests to a running local server, such as those that read or change a cluster's tokens.
 
 use std::path::Path;
 
@@ -11,26 +11,23 @@ use super::ask::ask;
 use super::{Home, Ready, Sources, Which, pidfile};
 use crate::config::Config;
 
-/// What a member says of its data.
+/// The persistence policy name that cluster members report.
 pub(crate) const CLUSTER: &str = "cluster";
 
-/// A server that runs.
+/// A handle to a running local server.
 pub(crate) struct Running {
     home: Home,
     ready: Ready,
 }
 
-/// What of a refusal matters here.
+/// The part of an error response that is shown to the user.
 #[derive(Deserialize)]
 struct Refusal {
     detail: String,
 }
 
 impl Running {
-    /// The one that is meant, if it runs.
-    ///
-    /// # Errors
-    /// Its files can't be read.
+    /// Returns the selected server, if it is running and ready.
     pub(crate) fn find(config: &Config, which: &Which) -> anyhow::Result<Option<Running>> {
         for home in which.find(config)? {
             if pidfile::holder(&home)?.is_some()
@@ -42,7 +39,6 @@ impl Running {
         Ok(None)
     }
 
-    /// Whether it is a member of a cluster.
     pub(crate) fn is_member(&self) -> bool {
         self.ready.policy == CLUSTER
     }
@@ -56,21 +52,19 @@ impl Running {
         self.ready.sources.as_ref()
     }
 
-    /// The body of its answer.
-    ///
-    /// # Errors
-    /// It does not answer, or refuses, in its words.
+    /// Sends a request and returns the response body. An error response is returned as an error with the server's
+    /// message.
     pub(crate) fn ask(&self, method: Method, path: &str, body: String) -> anyhow::Result<Bytes> {
         let answer = ask(&self.home, &self.ready, method, path, body.into())?;
         if answer.status().is_success() {
             return Ok(answer.into_body());
         }
         if answer.status() == StatusCode::NOT_FOUND {
-            bail!("the server is of an older version: `kvd restart` it, and try again");
+            bail!("the server is running an older version: run `kvd restart` and try again");
         }
         match serde_json::from_slice::<Refusal>(answer.body()) {
             Ok(Refusal { detail }) => bail!("{detail}"),
-            Err(_) => bail!("the server answers {}, without a reason", answer.status()),
+            Err(_) => bail!("the server returned {} without an error message", answer.status()),
         }
     }
 }

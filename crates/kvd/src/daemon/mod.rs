@@ -1,16 +1,15 @@
-//! A server as a process that other processes find, wait for, ask and end.
+//! Process management: finding, starting, querying and stopping local servers.
 //!
-//! | file in the data directory | what it is |
+//! | File in the data directory | Purpose |
 //! |---|---|
-//! | `kvd.pid` | the server's process id; locked for the server's life, which is what counts |
-//! | `kvd.ready` | where it serves, and how it was started, as JSON; written when it is ready |
-//! | `kvd.admin.sock` | a socket for its owner, where REST is spoken whatever the addresses ask of clients |
-//! | `kvd.log` | standard error of a server in the background |
+//! | `kvd.pid` | the process ID; the lock on this file shows that the server is running |
+//! | `kvd.ready` | the addresses and launch parameters as JSON, written once the server is ready |
+//! | `kvd.admin.sock` | an owner-only socket that serves REST without tokens or TLS |
+//! | `kvd.log` | the standard error of a background server |
 //!
-//! Servers that keep nothing on disk may share a directory: the second one's files are `kvd-2.pid` and so on.
+//! In-memory servers can share a directory. The second server's files are `kvd-2.pid` and so on.
 //!
-//! Whoever starts a server reads the one line that it prints when it serves: no port to guess, nothing to ask again and again.
-//! Knows nothing of the data.
+//! A server prints one startup line when it is ready, so the process that starts it need not poll or guess ports.
 
 mod ask;
 mod home;

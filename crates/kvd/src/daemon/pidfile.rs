@@ -1,9 +1,9 @@
-//! One server for each pid file, which it has locked: so a store has one server.
+//! A locked pid file, which ensures that only one server uses a store.
 //!
-//! The lock is a POSIX record lock: the kernel drops it when the process ends, however that happens, and tells who
-//! holds it without taking it. So a file left behind is no obstacle, a recycled process id is never mistaken for a
-//! server, and asking never gets in the way of one that is starting. (`flock` can only be asked by trying to lock.)
-//! What is written in the file is for people.
+//! The lock is a POSIX record lock. The kernel releases it however the process exits, and reports the holder without
+//! taking the lock, which `flock` cannot do. As a result, a stale file does not block a start, a recycled process ID is
+//! never taken for a server, and a query never interferes with a starting server. The file's contents are only
+//! informational.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -18,24 +18,21 @@ use rustix::process::{Flock, FlockType, Pid, fcntl_getlk, geteuid};
 
 use super::{ANOTHER_DIR, Home, running};
 
-/// The right to serve a data directory; ends with the value, or with the process.
+/// An exclusive lock on a data directory, released on drop or process exit.
 ///
-/// Closing any handle of the file would drop a POSIX lock, so this process opens it only here.
+/// Closing any descriptor of the file would release the POSIX lock, so the process must not open it elsewhere.
 #[derive(Debug)]
 pub(crate) struct PidFile {
-    /// Holds the lock.
+    /// The open file that holds the lock.
     file: File,
     path: PathBuf,
     ready_path: PathBuf,
-    /// What a server that was killed had said of itself, which tells a restart how it was started.
+    /// The ready file left by a killed server, which `kvd restart` needs. It is restored if this start fails.
     left: Option<Vec<u8>>,
 }
 
 impl PidFile {
-    /// Takes the lock and writes this process's id.
-    ///
-    /// # Errors
-    /// When another server has the lock, and when the file can't be written.
+    /// Locks the pid file and writes the process ID. Fails if another server holds the lock.
     pub(crate) fn acquire(home: &Home) -> anyhow::Result<Self> {
         match lock(home)? {
             Ok(file) => PidFile::write(home, file),
@@ -43,10 +40,7 @@ impl PidFile {
         }
     }
 
-    /// The same for a server that shares the directory: its files are the first that no other has.
-    ///
-    /// # Errors
-    /// When the file can't be written.
+    /// Locks the first unused pid file from `first` on, for a server that can share its directory.
     pub(crate) fn acquire_free(first: Home) -> anyhow::Result<(Home, Self)> {
         let mut home = first;
         loop {
@@ -57,7 +51,8 @@ impl PidFile {
         }
     }
 
-    /// Whether its name is another server's by now: whoever has moved the directory may have begun another in its place.
+    /// Returns whether the path now refers to another server's pid file, as after the directory was moved and
+    /// recreated.
     pub(crate) fn is_replaced(&self) -> bool {
         self.path.exists() && !is_at(&self.file, &self.path).unwrap_or(false)
     }
@@ -66,15 +61,15 @@ impl PidFile {
         let path = home.pid_file();
         let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         match written {
-            // The lock is what counts, and a store on a full disk can be read.
+            // Only the lock matters, and a store on a full disk can still serve reads.
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-                tracing::warn!("{} does not tell the process's id: {error}", path.display());
+                tracing::warn!("cannot write the process ID to {}: {error}", path.display());
             }
-            written => written.with_context(|| format!("can't write {}", path.display()))?,
+            written => written.with_context(|| format!("cannot write {}", path.display()))?,
         }
         let ready_path = home.ready_file();
         let left = fs::read(&ready_path).ok();
-        // It names another server's addresses.
+        // Remove the stale ready file, which lists the previous server's addresses.
         remove_if_present(&ready_path)?;
         Ok(PidFile { file, path, ready_path, left })
     }
@@ -86,9 +81,9 @@ impl Drop for PidFile {
             return;
         }
         let ended = match &self.left {
-            // This one has never been ready: the next try is still to bring back the one before.
+            // This server never became ready, so restore the previous ready file for the next `kvd restart`.
             Some(left) if !self.ready_path.exists() => {
-                fs::write(&self.ready_path, left).with_context(|| format!("can't write {}", self.ready_path.display()))
+                fs::write(&self.ready_path, left).with_context(|| format!("cannot write {}", self.ready_path.display()))
             }
             _ => remove_if_present(&self.ready_path),
         };
@@ -98,38 +93,38 @@ impl Drop for PidFile {
     }
 }
 
-/// The process that serves the data directory, if one does.
+/// Returns the process that holds the instance's lock, if any.
 pub(super) fn holder(home: &Home) -> anyhow::Result<Option<Pid>> {
     let path = home.pid_file();
     let named = match File::open(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         opened => opened.map_err(Into::into).and_then(|file| owner(&file)),
     };
-    let named = named.with_context(|| format!("can't read the pid file {}", whose(&path)))?;
+    let named = named.with_context(|| format!("cannot read the pid file {}", whose(&path)))?;
     Ok(named.or_else(|| running::without_name(home)))
 }
 
-/// The process that has a pid file locked.
+/// Returns the process that has `file` locked, if any.
 pub(super) fn owner(file: &File) -> anyhow::Result<Option<Pid>> {
     match fcntl_getlk(file, &Flock::from(FlockType::WriteLock))? {
         None => Ok(None),
-        Some(Flock { pid: None, .. }) => bail!("a process of another container or machine has locked it"),
+        Some(Flock { pid: None, .. }) => bail!("it is locked by a process in another container or on another machine"),
         Some(held) => Ok(held.pid),
     }
 }
 
-/// Whether this process is at its end: killed, and the system is still taking back its memory, and then its locks.
+/// Returns whether a process is exiting. The kernel frees a killed process's memory before it releases its locks.
 pub(super) fn is_ending(pid: Pid) -> bool {
-    // As long as a process has memory it has a command line.
+    // The command line reads as empty once the process has released its address space.
     fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|line| line.is_empty())
 }
 
-/// The file, locked; or the server that has locked it.
+/// Locks the pid file. The inner error is the process that already holds the lock.
 fn lock(home: &Home) -> anyhow::Result<Result<File, Pid>> {
     let path = home.pid_file();
-    let context = || format!("can't use the pid file {}", whose(&path));
+    let context = || format!("cannot use the pid file {}", whose(&path));
     loop {
-        // Before there is a new file, whose lock would keep out nobody who has lost the old one.
+        // Check before creating the file: a new file's lock would not exclude a server whose pid file was deleted.
         if let Some(pid) = holder(home)? {
             return Ok(Err(pid));
         }
@@ -140,20 +135,21 @@ fn lock(home: &Home) -> anyhow::Result<Result<File, Pid>> {
             Err(Errno::AGAIN | Errno::ACCESS) => continue,
             locked => locked.with_context(context)?,
         }
-        // A server that ended between the two calls has removed the file: its name is now nobody's, or another's.
+        // If a server exited between the open and the lock, it removed this file, and the path may now refer to another
+        // one.
         if is_at(&file, &path).with_context(context)? {
             return Ok(Ok(file));
         }
     }
 }
 
-/// A file, with what to do where it is another user's.
+/// Formats a path for an error message, with a hint if another user owns the file.
 fn whose(path: &Path) -> String {
-    // Of a directory that is closed to us its owner can still be seen.
+    // If the directory is inaccessible, its owner is still visible.
     match fs::metadata(path).or_else(|_| fs::metadata(path.parent().unwrap_or(path))) {
         Ok(file) if file.uid() != geteuid().as_raw() => {
             let (shown, uid) = (path.display(), file.uid());
-            format!("{shown} of the user with the id {uid} (run kvd as that one, or {ANOTHER_DIR})")
+            format!("{shown}, owned by user ID {uid} (run kvd as that user, or {ANOTHER_DIR})")
         }
         _ => path.display().to_string(),
     }
@@ -170,7 +166,7 @@ fn is_at(file: &File, path: &Path) -> std::io::Result<bool> {
 fn remove_if_present(path: &Path) -> anyhow::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("can't remove {}", path.display()))
+            Err(error).with_context(|| format!("cannot remove {}", path.display()))
         }
         _ => Ok(()),
     }
@@ -186,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_killed_server_said_is_away_until_the_end_of_a_start_that_failed() {
+    fn failed_start_restores_the_previous_ready_file() {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::new(dir.path());
         fs::write(home.ready_file(), "{}").unwrap();
@@ -205,16 +201,16 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_was_killed_is_ending_until_it_is_gone() {
+    fn killed_process_is_exiting_until_it_is_reaped() {
         let mut cat = std::process::Command::new("cat");
         let mut child = cat.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let pid = Pid::from_child(&child);
-        // It answers: before that it may have no command line yet.
+        // Wait for the echo, because the child may have no command line before that.
         child.stdin.as_mut().unwrap().write_all(b"x").unwrap();
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         assert!(!is_ending(pid));
         child.kill().unwrap();
-        // Ended, and not gone: that is for its parent to say.
+        // Wait for the child to exit, but leave it a zombie.
         waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
         assert!(is_ending(pid));
         child.wait().unwrap();
@@ -222,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_on_a_file_that_has_lost_its_name_is_none() {
+    fn deleted_or_replaced_file_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kvd.pid");
         let file = File::create(&path).unwrap();

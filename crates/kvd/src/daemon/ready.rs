@@ -1,5 +1,5 @@
-//! What a server that has become ready says of itself: the startup line for whoever started it, and the file by which
-//! `kvd status` finds it. Knows nothing of how it is doing now.
+//! The information that a server publishes once it is ready: the startup line, and the ready file that `kvd status`
+//! reads.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -16,41 +16,41 @@ use super::{Home, Launch, Sources, quoted};
 use crate::config::Address;
 use crate::server::Started;
 
-/// The policy of a server that keeps nothing on disk.
+/// The persistence policy name of an in-memory server.
 pub(super) const IN_MEMORY: &str = "in-memory";
 
-/// One server, ready. Its JSON is the startup line of `--log-format json`.
+/// A description of a ready server. With `--log-format json`, the startup line is this struct as JSON.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Ready {
     pub(crate) version: String,
     pub(crate) pid: u32,
-    /// Where it serves, with the ports as they really are.
+    /// The REST addresses, with the ports that were actually bound.
     pub(crate) listen: Vec<Address>,
-    /// Where it serves the Redis protocol, likewise.
+    /// The RESP addresses, with the ports that were actually bound.
     #[serde(default)]
     pub(crate) resp: Vec<Address>,
     pub(crate) data_dir: String,
     pub(crate) policy: String,
-    /// Keys that were there when it began.
+    /// The number of keys loaded at startup.
     #[serde(default)]
     pub(crate) keys: u64,
-    /// What was wrong with the data, and how it was mended; or that it was not loaded.
+    /// Notes on damage that recovery repaired, or on data that was not loaded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) mended: Vec<String>,
-    /// The log; none when it goes to the standard error of whoever runs the server.
+    /// The path of the log file, or `None` if the server logs to inherited standard error.
     pub(crate) log: Option<String>,
-    /// By the system's clock, since the Unix epoch.
+    /// The wall-clock time at which the server became ready, in milliseconds since the Unix epoch.
     pub(crate) ready_at_ms: u64,
-    /// How to start it again; none in the foreground, and on the startup line.
+    /// The parameters for a restart. Absent for a foreground server, and on the startup line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) launch: Option<Launch>,
-    /// Its configuration files. Absent on the startup line, and for a server of an older version.
+    /// The server's configuration files. Absent on the startup line, and for a server of an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sources: Option<Sources>,
 }
 
 impl Ready {
-    /// Describes this process, which serves from now on.
+    /// Describes the current process, which has just become ready.
     pub(crate) fn new(started: &Started, home: &Home, log: Option<&Path>) -> Self {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ready {
@@ -69,9 +69,9 @@ impl Ready {
         }
     }
 
-    /// Whether it serves one of these addresses.
+    /// Returns whether the server listens on any of `addresses`.
     pub(super) fn serves_one_of(&self, addresses: &[Address]) -> bool {
-        // A server that listens everywhere listens on loopback, too.
+        // A server that listens on a wildcard address also listens on loopback.
         let from_here = |address: &Address| match address {
             Address::Tcp(address) | Address::Tls(address) => Address::Tcp(reachable(*address)),
             Address::Unix(_) => address.clone(),
@@ -80,17 +80,17 @@ impl Ready {
         addresses.iter().map(from_here).any(|address| served().any(|served| served == address))
     }
 
-    /// Where clients on this machine find it.
+    /// Returns the URL for clients on this machine.
     pub(super) fn url(&self) -> String {
         match self.listen.first() {
             Some(Address::Tcp(address)) => format!("http://{}", reachable(*address)),
             Some(Address::Tls(address)) => format!("https://{}", reachable(*address)),
             Some(Address::Unix(path)) => format!("unix://{}", quoted(path)),
-            None => unreachable!("a server listens somewhere"),
+            None => unreachable!("a server has at least one listen address"),
         }
     }
 
-    /// Every address as a URL.
+    /// Returns the URLs of all listen addresses, separated by spaces.
     pub(crate) fn urls(&self) -> String {
         let url = |address: &Address, of_tcp: &str, of_unix: &str| match address {
             Address::Tcp(address) => format!("{of_tcp}://{address}"),
@@ -102,30 +102,30 @@ impl Ready {
         rest.chain(resp).collect::<Vec<_>>().join(" ")
     }
 
-    /// How long ago that was; none when the system's clock was put back since.
+    /// Returns the uptime, or `None` if the system clock has moved back past the start.
     pub(crate) fn age(&self) -> Option<Duration> {
         let ready_at = SystemTime::UNIX_EPOCH + Duration::from_millis(self.ready_at_ms);
         let age = ready_at.elapsed().ok()?;
         Some(Duration::from_secs(age.as_secs()))
     }
 
-    /// Leaves it where [`Ready::read`] finds it: all of it or nothing.
+    /// Atomically writes the ready file that [`Ready::read`] reads.
     pub(crate) fn write(&self, home: &Home) -> anyhow::Result<()> {
         let path = home.ready_file();
         let written = path.with_extension("ready.new");
         let json = serde_json::to_string(self)?;
-        // On disk before it has its name: after a power cut it tells how the server was started.
+        // Sync before renaming, so that `kvd restart` can use the file after a power failure.
         File::create(&written)
             .and_then(|mut file| file.write_all(json.as_bytes()).and_then(|()| file.sync_all()))
             .and_then(|()| fs::rename(&written, &path))
             .and_then(|()| sync_dir(home.dir()))
-            .with_context(|| format!("can't write {}", path.display()))
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// What the server of this data directory said; none before it is ready.
+    /// Reads the ready file. Returns `None` if it does not exist, as before the server is ready.
     pub(crate) fn read(home: &Home) -> anyhow::Result<Option<Ready>> {
         let path = home.ready_file();
-        let context = || format!("can't read {}", path.display());
+        let context = || format!("cannot read {}", path.display());
         match fs::read(&path) {
             Ok(json) => serde_json::from_slice(&json).map(Some).with_context(context),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -137,7 +137,7 @@ impl Ready {
 impl fmt::Display for Ready {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut data = match self.policy.as_str() {
-            IN_MEMORY => "data is gone when it stops".to_owned(),
+            IN_MEMORY => "data is lost when it stops".to_owned(),
             _ => format!("{} keys loaded", self.keys),
         };
         data.extend(self.mended.iter().flat_map(|what| ["; ", what]));

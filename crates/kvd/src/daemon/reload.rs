@@ -1,5 +1,4 @@
-//! `kvd reload`: has the server of a data directory read its configuration again, and tells what that came to, by the
-//! server's own word.
+//! `kvd reload`: asks a running server to reload its configuration, and reports the result.
 
 use std::fs;
 use std::path::Path;
@@ -17,22 +16,23 @@ use super::{Home, Ready, Which, pidfile};
 use crate::config::{Address, Config, ConfigError};
 use crate::say;
 
-/// What of the answer matters here.
+/// The relevant fields of a reload response.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Answer {
     needs_restart: Vec<String>,
-    /// Of a refusal.
+    /// The message of an error response.
     detail: String,
 }
 
-/// Returns when all that can change at once is in force.
+/// Reloads the selected server, and returns once all reloadable settings are in effect.
 pub(crate) fn reload(config: &Config, which: &Which, pid: Option<u32>) -> anyhow::Result<ExitCode> {
     let home = match pid {
-        // Its directory may be another one than the file says by now.
+        // Search all processes, because the configuration file may now name a different data directory.
         Some(pid) => {
             let found = everywhere().find(|(_, ready)| ready.pid == pid);
-            found.with_context(|| format!("process {pid} is no kvd of this user that is ready; nothing was done"))?.0
+            found.with_context(|| format!("process {pid} is not a ready kvd server owned by this user; nothing was \
+                 done"))?.0
         }
         None => match which.find_one(config)? {
             Some(home) => home,
@@ -42,10 +42,11 @@ pub(crate) fn reload(config: &Config, which: &Which, pid: Option<u32>) -> anyhow
     let waiting = ask_to_reload(&home)?;
     check_certificate(&home, &waiting)?;
     match waiting {
-        waiting if waiting.is_empty() => say("the configuration was read again, and all of it is in force")?,
+        waiting if waiting.is_empty() => say("the configuration was reloaded, and all settings are in effect")?,
         waiting => {
             let (waiting, flags) = (waiting.join(", "), home.flags());
-            say(&format!("the configuration was read again; needs a restart (`kvd restart {flags}`): {waiting}"))?;
+            say(&format!("the configuration was reloaded; these settings need a restart (`kvd restart {flags}`): \
+                 {waiting}"))?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -100,10 +101,10 @@ pub(crate) fn reload_running(config: &Config, which: &Which, tokens: &Path) -> a
     let commands: String = others.map(|(home, _)| format!("\n  kvd reload {}", home.flags())).collect();
     let (dir, tokens) = (config.data_dir.display(), tokens.display());
     Ok((!commands.is_empty())
-        .then(|| format!("no server runs with {dir}; reload the other servers that may use {tokens}:{commands}")))
+        .then(|| format!("no server is running with {dir}; reload the other servers that may use {tokens}:{commands}")))
 }
 
-/// Returns the settings that need a restart.
+/// Sends the reload request, and returns the changed settings that need a restart.
 fn ask_to_reload(home: &Home) -> anyhow::Result<Vec<String>> {
     let Some(pid) = pidfile::holder(home)? else { bail!("{}", home.not_running()) };
     let Some(ready) = Ready::read(home)? else {
@@ -115,10 +116,10 @@ fn ask_to_reload(home: &Home) -> anyhow::Result<Vec<String>> {
         return Ok(Vec::new());
     }
     let answer: Answer = serde_json::from_slice(answer.body())
-        .with_context(|| format!("the server answers {status}, without a reason"))?;
+        .with_context(|| format!("the server returned {status} without an error message"))?;
     match status {
         StatusCode::OK => Ok(answer.needs_restart),
         StatusCode::UNPROCESSABLE_ENTITY => Err(ConfigError::new(answer.detail).into()),
-        _ => bail!("the server answers {status}: {}", answer.detail),
+        _ => bail!("the server returned {status}: {}", answer.detail),
     }
 }

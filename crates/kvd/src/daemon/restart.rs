@@ -1,5 +1,5 @@
-//! `kvd restart`: ends the server of a data directory, if it runs, and starts it as it was started before. The old one goes on if
-//! the configuration is one that no server could start with.
+//! `kvd restart`: stops a server, if it is running, and starts it with its previous launch parameters. The old server
+//! keeps running if the configuration is invalid.
 
 use std::process::ExitCode;
 
@@ -13,20 +13,20 @@ use crate::config::Config;
 use crate::flags::Ending;
 use crate::say;
 
-/// More than a server takes before it is ready: its pid file, a line in the log, the begin of a journal.
+/// The free disk space required for a restart. It covers the pid file, a log line and the start of a journal segment.
 const ROOM_BYTES: u64 = 1 << 20;
 
-/// Returns when the new server is ready.
+/// Restarts the selected server, and returns once the new process is ready.
 pub(crate) fn restart(config: &Config, which: &Which, ending: &Ending) -> anyhow::Result<ExitCode> {
     let Some(home) = which.find_to_restart(config)? else { bail!("{}\nnothing was done", which.not_found(config)?) };
     let dir = quoted(home.dir());
     let Some(pid) = running(&home)? else {
-        // One that was killed has left word of how it was started.
+        // A killed server leaves its launch parameters in the ready file.
         let Some(how) = home.killed() else {
-            bail!("{}\nnothing was done; `kvd start --data-dir {dir}` starts one", home.not_running());
+            bail!("{}\nnothing was done; start a server with `kvd start --data-dir {dir}`", home.not_running());
         };
         how.check()?;
-        say("kvd was not running any more: it is started again as it was")?;
+        say("kvd was not running: starting it with its previous settings")?;
         return launch(home, &how);
     };
     let Some(ready) = Ready::read(&home)? else {
@@ -34,31 +34,35 @@ pub(crate) fn restart(config: &Config, which: &Which, ending: &Ending) -> anyhow
     };
     if !home.is_of(&ready) {
         bail!(
-            "kvd was started with the data directory {}, and would be again; nothing was done. `kvd stop --data-dir {dir}`, then \
-             `kvd start --data-dir {dir}` with its other flags moves it here",
+            "kvd was started with the data directory {}, and a restart would use that path again; nothing was done. \
+             To use the new location, run `kvd stop --data-dir {dir}`, then `kvd start --data-dir {dir}` with its \
+             other flags",
             ready.data_dir
         );
     }
     let (process, pid) = (pid, pid.as_raw_nonzero());
     let Some(how) = ready.launch else {
         bail!(
-            "this kvd (pid {pid}) runs in the foreground: who started it has to restart it, such as `systemctl restart kvd`; \
-             nothing was done"
+            "this kvd (pid {pid}) runs in the foreground: restart it the way it was started, for example with \
+             `systemctl restart kvd`; nothing was done"
         );
     };
     how.check().with_context(|| {
-        format!("kvd goes on as it is (pid {pid}), for no server could start with the configuration")
+        format!("kvd was not restarted (pid {pid}) because the configuration is invalid")
     })?;
-    // A disk that has failed is often one that can't be written to any more, and this server can still be read.
-    Home::create(home.dir(), ANOTHER_DIR).with_context(|| format!("kvd goes on as it is (pid {pid})"))?;
+    // A failed disk is often read-only. A new server could not start on it, while the running one can still serve
+    // reads.
+    Home::create(home.dir(), ANOTHER_DIR).with_context(|| format!("kvd was not restarted (pid {pid})"))?;
     if !ending.force {
-        // Before what names --force.
+        // Check for data loss first, because the next error suggests --force.
         check_saved(&home, process)?;
-        // Not asked of the server, which may still have room in its journal where there is none for a new one.
+        // Check the disk directly: the running server may have space left in its journal even if a new journal would
+        // not fit.
         if RealDisk::open(home.dir())?.free_bytes() < ROOM_BYTES {
             bail!(
-                "kvd goes on as it is (pid {pid}), for the disk is full, and a new server may find no room for writes. Free a \
-                 MiB of other files than kvd's on the disk of {dir}, then restart; --force restarts it all the same"
+                "kvd was not restarted (pid {pid}) because the disk is full, and a new server may be unable to \
+                 write. Free 1 MiB on the disk of {dir} without deleting kvd's files, then try again, or use \
+                 --force to restart anyway"
             );
         }
     }

@@ -1,5 +1,5 @@
-//! Servers found without their help: the system tells which pid files are open, also when one has lost its name, and when nobody
-//! knows the directory. Those of other users it tells root alone.
+//! Finds servers by scanning /proc for open pid files. This works even if a pid file was deleted or its directory is
+//! unknown. Only root can see the servers of other users.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -11,14 +11,15 @@ use super::home::DELETED;
 use super::{Home, Ready, pidfile};
 use crate::config::Address;
 
-/// The server of a data directory whose pid file was removed, maybe with the whole directory.
+/// Returns the server that still holds this instance's pid file after the file or its directory was deleted.
 pub(super) fn without_name(home: &Home) -> Option<Pid> {
-    // As the system names it, also where it is gone.
+    // Build the canonical path that /proc shows, even if the directory no longer exists.
     let there = home.dir().ancestors().find(|dir| dir.exists())?;
     let dir = fs::canonicalize(there).ok()?.join(home.dir().strip_prefix(there).ok()?);
     let mut removed = home.at(dir).pid_file().into_os_string();
     removed.push(DELETED);
-    // In a container the same path is another file's: one of another file system, but where layers make one of several.
+    // In another container, the same path can be a different file. Compare devices, and also mount namespaces, because
+    // overlay file systems can report several devices.
     let namespace = |process: &Path| fs::read_link(process.join("ns/mnt")).ok();
     let (here, device) = (namespace(Path::new("/proc/self")), fs::metadata(there).ok()?.dev());
     let is_same = |open: &Open| {
@@ -40,30 +41,31 @@ pub(crate) fn in_the_way(address: &Address) -> Option<String> {
             && network(&pid.to_string()) == network("self")
     })?;
     let (shown, flags) = (home.dir().display(), home.flags());
-    Some(format!("The kvd of {shown} has {address} (pid {pid}): `kvd stop {flags}` ends it"))
+    Some(format!("{address} is in use by the kvd with the data directory {shown} (pid {pid}): stop it with `kvd \
+         stop {flags}`"))
 }
 
-/// The servers that are ready, whatever their directories are.
+/// Returns all visible servers that are ready, in any data directory.
 pub(super) fn everywhere() -> impl Iterator<Item = (Home, Ready)> {
     open_pid_files().filter_map(|open| {
         let home = Home::of_pid_file(&open.path)?;
         let ready = Ready::read(&home).ok()??;
-        // Else a server that was killed has left this behind.
+        // If the process IDs differ, the ready file was left by a killed server.
         open.process.ends_with(ready.pid.to_string()).then_some((home, ready))
     })
 }
 
-/// A pid file in the hands of a process.
+/// A pid file that some process has open.
 struct Open {
-    /// The process, below /proc.
+    /// The process's directory in /proc.
     process: PathBuf,
-    /// What leads to the file, whatever has become of its name.
+    /// The /proc descriptor link, which opens the file even if it was renamed or deleted.
     link: PathBuf,
-    /// Its name; with ` (deleted)` behind it when that is gone.
+    /// The file's path, followed by ` (deleted)` if it was deleted.
     path: PathBuf,
 }
 
-/// Processes that end meanwhile, and those of others, are passed over.
+/// Lists all open pid files, skipping processes that are inaccessible or exit during the scan.
 fn open_pid_files() -> impl Iterator<Item = Open> {
     let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     entries("/proc".into()).flat_map(move |process| {

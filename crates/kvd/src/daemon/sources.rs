@@ -1,5 +1,5 @@
-//! The configuration files of a running server. `kvd token` uses them to find the token file of the server that `--data-dir` or
-//! `--listen` names, and to tell which other servers share a token file.
+//! The configuration files of a running server. `kvd token` uses them to find the token file of the server selected by
+//! `--data-dir` or `--listen`, and to detect other servers that share a token file.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{self, CommandLine, Loaded};
 
-/// Recorded when a server starts. Paths are `OsString`s because those serialize even if they are not UTF-8.
+/// The file paths recorded when a server starts. They are `OsString`s because those serialize even if they are not
+/// UTF-8.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Sources {
     /// The server's initial working directory, against which relative paths are resolved.

@@ -1,5 +1,5 @@
-//! `kvd start`: leaves a server behind in the background. Runs this binary again as `serve` and waits for its startup
-//! line, however long it loads; the new process makes itself a daemon. Knows nothing of what the server does.
+//! `kvd start`: runs `kvd serve` as a background process and waits, without a timeout, for its startup line. The child
+//! daemonizes itself.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
@@ -15,10 +15,10 @@ use super::{ANOTHER_DIR, Home, Launch, open_log, pidfile, quoted};
 use crate::config::Loaded;
 use crate::{note, progress, say, tuning};
 
-/// Of a failed start, so much of the log is shown, in bytes.
+/// The maximum number of log bytes shown after a failed start.
 const TAIL_BYTES_MAX: u64 = 8 << 10;
 
-/// The system takes back some GB of memory in a second.
+/// How long to wait for a killed server to exit. The kernel frees a few GB of memory per second.
 const ENDING_MAX: Duration = Duration::from_secs(60);
 
 /// Starts a server with this configuration and returns when it is ready.
@@ -26,22 +26,22 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     let dir = &loaded.config.data_dir;
     let is_anywhere =
         loaded.config.durability.is_some() && loaded.layers.settings().all(|(name, _)| name != "storage.dir");
-    // A new store in the place of the one that they know, at the same address, looks as if all data were gone.
+    // Starting an empty store at the usual address, when the user meant ./data, would look like total data loss.
     if is_anywhere && !Home::new(dir).has_data() && Home::new(Path::new("data")).has_data() {
         bail!(
-            "there is a store in ./data, and none in {} yet: add --data-dir ./data to serve the one, or --data-dir {} to begin \
-             another",
+            "there is a store in ./data, but none in {}: add --data-dir ./data to use the existing store, or \
+             --data-dir {} to create a new one",
             dir.display(),
             quoted(dir)
         );
     }
     let home = Home::create(dir, ANOTHER_DIR)?;
-    // What keeps nothing on disk can share a directory.
+    // In-memory servers can share a directory.
     if let Some(pid) = running(&home)?.filter(|_| loaded.config.durability.is_some()) {
         bail!(home.running(pid));
     }
     let home = if loaded.config.durability.is_some() { home } else { home.beside_store() };
-    // `start` is the first argument and has the flags of `serve`.
+    // Skip `kvd start`. The remaining flags are also valid for `serve`.
     let status = launch(home, &Launch::of_this_process(2)?)?;
     for warning in crate::server::certificate_warnings(&loaded.config) {
         note(&format!("warning: {warning}"));
@@ -52,7 +52,7 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     Ok(status)
 }
 
-/// The server of this directory, if one runs. One that was killed is waited for: it may take a while to go.
+/// Returns the running server of this instance, if any. First waits for a killed server to finish exiting.
 pub(super) fn running(home: &Home) -> anyhow::Result<Option<Pid>> {
     if let Some(pid) = pidfile::holder(home)?.filter(|pid| pidfile::is_ending(*pid))
         && let Ok(process) = pidfd_open(pid, PidfdFlags::empty())
@@ -62,7 +62,7 @@ pub(super) fn running(home: &Home) -> anyhow::Result<Option<Pid>> {
     pidfile::holder(home)
 }
 
-/// Starts a server like this and returns when it is ready. Its files are these, or the next that no other server has.
+/// Starts a server as described by `how`, and waits until it is ready. It uses `home`, or the next free instance.
 pub(super) fn launch(mut home: Home, how: &Launch) -> anyhow::Result<ExitCode> {
     while running(&home)?.is_some() {
         home = home.next();
@@ -75,19 +75,19 @@ pub(super) fn launch(mut home: Home, how: &Launch) -> anyhow::Result<ExitCode> {
         .stdout(Stdio::piped())
         .stderr(log.try_clone()?)
         .spawn()
-        .context("can't run this binary again")?;
+        .context("cannot run the kvd executable")?;
     let stdout = child.stdout.take().expect("stdout is piped");
-    let line = startup_line(BufReader::new(stdout)).context("can't read from the new server")?;
+    let line = startup_line(BufReader::new(stdout)).context("cannot read the new server's output")?;
     if line.ends_with('\n') {
         say(line.trim_end())?;
         return Ok(ExitCode::SUCCESS);
     }
     let status = child.wait()?;
-    let tail = read_tail(&mut log, log_start).context("can't read the new server's log")?;
-    bail!("the server did not start ({status}); {} says:\n{}", home.log_file().display(), tail.trim_end())
+    let tail = read_tail(&mut log, log_start).context("cannot read the new server's log")?;
+    bail!("the server did not start ({status}); from {}:\n{}", home.log_file().display(), tail.trim_end())
 }
 
-/// The first line that is not about the progress, which is shown meanwhile. Without an end if the server ended before.
+/// Displays progress lines and returns the first other line. The result lacks a newline if the server exited early.
 fn startup_line(mut stdout: impl BufRead) -> std::io::Result<String> {
     let shown = progress::Line::new();
     loop {
@@ -100,7 +100,7 @@ fn startup_line(mut stdout: impl BufRead) -> std::io::Result<String> {
     }
 }
 
-/// The end of what was logged from `start` on.
+/// Returns the tail of the log, excluding everything before offset `start`.
 fn read_tail(log: &mut File, start: u64) -> std::io::Result<String> {
     let length = log.metadata()?.len();
     log.seek(SeekFrom::Start(start.max(length.saturating_sub(TAIL_BYTES_MAX))))?;

@@ -1,4 +1,4 @@
-//! `kvd status`: whether the server of a data directory runs and is ready, by its own word (`GET /readyz`).
+//! `kvd status`: reports whether a server is running, and whether it is ready according to `GET /readyz`.
 
 use std::process::ExitCode;
 
@@ -17,19 +17,19 @@ const EXIT_READY: u8 = 0;
 const EXIT_NOT_RUNNING: u8 = 3;
 const EXIT_NOT_READY: u8 = 4;
 
-/// Tells people by a few lines and scripts by the exit status.
+/// Prints the status of the selected servers, and returns it as an exit code for scripts.
 pub(crate) fn status(config: &Config, which: &Which) -> anyhow::Result<ExitCode> {
     let found = which.find(config)?;
     if found.is_empty() {
         say(&which.not_found(config)?)?;
         return Ok(ExitCode::from(EXIT_NOT_RUNNING));
     }
-    // Of several all are told of, and one that is not ready counts.
+    // Report every matching server, and exit with the worst status.
     let states: anyhow::Result<Vec<u8>> = found.iter().map(tell).collect();
     Ok(ExitCode::from(states?.into_iter().max().unwrap_or_default()))
 }
 
-/// Tells of one server. Returns the exit status.
+/// Prints the status of one server and returns its exit status.
 fn tell(home: &Home) -> anyhow::Result<u8> {
     let Some(pid) = pidfile::holder(home)? else {
         say(&home.not_running())?;
@@ -49,20 +49,20 @@ fn tell(home: &Home) -> anyhow::Result<u8> {
     Ok(if matches!(complaint, Ok(None)) { EXIT_READY } else { EXIT_NOT_READY })
 }
 
-/// What keeps the server from being ready, if anything.
+/// Queries `/readyz` and returns the reason the server is not ready, if any.
 pub(super) fn complaint(home: &Home, ready: &Ready) -> anyhow::Result<Option<Problem>> {
     let answer = ask(home, ready, Method::GET, "/readyz", Bytes::new())?;
     if answer.status() == StatusCode::OK {
         return Ok(None);
     }
     let problem = Problem::decode(Format::Json, answer.body());
-    problem.map(Some).with_context(|| format!("/readyz answers {}", answer.status()))
+    problem.map(Some).with_context(|| format!("/readyz returned {}", answer.status()))
 }
 
 fn describe(ready: &Ready) -> anyhow::Result<()> {
     let uptime = ready
         .age()
-        .map_or("unknown, the clock was put back".to_owned(), |age| humantime::format_duration(age).to_string());
+        .map_or("unknown, the system clock moved backward".to_owned(), |age| humantime::format_duration(age).to_string());
     say(&format!("  url             {}", ready.urls()))?;
     say(&format!("  pid             {}", ready.pid))?;
     say(&format!("  uptime          {uptime}"))?;

@@ -1,5 +1,5 @@
-//! `kvd stop`: ends the server of a data directory and waits for it. The process is held by a pidfd, so that neither
-//! the signal nor the waiting can hit another one.
+//! `kvd stop`: stops a server and waits for it to exit. It uses a pidfd, so a recycled process ID cannot cause it to
+//! signal or wait for the wrong process.
 
 use std::os::fd::OwnedFd;
 use std::process::ExitCode;
@@ -16,10 +16,10 @@ use crate::config::Config;
 use crate::flags::Ending;
 use crate::say;
 
-/// What a server may take beyond its own `server.stop_timeout`.
+/// The extra time to wait for a server to exit, beyond `server.stop_timeout`.
 const MARGIN: Duration = Duration::from_secs(5);
 
-/// Ends the server that is meant.
+/// Stops the selected server. Succeeds if it is not running.
 pub(crate) fn stop(config: &Config, which: &Which, ending: &Ending) -> anyhow::Result<ExitCode> {
     let found = which.find_one(config)?;
     let holder = found.as_ref().map(pidfile::holder).transpose()?.flatten();
@@ -35,7 +35,7 @@ pub(crate) fn stop(config: &Config, which: &Which, ending: &Ending) -> anyhow::R
     }
 }
 
-/// Sends SIGTERM and returns when the process has ended.
+/// Sends SIGTERM and waits for the process to exit.
 pub(super) fn end(home: &Home, config: &Config, ending: &Ending) -> anyhow::Result<ExitCode> {
     let timeout = ending.timeout.unwrap_or(config.stop_timeout + MARGIN);
     let not_running = || {
@@ -46,9 +46,9 @@ pub(super) fn end(home: &Home, config: &Config, ending: &Ending) -> anyhow::Resu
     let number = pid.as_raw_nonzero();
     let process = match pidfd_open(pid, PidfdFlags::empty()) {
         Err(Errno::SRCH) => return not_running(),
-        opened => opened.with_context(|| format!("can't reach process {number}"))?,
+        opened => opened.with_context(|| format!("cannot open process {number}"))?,
     };
-    // Between the two calls the server may have ended and its number been given away.
+    // The server may have exited and its process ID been reused before `pidfd_open`, so check again.
     if pidfile::holder(home)? != Some(pid) {
         return not_running();
     }
@@ -60,13 +60,13 @@ pub(super) fn end(home: &Home, config: &Config, ending: &Ending) -> anyhow::Resu
         Err(Errno::PERM) => {
             bail!("process {number} belongs to another user: stop it as that user, or as root (sudo kvd stop ...)")
         }
-        sent => sent.with_context(|| format!("can't signal process {number}"))?,
+        sent => sent.with_context(|| format!("cannot signal process {number}"))?,
     }
     if !has_ended(&process, timeout)? {
         bail!(
-            "process {number} has not ended within {}: it was told to stop and is finishing the requests under way. \
-             The same command once more ends it without waiting for them; if it hangs, and its \
-             log tells of no snapshot that it still makes, `kill -9 {number}`",
+            "process {number} did not exit within {}: it is shutting down and finishing in-flight requests. Repeat \
+             the command to stop it without waiting for them. If it hangs and its log shows no snapshot in \
+             progress, run `kill -9 {number}`",
             humantime::format_duration(timeout)
         );
     }
@@ -74,18 +74,16 @@ pub(super) fn end(home: &Home, config: &Config, ending: &Ending) -> anyhow::Resu
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits until the process has ended, for `timeout` at most. Returns whether it has.
+/// Waits up to `timeout` for the process to exit, and returns whether it did.
 pub(super) fn has_ended(process: &OwnedFd, timeout: Duration) -> anyhow::Result<bool> {
-    // Readable once it has.
+    // A pidfd becomes readable when its process exits.
     let mut ended = [PollFd::new(process, PollFlags::IN)];
     let limit = Timespec::try_from(timeout).context("the timeout is too long")?;
     Ok(retry_on_intr(|| poll(&mut ended, Some(&limit)))? > 0)
 }
 
-/// Whether a server has nothing that is only in its memory, but for what a stop in order saves.
-///
-/// # Errors
-/// It has: what saves it.
+/// Fails if a clean shutdown would lose data that exists only in the server's memory. The error explains how to save
+/// the data.
 pub(super) fn check_saved(home: &Home, pid: Pid) -> anyhow::Result<()> {
     let (number, export) = (pid.as_raw_nonzero(), home.export());
     if home.is_emptied() {
@@ -93,21 +91,22 @@ pub(super) fn check_saved(home: &Home, pid: Pid) -> anyhow::Result<()> {
     }
     if let Some(file) = home.lost_file() {
         bail!(
-            "{file} is missing or damaged, and only process {number} has all data, so it was not ended. It makes a new snapshot, \
-             in a moment or when there is room: then try again. {export}; --force ends it"
+            "{file} is missing or damaged, so stopping process {number} would lose data. It was not stopped. It \
+             takes a new snapshot shortly, or once disk space is available: try again then. {export}; use --force \
+             to stop it anyway"
         );
     }
-    // One that doesn't answer could not save anything either.
+    // An unresponsive server could not export its data anyway, so allow the stop.
     if has_failed_disk(home).unwrap_or(false) {
         bail!(
-            "the disk has failed, and only process {number} may have what was written last, so it was not ended. {export}; \
-             --force ends it"
+            "the disk has failed, so the most recent writes can be lost if process {number} stops. It was not \
+             stopped. {export}; use --force to stop it anyway"
         );
     }
     Ok(())
 }
 
-/// Whether the server has lost its disk, by its own word.
+/// Returns whether the server reports a journal failure.
 fn has_failed_disk(home: &Home) -> anyhow::Result<bool> {
     let Some(ready) = Ready::read(home)? else { return Ok(false) };
     Ok(complaint(home, &ready)?.is_some_and(|problem| problem.code() == "journal-failed"))

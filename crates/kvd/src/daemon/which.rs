@@ -1,5 +1,5 @@
-//! Which server a command is for: the one of a data directory, or the one that listens on an address. Several servers without
-//! data on disk may share a directory: then the user has to say which, and is told what there is to choose from.
+//! Selects the server that a command applies to, by data directory or listen address. If several in-memory servers in
+//! one directory match, the command fails and lists them.
 
 use std::iter;
 
@@ -11,19 +11,19 @@ use super::running::everywhere;
 use super::{Home, Ready, pidfile};
 use crate::config::{Address, Config};
 
-/// What the user says of a server that runs.
+/// The command-line criteria that select a server.
 pub(crate) struct Which {
-    /// It listens on one of these; empty if that is not said.
+    /// The `--listen` addresses, of which the server must use one. Empty if none were given.
     pub(crate) listen: Vec<Address>,
-    /// Whether only the servers of the data directory are meant.
+    /// Whether `--data-dir` was given, which restricts the search to that directory.
     pub(crate) is_dir_named: bool,
-    /// Whether it is said that it keeps nothing on disk.
+    /// Whether `--in-memory` was given.
     pub(crate) is_in_memory_named: bool,
 }
 
 impl Which {
-    /// The servers that may be meant: more than one if that is not clear, and none if no server has the address. Where none of
-    /// those that run with the directory is meant, the one that was killed there, or that would be started.
+    /// Returns the matching servers: several if the selection is ambiguous, none if no server uses the given address.
+    /// If no running server in the directory matches, returns a killed instance or the next free one.
     pub(super) fn find(&self, config: &Config) -> anyhow::Result<Vec<Home>> {
         let here = Home::all_in(&config.data_dir);
         let running: Vec<Home> = running(&here)?.into_iter().map(|(home, _)| home).collect();
@@ -33,7 +33,7 @@ impl Which {
             return Ok(self.of_directory(config, &running, &killed));
         }
         let elsewhere = everywhere().map(|(home, _)| home).filter(|_| !self.is_dir_named);
-        // One that was killed comes after those that run.
+        // Prefer running servers to killed ones.
         for home in running.iter().cloned().chain(elsewhere).chain(killed) {
             if Ready::read(&home)?.is_some_and(|ready| ready.serves_one_of(&self.listen)) {
                 return Ok(vec![home]);
@@ -42,7 +42,7 @@ impl Which {
         Ok(Vec::new())
     }
 
-    /// The same where only the directory is named.
+    /// Returns the matching servers when no listen address was given.
     fn of_directory(&self, config: &Config, running: &[Home], killed: &[Home]) -> Vec<Home> {
         let fits = |home: &&Home| home.is_in_memory() == config.durability.is_none();
         let mut meant: Vec<Home> = running.iter().filter(fits).cloned().collect();
@@ -50,8 +50,8 @@ impl Which {
             if let Some(killed) = killed.iter().find(fits) {
                 return vec![killed.clone()];
             }
-            // A user who says nothing of memory may mean a server of the other kind, but none that was started beside the one
-            // they mean.
+            // Without `--in-memory`, fall back to a server with the other persistence mode, unless it was started
+            // alongside the intended server.
             let first = Home::new(&config.data_dir);
             let is_alone = killed.is_empty() && !first.has_data();
             let may_be_meant = |home: &&Home| !self.is_in_memory_named && (is_alone || **home == first);
@@ -66,18 +66,13 @@ impl Which {
         meant
     }
 
-    /// The one server that is meant; none if no server has the address.
-    ///
-    /// # Errors
-    /// There are several, and the user has to say which.
+    /// Returns the selected server, or `None` if no server uses the given address. Fails if several servers match.
     pub(super) fn find_one(&self, config: &Config) -> anyhow::Result<Option<Home>> {
         one_of(self.find(config)?, config)
     }
 
-    /// The same for a restart: that may be for one that was killed, and would empty another.
-    ///
-    /// # Errors
-    /// As [`find_one`](Which::find_one).
+    /// Like [`find_one`](Which::find_one), but also considers killed in-memory servers. The user may mean one of those,
+    /// and restarting a running server by accident would erase its data.
     pub(super) fn find_to_restart(&self, config: &Config) -> anyhow::Result<Option<Home>> {
         let mut found = self.find(config)?;
         if self.listen.is_empty() && found.iter().all(Home::is_in_memory) {
@@ -90,10 +85,8 @@ impl Which {
         one_of(found, config)
     }
 
-    /// Makes sure that no server has one of the addresses, or is about to.
-    ///
-    /// # Errors
-    /// There may be one: it is not ready yet, or another user's.
+    /// Fails if a server may be using one of the addresses without being found, because it is still starting or belongs
+    /// to another user.
     pub(super) fn check_unused(&self, config: &Config) -> anyhow::Result<()> {
         if self.listen.is_empty() {
             return Ok(());
@@ -102,7 +95,8 @@ impl Which {
         starting.retain(|(home, _)| !home.ready_file().exists());
         let starting = starting.iter().map(|(home, pid)| home.running(*pid));
         let taken = self.listen.iter().filter(|address| is_listened_on(address)).map(|address| {
-            format!("something listens on {address}: a kvd that is not ready yet or another user's, or another program")
+            format!("{address} is in use by another program, or by a kvd that is still starting or belongs to \
+                 another user")
         });
         let reasons: Vec<String> = taken.chain(starting).collect();
         if !reasons.is_empty() {
@@ -111,16 +105,16 @@ impl Which {
         Ok(())
     }
 
-    /// What is said when no server has the address.
+    /// Returns the message that no server listens on the given addresses.
     pub(super) fn not_found(&self, config: &Config) -> anyhow::Result<String> {
         let addresses: Vec<String> = self.listen.iter().map(Address::to_string).collect();
         let (addresses, here) = (addresses.join(" or "), choice(&Home::all_in(&config.data_dir))?);
-        let hint = if here.is_empty() { String::new() } else { format!("; there is\n{here}") };
-        Ok(format!("no kvd that is ready listens on {addresses}{hint}"))
+        let hint = if here.is_empty() { String::new() } else { format!("; running servers:\n{here}") };
+        Ok(format!("no ready kvd is listening on {addresses}{hint}"))
     }
 }
 
-/// Leaves the one server of several that has a configured address, if there is exactly one.
+/// Narrows `found` to the server that uses the configured listen address, if exactly one does.
 fn narrow(found: &mut Vec<Home>, config: &Config) {
     let ready = |home: &Home| Ready::read(home).ok().flatten();
     let serves = |home: &Home| ready(home).is_some_and(|ready| ready.serves_one_of(&config.listen));
@@ -129,17 +123,17 @@ fn narrow(found: &mut Vec<Home>, config: &Config) {
     }
 }
 
-/// The server, if there is one at most.
+/// Returns the only server in `found`, if any. Fails with a list of the candidates if there are several.
 fn one_of(mut found: Vec<Home>, config: &Config) -> anyhow::Result<Option<Home>> {
     if found.len() > 1 {
         let (count, dir) = (found.len(), config.data_dir.display());
         let lines: anyhow::Result<Vec<String>> = found.iter().map(|home| line(home, pidfile::holder(home)?)).collect();
-        bail!("{count} servers of {dir} may be meant, and nothing was done: say which\n{}", lines?.join("\n"));
+        bail!("{count} servers in {dir} match, so nothing was done; select one with:\n{}", lines?.join("\n"));
     }
     Ok(found.pop())
 }
 
-/// The servers that run, a line each, with the flag that finds it.
+/// Lists the running servers, one per line, each with the flag that selects it.
 pub(super) fn choice(homes: &[Home]) -> anyhow::Result<String> {
     let lines = running(homes)?.into_iter().map(|(home, pid)| line(&home, Some(pid)));
     Ok(lines.collect::<anyhow::Result<Vec<String>>>()?.join("\n"))
@@ -149,10 +143,10 @@ fn line(home: &Home, pid: Option<Pid>) -> anyhow::Result<String> {
     let state = pid.map_or("was killed".to_owned(), |pid| format!("pid {}", pid.as_raw_nonzero()));
     let address = Ready::read(home)?.and_then(|ready| ready.listen.into_iter().next());
     Ok(match address {
-        // Only a server that runs is found wherever its directory is.
+        // `--listen` alone finds only running servers. A killed one also needs `--in-memory` to locate its directory.
         Some(address) if pid.is_none() && home.is_in_memory() => format!("  --in-memory --listen {address}  ({state})"),
         Some(address) => format!("  --listen {address}  ({state})"),
-        None => format!("  {state}, which is not ready yet"),
+        None => format!("  {state}, not ready yet"),
     })
 }
 

@@ -9,19 +9,19 @@ use super::ServeArgs;
 
 #[derive(Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Make the store of a stopped server the first member of a cluster
+    /// Convert a stopped server into the first member of a new cluster
     ///
-    /// It keeps its keys, revisions and ETags. A new directory does as well. Makes the secret that all members share, in
-    /// cluster.secret in the data directory unless cluster.secret_file names another place.
+    /// Keys, revisions and ETags are preserved. The data directory can also be new. Generates the shared cluster secret
+    /// in cluster.secret in the data directory, or at the path in cluster.secret_file.
     #[command(after_help = "\
 Examples:
   kvd cluster init 10.0.0.1:7490
   kvd cluster init 10.0.0.1:7490 --partitions
   kvd start
-and on each other machine, which has a copy of cluster.secret in its data directory:
+On each other machine, copy cluster.secret into the data directory, then run:
   kvd start --join 10.0.0.1:7490")]
     Init {
-        /// Where the other members will reach this one
+        /// The address at which other members will reach this member
         #[arg(value_name = "HOST:PORT")]
         address: String,
         #[command(flatten)]
@@ -29,35 +29,37 @@ and on each other machine, which has a copy of cluster.secret in its data direct
         #[command(flatten)]
         args: Box<ServeArgs>,
     },
-    /// Make a new cluster of what one member has, when most of the others are gone for good
+    /// Create a new cluster from one member's data after a quorum is permanently lost
     ///
-    /// Reads the member's data directory, and writes that of the new cluster's first member, which has to be empty. Whatever the
-    /// member has is kept, also what was still under way. The other members of before are none here: see docs/operations.md.
+    /// Reads the surviving member's directory and writes the new cluster's first member to an empty data directory. All
+    /// of that member's data is kept, including unacknowledged writes. Writes that it never received are lost. The old
+    /// members do not belong to the new cluster: see docs/operations.md.
     #[command(after_help = "\
 Example:
   mv /var/lib/kvd /var/lib/kvd.old
   kvd cluster recover /var/lib/kvd.old 10.0.0.2:7490
   kvd start")]
     Recover {
-        /// The data directory of the member that is left
+        /// The data directory of the surviving member
         #[arg(value_name = "OLD-DIR")]
         dir: PathBuf,
-        /// Where other members will reach the new one
+        /// The address at which other members will reach the new member
         #[arg(value_name = "HOST:PORT")]
         address: String,
         #[command(flatten)]
         args: Box<ServeArgs>,
     },
-    /// Start three members on this machine, to try a cluster
+    /// Start a three-member demo cluster on this machine
     ///
-    /// They listen on 127.0.0.1, from port 7480 on for REST and 6679 for Redis. Their data is in ./kvd-try.
+    /// The members listen on 127.0.0.1, on ports 7480-7482 for REST and 6679-6681 for Redis. Their data is in
+    /// ./kvd-try.
     #[command(after_help = "\
 Examples:
   kvd cluster try
   kvd cluster try --partitions
   kvd cluster try --stop")]
     Try {
-        /// Stop them
+        /// Stop the demo cluster
         #[arg(long)]
         stop: bool,
         #[command(flatten)]
@@ -67,12 +69,13 @@ Examples:
 
 #[derive(Args)]
 pub(crate) struct PartitionsArg {
-    /// Split a new store into N partitions (64 without a number), so that more machines hold more. It can't be changed later
+    /// Split a new store into N partitions (64 if N is omitted), so that adding machines adds capacity. N cannot be
+    /// changed later
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "64")]
     #[arg(value_parser = partitions)]
     pub(crate) partitions: Option<Partitions>,
 }
 
 fn partitions(count: &str) -> Result<Partitions, String> {
-    count.parse().ok().and_then(Partitions::new).ok_or_else(|| format!("a number from 2 to {}", Partitions::MAX))
+    count.parse().ok().and_then(Partitions::new).ok_or_else(|| format!("expected a number from 2 to {}", Partitions::MAX))
 }

@@ -1,4 +1,4 @@
-//! What can be typed behind `kvd token` and `kvd cert`.
+//! The subcommands and flags of `kvd token` and `kvd cert`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,10 +10,11 @@ use super::{WhichArgs, duration};
 
 #[derive(Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token and print its secret, this once
+    /// Create a token and print its secret, which is shown only once
     ///
-    /// Without a right it may ask for the server's figures, as Prometheus does. A running server knows the token when the command
-    /// returns. For another secret of the same client make a second token, then revoke the first.
+    /// A token without permissions can still read the server's metrics, which is enough for Prometheus. A running
+    /// server accepts the token as soon as the command returns. To rotate a secret, create a second token, then revoke
+    /// the first.
     #[command(after_help = "\
 Examples:
   kvd token create ops --admin
@@ -27,7 +28,7 @@ Examples:
         #[command(flatten)]
         which: WhichArgs,
     },
-    /// Show the tokens and what they may do
+    /// List the tokens and their permissions
     #[command(after_help = "\
 Examples:
   kvd token list")]
@@ -47,14 +48,14 @@ Examples:
         #[command(flatten)]
         which: WhichArgs,
     },
-    /// End a token
+    /// Revoke a token
     ///
-    /// When the command returns, a running server refuses it, and ends its watches and exports.
+    /// When the command returns, a running server rejects the token and closes its watches and exports.
     #[command(after_help = "\
 Examples:
   kvd token revoke worker")]
     Revoke {
-        /// Its name
+        /// The name of the token
         name: String,
         #[command(flatten)]
         which: WhichArgs,
@@ -63,62 +64,62 @@ Examples:
 
 #[derive(Subcommand)]
 pub(crate) enum CertCommand {
-    /// Make the server's certificate and key in DIR, and the authority that signs them if there is none yet
+    /// Create the server's certificate and key in DIR, and a certificate authority if there is none
     ///
-    /// Once more with the same DIR it renews the certificate, for the same hosts unless others are given. It holds for this
-    /// machine as localhost, too. DIR/ca.pem is what clients need; DIR/ca.key is needed here alone.
+    /// Run it again with the same DIR to renew the certificate, for the same hosts unless you give others. The
+    /// certificate is also valid for localhost. Clients need DIR/ca.pem. Keep DIR/ca.key on this machine.
     #[command(after_help = "\
 Examples:
   kvd cert new /etc/kvd/tls --host db1.example --host 10.0.0.5
   kvd cert new /etc/kvd/tls && kvd reload      renew it")]
     New {
-        /// Where the files are; made if it isn't there
+        /// The directory for the certificates; created if it does not exist
         dir: PathBuf,
-        /// A name or an IP address by which clients call the server. Repeatable
+        /// A host name or IP address that clients use to reach the server. Repeatable
         #[arg(long, value_name = "NAME")]
         host: Vec<String>,
     },
-    /// Make a certificate by which a client is known without a secret: as the token NAME
+    /// Create a client certificate that authenticates as the token NAME without a secret
     #[command(after_help = "\
 Examples:
   kvd cert client /etc/kvd/tls worker
   curl --cacert ca.pem --cert worker.pem --key worker.key https://db1.example:7480/v1/whoami")]
     Client {
-        /// Where `kvd cert new` has made the authority
+        /// The directory in which `kvd cert new` created the certificate authority
         dir: PathBuf,
         /// The name of the client's token
         name: String,
     },
 }
 
-/// A token that is to be made.
+/// The arguments of `kvd token create`.
 #[derive(Args)]
 pub(crate) struct NewToken {
-    /// What the client is called, in the log too
+    /// The name of the token, which identifies the client in the log
     pub(crate) name: String,
-    /// It may read keys that begin with PREFIX, or every key. Repeatable
+    /// Allow reading keys that begin with PREFIX, or all keys if PREFIX is omitted. Repeatable
     #[arg(long, value_name = "PREFIX", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     pub(crate) read: Vec<String>,
-    /// It may read and write keys that begin with PREFIX, or every key. Repeatable
+    /// Allow reading and writing keys that begin with PREFIX, or all keys if PREFIX is omitted. Repeatable
     #[arg(long, value_name = "PREFIX", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     pub(crate) write: Vec<String>,
 
-    /// --read and --write apply only in these databases, such as 1,2 [default: in all]
+    /// Restrict --read and --write to these databases, such as 1,2 [default: all]
     #[arg(long, value_name = "N", value_delimiter = ',', conflicts_with = "admin")]
     pub(crate) db: Vec<Database>,
-    /// It may do everything: also clear the store, read settings, and end the server
+    /// Allow everything, including clearing the store, reading settings and stopping the server
     #[arg(long)]
     pub(crate) admin: bool,
-    /// It ends by itself after this time, such as 90d
+    /// Expire the token after this time, such as 90d
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
-    /// Take a secret that kvd has made for another server, from a file or standard input
+    /// Reuse a secret that kvd generated for another server, read from a file or standard input
     #[arg(long, value_name = "FILE|-")]
     pub(crate) secret_from: Option<PathBuf>,
 }
 
 impl TokenCommand {
-    /// Whose tokens are meant.
+    /// Returns the flags that select the server.
     pub(crate) fn which(&self) -> &WhichArgs {
         match self {
             TokenCommand::Create { which, .. }

@@ -40,7 +40,7 @@ pub(super) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
     let mut damaged = 0;
     for number in 0..u16::try_from(partitions.unwrap_or(0)).context("the store has too many partitions")? {
         let path = dir.join(PARTITIONS_DIR).join(number.to_string());
-        if !fs::exists(&path).with_context(|| format!("can't read {}", path.display()))? {
+        if !fs::exists(&path).with_context(|| format!("cannot read {}", path.display()))? {
             continue;
         }
         match check_replica(&path, replica_epoch(files.epoch, number)) {
@@ -61,21 +61,22 @@ pub(super) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
 }
 
 fn check_replica(path: &Path, epoch: Epoch) -> anyhow::Result<(String, Option<CheckedMember>)> {
-    if !replica_is_whole(path).with_context(|| format!("can't read {}", path.display()))? {
-        return Ok(("it has no snapshot; a start deletes it and copies it from another node".to_owned(), None));
+    if !replica_is_whole(path).with_context(|| format!("cannot read {}", path.display()))? {
+        return Ok(("no snapshot; the next start deletes this replica and copies it from another node".to_owned(), None));
     }
     let (checked, _) = check_one(path)?;
     if checked.files.epoch != epoch {
         bail!("{} belongs to another partition or store: move it out of the data directory", path.display());
     }
     let cut = checked.files.report.cut.as_ref();
-    let cut = cut.map_or(String::new(), |cut| format!("; a start cuts {} incomplete bytes off its log", cut.bytes));
+    let cut = cut.map_or(String::new(), |cut| format!("; the next start truncates {} incomplete bytes from its log", cut.bytes));
     Ok((format!("ok, revision {}{cut}", checked.revision), Some(checked)))
 }
 
 /// Saves a member's keys as a standalone store.
 pub(super) fn salvage(from: &dyn Disk, to: &Arc<dyn Disk>, entropy: u64) -> anyhow::Result<SalvagedMember> {
-    let random = || getrandom::u64().map_err(|error| anyhow!("the system gives no random numbers: {error}"));
+    let random = || getrandom::u64().map_err(|error| anyhow!("cannot get random numbers from the operating system: \
+         {error}"));
     let (epoch, hash_key) = (Epoch(random()? as u32), [random()?, random()?]);
     let config = kvd_engine::Config { epoch, hash_key, ..kvd_engine::Config::default() };
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);

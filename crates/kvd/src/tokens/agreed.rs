@@ -1,5 +1,5 @@
-//! The tokens of a cluster. Each member has its own file; what its members have agreed on since counts before all of them, by the
-//! names of tokens. So one that was revoked stays out whichever file still has it.
+//! Merges a member's token file with the token changes replicated through the cluster. Replicated changes take
+//! precedence by token name, so a revoked token stays revoked even if a member's file still lists it.
 
 use std::sync::Arc;
 
@@ -10,26 +10,26 @@ use super::file::{parse, to_text};
 use super::{Token, Tokens};
 
 impl Tokens {
-    /// Those that count, where a member's file has these.
+    /// Returns the effective tokens: those in this file, overridden by the replicated changes in `agreed`.
     pub(crate) fn in_force(&self, agreed: &Agreed) -> Tokens {
         let mut tokens = self.clone();
         tokens.0.retain(|_, token| !agreed.contains_key(&token.name));
         for text in agreed.values().flatten() {
             match parse(text) {
                 Ok(created) => tokens.0.extend(created.into_iter().map(|token| (token.hash, Arc::new(token)))),
-                Err(why) => error!("a token of the cluster is not let in, which this version can't read: {why:#}"),
+                Err(why) => error!("ignoring a cluster token that this version cannot parse: {why:#}"),
             }
         }
         tokens
     }
 }
 
-/// What members are to agree on, so that these are let in.
+/// Returns the change to replicate in order to create `tokens`.
 pub(crate) fn created(tokens: &[Token]) -> Agreed {
     tokens.iter().map(|token| (token.name.clone(), Some(to_text([token])))).collect()
 }
 
-/// The same, so that none of this name is let in any more.
+/// Returns the change to replicate in order to revoke the token `name`.
 pub(crate) fn revoked(name: &str) -> Agreed {
     Agreed::from([(name.to_owned(), None)])
 }
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_members_have_agreed_on_counts_before_their_files() {
+    fn replicated_changes_override_the_token_file() {
         let token = |name: &str, hash| Token::new(name.to_owned(), [hash; 32], Grant::all(), None);
         let file = Tokens([token("a", 1), token("b", 2)].map(|token| (token.hash, Arc::new(token))).into());
         let in_force = |agreed: &Agreed| {

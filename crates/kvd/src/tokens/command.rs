@@ -1,4 +1,5 @@
-//! `kvd token`: makes, shows and ends tokens. A change is in force when the command returns, if a server runs that uses the file.
+//! `kvd token`: creates, lists, exports and revokes tokens. A running server that uses the token file applies a change
+//! before the command returns.
 
 use std::io::Read;
 use std::path::Path;
@@ -34,33 +35,35 @@ pub(crate) fn token(loaded: &Loaded, which: &Which, command: &TokenCommand) -> a
             check_name(&new.name)?;
             if tokens.iter().any(|token| token.name == new.name) {
                 bail!(
-                    "there is a token {} already; take another name, and revoke the old one when nobody uses it",
+                    "a token named {} already exists; choose another name, and revoke the old token once it is \
+                     unused",
                     new.name
                 );
             }
             let secret = new.secret_from.as_deref().map_or_else(secret::new, read_secret)?;
             let hash = of_secret(secret.as_bytes());
             if let Some(other) = tokens.iter().find(|token| token.hash == hash) {
-                bail!("{} has this secret already; each token has one of its own", other.name);
+                bail!("the token {} already uses this secret; each token needs its own", other.name);
             }
             let token = new.token(hash)?;
             let shown = describe(&token);
             let name = &new.name;
             place.add(tokens, token).with_context(|| {
-                format!("no token {name}: if `kvd token list` shows it later, revoke it, since nobody has its secret")
+                format!("cannot create the token {name}: if `kvd token list` shows it later, revoke it, because its \
+                     secret was not shown")
             })?;
             say(&secret)?;
-            note(&format!("{shown}. The line above is its secret, and is not shown again"));
+            note(&format!("{shown}. The line above is its secret, which will not be shown again"));
         }
         TokenCommand::Revoke { name, .. } => {
             let tokens = listing.tokens;
             if tokens.iter().all(|token| token.name != *name) {
-                bail!("there is no token {name}; `kvd token list` shows those there are");
+                bail!("no token named {name}; see `kvd token list`");
             }
             if tokens.len() == 1 && !matches!(place, Place::File { usage: Usage::Unconfigured { .. }, .. }) {
                 bail!(
-                    "{name} is the only token, and without one nobody could come in: create another first, or take \
-                     security.tokens out of the configuration"
+                    "{name} is the only token, and revoking it would lock out all clients: create another first, or \
+                     remove security.tokens from the configuration"
                 );
             }
             place.remove(tokens, name)?;
@@ -86,7 +89,7 @@ fn export(tokens: &[Token], file: Option<&Path>) -> anyhow::Result<ExitCode> {
     }
     match file.filter(|file| file.as_os_str() != "-").map(expand).transpose()? {
         Some(file) if file.exists() && !file.is_file() => {
-            bail!("{} is not a regular file: name a file, or omit --file to write to standard output", file.display())
+            bail!("{} is not a regular file: specify a file, or omit --file to write to standard output", file.display())
         }
         Some(file) => write(&std::path::absolute(file)?, tokens)?,
         None => say(contents(tokens).trim_end())?,
@@ -99,8 +102,8 @@ fn how_to_enable(path: &Path, config_file: Option<&Path>) -> String {
     let tokens = path.display().to_string();
     match config_file {
         Some(file) => format!(
-            "the server asks for tokens from its next start or `kvd reload` on, when {} has these lines:\n[security]\n\
-             tokens = {tokens:?}",
+            "to require tokens, add these lines to {}, then start the server or run `kvd \
+             reload`:\n[security]\ntokens = {tokens:?}",
             file.display()
         ),
         None => format!(
@@ -113,9 +116,11 @@ fn how_to_enable(path: &Path, config_file: Option<&Path>) -> String {
 /// Makes the running server read the changed file.
 fn tell(loaded: &Loaded, which: &Which, command: &TokenCommand, path: &Path) -> anyhow::Result<ExitCode> {
     let told = reload_running(&loaded.config, which, path);
-    match told.context("the file is changed, but the running server goes by the old one until `kvd reload` succeeds")? {
-        // Whoever takes a right away must know that it is gone.
-        Some(others) if matches!(command, TokenCommand::Revoke { .. }) => bail!("the file is changed, but {others}"),
+    match told.context("the token file was changed, but the running server uses the old tokens until `kvd reload` \
+         succeeds")? {
+        // A revocation must not report success while some server may still accept the token.
+        Some(others) if matches!(command, TokenCommand::Revoke { .. }) => bail!("the token file was changed, but \
+             {others}"),
         Some(others) => note(&others),
         None => {}
     }
@@ -128,11 +133,11 @@ impl NewToken {
         let databases = (!self.db.is_empty()).then(|| self.db.iter().copied().collect());
         let grant = Grant { reads: bytes(&self.read), writes: bytes(&self.write), is_admin: self.admin, databases };
         if databases.is_some() && !grant.reads_any() {
-            bail!("--db gives no right by itself: add --read or --write");
+            bail!("--db grants no permission on its own: add --read or --write");
         }
         let now = SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")?;
         let expires = self.ttl.map(|ttl| now.checked_add(ttl).context("--ttl is too long")).transpose()?;
-        // In whole seconds, as the file has it.
+        // Round down to whole seconds, the precision of the token file.
         let expires_ms = expires.map(|expires| expires.as_secs() * 1_000);
         Ok(Token::new(self.name.clone(), hash, grant, expires_ms))
     }
@@ -144,7 +149,7 @@ fn read_secret(path: &Path) -> anyhow::Result<String> {
         true => std::io::stdin().read_to_end(&mut bytes),
         false => std::fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes)),
     };
-    let context = || format!("can't read a secret from {}", path.display());
+    let context = || format!("cannot read a secret from {}", path.display());
     read.with_context(context)?;
     let text = kvd_wire::text::decode_utf8(&bytes).with_context(context)?;
     let text = text.trim();
@@ -171,12 +176,12 @@ fn list(place: &Place, listing: Listing) -> anyhow::Result<ExitCode> {
         note(&warning);
     }
     if tokens.is_empty() {
-        note("there are no tokens; `kvd token create NAME --admin` makes one");
+        note("there are no tokens; create one with `kvd token create NAME --admin`");
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// A line for people.
+/// Formats a token's name, permissions and expiry as one line.
 fn describe(token: &Token) -> String {
     let Token { name, grant, expires_ms, .. } = token;
     let keys = |prefixes: &[Vec<u8>]| {
@@ -188,7 +193,7 @@ fn describe(token: &Token) -> String {
     };
     let rights = match grant {
         Grant { is_admin: true, .. } => "may do everything".to_owned(),
-        grant if !grant.reads_any() => "may see the server's figures".to_owned(),
+        grant if !grant.reads_any() => "may read the server's metrics".to_owned(),
         Grant { reads, writes, .. } => {
             let rights = [("may read", reads), ("may write", writes)].into_iter().filter(|(_, keys)| !keys.is_empty());
             rights.map(|(right, prefixes)| format!("{right} {}", keys(prefixes))).collect::<Vec<_>>().join("; ")
@@ -200,7 +205,7 @@ fn describe(token: &Token) -> String {
     });
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     let end = match (expires_ms, token.left_ms(now_ms)) {
-        (Some(expires_ms), Some(0)) => format!("; ended {}", date(*expires_ms)),
+        (Some(expires_ms), Some(0)) => format!("; expired {}", date(*expires_ms)),
         (Some(expires_ms), _) => format!("; until {}", date(*expires_ms)),
         (None, _) => String::new(),
     };

@@ -24,7 +24,7 @@ pub(crate) fn stale_file_warning<'t>(path: &Path, cluster: impl IntoIterator<Ite
 /// Replaces the file with the cluster's tokens. Returns a message for the user, whether that worked or not.
 pub(super) fn update(cluster: &Place, path: &Path) -> String {
     let update = || {
-        // The lock comes first, so that a concurrent command cannot overwrite a newer listing with an older one.
+        // Take the lock first, so that a concurrent command cannot overwrite a newer listing with an older one.
         let _lock = lock(path)?;
         write(path, &cluster.tokens()?.confirmed()?)
     };

@@ -1,4 +1,5 @@
-//! tokens.toml: a table for each token. It has hashes and no secret, so anybody may read it.
+//! Reads and writes tokens.toml, which has one table per token. It contains only hashes of secrets, so it may be
+//! world-readable.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -20,17 +21,17 @@ use toml::value::Datetime;
 use super::{Hash, Token};
 
 const HEAD: &str = "\
-# Who may use this kvd, by `kvd token`, which writes the file anew: comments do not stay. It has no secret, only hashes.
-# read, write: what the keys begin with; \"\" is every key. write includes read, admin everything.
+# Access tokens for kvd. `kvd token` rewrites this file, so comments are not preserved. It contains hashes, not secrets.
+# read, write: key prefixes; \"\" matches every key. write implies read, and admin allows everything.
 ";
 
 const NAME_BYTES_MAX: usize = 64;
 
-/// The whole file.
+/// The contents of tokens.toml.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    /// `[token.NAME]`
+    /// The `[token.NAME]` tables.
     #[serde(default)]
     token: BTreeMap<String, Entry>,
 }
@@ -41,14 +42,15 @@ struct Entry {
     sha256: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     read: Vec<String>,
-    /// Beginnings that are no UTF-8, in base64.
+    /// Prefixes that are not valid UTF-8, in base64.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     read_b64: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     write: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     write_b64: Vec<String>,
-    /// None for all. A version without databases refuses this field, so it never widens the token.
+    /// The permitted databases, or `None` for all. Versions without databases reject this field, so they cannot widen
+    /// the token.
     #[serde(skip_serializing_if = "Option::is_none")]
     databases: Option<Vec<u8>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -57,19 +59,18 @@ struct Entry {
     expires: Option<Datetime>,
 }
 
-/// All tokens, in order of their names.
+/// Reads all tokens, sorted by name.
 pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Token>> {
-    let context = || format!("can't use the tokens of {}", path.display());
+    let context = || format!("cannot load tokens from {}", path.display());
     let bytes = fs::read(path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => anyhow!("{} does not exist; `kvd token create NAME --admin` makes it", path.display()),
+        ErrorKind::NotFound => anyhow!("{} does not exist; create it with `kvd token create NAME --admin`", path.display()),
         _ => anyhow::Error::new(error).context(context()),
     })?;
     let text = decode_utf8(&bytes).with_context(context)?;
     parse(&text).with_context(context)
 }
 
-/// # Errors
-/// There is a mistake in it.
+/// Parses and validates the contents of a token file.
 pub(crate) fn parse(text: &str) -> anyhow::Result<Vec<Token>> {
     let file: File = toml::from_str(text)?;
     let mut names = HashMap::new();
@@ -78,40 +79,42 @@ pub(crate) fn parse(text: &str) -> anyhow::Result<Vec<Token>> {
         check_name(&name)?;
         let token = entry.into_token(name.clone()).with_context(|| format!("[token.{name}]"))?;
         if let Some(other) = names.insert(token.hash, name.clone()) {
-            bail!("{other} and {name} have the same sha256: each token has a secret of its own");
+            bail!("{other} and {name} have the same sha256: each token needs its own secret");
         }
         tokens.push(token);
     }
     Ok(tokens)
 }
 
-/// # Errors
-/// It can't be a name. Clients of Redis say it in a line of words, and call everybody `default`.
+/// Validates a token name. Redis clients send it as one word of a command, and use `default` when there is no user
+/// name.
 pub(crate) fn check_name(name: &str) -> anyhow::Result<()> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     ensure!(
         !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_plain) && name != "default",
-        "{name:?} can't be the name of a token: take up to {NAME_BYTES_MAX} letters, digits, dots and dashes, and not \"default\""
+        "invalid token name {name:?}: use up to {NAME_BYTES_MAX} letters, digits, dots, underscores and dashes; \
+         \"default\" is reserved"
     );
     Ok(())
 }
 
-/// As the file has them.
+/// Serializes tokens in the format of tokens.toml, without the header comment.
 pub(crate) fn to_text<'t>(tokens: impl IntoIterator<Item = &'t Token>) -> String {
     let entry = |token: &Token| (token.name.clone(), Entry::new(token));
-    toml::to_string(&File { token: tokens.into_iter().map(entry).collect() }).expect("it has texts and dates alone")
+    toml::to_string(&File { token: tokens.into_iter().map(entry).collect() }).expect("tokens always serialize to \
+         TOML")
 }
 
-/// The whole text of a file with these tokens.
+/// Returns the complete contents of a token file, including the header comment.
 pub(super) fn contents(tokens: &[Token]) -> String {
     format!("{HEAD}\n{}", to_text(tokens))
 }
 
-/// Replaces the file by one with these tokens.
+/// Atomically replaces the token file.
 pub(super) fn write(path: &Path, tokens: &[Token]) -> anyhow::Result<()> {
     let text = contents(tokens);
     let written = || {
-        // The server may have a user of its own, who is to read this whatever the umask is.
+        // The server may run as another user, which must be able to read the file regardless of the umask.
         let old = fs::metadata(path).ok();
         let mode = old.as_ref().map_or(0o644, |old| old.permissions().mode());
         path.parent().map_or(Ok(()), make_shared_dir)?;
@@ -122,7 +125,7 @@ pub(super) fn write(path: &Path, tokens: &[Token]) -> anyhow::Result<()> {
         old.filter(|_| mode & 0o004 == 0 && geteuid().is_root())
             .map_or(Ok(()), |old| chown(path, Some(old.uid()), Some(old.gid())))
     };
-    written().with_context(|| format!("can't write {}", path.display()))
+    written().with_context(|| format!("cannot write {}", path.display()))
 }
 
 impl Entry {
@@ -137,12 +140,12 @@ impl Entry {
             write_b64,
             databases: token.grant.databases.map(|databases| databases.iter().map(Database::number).collect()),
             admin: token.grant.is_admin,
-            expires: token.expires_ms.map(|expires_ms| date(expires_ms).parse().expect("a date of RFC 3339")),
+            expires: token.expires_ms.map(|expires_ms| date(expires_ms).parse().expect("an RFC 3339 date")),
         }
     }
 
     fn into_token(self, name: String) -> anyhow::Result<Token> {
-        let hash = hash_of(&self.sha256).context("sha256 is that of the secret, in 64 hexadecimal digits")?;
+        let hash = hash_of(&self.sha256).context("sha256 must be the secret's hash, as 64 hexadecimal digits")?;
         let reads = from_texts(self.read, &self.read_b64).context("read_b64")?;
         let writes = from_texts(self.write, &self.write_b64).context("write_b64")?;
         let databases = self.databases.as_deref().map(databases_of).transpose().context("databases")?;
@@ -150,7 +153,7 @@ impl Entry {
         let grant = Grant { reads, writes, is_admin: self.admin, databases };
         let expires_ms = self.expires.map(|expires| {
             let time = humantime::parse_rfc3339(&expires.to_string());
-            let time = time.context("expires is a time in UTC, such as 2027-06-30T00:00:00Z")?;
+            let time = time.context("expires must be a UTC time, such as 2027-06-30T00:00:00Z")?;
             anyhow::Ok(time.duration_since(SystemTime::UNIX_EPOCH)?.as_millis() as u64)
         });
         Ok(Token::new(name, hash, grant, expires_ms.transpose()?))
@@ -158,7 +161,7 @@ impl Entry {
 }
 
 fn databases_of(numbers: &[u8]) -> anyhow::Result<Databases> {
-    ensure!(!numbers.is_empty(), "name at least one, or remove the line for all databases");
+    ensure!(!numbers.is_empty(), "list at least one database, or remove the line to allow all");
     numbers.iter().map(|number| Ok(Database::new(*number).ok_or(UnknownDatabase)?)).collect()
 }
 
@@ -171,7 +174,7 @@ fn hash_of(hex: &str) -> Option<Hash> {
     is_hex.then_some(hash)
 }
 
-/// Beginnings as text, and the others in base64.
+/// Splits prefixes into those that are valid UTF-8 and the rest, which are encoded in base64.
 fn to_texts(prefixes: &[Vec<u8>]) -> (Vec<String>, Vec<String>) {
     let (mut texts, mut others) = (Vec::new(), Vec::new());
     for prefix in prefixes {
@@ -184,11 +187,11 @@ fn to_texts(prefixes: &[Vec<u8>]) -> (Vec<String>, Vec<String>) {
 }
 
 fn from_texts(texts: Vec<String>, others: &[String]) -> anyhow::Result<Vec<Vec<u8>>> {
-    let others = others.iter().map(|text| BASE64_STANDARD.decode(text).context("this is no base64"));
+    let others = others.iter().map(|text| BASE64_STANDARD.decode(text).context("invalid base64"));
     texts.into_iter().map(|text| Ok(text.into_bytes())).chain(others).collect()
 }
 
-/// As a date, for files and people.
+/// Formats a Unix time in milliseconds as an RFC 3339 timestamp.
 pub(super) fn date(ms: u64) -> String {
     humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_read_as_they_were_written() {
+    fn tokens_round_trip_through_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("etc/tokens.toml");
         let admin = Token::new("ops".to_owned(), [2; 32], Grant::all(), None);
@@ -213,25 +216,25 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.contains("[token.worker]") && text.contains("expires = 2027-06-30T00:00:00Z"), "{text}");
-        // As an editor on Windows saves it.
+        // Windows editors may add a byte order mark and CRLF line endings.
         fs::write(&path, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
         assert_eq!(read(&path).unwrap().len(), 2);
     }
 
     #[test]
-    fn a_mistake_is_named_and_never_means_fewer_tokens() {
+    fn invalid_entries_are_reported_and_never_skipped() {
         let sha256 = "ab".repeat(32);
         for (text, said) in [
             ("[token.a]", "sha256"),
-            ("[token.a]\nsha256 = 'x'", "[token.a]: sha256 is that of the secret"),
+            ("[token.a]\nsha256 = 'x'", "[token.a]: sha256 must be the secret's hash"),
             (&format!("[token.a]\nsha256 = '{sha256}'\nreads = ['a']"), "reads"),
-            (&format!("[token.a]\nsha256 = '{sha256}'\nread_b64 = ['%']"), "read_b64: this is no base64"),
-            (&format!("[token.a]\nsha256 = '{sha256}'\nexpires = 2027-06-30"), "expires is a time in UTC"),
+            (&format!("[token.a]\nsha256 = '{sha256}'\nread_b64 = ['%']"), "read_b64: invalid base64"),
+            (&format!("[token.a]\nsha256 = '{sha256}'\nexpires = 2027-06-30"), "expires must be a UTC time"),
             (&format!("[token.a]\nsha256 = '{sha256}'\n[token.b]\nsha256 = '{sha256}'"), "a and b have the same"),
-            (&format!("[token.'a b']\nsha256 = '{sha256}'"), "can't be the name of a token"),
-            (&format!("[token.default]\nsha256 = '{sha256}'"), "can't be the name of a token"),
+            (&format!("[token.'a b']\nsha256 = '{sha256}'"), "invalid token name"),
+            (&format!("[token.default]\nsha256 = '{sha256}'"), "invalid token name"),
             (&format!("[token.a]\nsha256 = '{sha256}'\ndatabases = [16]"), "databases: a database is a number"),
-            (&format!("[token.a]\nsha256 = '{sha256}'\ndatabases = []"), "name at least one"),
+            (&format!("[token.a]\nsha256 = '{sha256}'\ndatabases = []"), "list at least one"),
             (&format!("[token.a]\nsha256 = '{sha256}'\ndatabases = [1]\nadmin = true"), "remove admin or"),
             ("[tokens.a]", "tokens"),
         ] {

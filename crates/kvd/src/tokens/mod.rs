@@ -1,15 +1,13 @@
-//! Tokens: clients by name, each with a secret and rights.
+//! Access tokens, each with a name, a secret and permissions.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `secret` | how a secret is made, spelt and recognised |
-//! | `file` | tokens.toml, to tokens and back |
-//! | `agreed` | those that a cluster's members have agreed on |
+//! | `secret` | generating, validating and hashing secrets |
+//! | `file` | reading and writing tokens.toml |
+//! | `agreed` | token changes replicated through a cluster |
 //! | `copy` | keeping a member's tokens.toml equal to the cluster's tokens |
-//! | `place` | where `kvd token` finds and leaves them |
+//! | `place` | the storage that `kvd token` operates on: a file or a cluster |
 //! | `command` | `kvd token` |
-//!
-//! Knows nothing of connections, nor of where a client says its secret.
 
 mod agreed;
 mod command;
@@ -30,37 +28,36 @@ pub(crate) use copy::{UNCONFIRMED, stale_file_warning};
 pub(crate) use file::{check_name, parse, to_text};
 pub(crate) use secret::{Hash, is_same, new as new_secret, of_secret};
 
-/// A client that is known.
+/// A named client credential with its permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) name: String,
-    /// Of its secret, which nobody but the client has.
+    /// The SHA-256 hash of the secret. Only the client has the secret itself.
     pub(crate) hash: Hash,
-    /// Of its secret and its rights: another one when either changes.
+    /// A fingerprint of the secret and the permissions, which changes when either does.
     pub(crate) id: Hash,
     pub(crate) grant: Grant,
-    /// When it ends, in milliseconds since 1970.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub(crate) expires_ms: Option<u64>,
 }
 
-/// All tokens of a file.
+/// A set of tokens, indexed by the hash of their secrets.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tokens(HashMap<Hash, Arc<Token>>);
 
 impl Tokens {
-    /// # Errors
-    /// The file is not there, has a mistake or no token. None of that may mean that tokens are not checked.
+    /// Reads a token file. A missing, invalid or empty file is an error, so that it can never disable authentication.
     pub(crate) fn read(path: &Path) -> anyhow::Result<Tokens> {
         let tokens = file::read(path)?;
         anyhow::ensure!(
             !tokens.is_empty(),
-            "{} has no token, so nobody could come in; `kvd token create NAME --admin` makes one",
+            "{} contains no tokens, so no client could authenticate; create one with `kvd token create NAME --admin`",
             path.display()
         );
         Ok(Tokens(tokens.into_iter().map(|token| (token.hash, Arc::new(token))).collect()))
     }
 
-    /// In no order.
+    /// Iterates over the tokens in arbitrary order.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Token> {
         self.0.values().map(|token| &**token)
     }
@@ -69,7 +66,7 @@ impl Tokens {
         self.0.values().find(|token| token.name == name)
     }
 
-    /// The token of a secret, by its hash.
+    /// Looks up a token by the hash of its secret.
     pub(crate) fn find(&self, hash: &Hash) -> Option<&Arc<Token>> {
         self.0.get(hash)
     }
@@ -81,7 +78,7 @@ impl Token {
         Token { name, hash, id, grant, expires_ms }
     }
 
-    /// How long it is still good, in milliseconds; none for ever, 0 when it has ended.
+    /// Returns the remaining lifetime in milliseconds: 0 if the token has expired, `None` if it never expires.
     pub(crate) fn left_ms(&self, now_ms: u64) -> Option<u64> {
         self.expires_ms.map(|expires_ms| expires_ms.saturating_sub(now_ms))
     }

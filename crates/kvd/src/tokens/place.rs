@@ -1,4 +1,4 @@
-//! Where `kvd token` finds tokens and leaves its changes: in the file that the server reads, or with the members of a cluster.
+//! The storage that `kvd token` reads and changes: either the server's token file or a running cluster.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -20,15 +20,15 @@ const FILE: &str = "tokens.toml";
 
 const ROUTE: &str = "/v1/admin/tokens";
 
-/// The place.
+/// The location of the authoritative tokens.
 pub(super) enum Place {
     File {
         path: PathBuf,
         usage: Usage,
-        /// Two commands at once must not undo each other's change.
+        /// A lock that prevents concurrent commands from overwriting each other's changes.
         _lock: Option<File>,
     },
-    /// All members go by what one of them is told.
+    /// A running cluster. A change sent to one member is replicated to all.
     Cluster {
         member: Box<Running>,
         /// The member's tokens.toml.
@@ -57,7 +57,7 @@ pub(super) enum Access {
     Change,
 }
 
-/// The tokens of a place.
+/// The tokens read from a file or a cluster.
 pub(super) struct Listing {
     pub(super) tokens: Vec<Token>,
     /// False if a member could not reach a quorum, and may have missed changes.
@@ -65,8 +65,8 @@ pub(super) struct Listing {
 }
 
 impl Place {
-    /// # Errors
-    /// The file can't be used; or the server is a member of a cluster, and does not run.
+    /// Locates the selected server's tokens, and locks the token file for a change. For a stopped cluster member, only
+    /// listing is allowed.
     pub(super) fn find(loaded: &Loaded, which: &Which, access: Access) -> anyhow::Result<Place> {
         let config = &loaded.config;
         let is_named = which.is_dir_named || !which.listen.is_empty();
@@ -87,21 +87,18 @@ impl Place {
         };
         ensure!(
             access == Access::List || !matches!(usage, Usage::StoppedMember),
-            "this command needs a running member of the cluster, but no server runs with {}: start it, name its directory \
-             with --data-dir, or run the command on another member",
+            "this command needs a running member of the cluster, but no server is running with {}: start it, \
+             specify its directory with --data-dir, or run the command on another member",
             config.data_dir.display()
         );
         let _lock = (access == Access::Change).then(|| lock(&path)).transpose()?;
         Ok(Place::File { path, usage, _lock })
     }
 
-    /// All of them.
-    ///
-    /// # Errors
-    /// They can't be read.
+    /// Reads all tokens.
     pub(super) fn tokens(&self) -> anyhow::Result<Listing> {
         match self {
-            // One that nobody has begun yet is empty; but no other that can't be read.
+            // A missing file counts as empty, but any other read failure is an error.
             Place::File { path, .. } => {
                 Ok(Listing { tokens: if path.exists() { read(path)? } else { Vec::new() }, is_confirmed: true })
             }
@@ -113,10 +110,7 @@ impl Place {
         }
     }
 
-    /// Adds one to these.
-    ///
-    /// # Errors
-    /// The file can't be written, or the members have not agreed on it.
+    /// Adds `token`. `tokens` is the current list, which is needed to rewrite a file.
     pub(super) fn add(&self, mut tokens: Vec<Token>, token: Token) -> anyhow::Result<()> {
         match self {
             Place::File { path, .. } => {
@@ -127,10 +121,7 @@ impl Place {
         }
     }
 
-    /// Takes one away.
-    ///
-    /// # Errors
-    /// As `add`.
+    /// Removes the token `name`. `tokens` is the current list, which is needed to rewrite a file.
     pub(super) fn remove(&self, mut tokens: Vec<Token>, name: &str) -> anyhow::Result<()> {
         match self {
             Place::File { path, .. } => {
@@ -138,7 +129,7 @@ impl Place {
                 write(path, &tokens)
             }
             Place::Cluster { member, .. } => {
-                // There is one of this name: it has letters, digits, dots and dashes alone.
+                // The name belongs to an existing token, so it contains no characters that need URL escaping.
                 member.ask(Method::DELETE, &format!("{ROUTE}?name={name}"), String::new()).map(drop)
             }
         }
@@ -146,10 +137,7 @@ impl Place {
 }
 
 impl Listing {
-    /// Returns the tokens if they are known to be current.
-    ///
-    /// # Errors
-    /// The member could not reach a quorum.
+    /// Returns the tokens, or fails if the member could not confirm with a quorum that they are current.
     pub(super) fn confirmed(self) -> anyhow::Result<Vec<Token>> {
         ensure!(
             self.is_confirmed,
@@ -179,7 +167,7 @@ fn unconfigured(
             return Ok((path, Usage::StoppedMember));
         }
         if access == Access::Change {
-            Home::create(dir, "name another directory with --data-dir")?;
+            Home::create(dir, "choose another directory with --data-dir")?;
         }
         return Ok((path, Usage::Unconfigured { config_file: None }));
     }
@@ -188,7 +176,7 @@ fn unconfigured(
     Ok((config_file.with_file_name(FILE), Usage::Unconfigured { config_file: Some(config_file) }))
 }
 
-/// Whether this is the data of a member, which has the secret of its cluster.
+/// Returns whether the server is a cluster member, based on the presence of the cluster secret.
 fn is_member(config: &Config) -> bool {
     let default = config.data_dir.join(SECRET_FILE);
     config.cluster.secret_file.as_deref().unwrap_or(&default).exists()
@@ -196,7 +184,7 @@ fn is_member(config: &Config) -> bool {
 
 /// Locks the directory of a token file until the result is dropped.
 pub(super) fn lock(path: &Path) -> anyhow::Result<File> {
-    let dir = path.parent().context("security.tokens names no file")?;
+    let dir = path.parent().context("security.tokens is not a file path")?;
     let locked = make_shared_dir(dir).and_then(|()| File::open(dir)).and_then(|dir| dir.lock().map(|()| dir));
-    locked.with_context(|| format!("can't use the directory {}", dir.display()))
+    locked.with_context(|| format!("cannot use the directory {}", dir.display()))
 }

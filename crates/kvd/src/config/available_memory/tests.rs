@@ -1,4 +1,4 @@
-//! Limits are found in directory trees that imitate hosts and containers with either version of cgroups.
+//! Tests limit detection against directory trees that imitate hosts and containers with cgroups v1 and v2.
 
 use super::*;
 
@@ -30,7 +30,7 @@ fn machine(bytes: usize) -> AvailableMemory {
 }
 
 #[test]
-fn version_2_has_the_lowest_limit_among_the_ancestors() {
+fn cgroup_v2_uses_the_lowest_ancestor_limit() {
     let limits = |group, own, parent| {
         let (own, parent) = (("cg/pod/a:b/memory.max", own), ("cg/pod/memory.max", parent));
         read(&[(MOUNTS, V2), (GROUPS, group), own, parent, ("cg/other/memory.max", "1\n")])
@@ -46,7 +46,7 @@ fn version_2_has_the_lowest_limit_among_the_ancestors() {
 }
 
 #[test]
-fn version_1_has_the_lowest_limit_among_the_ancestors() {
+fn cgroup_v1_uses_the_lowest_ancestor_limit() {
     let host = |parent| {
         let (own, parent) =
             (("cg/mem/a/b/memory.limit_in_bytes", UNLIMITED_V1), ("cg/mem/a/memory.limit_in_bytes", parent));
@@ -62,7 +62,7 @@ fn version_1_has_the_lowest_limit_among_the_ancestors() {
 }
 
 #[test]
-fn without_a_cgroup_the_memory_of_the_machine_counts() {
+fn machine_memory_is_used_without_a_cgroup() {
     assert_eq!(read(&[]), machine(MACHINE));
     assert_eq!(read(&[("proc/meminfo", "MemTotal:     100 kB\nMemFree: 1 kB\n")]), machine(102_400));
 }
@@ -88,7 +88,7 @@ fn a_percentage_is_above_0_and_at_most_100() {
 }
 
 #[test]
-fn a_limit_that_is_missing_in_a_cgroup_or_too_high_gets_a_warning() {
+fn missing_or_excessive_limit_causes_a_warning() {
     let (container, host) = (cgroup(512 << 20), machine(8 << 30));
     let missing = container.warning(None).unwrap();
     assert!(missing.starts_with("memory.max is not set, but the cgroup's memory limit is 512.0 MiB"), "{missing}");
