@@ -1,4 +1,4 @@
-//! What a store is opened with. Knows nothing of what is made of it.
+//! Engine configuration.
 
 use kvd_types::{Epoch, Limits};
 
@@ -6,51 +6,52 @@ use crate::commit::sequencer::Visibility;
 use crate::memory::buffers::Buffers;
 use crate::memory::policy::MemoryPolicy;
 
-/// What a store is opened with. The engine draws no random numbers of its own, so the same configuration and the same
-/// commands give the same store.
+/// The settings for opening a store. The engine generates no random numbers, so the same configuration and commands
+/// always produce the same store.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Names this store in entity tags; random, drawn when the store is created.
+    /// A random ID, chosen when the store is created, that identifies it in entity tags.
     pub epoch: Epoch,
-    /// Key of the hash function; random and secret, or strangers can choose keys that collide.
+    /// The key of the hash function. It must be random and secret, or clients can craft colliding keys.
     pub hash_key: [u64; 2],
-    /// Enforced on every command of a client.
+    /// The limits enforced on every client command.
     pub limits: Limits,
-    /// Most keys of an interactive transaction, if that is lower than [`Limits::batch_items_max`].
+    /// The maximum number of keys in an interactive transaction, capped by [`Limits::batch_items_max`].
     pub update_keys_max: usize,
-    /// When readers see a commit.
     pub visibility: Visibility,
-    /// Whether commits are queued for someone who takes them by [`Engine::seal`](crate::Engine::seal).
-    /// [`Engine::recover`](crate::Engine::recover) brings a journal itself.
+    /// Whether commits are queued for a caller of [`Engine::seal`](crate::Engine::seal).
+    /// [`Engine::recover`](crate::Engine::recover) sets up its own journal.
     pub journal: bool,
-    /// Bytes of the newest commits that are kept for watches, once there is a journal or a watch: at least so many, and
-    /// at most one commit more; under a memory limit an eighth of that at most.
+    /// The number of bytes of recent commits retained for watches, once there is a journal or a watch. It can be
+    /// exceeded by one commit, and is capped at one eighth of the memory limit.
     pub watch_bytes: u64,
-    /// How long a value stays whose set says nothing of that, in milliseconds; none for ever.
+    /// The TTL of values that are set without one, in milliseconds. With `None`, they never expire.
     pub default_ttl_ms: Option<u64>,
-    /// Older versions kept of each key; 0 for those alone that someone reads.
+    /// The number of older versions kept per key. With 0, only versions that readers still need are kept.
     pub history: usize,
-    /// Whether a start brings older versions back, as far as they are on disk. Without, history begins with it: for data that
-    /// fits into memory, and not with its past.
+    /// Whether recovery restores older versions from disk. Turn it off if the data fits in memory but its history does
+    /// not.
     pub history_loaded: bool,
-    /// The history of a deleted key is kept until so many keys were deleted after it.
+    /// The number of most recent deletions for which the key's history is kept.
     pub history_deleted_max: usize,
-    /// Most bytes of memory, for everything that [`Totals::memory_bytes`](crate::Totals::memory_bytes) counts. What a write adds
-    /// to the index, what others bring at the same moment, and what a worker has retired and not handed over yet (256 KiB at
-    /// most, and what one commit replaces) may exceed it. Data that takes an eighth more is not loaded.
+    /// The limit on [`Totals::memory_bytes`](crate::Totals::memory_bytes), in bytes. Recovery refuses data that exceeds
+    /// it by an eighth.
+    ///
+    /// Usage can exceed the limit through index growth, concurrent writes, and each worker's pending garbage (up to 256
+    /// KiB plus the data that one commit replaces).
     pub memory_bytes_max: u64,
-    /// What happens to a write that does not fit. One that frees more than it takes is never refused.
+    /// The policy for writes at the memory limit. A write that frees more than it adds is never rejected.
     pub memory_policy: MemoryPolicy,
-    /// What surrounds the store and is inside its limit.
+    /// Buffers outside the store that count toward its memory limit.
     pub buffers: Buffers,
-    /// Most transactions at one time; what commands read at a revision for the length of one call is not counted.
+    /// The maximum number of open transactions. Pins held for a single call do not count.
     pub transactions_max: usize,
-    /// Most buckets of a segment of the index, 1 to 63; few make tests meet splits earlier.
+    /// The maximum number of buckets per index segment, from 1 to 63. Tests use small values to trigger splits early.
     pub segment_buckets_max: usize,
 }
 
 impl Default for Config {
-    /// For tests and examples: a fixed epoch and hash key.
+    /// Returns a configuration for tests and examples, with a fixed epoch and hash key.
     fn default() -> Self {
         Config {
             epoch: Epoch(0),

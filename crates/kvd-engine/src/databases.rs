@@ -1,27 +1,28 @@
-//! Which databases are in use, and whether writers may use others than 0. Housekeeping, memory figures and clears pass over a
-//! database that was never written, so it costs nothing and leaves no trace on disk. Knows nothing of indexes.
+//! Tracks which databases are in use, and whether databases other than 0 may be written. Maintenance, statistics and
+//! clears skip a database that was never written, so it costs nothing and does not appear on disk.
 
-// The standard library's atomics also under a model checker: SEQ orders them, and they would only multiply the schedules.
+// These atomics are not replaced under a model checker. The sequencer lock orders them, so they would only add
+// schedules.
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use kvd_types::{Database, Error};
 
-/// The databases that this process has written or loaded. Database 0 is always among them, and none ever leaves.
+/// The databases that this process has written or loaded. The set always contains database 0 and never shrinks.
 #[derive(Default)]
 pub(crate) struct InUse {
-    /// A bit for each database.
+    /// One bit per database.
     bits: AtomicU16,
-    /// Some member of the cluster knows database 0 alone.
+    /// Whether some cluster member supports only database 0.
     are_others_refused: AtomicBool,
 }
 
 impl InUse {
-    /// Inside SEQ, before the commit is published; or while the store is loaded.
+    /// Marks a database as in use. Call it during recovery, or under the sequencer lock before the commit is published.
     pub(crate) fn add(&self, database: Database) {
         let bit = 1 << database.number();
-        // Looked at first, so that commits don't store to a line that all of them read.
+        // Check first, to avoid writing a cache line that every commit reads.
         if self.bits() & bit == 0 {
-            self.bits.fetch_or(bit, Ordering::Relaxed); // published by SEQ, and by the store of LAST
+            self.bits.fetch_or(bit, Ordering::Relaxed); // published by the sequencer lock and the store of LAST
         }
     }
 
@@ -29,7 +30,7 @@ impl InUse {
         self.bits.load(Ordering::Relaxed) | 1 // see `add`
     }
 
-    /// The lowest first.
+    /// Iterates over the databases in use, in ascending order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Database> + use<> {
         let mut bits = self.bits();
         std::iter::from_fn(move || {
@@ -39,18 +40,18 @@ impl InUse {
         })
     }
 
-    /// The next one above `database`.
+    /// Returns the next database in use after `database`.
     pub(crate) fn after(&self, database: Database) -> Option<Database> {
         self.iter().find(|next| *next > database)
     }
 
     pub(crate) fn allow_others(&self, is_allowed: bool) {
-        self.are_others_refused.store(!is_allowed, Ordering::Relaxed); // no partner: it stands for nothing but itself
+        self.are_others_refused.store(!is_allowed, Ordering::Relaxed); // a flag that orders no other data
     }
 
-    /// Whether a commit of this store's own may change the database.
+    /// Checks that a local commit may change `database`.
     pub(crate) fn check_allowed(&self, database: Database) -> Result<(), Error> {
-        // Relaxed: as in `allow_others`.
+        // Relaxed: the flag orders no other data.
         let is_refused = database != Database::ZERO && self.are_others_refused.load(Ordering::Relaxed);
         if is_refused { Err(Error::OlderMember) } else { Ok(()) }
     }

@@ -1,5 +1,5 @@
-//! What the store's door offers beside commands: gets without a copy, transactions, time, upkeep, figures, and the end. What
-//! carries out a command is `execute`'s to know.
+//! The [`Engine`] API other than command execution: zero-copy reads, transactions, time, maintenance, statistics and
+//! shutdown.
 
 use kvd_types::{Cursor, Database, Epoch, Error, Key, Now, Revision};
 
@@ -16,13 +16,13 @@ use crate::sync::Ordering;
 use crate::txn::interactive::{Update, View};
 
 impl Engine {
-    /// Where a walk begins that is to see the keys from this hash on, in the order that the newest commit has. Hashes are spread
-    /// evenly over the numbers of 64 bits.
+    /// Returns a cursor that scans database 0 from `next_hash`, in the current hash order. Hashes are uniformly
+    /// distributed over `u64`.
     pub fn cursor_at(&self, worker: &mut Worker, next_hash: u64) -> Cursor {
         self.cursor_in(worker, Database::ZERO, next_hash)
     }
 
-    /// As `cursor_at`, in any database. The cursor is stale in every other one.
+    /// Like `cursor_at`, but for any database. The cursor is only valid in that database.
     pub fn cursor_in(&self, worker: &mut Worker, database: Database, next_hash: u64) -> Cursor {
         let store = self.store(worker);
         let is_keyed = store.index_of(database).is_keyed(Newest, &worker.reader.pin());
@@ -34,20 +34,22 @@ impl Engine {
         self.store(worker).index_of(key.database()).scan_hash(key.as_bytes(), cursor.is_keyed) >= cursor.next_hash
     }
 
-    /// Looks a key up and shows what it holds, without copying or allocating. `take` must be short, since nothing that others
-    /// retire is freed meanwhile, and must not write by another worker: a write may wait for memory that `take` holds back.
+    /// Looks up a key and passes the result to `take`, without copying or allocating.
+    ///
+    /// `take` must be short, because it blocks memory reclamation. It must not write through another worker, because
+    /// that write could wait for the memory that `take` is blocking.
     #[inline]
     pub fn get_with<R>(&self, worker: &mut Worker, key: &[u8], take: impl FnOnce(Option<Found<'_>>) -> R) -> R {
         read::get_with(self.store(worker), worker, key, take)
     }
 
-    /// Looks many keys up, each as `get_with` does: their memory is asked for ahead, which is several times faster than one by
-    /// one. Not of one revision; for that there is [`Engine::view`].
+    /// Looks up many keys like `get_with`, using prefetching for speed. The results may come from different revisions;
+    /// use [`Engine::view`] for a consistent read.
     pub fn get_many(&self, worker: &mut Worker, keys: &[&[u8]], take: impl FnMut(usize, Option<Found<'_>>)) {
         self.get_many_in(worker, Database::ZERO, keys, take);
     }
 
-    /// As `get_many`, in any database.
+    /// Like `get_many`, but for any database.
     #[inline]
     pub fn get_many_in(
         &self,
@@ -59,84 +61,83 @@ impl Engine {
         read::get_many(self.store(worker), worker, database, keys, take);
     }
 
-    /// A read-only transaction: the state of one revision, for as long as it is held. No commit of others ends it.
-    ///
-    /// # Errors
-    /// [`Error::TooManyTransactions`].
+    /// Starts a read-only transaction on one revision. It never conflicts with other commits. Fails with
+    /// [`Error::TooManyTransactions`] at the limit.
     pub fn view(&self) -> Result<View, Error> {
         View::begin(&self.0)
     }
 
-    /// A read-write transaction: reads of one revision, own writes on top, committed together if nothing that was read has
-    /// changed since.
-    ///
-    /// # Errors
-    /// [`Error::TooManyTransactions`].
+    /// Starts a read-write transaction, which reads one revision plus its own writes. It commits atomically if nothing
+    /// that it read has changed. Fails with [`Error::TooManyTransactions`] at the limit.
     pub fn update(&self) -> Result<Update, Error> {
         Update::begin(&self.0)
     }
 
-    /// Moves elapsed time, in milliseconds. It never goes back, and stands still between calls.
+    /// Advances the store's monotonic time, in milliseconds. The time never goes backward and only changes on a tick.
     pub fn tick(&self, elapsed_ms: u64) {
         self.0.sequence.tick(|before| Now { elapsed_ms, ..before });
     }
 
-    /// Moves elapsed time, and says how far the system clock was set, as both clocks were read at one moment. A time that was
-    /// read before the newest is passed over.
+    /// Updates the monotonic time and the system clock offset from one reading of both clocks. Stale readings are
+    /// ignored.
     pub fn tick_to(&self, now: Now) {
         if self.0.sequence.clocks.is_behind(now) {
             self.0.sequence.tick(|_| now);
         }
     }
 
-    /// Whether the disk has times to live of before the system clock was set. A snapshot corrects them, and until there is one
-    /// no later sync is reported.
+    /// Returns whether the disk holds TTLs written before the system clock was changed. No further sync is reported
+    /// until a snapshot corrects them.
     pub fn has_outdated_times(&self) -> bool {
         self.0.sequence.clocks.are_outdated()
     }
 
-    /// Whether any key has ever been given an expiry: without, it is of no use to move the time often.
+    /// Returns whether any key was ever given an expiry. If not, frequent ticks are unnecessary.
     pub fn has_expiries(&self) -> bool {
         self.0.indexes().any(Index::has_expiries)
     }
 
-    /// Removes keys whose time has come, in at most `segments` segments of the index. Returns how long the one that waited
-    /// longest had been due, in milliseconds. While keys move to another table, some may be passed over until they have moved.
+    /// Removes expired keys from up to `segments` index segments. Returns the longest delay between expiry and removal,
+    /// in milliseconds. During a rehash, some keys may be skipped until they have moved.
     pub fn sweep(&self, worker: &mut Worker, segments: usize) -> u64 {
         expire::sweep(self.store(worker), worker, segments)
     }
 
-    /// Frees what can be freed: retired memory, large values among it, and versions that nobody reads any more; where keys are
-    /// evicted, evicts before writers have to. A slice of some tens of milliseconds, for a thread that serves no one, which calls
-    /// it several times a second. Returns whether there may be more.
+    /// Frees retired memory and unneeded versions, and evicts keys ahead of writers if eviction is on. Returns whether
+    /// more work may remain.
+    ///
+    /// A call takes up to tens of milliseconds. Call it several times a second from a background thread.
     pub fn maintain(&self, worker: &mut Worker) -> bool {
         limit::maintain(self.store(worker), worker)
     }
 
-    /// Places all keys by a hash that nobody can make them collide in. For callers that have reason to think that they were
-    /// chosen to. The store does so by itself when far too many fall together. Keys move while the store is in use, with its
-    /// commits and `maintain`; the fast hash comes back only with a clear that is taken back.
+    /// Starts rehashing all keys with a collision-resistant hash. The store does this automatically when it detects
+    /// hash flooding.
+    ///
+    /// Commits and `maintain` migrate the keys incrementally. The store only returns to the fast hash if a clear is
+    /// discarded.
     pub fn rekey(&self, worker: &mut Worker) {
         self.store(worker).indexes().for_each(|index| index.rekey(&worker.reader.pin()));
     }
 
-    /// For a caller that takes what is queued: ends a group of commits and takes what is queued, in order of revision. The
-    /// revision is that of the last one.
+    /// Seals the current commit group and returns its last revision and its batches in order. Only the consumer of the
+    /// commit queue may call this.
     pub fn seal(&self) -> (Revision, Vec<Batch>) {
         let (sealed, batches) = self.0.sequence.seal(&mut Queue::default());
         self.0.sequence.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
         (sealed, batches)
     }
 
-    /// For a caller that takes what is queued: what was sealed up to `revision` is on disk. Readers see it from now on.
+    /// Reports that the sealed commits up to `revision` are durable, and makes them visible. Only the consumer of the
+    /// commit queue may call this.
     pub fn make_visible(&self, revision: Revision) {
         self.0.sequence.make_visible(revision);
         self.0.waiting.wake(&self.0.sequence, Halt::None);
     }
 
-    /// Counters of this process and sizes of the store. The sizes of the data are those of one revision.
+    /// Returns the operation counters and the sizes of the store. The data sizes all belong to one revision.
     pub fn stats(&self) -> Stats {
-        // First: what is counted shows in the sizes.
+        // Read the counters first, so that the sizes include every counted operation.
         let (operations, rekeyed) = (self.0.registry.sum(), self.0.indexes().map(Index::rekeyed).sum());
         let seq = self.0.sequence.enter();
         let ((mut totals, revision), databases) = (seq.totals(), seq.databases());
@@ -162,24 +163,24 @@ impl Engine {
         }
     }
 
-    /// Which store this is.
+    /// Returns the ID of this store.
     pub fn epoch(&self) -> Epoch {
         self.0.epoch
     }
 
-    /// Older versions kept of each key; 0 where no history is kept.
+    /// Returns the number of older versions kept per key, or 0 if history is off.
     pub fn history_versions(&self) -> usize {
         self.0.depth().older
     }
 
-    /// Most bytes of memory, and what happens to a write that brings more; none without a limit.
+    /// Returns the memory limit in bytes and its policy, or `None` if there is no limit.
     pub fn memory_limit(&self) -> Option<(u64, MemoryPolicy)> {
         let max = self.0.memory_max.get();
         (max != u64::MAX).then(|| (max, self.0.eviction.policy()))
     }
 
-    /// Sets another limit on memory, for the writes from now on; `u64::MAX` for none. Nothing is removed before a write
-    /// needs room or the store is given time.
+    /// Sets the memory limit in bytes; `u64::MAX` means no limit. No key is evicted until a write needs memory or
+    /// maintenance runs.
     pub fn set_memory_limit(&self, bytes_max: u64) {
         self.0.changes.set_bytes_min(watch_bytes(self.0.watch_bytes, bytes_max));
         self.0.memory_max.set(bytes_max);
@@ -196,31 +197,32 @@ impl Engine {
         self.0.eviction.set_policy(policy);
     }
 
-    /// Whether the last [`sweep`](Engine::sweep) came to the end of the last database: the next begins at the front.
+    /// Returns whether the last [`sweep`](Engine::sweep) finished the last database, so that the next one starts a new
+    /// pass.
     pub fn has_swept_all(&self) -> bool {
         *self.0.sweep_from() == (Database::ZERO, 0)
     }
 
-    /// The store's time.
+    /// Returns the store's time as of the last tick.
     pub fn now(&self) -> Now {
         self.0.sequence.now()
     }
 
-    /// The time by which readers judge what they see. It is behind `now` while commits wait for the disk.
+    /// Returns the time against which reads check expiry. It lags behind `now` while commits wait for fsync.
     pub fn readers_now(&self) -> Now {
         self.0.sequence.clocks.readers()
     }
 
-    /// The newest commit that readers see.
+    /// Returns the newest revision that readers see.
     pub fn revision(&self) -> Revision {
         self.0.sequence.visible()
     }
 
-    /// Ends the store: commits under way finish, later ones are refused with [`Error::Closed`].
+    /// Closes the store. Commits in flight finish, and later ones fail with [`Error::Closed`].
     pub fn close(&self) {
         // Release: pairs with the load in `check_open`.
         self.0.closed.store(true, Ordering::Release);
-        // A commit looks at `closed` inside SEQ; having been in it once, none can still be on its way.
+        // Commits check `closed` under the sequencer lock, so none can succeed after this thread has taken that lock.
         drop(self.0.sequence.enter());
     }
 }

@@ -1,9 +1,9 @@
-//! Keys that expire during a large commit.
+//! Handles keys that expire during a large commit.
 //!
-//! A commit normally starts again if one of its keys expires between its decision and SEQ. A commit of a million cache entries
-//! would never finish that way. Unconditional sets and deletes leave the same state whether or not the old value has expired, so
-//! a large commit of only those goes ahead, and its reply is corrected to the time of the commit. Any other large commit is
-//! refused after a few tries.
+//! A commit normally retries if one of its keys expires before it reaches the sequencer. A commit of a million cache
+//! entries would never finish that way. Unconditional sets and deletes produce the same state whether or not the old
+//! value has expired, so a large commit of only such writes proceeds, and its reply is corrected to the commit time.
+//! Any other large commit is rejected after a few attempts.
 
 use std::collections::BTreeSet;
 
@@ -12,15 +12,15 @@ use kvd_types::{Command, Condition, Delete, Error, Key, Now, Reply, Set, Ttl};
 use crate::command::current::Current;
 use crate::store::Worker;
 
-/// Commits of up to this many keys are short enough to start again without limit.
+/// The largest number of keys for which a commit may retry without limit.
 const SMALL_KEYS_MAX: usize = 10_000;
 
 const TRIES_MAX: u32 = 8;
 
-const KEYS_KEEP_EXPIRING: &str = "keys of this transaction expired during each of its tries to commit; nothing has changed. \
-    Use fewer keys, or only unconditional sets and deletes";
+const KEYS_KEEP_EXPIRING: &str = "keys of this transaction expired during every attempt to commit it, so nothing \
+     was changed: use fewer keys, or only unconditional sets and deletes";
 
-/// Refuses a large commit that has started again too often.
+/// Rejects a large commit that has been retried too often.
 pub(crate) fn check_tries(worker: &Worker, keys: usize, tries: u32) -> Result<(), Error> {
     if tries <= TRIES_MAX || keys <= SMALL_KEYS_MAX || worker.is_applying || worker.expired_meanwhile.is_some() {
         return Ok(());
@@ -28,7 +28,7 @@ pub(crate) fn check_tries(worker: &Worker, keys: usize, tries: u32) -> Result<()
     Err(Error::NotInTransaction { what: KEYS_KEEP_EXPIRING })
 }
 
-/// The keys that were alive at the decision, and have expired by `now`.
+/// Returns the keys that were live when the commit was evaluated but have expired by `now`.
 pub(crate) fn expired_by(now: Now, keys: &[&Key<'_>], current: &[Current<'_>]) -> Vec<Key<'static>> {
     let has_expired = |current: &Current<'_>| current.alive.is_some_and(|version| version.record.is_expired(now));
     keys.iter()
@@ -38,7 +38,8 @@ pub(crate) fn expired_by(now: Now, keys: &[&Key<'_>], current: &[Current<'_>]) -
         .collect()
 }
 
-/// Runs a command that may be large.
+/// Runs a command. For a large set of unconditional writes, tolerates keys that expire meanwhile and corrects the
+/// reply.
 pub(crate) fn run(
     worker: &mut Worker,
     command: &Command<'_>,
@@ -57,7 +58,7 @@ pub(crate) fn run(
     Ok(reply)
 }
 
-/// Counts the writes of a command. Returns `None` if its outcome depends on what its keys hold.
+/// Counts the writes of a command. Returns `None` if its outcome depends on the current values.
 fn blind_writes(command: &Command<'_>) -> Option<usize> {
     let is_blind_set = |set: &Set<'_>| set.condition == Condition::Always && set.ttl != Ttl::Keep;
     let is_blind_delete = |delete: &Delete<'_>| delete.condition == Condition::Always;

@@ -1,4 +1,4 @@
-//! The key-value store: an index of records, commits that change any number of keys at once, and the counters.
+//! The storage engine: an in-memory MVCC hash index with lock-free reads and atomic multi-key commits.
 //!
 //! ```
 //! use kvd_engine::{Config, Engine};
@@ -14,128 +14,135 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # The door
+//! # API
 //!
-//! [`Engine::execute`] carries out a command. [`Engine::get_with`] shows a value without copying it, [`Engine::get_many`] looks
-//! many keys up with their memory asked for ahead. [`Engine::view`] and [`Engine::update`] are transactions of many calls, in
-//! which commands are carried out, too ([`View::execute`], [`Update::execute`]). Each thread that serves brings a [`Worker`]: its
-//! counters, its pin, its retired memory. The engine never sees a socket, and reads no clock, no randomness and no environment:
-//! time comes by [`Engine::tick`], the rest in [`Config`].
+//! [`Engine::execute`] runs a command. [`Engine::get_with`] reads a value without copying it, and [`Engine::get_many`]
+//! reads many keys with prefetching. [`Engine::view`] and [`Engine::update`] start interactive transactions, which run
+//! commands through [`View::execute`] and [`Update::execute`].
+//!
+//! Each thread needs its own [`Worker`], which holds its counters, epoch pin and retired memory. The engine does not
+//! use sockets, clocks, random numbers or the environment. Time comes from [`Engine::tick`], and everything else from
+//! [`Config`].
 //!
 //! # The commit protocol
 //!
-//! **Commit order.** Every commit gets the next revision inside one small mutex, SEQ (`commit_order`). There it is also queued
-//! for the journal and published, so that the order of revisions, of the journal and of visibility are one. Before SEQ everything
-//! can be taken back and no revision is used; after it nothing can fail. Who sees commit `r` sees all commits up to `r`.
+//! **Commit order.** Every commit gets the next revision under one mutex, the sequencer (SEQ). It is queued for the
+//! journal and published in the same critical section, so revisions, the journal and visibility share one order. Before
+//! SEQ, a commit can be undone and uses no revision. After SEQ, it cannot fail. A thread that sees commit `r` sees all
+//! commits up to `r`. LAST is the newest revision, and VISIBLE is the newest revision that readers see.
 //!
-//! | | a commit of several keys | readers |
+//! | Step of a multi-key commit | Effect | Readers |
 //! |---|---|---|
-//! | lock the homes of all keys, lowest address first | other writers of these buckets wait | go on |
-//! | judge conditions on the newest commits | refused, or: | |
-//! | install a node in each slot, revision 0 | | take `old` |
-//! | SEQ: revision 8, queued, **stored once** in what all nodes point at | this is the commit | take `new`, of every key |
-//! | settle each slot, unlock | | take the record |
+//! | Lock the keys' home buckets in address order | Other writers of these buckets wait | Unaffected |
+//! | Evaluate conditions on the newest versions | The commit may be rejected | Unaffected |
+//! | Install a node with revision 0 in each slot | | Use `old` |
+//! | In SEQ: queue, and store revision 8 in the nodes' shared cell | The commit point | Use `new` for all keys |
+//! | Prune each slot and unlock | | Use the record |
 //!
 //! ```text
-//!            before             under way                committed                settled
+//!            before             in flight                committed                pruned
 //!  slot a -> record 5    slot a -> node{rec,5}--.   slot a -> node{rec,5}--.    slot a -> record 8
 //!  slot b -> record 7    slot b -> node{rec,7}--+>0 slot b -> node{rec,7}--+>8  slot b -> record 8
 //! ```
 //!
-//! *Short cut*: a commit of one key, while nobody reads below the newest (seen inside SEQ), needs no node: the slot takes the
-//! record inside SEQ, just before VISIBLE moves.
+//! Fast path: a single-key commit needs no node if no reader needs the old version (checked in SEQ). The record is
+//! stored in the slot in SEQ, just before VISIBLE advances.
 //!
-//! **Reads take nothing**: loads only, no retry, no wait, wherever a writer is descheduled.
+//! **Reads are wait-free.** They only perform loads and never retry, even if a writer is descheduled mid-commit.
 //!
 //! ```text
-//!  now = the readers' time, first of all;  p = slot
-//!  p is a record:  take it                               (a plain slot is visible to everyone)
-//!  p is a node:    o = p.old, r = p.revision, v = VISIBLE, in this order, afresh each time
-//!                  0 < r <= v: take p.new;  else p = o, again
-//!  what was taken is absent if it is a tombstone, or expired at now
+//!  first load now = the reader time, then p = slot
+//!  p is a record:  use it                                (a record without a node is visible to all)
+//!  p is a node:    load o = p.old, r = p.revision, v = VISIBLE, in this order, for every node
+//!                  if 0 < r <= v, use p.new; otherwise repeat with p = o
+//!  the key is absent if the result is a tombstone or has expired at now
 //! ```
 //!
-//! The order matters: settling takes from behind a node only what no read point asks for, so whoever loaded `old` before and
-//! finds nothing there finds `r` and VISIBLE, loaded after, to show the node.
+//! The order of the loads matters. Pruning only unlinks versions that no read point needs. If `old` was already pruned,
+//! the later loads of `r` and VISIBLE therefore show that the node is visible.
 //!
-//! **Time** comes by two clocks: durations go by elapsed time, moments by the system clock ([`kvd_types::Now`]). Commits are
-//! judged at NOW; readers judge by a time that moves with VISIBLE (`clocks`).
+//! **Time.** Relative TTLs use the monotonic clock, and absolute expiry times use the system clock
+//! ([`kvd_types::Now`]). Commits check expiry against the store's time, NOW. Reads use a reader time that advances with
+//! VISIBLE (see `clocks`).
 //!
-//! **Which versions stay.** A *read point* is a revision at which someone may still read: a transaction's, VISIBLE, and the end
-//! of the group that is being synced. A version of revision `a` with a successor of revision `b` goes when no read point lies in
-//! `a..b`. A later read point is one of today's or at least LAST, so it can't ask for what went. What had to stay is noted
-//! (`version_gc`) and looked at again when the oldest read point has moved. Where history is kept, so many versions behind the
-//! newest stay as well, also those of a deleted key, until newer ones push them out (`history` tells for how long).
+//! **Version retention.** A *read point* is a revision at which a reader may still read: a transaction's pin, VISIBLE,
+//! or the end of the group being synced. A version with revision `a` that was replaced at revision `b` is pruned when
+//! no read point lies in `a..b`. Any future read point is either a current one or at least LAST, so it cannot need a
+//! pruned version. Keys with retained versions are pruned again when the oldest read point advances (see `version_gc`).
+//! With history on, a fixed number of older versions also stays, even for deleted keys (see `history`).
 //!
-//! **Many keys, one revision.** A multi-get of up to 128 keys reads twice; if both passes find the same records (for absent keys:
-//! no change to their bucket), that is the state at the highest revision seen. Otherwise it pins a read point, as views do.
-//! Updates lock what they read together with what they write, and ask that nothing they read has changed.
+//! **Consistent multi-key reads.** A multi-get of up to 128 keys uses a double collect. If two passes find the same
+//! records, and the buckets of absent keys are unchanged, the result is the state at the highest revision seen.
+//! Otherwise it pins a read point, like a read-only transaction. A read-write transaction locks both its read set and
+//! its write set at commit, and checks that nothing it read has changed.
 //!
-//! **What looks before it writes.** A rule ([`Modify`](kvd_types::Modify)) is applied, and a transaction of one request carried
-//! out, under the locks of the homes of all keys it names (`commit`: *decide*). So it is in conflict with nobody, and never tried
-//! again for another's sake. How long the result is shows only there: if it takes more room than was made, all is unlocked, room
-//! is made, and it begins again. The journal gets results, never rules.
+//! **Read-modify-write.** A [`Modify`](kvd_types::Modify) or a single-request transaction runs with the home buckets of
+//! all its keys locked, so it never conflicts with other commits. If the result needs more capacity than was reserved,
+//! it unlocks, reserves more and restarts. The journal records results, never operations.
 //!
-//! | | reads | writes | a conflict |
+//! | Type | Reads | Writes | Conflicts |
 //! |---|---|---|---|
-//! | [`Transaction`](kvd_types::Transaction) | the newest commits, locked | on top, then one commit | never |
-//! | [`Update`] | the state of its revision | on top, then one commit | if what an answer told of has changed |
-//! | [`Attempt`] | the newest commits, or a pinned state | on top, then one commit | if a key that it knows has changed |
-//! | [`View`] | the state of its revision | none | never |
+//! | [`Transaction`](kvd_types::Transaction) | The newest versions, locked | Buffered, one commit | Never |
+//! | [`Update`] | One revision | Buffered, one commit | If data in a response has changed |
+//! | [`Attempt`] | The newest versions, or a pinned revision | Buffered, one commit | If a key that it read has changed |
+//! | [`View`] | One revision | None | Never |
 //!
-//! The first three carry out the same commands by the same code (`overlay`).
+//! The first three share the code that executes commands (`overlay`).
 //!
-//! **Clear** is a commit on the *root*, the one word above the directory, which is to all keys what a node is to one: a new root
-//! {table, before, since} is installed, and gets its revision inside SEQ. A get resolves it first. Every commit looks inside SEQ
-//! whether the root it began under is still the newest; if not, it begins again (`index/root` draws the states).
+//! **Clear.** A clear is a commit on the index *root*, which versions the entire table as a node versions one key. A
+//! new root is installed and gets its revision in SEQ. Reads resolve the root first. Every commit checks in SEQ that
+//! its root is still the newest, and retries otherwise (see `index/root`).
 //!
-//! **Databases.** Each of the sixteen has an index of its own, with its own root. All share SEQ, the journal and the memory
-//! limit. A commit locks database by database, the lowest first, and checks the root of each. A clear of several databases gives
-//! all their new roots one revision.
+//! **Databases.** Each of the 16 databases has its own index and root. They share the sequencer, the journal and the
+//! memory limit. A commit locks databases in ascending order and checks each root. A clear of several databases gives
+//! all new roots the same revision.
 //!
-//! **Chosen keys.** A bucket far too full for chance makes all keys move to a table that a keyed hash orders. Bucket by bucket:
-//! the words are stored in their new homes, then the old bucket is marked as moved, and whoever meets the mark goes on to the
-//! next root (`index/rehash`).
+//! **Hash flooding.** An overfull bucket triggers an incremental rehash into a table with a keyed hash. Each bucket's
+//! words are copied before the bucket is marked as moved, and a thread that sees the mark continues in the next root
+//! (see `index/rehash`).
 //!
 //! # Durability
 //!
-//! [`Engine::recover`] opens the store of a directory, [`Engine::open`] one without. A commit takes its room in the journal
-//! before it locks anything, and is queued as bytes inside SEQ. The flusher's round ([`Engine::flush`]) brings what is queued to
-//! the disk. An answer may leave when readers see its position ([`Worker::position`], [`Engine::reached`]); `flusher` tells which
-//! command has which. Snapshots walk the index while it is in use ([`SnapshotRun`]); with the journal's tail they are one
-//! revision.
+//! [`Engine::recover`] opens a store in a data directory, and [`Engine::open`] opens one without persistence. A commit
+//! reserves journal space before it takes any lock, and its encoded effects are queued in SEQ. [`Engine::flush`] writes
+//! the queue to disk. A response may be sent once its position is visible ([`Worker::position`], [`Engine::reached`]);
+//! `flusher` lists each command's position. A snapshot scans the live index ([`SnapshotRun`]) and is consistent once
+//! the journal's tail is replayed on it.
 //!
 //! # Memory
 //!
-//! A write asks for room before it has locked anything (`memory_limit` has the order in which it is looked for). Where keys are
-//! evicted, that is a commit of its own, before the write's: a delete with the reason [`kvd_types::Reason::Evicted`]. Which keys
-//! go is told by how often they were used (`evict`), and a get leaves that on its worker's own lines (`access_log`).
+//! A write reserves memory before it takes any lock. Eviction is a separate, earlier commit that deletes keys with
+//! [`kvd_types::Reason::Evicted`]. Victims are chosen by access frequency (`evict`), which is tracked in per-worker
+//! buffers (`access_log`).
 //!
-//! # Following
+//! # Replication
 //!
-//! A member of a cluster has a log in place of its own journal ([`ReplicatedLog`]). While it leads, [`Engine::seal`] gives what
-//! it has committed, and [`Engine::show`] makes that visible once most members have it on disk. If they never will,
-//! [`Engine::take_back`] makes the store what readers see, and the next revisions are given again. Then it follows:
-//! [`Engine::apply`] brings the commits that another member has decided.
+//! A cluster member uses the Raft log instead of its own journal ([`ReplicatedLog`]). On the leader, [`Engine::seal`]
+//! returns the new commits, and [`Engine::show`] makes them visible once a quorum has them on disk. If that can no
+//! longer happen, [`Engine::take_back`] discards them and their revisions are reused. The store is then a follower and
+//! receives commits through [`Engine::apply`].
 //!
-//! # Watching
+//! # Watches
 //!
-//! [`Engine::watch`] shows every commit from a place on, in order, as far as readers see it. The rounds of the flusher hand on
-//! the batches that the journal was given, and the newest are kept in memory (`change_feed`): a watch has no queue of its own, so
-//! a slow one costs nothing, and loses its place when that is not kept any more. A store without a journal begins to queue its
-//! commits when the first watch begins.
+//! [`Engine::watch`] delivers all visible commits in order, from a given revision. The flusher adds the journaled
+//! batches to a shared in-memory buffer (`change_feed`). A watch has no queue of its own, so a slow watch uses no extra
+//! memory, but fails once it falls out of the buffer. A store without a journal starts queueing commits when its first
+//! watch starts.
 //!
-//! # Reclamation
+//! # Memory reclamation
 //!
-//! | state of a record | who can reach it | how it gets there |
+//! Memory is freed with epoch-based reclamation.
+//!
+//! | State of a record | Reachable by | Entered when |
 //! |---|---|---|
-//! | draft | its writer | allocated |
-//! | published | everyone pinned | stored in a slot, or in a node |
-//! | unlinked, retired | who was pinned before | overwritten, settled, or taken back |
-//! | free | nobody | two epochs later |
+//! | Draft | Its writer | It is allocated |
+//! | Published | All pinned threads | It is stored in a slot or a node |
+//! | Retired | Threads that pinned earlier | It is overwritten, pruned or discarded |
+//! | Freed | No thread | Two epochs have passed |
 //!
-//! A pin is one plain store to a line of the worker's own; how that can be enough without a fence is told in `reclaim`. Epoch
-//! pins last one call; transactions hold read points, which keep versions of what changes but no epoch.
+//! Pinning an epoch is one plain store to the worker's own cache line; `reclaim` explains why it needs no fence. An
+//! epoch pin lasts for one call. Transactions hold read points instead, which retain versions but do not block the
+//! epoch.
 
 mod awaited;
 mod command;
@@ -184,5 +191,5 @@ pub use txn::optimistic::{Abort, Attempt, Draft, Given, Scope};
 #[cfg(any(kvd_loom, kvd_shuttle, feature = "planted"))]
 pub use planted::{Bug, plant};
 
-/// From this length on, in bytes, a value is not copied: the store shares it with who brought it.
+/// The length in bytes from which the store shares a value with its writer instead of copying it.
 pub const SHARED_BYTES: usize = index::SHARED_BYTES;

@@ -1,132 +1,132 @@
-//! Mistakes that the tests must find: each is planted by name in a build for a model checker, or with the feature `planted`,
-//! and a test shows that it is caught. In every other build there are none, and the code that asks compiles to nothing.
+//! Failpoints that inject known bugs, to prove that the tests detect them. They exist only in model checker builds and
+//! with the `planted` feature. In other builds the checks compile to nothing.
 
-/// A mistake from the protocol's list.
+/// A bug that tests can inject into the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(
     not(any(kvd_loom, kvd_shuttle, feature = "planted")),
-    expect(unreachable_pub, dead_code, reason = "planted by mistakes.patch, and exported for tests alone")
+    expect(unreachable_pub, dead_code, reason = "injected by mistakes.patch and exported only for tests")
 )]
 pub enum Bug {
-    /// The revision is taken outside SEQ, and published afterwards.
+    /// A commit gets its revision outside the sequencer lock and publishes it later.
     RevisionOutsideSeq,
-    /// A read point is VISIBLE loaded without SEQ.
+    /// A pin reads the visible revision without the sequencer lock.
     PinWithoutSeq,
-    /// A get loads a node's revision before its old version.
+    /// A read loads a node's revision before its link to the old version.
     RevisionBeforeOld,
-    /// Slots and VISIBLE are stored Relaxed.
+    /// Slots and the visible revision are stored with Relaxed ordering.
     RelaxedPublish,
-    /// Settling forgets the group that is being synced.
+    /// Pruning ignores the read point of the group that is being synced.
     SettleForgetsSealed,
-    /// A read-write transaction locks only what it writes.
+    /// A read-write transaction locks only its write set.
     ReadSetUnlocked,
-    /// Each key of a commit has its own store.
+    /// A multi-key commit publishes each key separately.
     CommitKeyByKey,
-    /// A multi-get takes one pass for enough.
+    /// A multi-get reads its keys only once.
     SingleCollect,
-    /// Absent keys of a multi-get are compared by emptiness alone.
+    /// A multi-get ignores the bucket's change counter for absent keys.
     AbsentByEmptiness,
-    /// An update reads the newest version instead of that at its revision.
+    /// A read-write transaction reads the newest version instead of its pinned revision.
     UpdateReadsNewest,
-    /// An update does not remember keys it found absent.
+    /// A read-write transaction omits absent keys from its read set.
     AbsentNotRead,
-    /// An attempt's commit does not check the keys that it found.
+    /// An optimistic transaction does not validate its reads at commit.
     ReadNotChecked,
-    /// An attempt that clears or swaps databases overlooks other commits there.
+    /// An optimistic transaction that clears or swaps databases misses concurrent commits to them.
     WholeNotChecked,
-    /// Expiry is not checked again inside SEQ.
+    /// Expiry is not rechecked under the sequencer lock.
     NoExpiryRecheck,
-    /// A get loads NOW after the slot.
+    /// A read loads the time after the slot.
     NowAfterSlot,
-    /// Readers judge by NOW, also what is extended by a commit that they don't see yet.
+    /// Reads check expiry against the commit time instead of the reader time, and miss invisible TTL extensions.
     ReadersAtNow,
-    /// A commit doesn't look inside SEQ whether the system clock was set since it was judged.
+    /// A commit does not check under the sequencer lock whether the system clock has changed.
     ClockNotChecked,
     /// Readers ignore that a bucket has moved.
     IgnoreMoved,
-    /// Taking a commit back forgets one slot.
+    /// Undoing an aborted commit skips one slot.
     UndoForgetsSlot,
     /// Memory is freed one epoch early.
     FreedEarly,
     /// A bucket is marked as moved before its keys are in the next table.
     MovedBeforeStored,
-    /// A commit doesn't look inside SEQ whether the store was cleared meanwhile.
+    /// A commit does not check under the sequencer lock whether its database was cleared.
     RootNotChecked,
-    /// A commit over several databases checks the root of the first alone.
+    /// A commit to several databases checks only the first root.
     OtherRootsNotChecked,
-    /// A clear passes over a database that got its first key while the clear was under way.
+    /// A clear skips a database that gets its first key during the clear.
     NewDatabaseNotCleared,
-    /// A reader that meets a bucket whose keys have moved takes them for missing.
+    /// A reader treats the keys of a moved bucket as absent.
     MovedTakenForMissing,
-    /// VISIBLE is loaded once for a batch of gets.
+    /// The visible revision is loaded only once for a batch of reads.
     VisibleRemembered,
-    /// Whether anyone needs what a commit overwrites is looked at before SEQ alone.
+    /// The commit fast path checks for readers of the old version only before taking the sequencer lock.
     NeedNotChecked,
-    /// A key that is deleted, and kept for readers, takes a second slot when it comes again.
+    /// A recreated key takes a second slot while its tombstone is still retained.
     SecondSlot,
-    /// Each new key of a commit makes room for itself when its turn comes.
+    /// A commit reserves slots one key at a time instead of all in advance.
     RoomForEachAlone,
-    /// An update's commit judges what it has read by what is stored, expired or not.
+    /// A read-write transaction ignores expiry when it validates its reads.
     ExpiredNotSeen,
-    /// A transaction asks before its read whether its versions had to go, and not after it.
+    /// A transaction checks whether its pin was revoked before a read instead of after it.
     RevokedNotSeen,
-    /// A commit is queued for the journal after SEQ.
+    /// A commit is queued for the journal after the sequencer lock is released.
     QueuedOutsideSeq,
-    /// A cursor is a place in the directory.
+    /// A scan cursor is a directory index instead of a hash.
     CursorIsPlace,
-    /// A page may end between keys of one hash.
+    /// A page may end between keys with the same hash.
     PageEndsBetweenEqual,
-    /// The sizes change after SEQ.
+    /// Sizes are updated after the sequencer lock is released.
     CountedOutsideSeq,
-    /// The sizes change by what the reply says: an expired key that is overwritten counts as new.
+    /// Sizes are derived from the reply, so overwriting an expired key counts as an insert.
     CountedByReply,
-    /// Who waits for an answer, or for a commit, looks first, and takes the lock to wait afterwards.
+    /// A waiter checks its condition before taking the lock under which it registers.
     CheckedThenRegistered,
-    /// A commit doesn't look inside SEQ whether someone watches by now.
+    /// A commit does not check under the sequencer lock whether a watch has started.
     QueueNotChecked,
-    /// Who watches is shown commits before they are on disk.
+    /// Watches receive commits before they are durable.
     WatchedBeforeSync,
-    /// What a condition refuses is answered before what it was judged by is on disk.
+    /// A failed condition is reported before the data that it read is durable.
     RefusedAtOnce,
-    /// What a client reads behind a write of its own that was not answered is as other readers see it.
+    /// A client's read does not see its own unacknowledged writes.
     OwnWritesNotSeen,
-    /// The begin of an update is answered before what it reads is on disk.
+    /// The start of a read-write transaction is acknowledged before its revision is durable.
     BeginAtOnce,
-    /// After a sync readers see what was committed meanwhile, too.
+    /// A sync also makes visible the commits that arrived while it ran.
     VisibleIsLast,
-    /// The sweep removes keys without a word to the journal.
+    /// The removal of expired keys is not journaled.
     SweepNotJournalled,
-    /// Keys are evicted without a word to the journal.
+    /// Evictions are not journaled.
     EvictionNotJournalled,
-    /// Durations on disk stay as they were when the system clock is set.
+    /// Relative TTLs on disk are not corrected after a system clock change.
     DurationsNotCorrected,
-    /// A rollback brings back the old version itself, with its revision.
+    /// A rollback reinstalls the old record, with its old revision, instead of a copy.
     RollbackReinstalls,
-    /// The past of a key is read without its bucket's lock.
+    /// A key's history is read without the bucket lock.
     PastUnlocked,
-    /// A snapshot leaves older versions out.
+    /// A snapshot omits older versions.
     SnapshotWithoutPast,
-    /// A snapshot gets its name before its last commits are on disk.
+    /// A snapshot file is renamed into place before its last commits are durable.
     SnapshotNotSynced,
-    /// A start applies each commit where it stands in the files, whatever the key has already.
+    /// Recovery replays commits in file order without comparing them with the key's revision.
     ReplayedByPlace,
-    /// After a failed sync readers see what was to be synced.
+    /// A failed sync makes its commits visible.
     FailureShowsAll,
-    /// A rule is applied to what the key held before its home was locked.
+    /// A read-modify-write uses the value from before the bucket was locked.
     RuleBeforeLock,
-    /// A result that takes more room than was made for it is committed all the same.
+    /// A result that exceeds its reservation is committed anyway.
     RoomByEstimate,
-    /// A transaction's checks are judged before the homes of its keys are locked.
+    /// A transaction's checks are evaluated before its buckets are locked.
     ChecksBeforeLock,
-    /// Commits are taken back, and the next may come while a reader still looks at them.
+    /// Discarding commits does not wait for running readers before revisions are reused.
     TakenBackAtOnce,
-    /// A key of each commit that is taken back is forgotten.
+    /// Discarding skips one key of each commit.
     TakingBackForgetsKey,
-    /// The sizes stay as they were before commits were taken back.
+    /// Discarding commits does not restore the sizes.
     TakenBackUncounted,
-    /// A clear is not taken back with the commits around it.
+    /// Discarding commits does not undo clears.
     ClearStays,
-    /// An answer waits for a revision, whichever commit has it by then.
+    /// A response waits for its revision without checking the leadership epoch.
     ReignForgotten,
 }
 
@@ -135,13 +135,13 @@ std::thread_local! {
     static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
-/// Plants a mistake into everything this thread of the operating system runs. The checkers run all threads of a model on one.
+/// Injects `bug` on the current OS thread. The model checkers run all threads of a model on one OS thread.
 #[cfg(any(kvd_loom, kvd_shuttle, feature = "planted"))]
 pub fn plant(bug: Option<Bug>) {
     PLANTED.with(|planted| planted.set(bug));
 }
 
-/// Whether `bug` is planted.
+/// Returns whether `bug` is injected. Only model checker builds evaluate this failpoint.
 #[inline(always)]
 pub(crate) fn is(bug: Bug) -> bool {
     #[cfg(any(kvd_loom, kvd_shuttle))]
@@ -153,7 +153,8 @@ pub(crate) fn is(bug: Bug) -> bool {
     }
 }
 
-/// The same where the disk is far slower than asking, and in tests on simulated disks too.
+/// Like `is`, but also active in tests with simulated disks. Use it only where disk I/O outweighs the cost of the
+/// check.
 pub(crate) fn is_at_disk(bug: Bug) -> bool {
     #[cfg(any(kvd_loom, kvd_shuttle, feature = "planted"))]
     return PLANTED.with(|planted| planted.get() == Some(bug));

@@ -1,6 +1,6 @@
-//! Asking the processor for memory ahead of its use. Knows nothing of what lies there.
+//! CPU cache prefetching.
 
-/// Asks the processor to fetch a line. A hint: any address will do.
+/// Prefetches the cache line at `address`. This is only a hint, so any address is allowed.
 #[inline]
 pub(crate) fn prefetch(address: *const u8) {
     #[cfg(target_arch = "x86_64")]

@@ -1,17 +1,18 @@
-//! Helping keys on to the table of the keyed hash, for threads that come by. Knows nothing of how they move: that is `index`'s.
+//! Drives an incremental rehash of the index from commits, scans and maintenance.
 
 use kvd_types::Database;
 
 use crate::index::{Horizon, Newest};
 use crate::store::{Store, Worker};
 
-/// Moves the keys of some buckets if keys are moving. Returns whether more are left. Without any lock held, unpinned.
+/// Migrates up to `buckets` buckets per database if a rehash is running. Returns whether more remain. No lock or epoch
+/// pin may be held.
 #[inline]
 pub(crate) fn move_some(store: &Store, worker: &mut Worker, buckets: usize) -> bool {
     store.in_use.iter().fold(false, |more, database| move_some_at(store, worker, database, Newest, buckets) | more)
 }
 
-/// As `move_some`, for a reader at `horizon` that needs all keys in one order.
+/// Finishes the rehash of the root at `horizon`, for a scan that needs all keys in one hash order.
 pub(crate) fn move_all_at(store: &Store, worker: &mut Worker, database: Database, horizon: impl Horizon) {
     while move_some_at(store, worker, database, horizon, 256) {
         worker.trash.tidy();
@@ -23,7 +24,7 @@ fn move_some_at(store: &Store, worker: &mut Worker, database: Database, horizon:
     let note = |revision, hash, is_deleted| {
         store.settling.note(revision, database, hash);
         if is_deleted && store.keeps_history() {
-            // Its old hash finds nothing any more.
+            // The deletion can no longer be found by its old hash.
             store.history.note_deleted(revision, database, hash);
         }
     };

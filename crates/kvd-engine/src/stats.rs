@@ -1,5 +1,5 @@
-//! Counting operations without a shared cache line: each worker has counters of its own, summed when someone asks.
-//! Sizes of the store are kept with the data, by `index`.
+//! Engine statistics. Each worker has its own operation counters, which are summed on demand, so that counting shares
+//! no cache line.
 
 use std::sync::Arc;
 
@@ -7,44 +7,39 @@ use kvd_types::{Command, Database, Revision};
 
 use crate::sync::{AtomicU64, Mutex, Ordering, lock};
 
-/// What an engine has done and holds.
+/// The operation counts and sizes of an engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Since the process began.
     pub operations: Operations,
-    /// Of the store as of `revision`.
+    /// The sizes of the store at `revision`.
     pub totals: Totals,
-    /// The same for each database, by its number.
+    /// The sizes of each database, indexed by its number.
     pub databases: [DatabaseTotals; Database::COUNT],
-    /// The newest commit.
+    /// The revision of the newest commit.
     pub revision: Revision,
-    /// Who watches the store's commits.
     pub watching: Watching,
-    /// How often keys were found to collide by intent, and moved to where that is of no use.
+    /// The number of rehashes started because of hash flooding.
     pub rekeyed: u64,
-    /// Keys that walks for sorted lists have looked at.
+    /// The number of keys scanned for sorted lists.
     pub listed: u64,
 }
 
-/// Who watches the store's commits.
+/// Statistics about watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watching {
-    /// Watches there are now.
     pub watches: u64,
-    /// Watches that lost their place since the process began: they were slower than the commits.
+    /// The number of watches that have failed since startup because they fell too far behind.
     pub lagged: u64,
 }
 
-/// Sizes of what one database stores.
+/// The sizes of one database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseTotals {
-    /// Keys that have a value, with expired ones that were not swept yet.
+    /// The number of keys, including expired keys that have not been removed yet.
     pub keys: u64,
-    /// Those among them that have an expiry.
+    /// The number of keys with an expiry.
     pub expires: u64,
-    /// Lengths of their keys together.
     pub key_bytes: u64,
-    /// Lengths of their values together.
     pub value_bytes: u64,
 }
 
@@ -55,51 +50,48 @@ impl DatabaseTotals {
     }
 }
 
-/// Sizes of what is stored.
+/// The key counts and memory usage of the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Keys that have a value, those included whose time has come and that were not swept yet.
+    /// The number of keys, including expired keys that have not been removed yet.
     pub keys: u64,
-    /// Those among them that have an expiry.
+    /// The number of keys with an expiry.
     pub expiring: u64,
-    /// Lengths of their keys together.
     pub key_bytes: u64,
-    /// Lengths of their values together.
     pub value_bytes: u64,
-    /// What the records take beside keys and values, without what the allocator adds.
+    /// The size of record headers, excluding keys, values and allocator overhead.
     pub record_bytes: u64,
-    /// Size of the index itself.
     pub index_bytes: u64,
-    /// Versions beside the newest, with their nodes: kept as history, or for readers.
+    /// The size of older versions and their nodes, kept for history or for readers.
     pub history_bytes: u64,
-    /// Unlinked, and not freed yet because a reader may still look at it.
+    /// Memory that is unlinked but not freed yet, because a reader may still access it.
     pub retired_bytes: u64,
-    /// Commits that are on their way to the journal, without large values, which they share with the store.
+    /// The size of commits queued for the journal, excluding large values shared with the store.
     pub queue_bytes: u64,
-    /// What is known of how often keys are used, where some are evicted.
+    /// The size of the access frequency data used for eviction.
     pub frequency_bytes: u64,
-    /// What surrounds the store, as [`Buffers`](crate::Buffers) say.
+    /// Memory outside the store, as reported through [`Buffers`](crate::Buffers).
     pub buffer_bytes: u64,
-    /// The newest commits, kept for watches. What of them the store has as well is counted twice.
+    /// The size of commits retained for watches. Data that is shared with the store is counted twice.
     pub watch_bytes: u64,
-    /// What open read-write transactions remember of keys and values.
+    /// The size of the keys and values held by open read-write transactions.
     pub transactions_bytes: u64,
 }
 
 impl Totals {
-    /// Everything together.
+    /// Returns the total memory usage, in bytes.
     pub fn memory_bytes(&self) -> u64 {
         let beside = self.history_bytes + self.retired_bytes + self.watch_bytes + self.transactions_bytes;
         let around = self.queue_bytes + self.frequency_bytes + self.buffer_bytes;
         self.data_bytes() + self.index_bytes + beside + around
     }
 
-    /// The newest versions.
+    /// Returns the size of the newest version of all keys, in bytes.
     pub(crate) fn data_bytes(&self) -> u64 {
         self.key_bytes + self.value_bytes + self.record_bytes
     }
 
-    /// With the keys of another database.
+    /// Adds the key counts and data sizes of another database.
     pub(crate) fn and(mut self, other: &Totals) -> Totals {
         self.keys += other.keys;
         self.expiring += other.expiring;
@@ -110,16 +102,16 @@ impl Totals {
     }
 }
 
-/// A change of the sizes, for each database that is changed.
+/// The size changes of a commit, per database.
 #[derive(Debug, Default)]
 pub(crate) struct Delta {
-    /// Apart from the others, so that a commit in one database allocates nothing.
+    /// Stored inline, so that a single-database commit does not allocate.
     first: Option<DatabaseDelta>,
     others: Vec<DatabaseDelta>,
 }
 
 impl Delta {
-    /// The part of a database, which counts as changed from now on.
+    /// Returns the delta for `database`, and marks that database as changed.
     #[inline]
     pub(crate) fn of(&mut self, database: Database) -> &mut DatabaseDelta {
         let empty = DatabaseDelta { database, ..DatabaseDelta::default() };
@@ -139,33 +131,33 @@ impl Delta {
     }
 }
 
-/// What came and what went in one database.
+/// The size changes in one database.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DatabaseDelta {
     pub(crate) database: Database,
     pub(crate) keys: i64,
-    /// Those among them that have an expiry.
+    /// The change in the number of keys with an expiry.
     pub(crate) expiring: i64,
     pub(crate) key_bytes: i64,
     pub(crate) value_bytes: i64,
-    /// What records take beside keys and values.
+    /// The change in the size of record headers.
     pub(crate) record_bytes: i64,
 }
 
 macro_rules! operations {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
-        /// Operations since the process began, counted per key, not per request.
+        /// Operation counts since startup. They count keys, not requests.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct Operations { $($(#[$doc])* pub $name: u64),* }
 
-        /// One worker's counters. Only that worker stores to them; anyone may load them.
+        /// One worker's counters. Only that worker writes them, but any thread may read them.
         #[derive(Default)]
         #[repr(align(128))]
         struct Line { $($name: AtomicU64),* }
 
         impl Line {
             fn add_to(&self, sum: &mut Operations) {
-                // Acquire: pairs with the store in `add`. Who sees an operation counted finds it done.
+                // Acquire: pairs with the store in `add`, so that a counted operation is also seen as complete.
                 $(sum.$name += self.$name.load(Ordering::Acquire);)*
             }
         }
@@ -173,37 +165,36 @@ macro_rules! operations {
 }
 
 operations! {
-    /// Keys asked for that had a value.
+    /// The number of keys read that existed.
     hits,
-    /// Keys asked for that had none.
+    /// The number of keys read that did not exist.
     misses,
-    /// Keys given a value.
+    /// The number of keys written.
     sets,
-    /// Keys named in a delete that was carried out.
+    /// The number of keys named in successful deletes, whether or not they existed.
     deletes,
-    /// Keys named in a delete that had no value.
+    /// The number of keys named in deletes that did not exist.
     delete_misses,
-    /// Keys whose write was refused.
+    /// The number of keys in rejected writes.
     rejected,
-    /// Keys removed because their time had come.
+    /// The number of keys removed because they expired.
     expired,
-    /// Keys removed to make room.
+    /// The number of keys evicted to free memory.
     evicted,
 }
 
 impl Operations {
-    /// Keys asked for.
+    /// Returns the number of keys read.
     pub fn gets(&self) -> u64 {
         self.hits + self.misses
     }
 
-    /// Gets, sets and deletes together.
     pub fn total(&self) -> u64 {
         self.gets() + self.sets + self.deletes
     }
 }
 
-/// All workers' counters.
+/// The registry of all workers' counters.
 #[derive(Default)]
 pub(crate) struct Registry {
     state: Arc<Mutex<State>>,
@@ -212,11 +203,11 @@ pub(crate) struct Registry {
 #[derive(Default)]
 struct State {
     live: Vec<Arc<Line>>,
-    /// Sum of the lines whose workers are gone.
+    /// The summed counters of dropped workers.
     gone: Operations,
 }
 
-/// One worker's counters, as the worker holds them.
+/// A worker's handle to its counters.
 pub(crate) struct Counters {
     line: Arc<Line>,
     registry: Arc<Mutex<State>>,
@@ -238,30 +229,27 @@ impl Registry {
 }
 
 impl Counters {
-    /// A key that was asked for had a value, or had none.
     #[inline]
     pub(crate) fn get(&mut self, is_hit: bool) {
         add(if is_hit { &self.line.hits } else { &self.line.misses }, 1);
     }
 
-    /// `hits` keys that were asked for had a value, `misses` had none.
     pub(crate) fn gets(&mut self, hits: usize, misses: usize) {
         add(&self.line.hits, hits);
         add(&self.line.misses, misses);
     }
 
-    /// `sets` keys were given a value.
     pub(crate) fn sets(&mut self, sets: usize) {
         add(&self.line.sets, sets);
     }
 
-    /// `deletes` keys were named in a delete, `misses` of them had no value.
+    /// Counts `deletes` keys named in a delete, of which `misses` did not exist.
     pub(crate) fn deletes(&mut self, deletes: usize, misses: usize) {
         add(&self.line.deletes, deletes);
         add(&self.line.delete_misses, misses);
     }
 
-    /// A transaction was committed.
+    /// Adds the counts of a committed transaction.
     pub(crate) fn tally(&mut self, tally: &Tally) {
         self.gets(tally.hits, tally.misses);
         self.sets(tally.sets);
@@ -269,22 +257,19 @@ impl Counters {
         self.rejected_keys(tally.rejected);
     }
 
-    /// `keys` keys were removed because their time had come.
     pub(crate) fn expired(&mut self, keys: usize) {
         add(&self.line.expired, keys);
     }
 
-    /// `keys` keys were removed to make room.
     pub(crate) fn evicted(&mut self, keys: usize) {
         add(&self.line.evicted, keys);
     }
 
-    /// `command` was refused: counts its keys if it is a write.
+    /// Counts the keys that a rejected command would have written.
     pub(crate) fn rejected(&mut self, command: &Command<'_>) {
         self.rejected_keys(keys_written(command));
     }
 
-    /// A write of `keys` keys was refused.
     pub(crate) fn rejected_keys(&mut self, keys: usize) {
         add(&self.line.rejected, keys);
     }
@@ -298,7 +283,7 @@ impl Drop for Counters {
     }
 }
 
-/// What the commands of a transaction have done, until it is known whether they count.
+/// The operation counts of a transaction, held back until it commits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) hits: usize,
@@ -310,13 +295,12 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// A key that was asked for had a value, or had none.
     pub(crate) fn get(&mut self, is_hit: bool) {
         *(if is_hit { &mut self.hits } else { &mut self.misses }) += 1;
     }
 }
 
-/// Keys that `command` would change.
+/// Returns the number of keys that `command` would change.
 pub(crate) fn keys_written(command: &Command<'_>) -> usize {
     match command {
         Command::Set(_) | Command::Delete(_) | Command::Modify(_) | Command::Transfer(_) | Command::Rollback(_) => 1,
@@ -335,10 +319,10 @@ pub(crate) fn keys_written(command: &Command<'_>) -> usize {
     }
 }
 
-/// A plain load and store, for there is one writer: the worker, which lends its counters out mutably.
+/// Adds to a counter with a plain load and store. This is safe because only the owning worker writes it.
 fn add(counter: &AtomicU64, count: usize) {
     if count > 0 {
-        let before = counter.load(Ordering::Relaxed); // no partner: nobody else stores
+        let before = counter.load(Ordering::Relaxed); // no other thread writes the counter
         counter.store(before + count as u64, Ordering::Release); // pairs with the loads in `add_to`
     }
 }

@@ -1,5 +1,4 @@
-//! The parts of a store, and what each thread brings: the ground floor. Below it lie the parts' states, each in a file of its
-//! own; above it the steps that use several of them. Knows no step.
+//! The shared state of a store, and the per-thread state in [`Worker`]. Other modules implement the operations on them.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic};
 
@@ -27,16 +26,15 @@ use crate::memory::unsettled::Settling;
 use crate::stats::{Counters, Registry};
 use crate::sync::{AtomicBool, Ordering};
 
-/// Of the memory limit, the part that commits kept for watches may take.
+/// Commits retained for watches may use at most the memory limit divided by this value.
 const WATCH_SHARE: u64 = 8;
 
-/// An in-memory key-value store, shared by all threads that serve it. Clones are the same store.
+/// A thread-safe in-memory key-value store. Clones refer to the same store.
 #[derive(Clone)]
 pub struct Engine(pub(crate) Arc<Store>);
 
-/// The parts of an engine.
+/// The state shared by all clones of an [`Engine`].
 pub(crate) struct Store {
-    /// One for each database.
     indexes: [Index; Database::COUNT],
     pub(crate) in_use: InUse,
     pub(crate) sequence: CommitOrder,
@@ -47,72 +45,72 @@ pub(crate) struct Store {
     pub(crate) limits: Limits,
     /// See [`Config::update_keys_max`].
     pub(crate) update_keys_max: usize,
-    /// Where commits go; none where someone else takes them, or nobody. Set once, before anyone commits.
+    /// The journal, which is set once before the first commit. It is unset if the store is in-memory or its caller
+    /// consumes the commit queue.
     pub(crate) durable: OnceLock<Journal>,
-    /// Who waits for what is queued.
+    /// The waiting responses and the flusher's wake-up state.
     pub(crate) waiting: Waiting,
-    /// The newest commits, for watches.
     pub(crate) changes: ChangeFeed,
-    /// Bytes of the newest commits that are wanted for watches, whatever the limit on memory leaves of them.
+    /// The configured size of the change feed, before the memory limit caps it.
     pub(crate) watch_bytes: u64,
     pub(crate) memory_max: MemoryMax,
     pub(crate) eviction: Eviction,
-    /// Names that sorted lists have found and not shown yet.
+    /// Key names that sorted lists have found and cached for later pages.
     pub(crate) remainders: Remainders,
-    /// Memory outside of the store that its limit counts.
+    /// Memory outside the store that counts toward its limit.
     pub(crate) buffers: Buffers,
-    /// What open updates remember, in bytes. Each adds what it learns, and takes it away at its end. The standard library's also
-    /// under a model checker: it orders nothing, and would only multiply the schedules.
+    /// The bytes held by open read-write transactions. The atomic is not replaced under a model checker, because it
+    /// orders nothing.
     pub(crate) transactions_bytes: atomic::AtomicU64,
-    /// The same of long attempts. The memory limit does not count it: an attempt that fails must not have evicted keys.
+    /// The bytes held by long optimistic transactions. The memory limit excludes them, because a failed transaction
+    /// must not cause evictions.
     pub(crate) attempts_bytes: atomic::AtomicU64,
     pub(crate) default_ttl_ms: Option<u64>,
     /// See [`Engine::set_history_time`]. Not replaced under a model checker, because it orders nothing.
     pub(crate) history_time_ms: atomic::AtomicU64,
-    /// Where the next sweep begins: a database and a hash. The standard library's mutex also under a model checker: it orders
-    /// nothing.
+    /// The database and hash at which the next expiry sweep starts. The mutex is not replaced under a model checker,
+    /// because it orders nothing.
     sweep_from: Mutex<(Database, u64)>,
     pub(crate) registry: Registry,
-    /// Set once, by `close`.
     pub(crate) closed: AtomicBool,
-    /// Set once, when the journal fails.
+    /// Set permanently when the journal fails.
     failed: AtomicBool,
 }
 
-/// A thread's own part of an engine: its counters, its pin, and what it has retired. Make one for each thread that executes
+/// The per-thread state of an engine: counters, epoch pin and retired memory. Create one for each thread that executes
 /// commands.
 pub struct Worker {
     store: Arc<Store>,
     pub(crate) counters: Counters,
-    /// What it has used of late, where keys are evicted.
+    /// Recent key accesses, recorded for eviction.
     pub(crate) uses: AccessLog,
     pub(crate) reader: Reader,
     pub(crate) trash: Trash,
-    /// Where its commits are encoded.
+    /// The buffer in which this worker's commits are encoded.
     pub(crate) space: Space,
-    /// Room for the read points of a commit, so that none is allocated inside SEQ.
+    /// A reusable buffer for read points, which avoids allocating under the sequencer lock.
     pub(crate) points: ReadPoints,
-    /// What the answer to the last command waits for.
+    /// The position that the response to the last command must wait for.
     pub(crate) position: Position,
     /// See [`Worker::set_request_bytes`].
     pub(crate) request_bytes: u64,
-    /// Its commits are another store's.
+    /// Whether the worker is applying a replicated commit.
     pub(crate) is_applying: bool,
-    /// The time that the other store gave the commit that is being applied.
+    /// The time that the source store assigned to the commit being applied.
     pub(crate) applied_time_ms: Option<u64>,
-    /// Whether someone waits for its walks over all keys; none where that is not to be asked.
+    /// Lets full scans stop when their caller is gone. With `None`, they always run to completion.
     pub(crate) awaited: Option<Awaited>,
-    /// Its sorted lists keep the names of the page too.
+    /// Whether sorted lists also cache the names of the page that they return.
     pub(crate) keeps_shown: bool,
-    /// While this is set, a commit is refused with a conflict if one of these databases was changed after this revision.
+    /// If set, a commit fails with a conflict when one of these databases has changed after this revision.
     pub(crate) unchanged: Option<(Databases, Revision)>,
-    /// What its next commit carries into the log.
+    /// Opaque bytes that the next commit carries into the Raft log.
     pub(crate) mark: Option<Mark>,
-    /// While this is set, a commit of many keys does not start again for keys that expire during it, and lists them here.
+    /// If set, a multi-key commit does not retry when keys expire during it, and lists those keys here instead.
     pub(crate) expired_meanwhile: Option<Vec<Key<'static>>>,
 }
 
-/// Most bytes of memory, `u64::MAX` for as many as there are. The standard library's atomic also under a model checker, as it
+/// The memory limit in bytes, or `u64::MAX` for no limit. The atomic is not replaced under a model checker, because it
 /// orders nothing.
 pub(crate) struct MemoryMax(atomic::AtomicU64);
 
@@ -122,11 +120,11 @@ impl MemoryMax {
     }
 
     pub(crate) fn get(&self) -> u64 {
-        self.0.load(atomic::Ordering::Relaxed) // no partner: it stands for nothing but itself
+        self.0.load(atomic::Ordering::Relaxed) // a setting that orders no other data
     }
 
     pub(crate) fn set(&self, bytes: u64) {
-        self.0.store(bytes, atomic::Ordering::Relaxed); // no partner, as above
+        self.0.store(bytes, atomic::Ordering::Relaxed); // a setting that orders no other data
     }
 }
 
@@ -140,30 +138,29 @@ impl Worker {
         }
     }
 
-    /// What the answer to the last command must wait for.
+    /// Returns the position that the response to the last command must wait for.
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// Says how many bytes of the [`Buffers`] are the request's whose commands come next. They are taken until it
-    /// is answered, so that no write of it can have them.
+    /// Sets how many bytes of [`Buffers`] belong to the current request. They stay in use until the response is sent,
+    /// so the request's writes cannot count on them being freed.
     pub fn set_request_bytes(&mut self, bytes: usize) {
         self.request_bytes = bytes as u64;
     }
 
-    /// From now on a sorted list of this worker can go on with its `rest` after any name of the page, not only after the last.
-    /// A node that merges the pages of several stores shows only a part of each.
+    /// Lets this worker's sorted lists resume after any name on a page, not only the last. A node that merges pages
+    /// from several stores needs this, because it returns only part of each page.
     pub fn keep_shown_names(&mut self) {
         self.keeps_shown = true;
     }
 
-    /// From now on this worker's walks over all keys end with [`Error::Abandoned`] soon after the waiter has gone.
+    /// Makes this worker's full scans fail with [`Error::Abandoned`] soon after the waiter is dropped.
     pub fn walk_while(&mut self, awaited: Awaited) {
         self.awaited = Some(awaited);
     }
 
-    /// # Errors
-    /// [`Error::Abandoned`].
+    /// Returns [`Error::Abandoned`] if the caller has stopped waiting.
     pub(crate) fn check_awaited(&self) -> Result<(), Error> {
         let is_awaited = self.awaited.as_ref().is_none_or(Awaited::is_awaited);
         if is_awaited { Ok(()) } else { Err(Error::Abandoned) }
@@ -171,15 +168,15 @@ impl Worker {
 }
 
 impl Engine {
-    /// Opens an empty store.
     pub fn open(config: Config) -> Engine {
         Engine::with(config, None)
     }
 
-    /// An empty store that is to be loaded, and will have so many keys at least in database 0.
+    /// Creates an empty store for recovery, presized for at least `keys` keys in database 0.
     pub(crate) fn to_load(config: Config, keys: u64) -> Engine {
         let engine = Engine::with(config, Some(keys));
-        // Nobody reads until it is resumed: all is visible, so that what history lets go of goes.
+        // There are no readers during recovery. Treat everything as visible, so that versions beyond the history limit
+        // are pruned.
         engine.0.sequence.resume(Revision(u64::MAX), Now::default());
         engine
     }
@@ -220,7 +217,7 @@ impl Engine {
         }))
     }
 
-    /// A worker of this engine. What it counted stays in the engine's statistics when it is dropped.
+    /// Creates a worker for this engine. Its counts stay in the engine's statistics after it is dropped.
     pub fn worker(&self) -> Worker {
         let (reader, trash) = self.0.collector.join();
         let (counters, uses) = (self.0.registry.counters(), self.0.eviction.join());
@@ -247,15 +244,15 @@ impl Engine {
         }
     }
 
-    /// The store, for callers without a worker.
+    /// Returns the shared state, for callers without a worker.
     pub(crate) fn parts(&self) -> &Store {
         &self.0
     }
 
-    /// The store, for callers with one of its workers.
+    /// Returns the shared state. Panics if `worker` belongs to another engine.
     #[inline]
     pub(crate) fn store(&self, worker: &Worker) -> &Store {
-        assert!(Arc::ptr_eq(&self.0, &worker.store), "a worker serves the engine that made it");
+        assert!(Arc::ptr_eq(&self.0, &worker.store), "the worker belongs to another engine");
         &self.0
     }
 
@@ -264,7 +261,7 @@ impl Engine {
     }
 }
 
-/// What is kept of the newest commits for watches: as much as is wanted, and no more than its share of the limit.
+/// Returns the size of the change feed: `wanted`, capped at its share of the memory limit.
 pub(crate) fn watch_bytes(wanted: u64, memory_bytes_max: u64) -> u64 {
     wanted.min(memory_bytes_max / WATCH_SHARE)
 }
@@ -272,22 +269,23 @@ pub(crate) fn watch_bytes(wanted: u64, memory_bytes_max: u64) -> u64 {
 impl Store {
     #[inline(always)]
     pub(crate) fn index_of(&self, database: Database) -> &Index {
-        // The remainder spares a get the bounds check.
+        // The modulo lets the compiler omit the bounds check.
         &self.indexes[database.index() % Database::COUNT]
     }
 
-    /// The indexes of the databases in use.
+    /// Iterates over the indexes of the databases in use.
     pub(crate) fn indexes(&self) -> impl Iterator<Item = &Index> {
         self.in_use.iter().map(|database| self.index_of(database))
     }
 
-    /// A key with its hash in the index of its database.
+    /// Hashes `key` for the index of its database.
     #[inline]
     pub(crate) fn hash<'k>(&self, key: &'k Key<'_>) -> Hashed<'k> {
         self.index_of(key.database()).hash(key.as_bytes())
     }
 
-    /// Shows each index its own keys, in their order, the lowest database first. `database_of` takes a key's position.
+    /// Groups `keys` by database and visits each group in ascending database order, preserving the key order.
+    /// `database_of` maps a position in `keys` to its database.
     #[inline]
     pub(crate) fn by_database<'s>(
         &'s self,
@@ -306,7 +304,7 @@ impl Store {
         }
     }
 
-    /// Names the order of a database's walks in cursors. Another database, store or run has another order.
+    /// Returns the ID of a database's scan order, which cursors carry. It differs between databases, stores and runs.
     pub(crate) fn walks(&self, database: Database) -> Epoch {
         Epoch(self.epoch.0 ^ self.index_of(database).hash(b"").fast() as u32)
     }
@@ -315,44 +313,43 @@ impl Store {
         self.sweep_from.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Bytes of the indexes, without the records.
+    /// Returns the size of all indexes in bytes, excluding records.
     pub(crate) fn index_bytes(&self, guard: &Guard<'_>) -> u64 {
         self.indexes().map(|index| index.bytes(guard)).sum()
     }
 
-    /// Bytes of versions beside the newest, and of cleared keys that are still read.
+    /// Returns the bytes used by older versions and by cleared data that readers still need.
     pub(crate) fn held_bytes(&self, guard: &Guard<'_>) -> u64 {
         self.indexes().map(|index| index.held_bytes(guard)).sum()
     }
 
-    /// # Errors
-    /// [`Error::Closed`] once `close` was called.
+    /// Returns [`Error::Closed`] if the store was closed.
     pub(crate) fn check_open(&self) -> Result<(), Error> {
         // Acquire: pairs with the store in `close`.
         if self.closed.load(Ordering::Acquire) { Err(Error::Closed) } else { Ok(()) }
     }
 
-    /// Whether a commit may have its revision. Inside SEQ.
+    /// Checks that the store is open and its journal has not failed. Commits call this under the sequencer lock.
     pub(crate) fn check_writable(&self) -> Result<(), Error> {
         self.check_open()?;
         // Acquire: pairs with the store in `fail`.
         if self.failed.load(Ordering::Acquire) { Err(Error::JournalFailed) } else { Ok(()) }
     }
 
-    /// What open updates remember, in bytes.
+    /// Returns the bytes held by open read-write transactions.
     pub(crate) fn transactions_bytes(&self) -> u64 {
-        self.transactions_bytes.load(atomic::Ordering::Relaxed) // a count that stands for nothing but itself
+        self.transactions_bytes.load(atomic::Ordering::Relaxed) // only a statistic
     }
 
-    /// The journal takes nothing any more: commits under way finish, later ones are refused.
+    /// Marks the journal as failed. Commits in flight finish, and later ones are rejected.
     pub(crate) fn fail(&self) {
         // Release: pairs with the load in `check_writable`.
         self.failed.store(true, Ordering::Release);
-        // Goes through SEQ, as `close` does.
+        // This takes the sequencer lock, so every later commit sees the flag.
         self.sequence.free_readers();
     }
 
-    /// How deep histories are.
+    /// Returns the current limits on per-key history.
     pub(crate) fn depth(&self) -> Depth {
         self.sequence.depth()
     }
@@ -361,7 +358,7 @@ impl Store {
         self.sequence.keeps_history()
     }
 
-    /// How long a snapshot becomes, about: where there is history, it has older versions too.
+    /// Estimates the size of a snapshot in bytes, including older versions if history is on.
     pub(crate) fn snapshot_bytes(&self) -> u64 {
         let totals = self.sequence.enter().totals().0;
         let newest = totals.key_bytes + totals.value_bytes + totals.keys * ENTRY_BYTES;
@@ -377,17 +374,17 @@ impl Store {
         if !self.keeps_history() {
             return None;
         }
-        let earliest_ms = self.history_time_ms.load(atomic::Ordering::Relaxed); // no partner: it publishes no other data
+        let earliest_ms = self.history_time_ms.load(atomic::Ordering::Relaxed); // a value that orders no other data
         Some(applied_time_ms.unwrap_or(now.wall_ms().max(earliest_ms))).filter(|time_ms| *time_ms > 0)
     }
 
-    /// What the system clock says when so much time has elapsed.
+    /// Converts a monotonic time to system time. Times in the past are treated as the store's current time.
     pub(crate) fn wall_ms(&self, elapsed_ms: u64) -> u64 {
         let now = self.sequence.now();
         Now { elapsed_ms: now.elapsed_ms.max(elapsed_ms), ..now }.wall_ms()
     }
 
-    /// The store's time as a command sees it.
+    /// Returns the time context for a command: `now` and the default TTL.
     pub(crate) fn moment(&self, now: Now) -> Moment {
         Moment::new(now, self.default_ttl_ms)
     }

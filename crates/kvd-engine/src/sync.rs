@@ -1,5 +1,5 @@
-//! The one place where the engine takes its locks and atomics from: the standard library's, or those of a model checker when
-//! it is built for one (`--cfg kvd_loom`, `--cfg kvd_shuttle`). Knows nothing of what they are used for.
+//! The engine's locks and atomics. They come from the standard library, or from a model checker with `--cfg kvd_loom`
+//! or `--cfg kvd_shuttle`.
 
 #[cfg(kvd_loom)]
 pub(crate) use loom::sync::{
@@ -17,7 +17,7 @@ pub(crate) use std::sync::{
     atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering, fence},
 };
 
-/// Lets other threads run while this one waits for something that a running thread is about to do.
+/// Yields to other threads during a short busy wait.
 pub(crate) fn yield_now() {
     #[cfg(kvd_loom)]
     loom::thread::yield_now();
@@ -27,13 +27,13 @@ pub(crate) fn yield_now() {
     std::thread::yield_now();
 }
 
-/// Locks `mutex`. Every critical section of the engine leaves its data whole between any two statements that can panic, so
-/// a panic elsewhere does not make it unusable.
+/// Locks `mutex`, ignoring poisoning. Every critical section in the engine keeps its data consistent wherever it can
+/// panic.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-/// A value on cache lines of its own: its neighbours' writers don't slow its readers (128: lines are fetched in pairs).
+/// Pads a value to prevent false sharing. The alignment is 128 bytes because CPUs fetch cache lines in pairs.
 #[derive(Default)]
 #[repr(align(128))]
 pub(crate) struct Padded<T>(pub(crate) T);

@@ -1,6 +1,8 @@
-//! Commits that another store has decided, applied while this one serves readers and watches. Nothing is judged, refused for want
-//! of memory or evicted: after each commit both stores hold the same at the same revision. A duration is a moment here, as after
-//! a restart: it follows the system clock if that is set.
+//! Applies replicated commits while this store serves reads and watches.
+//!
+//! No condition is evaluated, no commit is rejected for lack of memory, and nothing is evicted, so both stores hold the
+//! same data at the same revision. As after a restart, a relative TTL becomes an absolute time that follows changes to
+//! the system clock.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -13,17 +15,15 @@ use crate::commit::mutation::{Demand, Mutation};
 use crate::commit::protocol::{self, Outcome};
 use crate::store::{Engine, Store, Worker};
 
-/// Why a commit was not applied. No key has changed.
+/// The reason why a commit was not applied. No key has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotApplied {
-    /// Another one comes next.
+    /// The commit does not have the next revision.
     OutOfOrder {
-        /// The revision of that one.
         next: Revision,
     },
-    /// It deletes a key that is not here: the stores were not equal before.
+    /// The commit deletes a key that does not exist here, so the stores already differed.
     Diverged,
-    /// The store takes no commit.
     Refused(Error),
 }
 
@@ -32,9 +32,9 @@ impl std::error::Error for NotApplied {}
 impl fmt::Display for NotApplied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            NotApplied::OutOfOrder { next } => write!(f, "commit {next} comes next"),
+            NotApplied::OutOfOrder { next } => write!(f, "expected commit {next}"),
             NotApplied::Diverged => {
-                f.write_str("it deletes a key that is not there: this store is no copy of the other")
+                f.write_str("the commit deletes a key that does not exist: this store has diverged from its source")
             }
             NotApplied::Refused(error) => write!(f, "{error}"),
         }
@@ -42,12 +42,10 @@ impl fmt::Display for NotApplied {
 }
 
 impl Engine {
-    /// Applies the commit with this revision and these effects, as a [`Watch`](crate::Watch) of the other store shows them. For
-    /// one thread. From the first call on this store's own writes are refused. [`Engine::tick_to`] tells the other store's time
-    /// before.
+    /// Applies a commit from another store, as reported by a [`Watch`](crate::Watch) on that store.
     ///
-    /// # Errors
-    /// [`NotApplied`].
+    /// Only one thread may apply commits. After the first call, this store rejects local writes. Call
+    /// [`Engine::tick_to`] with the source store's time first.
     pub fn apply(&self, worker: &mut Worker, revision: Revision, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
         let store = self.store(worker);
         if !store.sequence.follows() {
@@ -71,9 +69,6 @@ impl Engine {
     }
 
     /// Like [`Engine::apply`], but history records `time_ms`, if given, in place of this store's time.
-    ///
-    /// # Errors
-    /// [`NotApplied`].
     pub fn apply_at(
         &self,
         worker: &mut Worker,
@@ -102,7 +97,7 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
     match outcome {
         Ok(_) if has_diverged => Err(NotApplied::Diverged),
         Ok(Outcome::Done(_)) => Ok(()),
-        Ok(Outcome::Short(_)) => unreachable!("what is decided already has the room that it asked for"),
+        Ok(Outcome::Short(_)) => unreachable!("a replicated commit reserves its exact size"),
         Err(error) => Err(NotApplied::Refused(error)),
     }
 }
@@ -116,14 +111,14 @@ pub(crate) fn demand(effects: &[Effect<'_>]) -> Demand {
 }
 
 pub(crate) fn cleared(effect: &Effect<'_>) -> Database {
-    let Effect::Clear(database) = effect else { unreachable!("a commit with a clear has clears alone") };
+    let Effect::Clear(database) = effect else { unreachable!("a commit with a clear contains only clears") };
     *database
 }
 
 pub(crate) fn key<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
     match effect {
         Effect::Put { key, .. } | Effect::Delete { key, .. } => key,
-        Effect::Clear(_) => unreachable!("a clear is a commit of its own"),
+        Effect::Clear(_) => unreachable!("a clear is never mixed with key changes"),
     }
 }
 
@@ -135,6 +130,6 @@ pub(crate) fn mutation<'e>(effect: &'e Effect<'_>) -> Mutation<'e> {
             expiry: expires_at_ms.map(Expiry::Wall),
         },
         Effect::Delete { reason, .. } => Mutation::Delete(*reason),
-        Effect::Clear(_) => unreachable!("a clear is a commit of its own"),
+        Effect::Clear(_) => unreachable!("a clear is never mixed with key changes"),
     }
 }

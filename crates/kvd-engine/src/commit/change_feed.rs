@@ -1,16 +1,15 @@
-//! The newest commits, for watches: each is kept once, however many watch, and of a watch nothing is kept but its place. Owns
-//! how long commits are kept and who waits for more; knows nothing of keys, and of effects only that they are encoded.
+//! A buffer of recent commits, shared by all watches. Each watch only holds a cursor into the buffer.
 //!
-//! | what is promised | because |
+//! | Guarantee | Mechanism |
 //! |---|---|
-//! | no watch is ahead of what readers see | a round of the flusher moves VISIBLE, and then adds |
-//! | every commit after a place is seen, once, in order | the queue has the order and no gap; a place that is gone is an error |
-//! | memory is bounded | `watch_bytes` are kept, at most one commit more; the oldest goes, whoever has not seen it |
-//! | no wake-up is lost | who waits looks and registers under the lock that who adds takes |
+//! | No watch is ahead of readers | The flusher advances VISIBLE before it adds commits |
+//! | Every commit is delivered once, in order | The buffer has no gaps; a cursor that falls out of it gets an error |
+//! | Memory is bounded | `watch_bytes` plus at most one commit are kept; the oldest is dropped even if unread |
+//! | No wake-up is lost | Watches check and register under the lock that `add` takes |
 //!
-//! A store without a journal queues nothing until the first watch begins; from then on it does, and what is kept begins there.
-//! Nothing is kept over a restart: it begins after the newest commit, and behind every revision that a start has skipped; who
-//! has seen that commit goes on there.
+//! A store without a journal queues no commits until the first watch starts. The buffer does not survive a restart: it
+//! starts after the newest commit and after any revisions that recovery skipped. A watch that had seen the newest
+//! commit can resume there.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -25,7 +24,7 @@ use crate::planted::{self, Bug};
 use crate::stats::Watching;
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering, lock};
 
-/// A commit, as who watches is shown it.
+/// A commit as delivered to a watch.
 #[derive(Clone, Debug)]
 pub struct Change {
     revision: Revision,
@@ -33,40 +32,37 @@ pub struct Change {
 }
 
 impl Change {
-    /// The commit's.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Memory that it holds, in bytes.
+    /// Returns the memory held by this commit, in bytes.
     pub fn bytes(&self) -> u64 {
         self.encoded.memory_bytes() as u64
     }
 
-    /// How many effects it has.
     pub fn effects_count(&self) -> usize {
         self.encoded.count()
     }
 
-    /// All its effects.
     pub fn effects(&self) -> Vec<Effect<'static>> {
         self.encoded.effects()
     }
 
-    /// The next effect that is on a key that is `wanted`, or on all keys; none after the last.
+    /// Returns the next effect that is a clear or whose key satisfies `wanted`.
     pub fn next_effect(&self, place: &mut kvd_journal::Place, wanted: impl Fn(&[u8]) -> bool) -> Option<Effect<'_>> {
         self.encoded.next_effect(place, wanted)
     }
 }
 
-/// What is to be watched next is not kept.
+/// The error returned when the commit that a watch needs is not in the change feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotKept {
-    /// The commit that was to come next.
+    /// The revision that the watch needs next.
     pub wanted: Revision,
-    /// The oldest commit that is kept, or the one to come.
+    /// The oldest retained revision, or the next revision if the feed is empty.
     pub oldest: Revision,
-    /// The newest that readers see.
+    /// The newest visible revision.
     pub newest: Revision,
 }
 
@@ -78,57 +74,56 @@ impl fmt::Display for NotKept {
         if wanted > newest {
             return write!(
                 f,
-                "there was no commit {wanted} yet, the newest is {newest}: it is another store's, or a mistake"
+                "revision {wanted} does not exist yet, the newest is {newest}: check that it comes from this store"
             );
         }
         write!(
             f,
-            "the commits from {wanted} on are not kept any more, only those from {oldest} on: read what is there, and watch \
-             from the revision after it"
+            "revision {wanted} is no longer retained, the oldest is {oldest}: read the current data, then watch \
+             from the next revision"
         )
     }
 }
 
-/// The newest commits, and who waits for more.
 pub(crate) struct ChangeFeed {
     kept: Mutex<Kept>,
-    /// So many bytes are kept at least, once there were as many; follows the limit on memory.
+    /// The number of bytes of commits to retain. It scales with the memory limit.
     bytes_min: AtomicU64,
-    /// What is kept, for callers without the lock.
+    /// A copy of `Kept::bytes` that can be read without the lock.
     bytes: AtomicU64,
-    /// Watches there are.
     watches: AtomicU64,
-    /// Watches that have lost their place.
+    /// The number of watches that fell behind the oldest retained commit.
     lagged: AtomicU64,
 }
 
 struct Kept {
-    /// One for each revision before `next`, as far back as they are kept.
+    /// Consecutive commits, ending just before revision `next`.
     commits: VecDeque<Change>,
-    /// The revision of the commit to come.
+    /// The revision of the next commit.
     next: u64,
-    /// What this start has skipped, if anything.
+    /// The revisions that recovery skipped at startup.
     skipped: Skipped,
     bytes: u64,
-    /// By ticket.
+    /// Wakers of the waiting watches, by ticket.
     waiting: BTreeMap<u64, Waker>,
     next_ticket: u64,
-    /// Watches end when they have seen all.
+    /// Whether the feed is closed. Watches end once they have read the remaining commits.
     is_over: bool,
-    /// Memory for the next commits that are queued, where no journal takes them.
+    /// A reusable queue buffer for stores without a journal.
     spare: Queue,
 }
 
-/// Revisions that no commit has, right before the first commit after a start.
+/// The unused revisions just before the first commit after startup.
 #[derive(Default)]
 struct Skipped {
-    /// Where each of the jumps begins: for a watch that has seen everything before it, what comes next is `to`.
+    /// The first revision of each jump. A watch that needs one of them continues at `to`.
     from: Vec<Revision>,
     to: Revision,
 }
 
 impl Skipped {
-    /// Those before `to`: this start's, and those of starts before it after which nothing was committed.
+    /// Collects the adjacent jumps that end at `to`. There are several if the store restarted without a commit in
+    /// between.
     fn new(jumps: &[Jump], to: Revision) -> Skipped {
         let mut from: Vec<Revision> = Vec::new();
         for jump in jumps.iter().rev() {
@@ -140,7 +135,7 @@ impl Skipped {
         Skipped { from, to }
     }
 
-    /// The commit that comes next where this one was to come.
+    /// Returns `to` if `wanted` is the start of a jump, and `wanted` otherwise.
     fn pass(&self, wanted: Revision) -> Revision {
         if self.from.contains(&wanted) { self.to } else { wanted }
     }
@@ -185,25 +180,24 @@ impl ChangeFeed {
         }
     }
 
-    /// Begins after what was loaded, and after these jumps of revisions. Before anyone else knows the store.
+    /// Positions the feed after the recovered commits and revision jumps. Must be called before the store is shared.
     pub(crate) fn resume(&self, last: Revision, jumps: &[Jump]) {
         let mut kept = lock(&self.kept);
         kept.next = last.0 + 1;
         kept.skipped = Skipped::new(jumps, after(last));
     }
 
-    /// Bytes of what is kept.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed) // a figure that stands for nothing else
+        self.bytes.load(Ordering::Relaxed) // only a statistic
     }
 
     pub(crate) fn watching(&self) -> Watching {
-        // Relaxed, both: figures that stand for nothing else.
+        // Relaxed: both counters are only statistics.
         let watches = self.watches.load(Ordering::Relaxed);
-        Watching { watches, lagged: self.lagged.load(Ordering::Relaxed) } // as above
+        Watching { watches, lagged: self.lagged.load(Ordering::Relaxed) } // only a statistic
     }
 
-    /// The next commits, which readers see.
+    /// Appends commits, which must already be visible, and wakes the watches.
     pub(crate) fn add(&self, commits: Vec<(Revision, Encoded)>) {
         if !commits.is_empty() {
             self.add_under(lock(&self.kept), commits);
@@ -214,7 +208,7 @@ impl ChangeFeed {
         let mut gone = Vec::new();
         for (revision, encoded) in commits {
             if revision.0 != kept.next {
-                // Someone else took what came between: what is kept has no gap.
+                // Another consumer took the commits in between. Drop the older ones so that the feed has no gap.
                 while let Some(oldest) = kept.drop_oldest() {
                     gone.push(oldest);
                 }
@@ -227,45 +221,46 @@ impl ChangeFeed {
                 gone.extend(kept.drop_oldest());
             }
         }
-        self.bytes.store(kept.bytes, Ordering::Relaxed); // a figure, see `bytes`
+        self.bytes.store(kept.bytes, Ordering::Relaxed); // only a statistic
         let waiting = std::mem::take(&mut kept.waiting);
         drop(kept);
-        // Freed and woken without the lock.
+        // Free the commits and wake the watches outside the lock.
         drop(gone);
         waiting.into_values().for_each(Waker::wake);
     }
 
     pub(crate) fn bytes_min(&self) -> u64 {
-        self.bytes_min.load(Ordering::Relaxed) // no partner: a figure that stands for nothing but itself
+        self.bytes_min.load(Ordering::Relaxed) // a setting that orders no other data
     }
 
-    /// Keeps so much from now on.
+    /// Changes how many bytes are retained, and drops any excess.
     pub(crate) fn set_bytes_min(&self, bytes: u64) {
-        self.bytes_min.store(bytes, Ordering::Relaxed); // no partner, as above
+        self.bytes_min.store(bytes, Ordering::Relaxed); // a setting that orders no other data
         self.shrink();
     }
 
-    /// Memory is short: keeps no more than is promised, not even a commit that is larger. Returns whether something went.
+    /// Trims the feed to `bytes_min` under memory pressure, even if that drops its only commit. Returns whether
+    /// anything was dropped.
     pub(crate) fn shrink(&self) -> bool {
         self.shrink_to(self.bytes_min())
     }
 
-    /// The same, where a write needs what is promised, too.
+    /// Trims the feed to at most `bytes`, which may be below `bytes_min`. Returns whether anything was dropped.
     pub(crate) fn shrink_to(&self, bytes: u64) -> bool {
         let mut kept = lock(&self.kept);
         let mut gone = Vec::new();
         while kept.bytes > bytes {
             gone.extend(kept.drop_oldest());
         }
-        self.bytes.store(kept.bytes, Ordering::Relaxed); // a figure, see `bytes`
+        self.bytes.store(kept.bytes, Ordering::Relaxed); // only a statistic
         drop(kept);
         !gone.is_empty()
     }
 
-    /// The round of a store without a journal: what was committed goes to readers and to watches. Returns how many commits there
-    /// were.
+    /// Makes the queued commits visible and adds them to the feed, for a store without a journal. Returns the number of
+    /// commits.
     pub(crate) fn relay(&self, sequence: &CommitOrder) -> usize {
-        // Taken before SEQ: a thread that comes at the same time must not come between.
+        // Lock the feed before the sequencer, so that concurrent callers add their commits in order.
         let mut kept = lock(&self.kept);
         let (sealed, batches) = sequence.seal(&mut kept.spare);
         sequence.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
@@ -277,10 +272,8 @@ impl ChangeFeed {
         count
     }
 
-    /// A new watch, from the commit of this revision on; without one, from the next on.
-    ///
-    /// # Errors
-    /// [`NotKept`]: it is older than what is kept, or was not given yet.
+    /// Registers a watch that starts at revision `from`, or at the next commit. Fails if `from` is no longer retained
+    /// or is in the future.
     pub(crate) fn join(&self, sequence: &CommitOrder, from: Option<Revision>) -> Result<Place, NotKept> {
         let mut kept = lock(&self.kept);
         if !sequence.queues() {
@@ -288,19 +281,17 @@ impl ChangeFeed {
         }
         let (oldest, newest) = (Revision(kept.oldest()), sequence.visible());
         let upcoming = Revision(newest.0 + 1);
-        // There is no commit 0: it stands for the first.
+        // Revisions start at 1, so 0 means the first commit.
         let next = from.map_or(upcoming.max(oldest), |from| kept.skipped.pass(from.max(Revision(1))));
         if next < oldest || next > upcoming.max(oldest) {
             return Err(NotKept { wanted: next, oldest, newest });
         }
-        self.watches.fetch_add(1, Ordering::Relaxed); // a figure, see `watching`
+        self.watches.fetch_add(1, Ordering::Relaxed); // only a statistic
         Ok(Place { next, ticket: None, has_lagged: false })
     }
 
-    /// The next commits of a watch, at most so many; none at all when it has seen everything and no more will come.
-    ///
-    /// # Errors
-    /// [`NotKept`]: it was too slow.
+    /// Polls for up to `most` commits. Returns an empty list when the feed is closed and fully read, and [`NotKept`] if
+    /// the watch has fallen too far behind.
     pub(crate) fn poll(
         &self,
         sequence: &CommitOrder,
@@ -312,13 +303,13 @@ impl ChangeFeed {
         let (next, oldest) = (place.next.0, kept.oldest());
         if next < oldest {
             if !std::mem::replace(&mut place.has_lagged, true) {
-                self.lagged.fetch_add(1, Ordering::Relaxed); // a figure, see `watching`
+                self.lagged.fetch_add(1, Ordering::Relaxed); // only a statistic
             }
             let newest = sequence.visible();
             return Poll::Ready(Err(NotKept { wanted: place.next, oldest: Revision(oldest), newest }));
         }
         if next < kept.next {
-            let from = usize::try_from(next - oldest).expect("so many commits are in memory");
+            let from = usize::try_from(next - oldest).expect("an index into the feed fits in usize");
             return Poll::Ready(Ok(kept.commits.range(from..).take(most).cloned().collect()));
         }
         if kept.is_over {
@@ -334,17 +325,15 @@ impl ChangeFeed {
         Poll::Pending
     }
 
-    /// The end of a watch.
     pub(crate) fn leave(&self, place: &Place) {
-        self.watches.fetch_sub(1, Ordering::Relaxed); // a figure, see `watching`
+        self.watches.fetch_sub(1, Ordering::Relaxed); // only a statistic
         if let Some(ticket) = place.ticket {
             let waker = lock(&self.kept).waiting.remove(&ticket);
-            // Without the lock: it may be the last of what it wakes.
+            // Drop the waker outside the lock, because it may hold the last reference to its task.
             drop(waker);
         }
     }
 
-    /// Watches end when they have seen what is there.
     pub(crate) fn end(&self) {
         let mut kept = lock(&self.kept);
         kept.is_over = true;
@@ -354,11 +343,11 @@ impl ChangeFeed {
     }
 }
 
-/// How far a watch has come.
+/// A watch's cursor in the change feed.
 pub(crate) struct Place {
-    /// The commit that it sees next.
+    /// The next revision to deliver.
     pub(crate) next: Revision,
-    /// Under which it is registered.
+    /// The key of this watch's waker in `Kept::waiting`.
     ticket: Option<u64>,
     has_lagged: bool,
 }

@@ -1,27 +1,27 @@
-//! The store's time, as threads load it without SEQ: NOW, by which commits are judged, and the time by which readers judge. Owns
-//! when readers' time moves, and whether the disk has times to live of before the system clock was set; reads no clock.
+//! The store's logical clocks, readable without the sequencer lock (SEQ). Commits check expiry against NOW, and reads
+//! check it against the reader time. This module never reads a system clock.
 //!
-//! **Readers' time moves with VISIBLE.** While a commit waits for the disk, readers don't see it yet. If it gives a key more time
-//! just before its end, a reader who judged by NOW would miss the key, and find it again after the sync.
+//! **The reader time advances with VISIBLE.** A commit is invisible while it waits for fsync. If it extends a TTL just
+//! before the key expires, a reader that used NOW would miss the key and then find it again after the fsync.
 //!
-//! **Files have every expiry by the system clock**, since that is all that a start knows of the time in between. When somebody
-//! sets the clock, durations that were written before say a wrong time. A snapshot replaces them, and until there is one no
-//! sync is reported. So files need no record of what the clock was, and older versions of kvd read them.
+//! **Files store every expiry as system time**, because no other clock survives a restart. When the system clock is
+//! changed, the relative TTLs already on disk become wrong. A snapshot rewrites them, and no fsync is reported until
+//! that snapshot exists. Files therefore need no record of clock changes, and older versions of kvd can read them.
 
 use kvd_types::Now;
 
 use crate::planted::{self, Bug};
 use crate::sync::{AtomicU64, Ordering, Padded};
 
-/// The two clocks are read one after the other: so far apart, in ms, they still say the same.
+/// The tolerance for changes in the clock offset, in ms. It is needed because the two clocks are not read at the same
+/// instant.
 const JITTER_MS: u64 = 2;
 
-/// Durations on disk were written by offsets that differ from one of them by so much at most, in ms. So each is wrong by twice
-/// that at most, a second.
+/// The largest drift from `written_offset_ms` that needs no snapshot, in ms. A relative TTL on disk is wrong by at most
+/// twice this value.
 const OFFSETS_MS_MAX: u64 = 500;
 
-/// One time: two numbers, each whole. A thread that loads it while somebody sets the system clock may get the new elapsed time
-/// with the old offset, or the reverse.
+/// A time stored as two atomics. A load that races with a system clock change may combine an old and a new half.
 #[derive(Default)]
 struct Time {
     elapsed: AtomicU64,
@@ -32,68 +32,68 @@ struct Time {
 impl Time {
     #[inline]
     fn load(&self) -> Now {
-        // Acquire, both: pair with the stores in `store`.
+        // Acquire: both loads pair with the stores in `store`.
         let elapsed_ms = self.elapsed.load(Ordering::Acquire);
-        Now { elapsed_ms, offset_ms: self.offset.load(Ordering::Acquire).cast_signed() } // as above
+        Now { elapsed_ms, offset_ms: self.offset.load(Ordering::Acquire).cast_signed() } // pairs with `store`
     }
 
     fn store(&self, now: Now) {
-        // Release, both: pair with the loads in `load`.
+        // Release: both stores pair with the loads in `load`.
         self.offset.store(now.offset_ms.cast_unsigned(), Ordering::Release);
-        self.elapsed.store(now.elapsed_ms, Ordering::Release); // as above
+        self.elapsed.store(now.elapsed_ms, Ordering::Release); // pairs with `load`
     }
 }
 
-/// What is loaded without SEQ. Stored inside, but for what snapshots have corrected.
+/// Clock state that is read without the sequencer lock. All fields except `corrected` and `excused` are written under
+/// that lock.
 #[derive(Default)]
 pub(crate) struct Clocks {
     now: Padded<Time>,
     readers: Padded<Time>,
-    /// How often the system clock was set while the disk had durations.
+    /// The number of system clock changes that invalidated relative TTLs on disk.
     set: AtomicU64,
-    /// Up to which of these times the disk is right again.
+    /// The value of `set` that the latest snapshot has corrected.
     corrected: AtomicU64,
-    /// Up to which of them no sync waits for that.
+    /// The value of `set` up to which syncs need not wait for a snapshot.
     excused: AtomicU64,
 }
 
-/// What SEQ guards of the time.
+/// Clock state protected by the sequencer lock.
 #[derive(Default)]
 pub(crate) struct Guarded {
-    /// NOW at the end of the group that is being synced.
+    /// The store's time when the group that is being synced was sealed.
     sealed: Now,
-    /// An offset by which durations on disk were written, or nearly so.
+    /// The approximate clock offset with which the relative TTLs on disk were written.
     written_offset_ms: i64,
-    /// Whether any was ever given. It stays one, also in the snapshots that follow.
+    /// Whether a relative TTL was ever written. Such a TTL stays relative across snapshots.
     has_durations: bool,
-    /// No commit will be on disk soon, or ever: readers' time goes on without.
+    /// Whether the journal is stalled or has failed, so that the reader time advances without waiting for commits.
     is_free: bool,
 }
 
 impl Clocks {
-    /// Whether a tick to `now` would change anything.
+    /// Returns whether a tick to `now` would change the time.
     pub(crate) fn is_behind(&self, now: Now) -> bool {
         let before = self.now();
         now.elapsed_ms > before.elapsed_ms || now.offset_ms.abs_diff(before.offset_ms) >= JITTER_MS
     }
 
-    /// The store's time.
     #[inline]
     pub(crate) fn now(&self) -> Now {
         self.now.load()
     }
 
-    /// The time by which readers judge what they see.
+    /// Returns the time against which reads check expiry.
     #[inline]
     pub(crate) fn readers(&self) -> Now {
         if planted::is(Bug::ReadersAtNow) { self.now.load() } else { self.readers.load() }
     }
 
-    /// Inside SEQ: moves the time. `is_decided`: readers see all commits there are.
+    /// Advances the time, under the sequencer lock. `is_decided` says whether all commits are visible.
     pub(crate) fn tick(&self, guarded: &mut Guarded, now: Now, is_decided: bool) {
         let before = self.now();
         if now.elapsed_ms < before.elapsed_ms {
-            return; // read before the newest
+            return; // a later clock reading was already applied
         }
         let is_set = now.offset_ms.abs_diff(before.offset_ms) >= JITTER_MS;
         let now = Now { offset_ms: if is_set { now.offset_ms } else { before.offset_ms }, ..now };
@@ -109,59 +109,60 @@ impl Clocks {
         }
     }
 
-    /// Begins anew, before anyone else knows the store.
+    /// Resets both clocks. Must be called before the store is shared.
     pub(crate) fn resume(&self, now: Now) {
         self.now.store(now);
         self.readers.store(now);
     }
 
-    /// Inside SEQ: the disk takes nothing for now, or the journal has failed.
+    /// Lets the reader time advance while the journal is stalled or has failed. Requires the sequencer lock.
     pub(crate) fn free_readers(&self, guarded: &mut Guarded) {
         guarded.is_free = true;
         self.readers.store(self.now());
     }
 
-    /// Inside SEQ: a group ends.
+    /// Records the time at which a commit group is sealed. Requires the sequencer lock.
     pub(crate) fn seal(&self, guarded: &mut Guarded) {
         guarded.sealed = self.now();
     }
 
-    /// Inside SEQ: the newest group is on disk, and VISIBLE was stored. Readers who load this time see its commits.
+    /// Advances the reader time once the sealed group is durable. Call it under the sequencer lock after storing
+    /// VISIBLE, so that a reader that loads this time also sees the group's commits.
     pub(crate) fn show(&self, guarded: &mut Guarded, is_decided: bool) {
         guarded.is_free = false;
         self.readers.store(if is_decided { self.now() } else { guarded.sealed });
     }
 
-    /// How often the system clock was set while the disk had durations.
+    /// Returns the number of system clock changes that invalidated relative TTLs on disk.
     pub(crate) fn sets(&self) -> u64 {
         if planted::is_at_disk(Bug::DurationsNotCorrected) { 0 } else { self.set.load(Ordering::Acquire) } // pairs with `tick`
     }
 
-    /// Whether the disk has durations of before the system clock was set.
+    /// Returns whether the disk holds relative TTLs written before the last system clock change.
     pub(crate) fn are_outdated(&self) -> bool {
-        // Relaxed: only who makes snapshots stores it, and asks.
+        // Relaxed: only the snapshot thread reads and writes `corrected`.
         self.corrected.load(Ordering::Relaxed) < self.sets()
     }
 
-    /// Whether a sync must not be reported for that.
+    /// Returns whether syncs must not be reported until a snapshot has corrected the TTLs on disk.
     pub(crate) fn hold_syncs(&self) -> bool {
         self.excused.load(Ordering::Acquire) < self.sets() // pairs with the stores in `correct` and `excuse`
     }
 
-    /// A snapshot that began after so many sets is on disk.
+    /// Records that a snapshot started after `sets` clock changes is durable.
     pub(crate) fn correct(&self, sets: u64) {
-        self.corrected.fetch_max(sets, Ordering::Relaxed); // as in `are_outdated`
+        self.corrected.fetch_max(sets, Ordering::Relaxed); // only the snapshot thread uses it
         self.excused.fetch_max(sets, Ordering::Release); // pairs with the load in `hold_syncs`
     }
 
-    /// There is no room for such a snapshot: writers are not to wait for it.
+    /// Stops writers from waiting for the correcting snapshot, when there is no disk space for it.
     pub(crate) fn excuse(&self) {
         self.excused.fetch_max(self.sets(), Ordering::Release); // pairs with the load in `hold_syncs`
     }
 }
 
 impl Guarded {
-    /// A duration is about to be written.
+    /// Records that a relative TTL is about to be written.
     pub(crate) fn note_duration(&mut self) {
         self.has_durations = true;
     }

@@ -1,16 +1,14 @@
-//! Commits that were to be on the disks of others before anyone saw them, and never will be: the store becomes what readers see.
-//! Owns the order of the steps. What a revision is, and where a key's versions are, is known below.
+//! Discards commits that were never replicated to a quorum, returning the store to its visible state.
 //!
-//! | step | so that |
-//! |---|---|
-//! | the store follows: no commit of its own passes SEQ | nothing comes while others go |
-//! | read points above VISIBLE are revoked | no transaction goes on with what never was |
-//! | clears go, the newest first; then the versions of each key | |
-//! | SEQ: LAST = SEALED = VISIBLE, sizes as they were there | the next commit has the revision of one that went |
-//! | wait for every reader who was there | see below |
+//! 1. Switch to follower mode, so that no new local commit passes the sequencer.
+//! 2. Revoke read points above VISIBLE, so that no transaction continues on discarded data.
+//! 3. Undo clears, newest first, and then the versions of each key.
+//! 4. Under the sequencer lock, reset LAST and SEALED to VISIBLE and restore the sizes. The discarded revisions will be
+//!    reused.
+//! 5. Wait for all readers that were already running.
 //!
-//! **Why it waits.** A reader finds a version of revision 8, and looks at VISIBLE next. That was 7, so that no reader took the
-//! version. If another commit 8 came and was shown in between, the reader would take what was taken back.
+//! Step 5 is needed because of that reuse. Suppose that VISIBLE is 7 and a reader has found a version with revision 8.
+//! If a new commit 8 became visible before the reader loaded VISIBLE, the reader would return the discarded version.
 
 use kvd_types::{Effect, Key};
 
@@ -21,22 +19,22 @@ use crate::stats::Delta;
 use crate::store::{Engine, Store, Worker};
 
 impl Engine {
-    /// Takes back every commit that readers don't see. The store follows another one from then on, by
-    /// [`apply`](Engine::apply). For a caller that takes what is queued: `sealed` is what it has taken and not made visible. No
-    /// one else may make commits visible meanwhile.
+    /// Discards all commits that are not yet visible and switches the store to follower mode (see
+    /// [`apply`](Engine::apply)).
     ///
-    /// The revisions above VISIBLE are given again. Of answers whose commands began before, and which have not left, the outcome
-    /// is unknown.
+    /// The caller must be the consumer of the commit queue, and `sealed` holds the commits that it has taken but not
+    /// made visible. No other thread may make commits visible during the call. Revisions above VISIBLE are reused, and
+    /// commands that are still waiting to respond have an unknown outcome.
     ///
     /// # Panics
-    /// With a journal of its own, where readers see commits at once, or where nobody takes what is queued.
+    /// Panics if the store has a standalone journal, makes commits visible immediately, or does not queue commits.
     pub fn take_back(&self, worker: &mut Worker, sealed: &[Batch]) {
         let store = self.store(worker);
         assert!(
             store.durable.get().is_none_or(Journal::is_member) && !store.sequence.shows_at_once(),
-            "someone else brings commits to disk"
+            "discarding requires a store whose caller makes commits durable"
         );
-        assert!(store.sequence.queues(), "what is not queued is not known here");
+        assert!(store.sequence.queues(), "discarding requires a store that queues its commits");
         store.sequence.follow();
         let (_, queued) = self.seal();
 
@@ -71,26 +69,26 @@ impl Engine {
             store.collector.wait_for_readers();
         }
         store.waiting.wake_all();
-        // The flusher sleeps until a revision that is far away again.
+        // Wake the flusher, because the revision that it waits for may now be far ahead.
         store.waiting.ring_anyway();
     }
 }
 
-/// A key may be named by several commits: the first time all of its versions go that have to.
+/// Discards all invisible versions of `key`. Repeated calls for the same key discard nothing more.
 fn take_key_back(store: &Store, worker: &mut Worker, key: &Key<'_>, delta: &mut Delta) {
     let index = store.index_of(key.database());
     let hashed = index.hash(key.as_bytes());
     let guard = worker.reader.pin();
     let home = index.lock(index.newest(&guard), hashed, &guard);
     let (Some(target), _) = home.find(index, hashed, &guard) else { return };
-    // Under the lock, as every commit does.
+    // As in a commit, copy the read points while holding the bucket lock.
     store.sequence.enter().read_points(&mut worker.points);
     let restored = target.take_back(&worker.points, &guard, &mut worker.trash);
     delta.of(index.database).restore(restored.gone, restored.back);
     if let Some(revision) = restored.waits {
         store.settling.note(revision, index.database, target.hash());
     }
-    // Remembered already, but by another hash if the key has moved since.
+    // The deletion is already recorded, but under an old hash if the key has been rehashed since.
     if let Some(revision) = target.deleted_at(&guard).filter(|_| store.keeps_history()) {
         store.history.note_deleted(revision, index.database, target.hash());
     }

@@ -1,5 +1,5 @@
-//! What is known of the past beside the versions of keys: from when on they tell everything, which revisions a start has
-//! skipped, and which keys were deleted. What is answered from that is `history`'s.
+//! Metadata for historical reads: the first revision with complete history, the revisions skipped by recovery, and the
+//! deleted keys.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -10,21 +10,20 @@ use kvd_types::{Database, Revision};
 
 use crate::sync::{AtomicU64, Mutex, Ordering, lock};
 
-/// Jumps of revisions that are remembered, the newest ones: there is one for each start after a crash.
+/// The maximum number of revision jumps to remember. Each restart after a crash adds one.
 pub(crate) const JUMPS_MAX: usize = 1_000;
 
-/// What is known of the past beside the versions.
 #[derive(Default)]
 pub(crate) struct History {
-    /// A start brings older versions back.
+    /// Whether recovery restores older versions.
     is_loaded: bool,
-    /// So many deletions are remembered.
+    /// The maximum number of deletions to remember.
     deleted_max: usize,
-    /// Keys that were deleted, by revision and hash, the oldest first. One that is back, or was cleared, does no harm.
+    /// Deleted keys as (revision, database, hash), oldest first. Entries for recreated or cleared keys are harmless.
     deleted: Mutex<BinaryHeap<Reverse<(u64, Database, u64)>>>,
-    /// What was loaded is known from here on. Raised before anyone reads.
+    /// The first revision with complete history. It is only raised during recovery, before any read.
     begin: AtomicU64,
-    /// Revisions that may have been given and lost. Set before anyone reads.
+    /// Revision ranges that may have been assigned and then lost in a crash. Set before any read.
     jumps: OnceLock<Vec<Jump>>,
 }
 
@@ -37,12 +36,12 @@ impl History {
         self.is_loaded
     }
 
-    /// While a store is loaded: its past is not known before `begin`.
+    /// Records during recovery that history before `begin` is unavailable.
     pub(crate) fn begin_at(&self, begin: Revision) {
-        self.begin.fetch_max(begin.0, Ordering::Relaxed); // nobody reads it yet
+        self.begin.fetch_max(begin.0, Ordering::Relaxed); // there are no readers yet
     }
 
-    /// The store goes on after these jumps.
+    /// Stores the revision jumps found by recovery, merging the oldest ones if there are too many.
     pub(crate) fn resume(&self, mut jumps: Vec<Jump>) {
         if let Some(oldest) = jumps.len().checked_sub(JUMPS_MAX).filter(|more| *more > 0) {
             let known = Jump::unknown_before(jumps[oldest].to);
@@ -55,32 +54,31 @@ impl History {
         self.jumps.get().map_or(&[], |jumps| jumps)
     }
 
-    /// The key with this hash was deleted.
+    /// Records the deletion of the key with this hash.
     pub(crate) fn note_deleted(&self, revision: Revision, database: Database, hash: u64) {
         lock(&self.deleted).push(Reverse((revision.0, database, hash)));
     }
 
-    /// Deletions above `visible` never were.
+    /// Forgets the deletions with a revision above `visible`.
     pub(crate) fn take_back(&self, visible: Revision) {
         lock(&self.deleted).retain(|Reverse((revision, ..))| *revision <= visible.0);
     }
 
-    /// How many deletions are remembered.
     pub(crate) fn deleted(&self) -> usize {
         lock(&self.deleted).len()
     }
 
-    /// So many are, while memory is not short.
+    /// Returns how many deletions are remembered when there is no memory pressure.
     pub(crate) fn deleted_max(&self) -> usize {
         self.deleted_max
     }
 
-    /// From which revision on what was loaded is known.
+    /// Returns the first revision for which the recovered history is complete.
     pub(crate) fn begin(&self) -> Revision {
-        Revision(self.begin.load(Ordering::Relaxed)) // raised before anyone reads
+        Revision(self.begin.load(Ordering::Relaxed)) // only written before any read
     }
 
-    /// The oldest deletion, if there are more than `kept` or if one of its commit is forgotten.
+    /// Removes and returns the oldest deletion if more than `kept` are stored or its revision is at most `forgotten`.
     pub(crate) fn pop_deleted(&self, kept: usize, forgotten: u64) -> Option<(Revision, Database, u64)> {
         let mut deleted = lock(&self.deleted);
         let Reverse((revision, ..)) = deleted.peek()?;

@@ -1,5 +1,4 @@
-//! What a commit does to one key, once that is decided: to the index, to the journal, to the sizes; and the room that it takes.
-//! Knows nothing of locks, of the order of commits, or of why it is done.
+//! The change that a commit makes to one key, its forms in the index and the journal, and the capacity that it needs.
 
 use std::borrow::Cow;
 
@@ -15,14 +14,14 @@ use crate::command::moment::Moment;
 use crate::index::{Change, Draft, Record, Removal, SHARED_BYTES, Version};
 use crate::stats::DatabaseDelta;
 
-/// What a key is to hold.
+/// The new state of a key.
 pub(crate) enum Mutation<'c> {
     Put { value: Cow<'c, Bytes>, content_type: Option<Cow<'c, ContentType>>, expiry: Option<Expiry> },
     Delete(Reason),
 }
 
 impl<'c> Mutation<'c> {
-    /// A set, of a key that is in the state `alive`.
+    /// Builds the mutation for a set. `alive` is the key's current unexpired version.
     pub(crate) fn set(set: &'c Set<'_>, alive: Option<Version<'_>>, moment: Moment) -> Mutation<'c> {
         Mutation::Put {
             value: Cow::Borrowed(&set.value),
@@ -31,7 +30,7 @@ impl<'c> Mutation<'c> {
         }
     }
 
-    /// To what a key holds afterwards.
+    /// Builds the mutation that leaves the key holding `entry`, or deletes the key for `None`.
     pub(crate) fn to(entry: Option<&Entry>) -> Mutation<'static> {
         match entry {
             Some(Entry { value, content_type, expiry, .. }) => Mutation::Put {
@@ -43,7 +42,7 @@ impl<'c> Mutation<'c> {
         }
     }
 
-    /// As the index has it, with the time of the commit where that is kept.
+    /// Converts the mutation to an index change. `time_ms` is the commit time, if history records it.
     pub(crate) fn change(&self, key: &[u8], time_ms: Option<u64>) -> Change {
         match self {
             Mutation::Put { value, content_type, expiry } => {
@@ -53,7 +52,7 @@ impl<'c> Mutation<'c> {
         }
     }
 
-    /// As the journal has it, and who watches: with the time by the system clock.
+    /// Converts the mutation to an effect for the journal and watches, with the expiry as system time.
     pub(crate) fn effect(self, key: &'c Key<'_>, now: Now) -> Effect<'c> {
         let key = key.borrow();
         match self {
@@ -75,15 +74,14 @@ impl<'c> Mutation<'c> {
     }
 }
 
-/// Room that a commit takes: told before it has looked at anything, since that is when it is given or refused.
+/// The capacity that a commit needs. It is estimated up front, because capacity is reserved before any key is locked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
-    /// In memory.
     pub(crate) memory_bytes: u64,
-    /// In the journal, at most.
+    /// An upper bound on the size in the journal.
     pub(crate) journal: BatchSize,
     pub(crate) purpose: Purpose,
-    /// Values that it writes, at most.
+    /// An upper bound on the number of values written.
     pub(crate) puts: usize,
 }
 
@@ -91,7 +89,6 @@ impl Demand {
     pub(crate) const NONE: Demand =
         Demand { memory_bytes: 0, journal: BatchSize::EMPTY, purpose: Purpose::Delete, puts: 0 };
 
-    /// With a set.
     pub(crate) fn set(self, set: &Set<'_>) -> Demand {
         self.put(&set.key, set.value.len(), set.content_type.as_ref())
     }
@@ -100,20 +97,21 @@ impl Demand {
         self.put_of(key.len(), value_len, content_type.map_or(0, |text| text.as_bytes().len()))
     }
 
-    /// With a value of this length at most, of a content type that is to be seen.
+    /// Adds a value of at most `value_len` bytes whose content type is not known yet.
     pub(crate) fn put_at_most(self, key: &Key<'_>, value_len: usize) -> Demand {
         self.put_of(key.len(), value_len, CONTENT_TYPE_BYTES_MAX)
     }
 
-    /// With what a rule makes at most of a value, whose length is asked for if that matters.
+    /// Adds the largest possible result of `modify`. Calls `value_len` only if the result depends on the current
+    /// length.
     pub(crate) fn modify(self, modify: &Modify<'_>, value_len: impl FnOnce() -> usize, limits: &Limits) -> Demand {
         let len = modify::result_bytes_max(&modify.rule, value_len, limits);
-        // A large value stays where it is when its expiry changes.
+        // Changing the expiry of a large value does not copy the value.
         let stays = matches!(modify.rule, Rule::Expire { .. }) && len >= SHARED_BYTES;
         self.put_at_most(&modify.key, len).without(if stays { len } else { 0 })
     }
 
-    /// Less what is in memory already.
+    /// Subtracts a value that is already in memory.
     fn without(self, value_len: usize) -> Demand {
         Demand { memory_bytes: self.memory_bytes.saturating_sub(value_len as u64), ..self }
     }
@@ -132,7 +130,7 @@ impl Demand {
         Demand { journal: self.journal.delete(key.len()), ..self }
     }
 
-    /// With what was decided in the end, for a key whose version `gone` is kept by nobody then.
+    /// Adds the exact size of `mutation`. `gone` is the replaced version, if nothing will retain it.
     pub(crate) fn mutation(self, key: &Key<'_>, mutation: &Mutation<'_>, gone: Option<Version<'_>>) -> Demand {
         match mutation {
             Mutation::Put { value, content_type, .. } => {
@@ -143,7 +141,7 @@ impl Demand {
         }
     }
 
-    /// Whether room for this is room for `other`.
+    /// Returns whether a reservation for `self` is sufficient for `other`.
     pub(crate) fn covers(&self, other: &Demand) -> bool {
         other.memory_bytes <= self.memory_bytes
             && other.journal.bytes() <= self.journal.bytes()
@@ -157,7 +155,7 @@ pub(crate) fn nominal_bytes(key: &Key<'_>, value_len: usize, content_type: Optio
 }
 
 impl DatabaseDelta {
-    /// What a key held goes, and what it changes to comes.
+    /// Accounts for replacing the record `gone` with `change`.
     pub(crate) fn replace(&mut self, gone: Option<Record<'_>>, change: &Change) {
         if let Some(record) = gone {
             self.count(record, -1);
@@ -167,7 +165,7 @@ impl DatabaseDelta {
         }
     }
 
-    /// What a key holds goes, and what it held before comes back.
+    /// Accounts for discarding the record `gone` and restoring the earlier record `back`.
     pub(crate) fn restore(&mut self, gone: Option<Record<'_>>, back: Option<Record<'_>>) {
         for (record, sign) in [(gone, -1), (back, 1)] {
             if let Some(record) = record {
@@ -176,7 +174,7 @@ impl DatabaseDelta {
         }
     }
 
-    /// A record comes, or with -1 goes.
+    /// Adds (`sign` = 1) or subtracts (`sign` = -1) the sizes of a record.
     fn count(&mut self, record: Record<'_>, sign: i64) {
         let (key, value) = (record.key().len() as i64, record.value_len() as i64);
         self.keys += sign;

@@ -1,13 +1,13 @@
-//! Where an answer stands in the order of commits. Owns what two answers that leave together wait for; knows nothing of either.
+//! The point in the commit order that must be visible before a response is sent.
 //!
-//! A revision alone is not enough: when commits are taken back, their revisions are given again, and an answer that waits for the
-//! first of them would leave with the second. So a position also says in which *reign* its revision was given. A reign ends when
-//! commits are taken back. A store that is no member of a cluster stays in its first.
+//! A revision alone is not enough. Discarded revisions are reused, so a response that waits for a discarded commit
+//! could be released by its replacement. A position therefore also holds a leadership epoch, which advances whenever
+//! commits are discarded. A standalone store stays in epoch 0.
 
 use kvd_types::Revision;
 
-/// What an answer must wait for, by [`Engine::wait`](crate::Engine::wait) or [`Engine::reached`](crate::Engine::reached): until
-/// readers see this revision, what the answer tells of can still be lost.
+/// The commit that a response must wait for, using [`Engine::wait`](crate::Engine::wait) or
+/// [`Engine::reached`](crate::Engine::reached). Until this revision is visible, the data in the response can be lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     reign: u64,
@@ -15,10 +15,10 @@ pub struct Position {
 }
 
 impl Position {
-    /// Of an answer that may leave at once.
+    /// The position of a response that can be sent immediately.
     pub const NONE: Position = Position { reign: 0, revision: Revision(0) };
 
-    /// `reign` was loaded before the store was looked at.
+    /// Creates a position. The epoch must have been loaded before the command accessed the store.
     pub(crate) fn new(reign: u64, revision: Revision) -> Position {
         Position { reign, revision }
     }
@@ -27,14 +27,14 @@ impl Position {
         self.reign
     }
 
-    /// The revision that readers must see; 0 for none.
+    /// Returns the revision that must become visible, or 0 if there is nothing to wait for.
     #[inline]
     pub fn revision(self) -> Revision {
         self.revision
     }
 
-    /// What two answers wait for that leave together. Of two reigns it is the earlier: its answer's outcome is unknown, so
-    /// that of both is.
+    /// Combines the positions of two responses that are sent together. If the epochs differ, the earlier one wins,
+    /// because its unknown outcome makes the combined outcome unknown.
     #[must_use]
     pub fn and(self, other: Position) -> Position {
         match (self.revision, other.revision) {
@@ -49,7 +49,7 @@ impl Position {
     }
 }
 
-/// In the first reign.
+/// Creates a position in epoch 0.
 impl From<Revision> for Position {
     fn from(revision: Revision) -> Position {
         Position { reign: 0, revision }
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn together_answers_wait_for_the_later_one_of_a_reign_and_for_the_earlier_reign() {
+    fn combined_position_takes_later_revision_and_earlier_epoch() {
         let [none, old, older, new] =
             [(0, 0), (1, 9), (1, 8), (2, 3)].map(|(reign, at)| Position::new(reign, Revision(at)));
         for (one, other, both) in

@@ -1,23 +1,24 @@
-//! Commits: the file where the order of commits and the index meet. Owns the steps and their order. What is decided on the way,
-//! and by which conditions, is told by the caller; how versions are kept is the index's business, what a revision is
-//! `commit_order`'s.
+//! The commit protocol, which connects the sequencer (SEQ) and the index. The caller supplies a `decide` function that
+//! evaluates conditions and chooses the mutations.
 //!
-//! | step | can it fail? |
+//! | Step | On failure |
 //! |---|---|
-//! | make room, in memory and in the journal | refused: nothing has happened |
-//! | lock the homes of all keys read or written, by database and address | no |
-//! | **decide** by the newest commits, at NOW | refused; nothing to do; or it takes more room than was made: unlock, again |
-//! | build the records, find the slots, install nodes | no |
-//! | SEQ: has a record judged alive expired? was the clock set? the store cleared? | take the nodes back; again, or refused |
-//! | SEQ: does another store decide by now? | take the nodes back; refused |
-//! | SEQ: is it to be queued by now, for someone who began to watch? | take the nodes back; again |
-//! | SEQ: revision, queue, publish | no: this is the commit |
-//! | settle each key, unlock, retire what went | no |
+//! | Reserve memory and journal space | Reject; nothing has changed |
+//! | Lock the home buckets of all keys read or written, by database and address | Cannot fail |
+//! | Call `decide` on the newest versions, at NOW | Reject, finish without changes, or unlock and reserve more |
+//! | Build the records, find the slots, install version nodes | Cannot fail |
+//! | In SEQ: check that no key read has expired, and that there was no clock change or clear | Undo the nodes; retry or reject |
+//! | In SEQ: check that the store has not become a follower | Undo the nodes; reject |
+//! | In SEQ: check that a new watch has not turned on queueing | Undo the nodes; retry |
+//! | In SEQ: assign the revision, queue, publish | Cannot fail; this is the commit point |
+//! | Prune each key's old versions, unlock, retire the garbage | Cannot fail |
 //!
-//! *Short cut*: one key, and nobody reads below the newest (seen inside SEQ): no node; the slot takes the record at once.
+//! Fast path: if the commit has one key and no reader needs the old version (checked in SEQ), the record goes straight
+//! into the slot, without a version node.
 //!
-//! Since deciding comes after the locks, what was looked at holds until the commit: no conflict, no loop under contention. How
-//! large a result is may show only then; it must not wait for room with locks held, so it begins again with what it needs.
+//! `decide` runs under the bucket locks, so what it reads stays valid until the commit and contention causes no
+//! retries. The size of the result may only be known at that point. A commit must not wait for capacity while it holds
+//! locks, so it restarts with a larger reservation instead.
 
 use kvd_journal::{BatchSize, Encoded, Purpose, Reservation, Space};
 use kvd_types::{Database, Databases, Effect, Error, Expiry, Key, Now, Revision};
@@ -38,27 +39,26 @@ use crate::stats::Delta;
 use crate::store::{Store, Worker};
 use crate::{large_commit, rehash};
 
-/// Keys that every commit settles beside its own, so that what transactions held back is freed in passing.
+/// The number of other keys that each commit prunes, so that versions kept for transactions are freed incrementally.
 const SETTLED_IN_PASSING: usize = 4;
 
-/// Buckets that every commit re-keys while keys are moving.
+/// The number of buckets that each commit migrates during a rehash.
 const MOVED_IN_PASSING: usize = 2;
 
-/// What a commit did.
 pub(crate) struct Committed {
-    /// The commit's; if it changed nothing, LAST when that was seen.
+    /// The commit's revision or, if nothing changed, the newest revision at that time.
     pub(crate) revision: Revision,
-    /// Keys that were changed.
+    /// The number of keys changed.
     pub(crate) changed: usize,
-    /// Whether keys came or went, so that segments may have to grow or shrink.
+    /// Whether keys were added or removed, so that segments may need resizing.
     counted: bool,
 }
 
-/// Why a try ended without an answer, or with a refusal. Nothing has happened.
+/// The reason why a commit attempt stopped. Nothing has changed.
 pub(crate) enum Stop {
-    /// Time has passed that makes a difference, or the store was cleared: begin again.
+    /// A precondition changed, for example through an expiry or a clear. The commit must be retried.
     Again,
-    /// It takes this much room: begin again with that.
+    /// The commit must be retried with this larger reservation.
     Short(Demand),
     Refused(Error),
 }
@@ -69,22 +69,21 @@ impl From<Error> for Stop {
     }
 }
 
-/// Whether what was decided has the room that it takes.
+/// Checks that the reserved capacity covers what the commit needs.
 pub(crate) fn check_room(granted: &Demand, needed: Demand) -> Result<(), Stop> {
     if granted.covers(&needed) || planted::is_at_disk(Bug::RoomByEstimate) { Ok(()) } else { Err(Stop::Short(needed)) }
 }
 
-/// What is decided for keys of a commit, each by its position.
+/// The mutations of a commit, each with the index of its key in the key list.
 pub(crate) type Mutations<'c> = Vec<(usize, Mutation<'c>)>;
 
-/// What has become of a commit.
 pub(crate) enum Outcome {
     Done(Committed),
-    /// Nothing has happened: it takes this much room.
+    /// Nothing has changed, because the commit needs this larger reservation.
     Short(Demand),
 }
 
-/// The commit of a single key, in this room. `decide` is called under the lock of its home, as often as it must begin again.
+/// Commits a change to a single key. `decide` is called once per attempt, with the key's home bucket locked.
 pub(crate) fn one<'c>(
     store: &Store,
     worker: &mut Worker,
@@ -105,7 +104,7 @@ pub(crate) fn one<'c>(
     Ok(outcome)
 }
 
-/// The commit of many keys: all change by one store. A key may be named more than once, and changed once.
+/// Commits changes to several keys atomically. A key may be listed more than once but may be changed only once.
 pub(crate) fn many<'c>(
     store: &Store,
     worker: &mut Worker,
@@ -138,7 +137,7 @@ pub(crate) fn many<'c>(
     outcome
 }
 
-/// A commit that changes nothing: a revision, and its place in the journal and in watches.
+/// Makes an empty commit, which gets a revision and appears in the journal and in watches.
 pub(crate) fn nothing(store: &Store, worker: &mut Worker) -> Result<(), Error> {
     let reservation = flusher::reserve(store, worker, BatchSize::EMPTY, Purpose::Delete)?;
     store.sequence.make_place();
@@ -154,8 +153,8 @@ pub(crate) fn nothing(store: &Store, worker: &mut Worker) -> Result<(), Error> {
     Ok(())
 }
 
-/// Tries until there is an answer. Leaves in the worker what it must wait for: what was looked at was the newest, seen by readers
-/// or not.
+/// Retries `try_it` until it succeeds or fails permanently. The attempt may have read commits that are not visible yet,
+/// so this sets `worker.position` to the position that the response must wait for.
 fn attempt(
     store: &Store,
     worker: &mut Worker,
@@ -174,10 +173,10 @@ fn attempt(
             Err(Stop::Again) => {}
             Err(Stop::Short(needed)) => return Ok(Outcome::Short(needed)),
             Err(Stop::Refused(error)) => {
-                // Nothing that was looked at shows in these, and they must not wait for what will never be visible.
+                // These errors reveal no data, and must not wait for commits that will never become visible.
                 let shows_nothing = matches!(error, Error::Closed | Error::JournalFailed | Error::OutcomeUnknown);
                 if !shows_nothing && !planted::is_at_disk(Bug::RefusedAtOnce) {
-                    // After the last look, and no later than that: see `flusher`.
+                    // Load LAST right after the attempt's last read, and no later; see `flusher`.
                     worker.position = Position::new(reign, store.sequence.last());
                 }
                 return Err(error);
@@ -234,7 +233,7 @@ fn try_one<'c>(
             }
             return Ok(Committed { revision, changed: 1, counted });
         }
-        // Someone began to read in between: with a node after all.
+        // A reader registered in the meantime, so fall back to a version node.
     }
     target.install(change, None);
     let mut seq = store.sequence.enter();
@@ -270,7 +269,7 @@ fn try_many<'c>(
         return Ok(Committed { revision, changed: 0, counted: false });
     }
 
-    // New keys need slots: all are made sure of first, since that may move words, and then every slot is looked for again.
+    // Reserve slots for all new keys first. That can move entries, so the affected keys are then looked up again.
     let mut new_keys = vec![0; homes.len()];
     for (at, _) in mutations.iter().filter(|(at, _)| current[*at].target.is_none()) {
         new_keys[home_of[*at]] += 1;
@@ -295,7 +294,7 @@ fn try_many<'c>(
             effects.push(mutation.effect(keys[at], now));
         }
         current[at].count(&change, delta.of(keys[at].database()));
-        // Each slot is taken before the next is looked for: two new keys of one bucket can't get the same.
+        // Fill each slot before searching for the next, so that two new keys in one bucket cannot get the same slot.
         let home = &homes[home_of[at]];
         let target = current[at].target.take().unwrap_or_else(|| home.vacant(index_of(at), hashed[at], &guard));
         target.install(change, Some(commit));
@@ -332,9 +331,9 @@ fn try_many<'c>(
     Ok(Committed { revision, changed: targets.len(), counted })
 }
 
-/// The roots that a commit began under, one for each database of its keys.
+/// The index roots that a commit started with, one for each database that it touches.
 struct Roots<'g> {
-    /// Apart from the others, so that a commit in one database allocates nothing.
+    /// Stored inline, so that a single-database commit does not allocate.
     first: (&'g Index, &'g Root),
     others: Vec<(&'g Index, &'g Root)>,
 }
@@ -346,7 +345,7 @@ impl Roots<'_> {
     }
 }
 
-/// Locks the homes of all keys, the lowest database first. The last result tells for each key which home it has.
+/// Locks the home buckets of all keys, in database order. The third result maps each key to the index of its bucket.
 fn lock_many<'g>(
     store: &'g Store,
     keys: &[&Key<'_>],
@@ -370,34 +369,34 @@ fn lock_many<'g>(
         roots.push((index, root));
     });
     let roots = Roots { first: roots.remove(0), others: roots };
-    // A clear changes its roots one by one inside SEQ. Not even a read or a refusal may come of a mix of old and new ones.
+    // A clear replaces its roots one at a time under the sequencer lock. No read or error may be based on a mix of old
+    // and new roots.
     let seq = store.sequence.enter();
     let are_newest = roots.are_newest(guard);
     drop(seq);
     if are_newest { Ok((roots, homes, home_of)) } else { Err(Stop::Again) }
 }
 
-/// What a commit relies on that others may have changed by the time it is inside SEQ.
+/// The assumptions of a commit that must be checked again under the sequencer lock.
 struct Premise<'a> {
     store: &'a Store,
     roots: Roots<'a>,
-    /// As in [`Worker`].
     unchanged: Option<(Databases, Revision)>,
     guard: &'a Guard<'a>,
-    /// When it was judged: its batch has times by the system clock as it stood then.
+    /// The time at which the commit was evaluated. The expiry times in its batch use this clock offset.
     now: Now,
-    /// When the first of the keys that were judged alive goes by itself.
+    /// The earliest expiry among the keys that the commit treated as live.
     ends: Ends,
-    /// It gives a key a duration.
+    /// Whether the commit sets a relative TTL.
     has_durations: bool,
-    /// It has a batch to be queued, which it has not if nobody watched when it began.
+    /// Whether the commit has a batch to queue. It has none if queueing was off when it started.
     is_queued: bool,
-    /// It is another store's.
+    /// Whether the commit is replicated from another store.
     is_applied: bool,
 }
 
 impl Premise<'_> {
-    /// Whether the commit may go on. Inside SEQ.
+    /// Checks, under the sequencer lock, that the commit's assumptions still hold.
     fn check(&self, seq: &mut Seq<'_>, delta: &Delta) -> Result<(), Stop> {
         self.store.check_writable()?;
         seq.check_own(self.is_applied)?;
@@ -424,28 +423,28 @@ impl Premise<'_> {
     }
 }
 
-/// A commit as the journal and who watches have it, encoded before it has a revision.
+/// Encodes a commit for the journal and watches, before its revision is assigned.
 fn batch(space: &mut Space, time_ms: Option<u64>, effects: &[Effect<'_>], reservation: Option<Reservation>) -> Batch {
-    let encoded = Encoded::within(space, time_ms, effects).expect("a size that is too large was refused before");
+    let encoded = Encoded::within(space, time_ms, effects).expect("oversized commits are rejected earlier");
     Batch::new(encoded, reservation)
 }
 
-/// LAST, for an answer that nothing was to do. Begins again if a database was cleared since its root was found: keys may be back
-/// by then.
+/// Returns the newest revision, for a commit that changes nothing. Requests a retry if a database was cleared since its
+/// root was loaded, because keys may have been recreated.
 fn last_under(
     store: &Store,
     roots: &Roots<'_>,
     unchanged: Option<(Databases, Revision)>,
     guard: &Guard<'_>,
 ) -> Result<Revision, Stop> {
-    let last = store.sequence.last(); // before the roots: a clear that it counts is seen
+    let last = store.sequence.last(); // load before the roots, so that any clear up to `last` is detected
     if let Some(unchanged) = unchanged {
         store.sequence.enter().check_unchanged(unchanged)?;
     }
     if roots.are_newest(guard) { Ok(last) } else { Err(Stop::Again) }
 }
 
-/// Settles one key after its commit, under the lock of its home.
+/// Prunes a key's old versions after its commit. The key's home bucket must be locked.
 fn settle_target(
     store: &Store,
     database: Database,
@@ -454,7 +453,7 @@ fn settle_target(
     target: &Target<'_>,
     guard: &Guard<'_>,
 ) {
-    // A key that had more than one version waits already, unless they were kept as history alone.
+    // A key that had several versions is already scheduled for pruning, unless they were kept only as history.
     if let Some(revision) = target.settle(points, guard, trash)
         && (target.is_plain() || points.history > 0)
     {
@@ -467,12 +466,12 @@ fn settle_target(
     }
 }
 
-/// Grows or shrinks the segments of keys that came or went, when no lock is held any more.
+/// Grows or shrinks the segments in which keys were added or removed. No lock may be held.
 pub(crate) fn resize(index: &Index, worker: &mut Worker, counted: &[Hashed<'_>]) {
     index.resize_due(counted, &worker.reader.pin(), &mut worker.trash);
 }
 
-/// What comes after a commit, when no lock is held any more.
+/// Wakes the flusher and does incremental maintenance after a commit. No lock may be held.
 pub(crate) fn keep_house(store: &Store, worker: &mut Worker) {
     if store.sequence.queues() {
         store.waiting.ring(&store.sequence);

@@ -1,34 +1,33 @@
-//! Commits on their way from SEQ to the journal or to watches. Owns the memory in which they lie, many in one
-//! piece and in order, so that none is asked for inside SEQ; knows nothing of when they are taken.
+//! The queue of commits from the sequencer to the journal and watches. Blocks are allocated in advance, so that a push
+//! under the sequencer lock does not allocate.
 
 use std::sync::Arc;
 
 use kvd_journal::{Encoded, Reservation};
 use kvd_types::{Effect, Revision};
 
-/// Commits of a block.
+/// The number of commits per block.
 const BLOCK: usize = 512;
 
-/// With so few places left the queue is to get another block: for the commits that are on their way meanwhile.
+/// A new block is requested when fewer slots than this are free. The margin is for commits that are already in flight.
 const PLACES_MIN: usize = 128;
 
-/// See `part`. One word, since every commit has a place for it.
+/// Opaque bytes attached to a commit; see `part`. It is a thin pointer because every queued commit has this field.
 pub(crate) type Mark = Arc<Vec<u8>>;
 
-/// One commit, as the journal and who watches get it.
+/// One commit, as delivered to the journal and watches.
 #[derive(Debug)]
 pub struct Batch {
-    /// The commit's.
     pub revision: Revision,
-    /// What it changed, all or nothing, as bytes.
+    /// The commit's encoded effects, which apply atomically.
     pub(crate) encoded: Encoded,
-    /// Its room in the journal; none where someone else than a journal takes what is queued.
+    /// The journal space reserved for the commit, or `None` if the queue's consumer is not a journal.
     pub(crate) reservation: Option<Reservation>,
     mark: Option<Mark>,
 }
 
 impl Batch {
-    /// A commit that has no revision yet.
+    /// Creates a batch whose revision is not assigned yet.
     pub(crate) fn new(encoded: Encoded, reservation: Option<Reservation>) -> Batch {
         Batch { revision: Revision(0), encoded, reservation, mark: None }
     }
@@ -37,33 +36,31 @@ impl Batch {
         Batch { mark: mark.clone(), ..self }
     }
 
-    /// What [`commit_marked`](crate::Engine::commit_marked) was given.
+    /// Returns the mark passed to [`commit_marked`](crate::Engine::commit_marked).
     pub fn mark(&self) -> Option<&[u8]> {
         self.mark.as_ref().map(|mark| &mark[..])
     }
 
-    /// Memory it takes, without large values, which it shares with the store.
+    /// Returns the memory used, excluding large values that are shared with the store.
     pub(crate) fn memory_bytes(&self) -> u64 {
         (size_of::<Batch>() + self.encoded.own_bytes()) as u64
     }
 
-    /// The same as bytes.
     pub fn encoded(&self) -> &Encoded {
         &self.encoded
     }
 
-    /// The room that it has in the log of a member, for whoever appends it there.
+    /// Takes the commit's space reservation in the Raft log, for the caller that appends it.
     pub fn take_reservation(&mut self) -> Option<Reservation> {
         self.reservation.take()
     }
 
-    /// What it changed, all or nothing.
     pub fn effects(&self) -> Vec<Effect<'static>> {
         self.encoded.effects()
     }
 }
 
-/// Commits in order: a block that is being filled, and the full ones before it.
+/// An ordered queue of commits: the block being filled, linked to the earlier blocks.
 #[derive(Default)]
 pub(crate) struct Queue {
     newest: Vec<Batch>,
@@ -71,34 +68,33 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Empty, with memory for some.
+    /// Creates an empty queue with one allocated block.
     pub(crate) fn with_room() -> Queue {
         Queue { newest: Vec::with_capacity(BLOCK), before: None }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        // The very first one has no room, and stays before the next.
+        // The initial block has no capacity, so an earlier block can be empty.
         self.newest.is_empty() && self.before.as_ref().is_none_or(|before| before.is_empty())
     }
 
-    /// Whether it is to get another block.
     pub(crate) fn is_short(&self) -> bool {
         self.newest.capacity() - self.newest.len() < PLACES_MIN
     }
 
-    /// Adds a commit. It asks for memory only if more threads than there were places left commit at once, before any of them can
-    /// add a block.
+    /// Appends a commit. This allocates only if concurrent commits use up the free slots before any of them adds a
+    /// block.
     pub(crate) fn push(&mut self, batch: Batch) {
         self.newest.push(batch);
     }
 
-    /// Goes on in `block`, which is empty.
+    /// Makes the empty `block` the current block.
     pub(crate) fn go_on_in(&mut self, mut block: Box<Queue>) {
         std::mem::swap(self, &mut block);
         self.before = Some(block);
     }
 
-    /// Takes all commits, in order. The memory of a block stays, for others.
+    /// Removes and returns all commits in order. The current block stays allocated for reuse.
     pub(crate) fn take_all(&mut self) -> Vec<Batch> {
         let mut full = Vec::new();
         while let Some(mut queue) = self.before.take() {
@@ -113,7 +109,7 @@ impl Queue {
 }
 
 impl Drop for Queue {
-    /// One after the other: a long queue must not end in a deep recursion.
+    /// Drops the blocks iteratively, so that a long queue cannot overflow the stack.
     fn drop(&mut self) {
         let mut before = self.before.take();
         while let Some(mut queue) = before {
@@ -127,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commits_leave_in_order_and_ask_for_no_memory_on_their_way() {
+    fn queue_keeps_order_and_push_does_not_allocate() {
         for count in [0, 1, BLOCK - PLACES_MIN, BLOCK, 5 * BLOCK] {
             let mut queue = Queue::default();
             for revision in 1..=count as u64 {

@@ -1,14 +1,15 @@
-//! SEQ, the one order of all commits: a small mutex in which a commit gets its revision, is queued for the journal, and becomes
-//! visible. Owns revisions, read points and the sizes of what is stored; knows nothing of keys. What the time is, is `clocks`'.
+//! The sequencer (SEQ): a short critical section that totally orders commits. In it, a commit gets its revision, is
+//! queued for the journal and is published. The sequencer also tracks read points and data sizes.
 //!
-//! | number | what it says | who stores it |
+//! | Value | Meaning | Written by |
 //! |---|---|---|
-//! | LAST | the newest commit | every commit |
-//! | VISIBLE | the newest commit that readers see | every commit; with [`Visibility::WhenDurable`] the flusher |
-//! | SEALED | the last commit of the group being synced | the flusher |
-//! | NOW | the store's time, by both clocks | `tick` |
+//! | LAST | The newest commit | Every commit |
+//! | VISIBLE | The newest commit that readers see | Every commit, or the flusher with [`Visibility::WhenDurable`] |
+//! | SEALED | The last commit of the group being synced | The flusher |
+//! | NOW | The store's monotonic and system time | `tick` |
 //!
-//! All are stored inside SEQ, Release, and loaded outside, Acquire: who sees commit `r` sees all commits up to `r`.
+//! These values are stored with Release under the lock and loaded with Acquire outside it, so a thread that sees commit
+//! `r` sees all commits up to `r`.
 
 mod following;
 mod sizes;
@@ -25,72 +26,72 @@ use crate::stats::Delta;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering, Padded, lock};
 use crate::txn::pinned::Pinned;
 
-/// Room for pins from the start; more is made when it is needed, outside SEQ.
+/// The initial capacity of the pin list. Larger lists are allocated outside the sequencer lock.
 pub(crate) const PINS_AT_FIRST: usize = 64;
 
-/// When readers see a commit.
+/// The point at which a commit becomes visible to readers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Visibility {
-    /// At once.
     #[default]
     Immediate,
-    /// When the journal says that it is on disk ([`Engine::make_visible`](crate::Engine::make_visible)).
+    /// Commits become visible once they are durable ([`Engine::make_visible`](crate::Engine::make_visible)).
     WhenDurable,
 }
 
-/// The order of commits. Each cache line that a commit stores to moves between cores, so the order of the fields is fixed: the
-/// four behind SEQ share one line, and commits seldom store to those behind `clocks`.
+/// The sequencer. The field order minimizes the cache lines that a commit writes: the four fields after `state` share
+/// one line, and commits rarely write the fields after `clocks`.
 #[repr(C)]
 pub(crate) struct CommitOrder {
-    /// SEQ.
+    /// The sequencer lock (SEQ).
     state: Padded<Mutex<State>>,
     visible: AtomicU64,
     last: AtomicU64,
-    /// Bytes of records. Stored inside SEQ.
+    /// The total size of all records, in bytes. Written under the sequencer lock.
     used: AtomicU64,
-    /// Bytes that were ever queued. Stored inside SEQ.
+    /// The cumulative number of bytes queued. Written under the sequencer lock.
     queued: AtomicU64,
     pub(crate) clocks: Clocks,
-    /// The oldest pin; all ones without any.
+    /// The revision of the oldest pin, or `u64::MAX` if there is none.
     oldest_pin: AtomicU64,
-    /// Of the bytes that were queued, those that are in memory no more.
+    /// The cumulative number of queued bytes that have been freed.
     unqueued: AtomicU64,
-    /// Whether commits are queued: there is a journal, or someone watches. Stored inside SEQ, and never taken back.
+    /// Whether commits are queued for a journal or a watch. Set under the sequencer lock and never cleared.
     queues: AtomicBool,
-    /// The queue is to get more memory. Stored inside SEQ.
+    /// Whether the queue needs another block. Written under the sequencer lock.
     is_queue_short: AtomicBool,
     visibility: Visibility,
     history: usize,
-    /// Commits are those of another store, which [`Engine::apply`](crate::Engine::apply) brings. Stored inside SEQ.
+    /// Whether the store is a follower that only accepts commits through [`Engine::apply`](crate::Engine::apply).
+    /// Written under the sequencer lock.
     follows: AtomicBool,
-    /// How often commits were taken back. Stored inside SEQ.
+    /// The leadership epoch: the number of times that commits were discarded. Written under the sequencer lock.
     reign: AtomicU64,
-    /// No history goes back to a deletion of this revision or an earlier one. Only grows, but for commits that are taken back.
+    /// History is dropped for deletions at or below this revision. It only decreases when commits are discarded.
     forgotten: AtomicU64,
     transactions_max: usize,
 }
 
-/// In this order, so that the mutex, LAST and database 0 share one cache line.
+/// The state under the sequencer lock. The field order puts the mutex, `last` and database 0 in one cache line.
 #[repr(C)]
 struct State {
     last: u64,
     databases: [Sizes; Database::COUNT],
     sealed: u64,
-    /// By revision, which only grows: new ones come at the end.
+    /// The pinned read points, sorted by revision.
     pins: Vec<Arc<Pinned>>,
-    /// How many of them are transactions'.
+    /// The number of pins that belong to transactions.
     transactions: usize,
     queue: Queue,
     time: Guarded,
 }
 
-/// The critical section.
+/// A guard for the sequencer lock.
 pub(crate) struct Seq<'a> {
     state: MutexGuard<'a, State>,
     sequence: &'a CommitOrder,
 }
 
-/// Sees the commits up to VISIBLE, as it is at each look.
+/// A read horizon that reloads the visible revision on every check.
 #[derive(Clone, Copy)]
 pub(crate) struct Visible<'a>(pub(crate) &'a CommitOrder);
 
@@ -136,28 +137,27 @@ impl CommitOrder {
         Seq { state: lock(&self.state), sequence: self }
     }
 
-    /// The newest commit that readers see.
+    /// Returns the newest revision that readers see (VISIBLE).
     #[inline]
     pub(crate) fn visible(&self) -> Revision {
         Revision(self.visible.load(Ordering::Acquire)) // pairs with the stores in `commit` and `make_visible`
     }
 
-    /// The newest commit.
+    /// Returns the revision of the newest commit (LAST), which may not be visible yet.
     pub(crate) fn last(&self) -> Revision {
         Revision(self.last.load(Ordering::Acquire)) // pairs with the store in `commit`
     }
 
-    /// The store's time.
     pub(crate) fn now(&self) -> Now {
         self.clocks.now()
     }
 
-    /// Bytes of all records, as of some recent commit.
+    /// Returns the total size of all records as of a recent commit, in bytes.
     pub(crate) fn used_bytes(&self) -> u64 {
-        self.used.load(Ordering::Relaxed) // a hint that stands for nothing but itself
+        self.used.load(Ordering::Relaxed) // a hint that orders no other data
     }
 
-    /// How deep histories are.
+    /// Returns the current limits on per-key history.
     pub(crate) fn depth(&self) -> Depth {
         match self.history {
             0 => Depth::default(),
@@ -166,95 +166,93 @@ impl CommitOrder {
         }
     }
 
-    /// Whether any history is kept.
     pub(crate) fn keeps_history(&self) -> bool {
         self.history > 0
     }
 
-    /// No history goes back to this deletion from now on.
+    /// Drops the history of all deletions up to revision `deletion`.
     pub(crate) fn forget(&self, deletion: Revision) {
         self.forgotten.fetch_max(deletion.0, Ordering::AcqRel); // pairs with the load in `depth`
     }
 
-    /// Bytes of commits that are queued, or were taken from the queue and are still in memory.
+    /// Returns the bytes of commits that are queued, or dequeued but still in memory.
     pub(crate) fn queue_bytes(&self) -> u64 {
-        // Relaxed, both: figures. The smaller first, since what is queued in between is taken later.
+        // Relaxed: both counters are statistics. Load `unqueued` first, because it trails `queued`.
         let unqueued = self.unqueued.load(Ordering::Relaxed);
-        self.queued.load(Ordering::Relaxed).saturating_sub(unqueued) // as above
+        self.queued.load(Ordering::Relaxed).saturating_sub(unqueued) // only a statistic
     }
 
-    /// Of what was queued, so many bytes are in memory no more.
+    /// Records that `bytes` of dequeued commits have been freed.
     pub(crate) fn note_unqueued(&self, bytes: u64) {
-        self.unqueued.fetch_add(bytes, Ordering::Relaxed); // a figure, see `queue_bytes`
+        self.unqueued.fetch_add(bytes, Ordering::Relaxed); // only a statistic
     }
 
-    /// Whether readers see a commit at once.
     pub(crate) fn shows_at_once(&self) -> bool {
         self.visibility == Visibility::Immediate
     }
 
-    /// Whether commits are queued. Outside SEQ a hint: `Seq::queues` decides.
+    /// Returns whether commits are queued. Outside the sequencer lock this is only a hint; `Seq::queues` is
+    /// authoritative.
     #[inline]
     pub(crate) fn queues(&self) -> bool {
-        self.queues.load(Ordering::Relaxed) // a hint, see above
+        self.queues.load(Ordering::Relaxed) // rechecked under the sequencer lock
     }
 
-    /// From now on every commit is queued. Returns the newest one that may not have been.
+    /// Turns on queueing for all later commits. Returns the newest revision that may not have been queued.
     pub(crate) fn start_queueing(&self) -> Revision {
-        // For those who were on their way before.
+        // Allocate for in-flight commits, which have already skipped `make_place`.
         self.add_block();
         let seq = self.enter();
-        self.queues.store(true, Ordering::Relaxed); // SEQ makes it known to the commit that decides, see `Seq::queues`
+        self.queues.store(true, Ordering::Relaxed); // the sequencer lock publishes it; see `Seq::queues`
         Revision(seq.state.last)
     }
 
-    /// Whether versions are kept now, for someone who reads below the newest. A hint: `Seq::keeps_versions` decides.
+    /// Returns whether old versions must be kept for readers. This is only a hint; `Seq::keeps_versions` is
+    /// authoritative.
     pub(crate) fn keeps_versions(&self) -> bool {
         self.visibility == Visibility::WhenDurable
             || self.history > 0
-            || self.oldest_pin.load(Ordering::Relaxed) != u64::MAX // a hint, see above
+            || self.oldest_pin.load(Ordering::Relaxed) != u64::MAX // rechecked under the sequencer lock
     }
 
-    /// No one reads below this revision.
+    /// Returns the lowest revision at which any reader can still read.
     pub(crate) fn oldest_read_point(&self) -> u64 {
         // Acquire: pairs with the stores in `pin` and `unpin`; a pin that comes later is not older than VISIBLE.
         self.visible().0.min(self.oldest_pin.load(Ordering::Acquire))
     }
 
-    /// Moves the store's time: elapsed time forward only, the system clock either way.
+    /// Updates the store's time. Monotonic time only advances, but system time can move in either direction.
     pub(crate) fn tick(&self, now: impl FnOnce(Now) -> Now) {
         let mut seq = self.enter();
         let (now, is_decided) = (now(self.now()), seq.is_decided());
         self.clocks.tick(&mut seq.state.time, now, is_decided);
     }
 
-    /// The disk takes nothing for now, or never again: readers' time waits for no commit.
+    /// Lets the reader time advance without waiting for commits, while the journal is stalled or has failed.
     pub(crate) fn free_readers(&self) {
         self.clocks.free_readers(&mut self.enter().state.time);
     }
 
-    /// A read point for a transaction: at VISIBLE, or at LAST.
-    ///
-    /// # Errors
-    /// As many are open as there may be.
+    /// Pins a read point for a transaction, at the visible revision or, with `at_last`, at the newest one. Fails if too
+    /// many transactions are open.
     pub(crate) fn pin(&self, at_last: bool) -> Result<Arc<Pinned>, Error> {
         let revision = |state: &State| if at_last { state.last } else { self.visible().0 };
         self.pin_at(true, at_last, revision).ok_or(Error::TooManyTransactions { max: self.transactions_max })
     }
 
-    /// A read point at VISIBLE for the length of one call.
+    /// Pins the visible revision for the duration of one call.
     pub(crate) fn pin_briefly(&self) -> Arc<Pinned> {
-        self.pin_at(false, false, |_| self.visible().0).expect("calls are not counted")
+        self.pin_at(false, false, |_| self.visible().0).expect("only transaction pins are limited")
     }
 
-    /// The same at LAST, for one attempt.
+    /// Pins the newest revision for one optimistic transaction.
     pub(crate) fn pin_last(&self) -> Arc<Pinned> {
-        self.pin_at(false, true, |state| state.last).expect("attempts are not counted")
+        self.pin_at(false, true, |state| state.last).expect("only transaction pins are limited")
     }
 
-    /// None for a transaction too many.
+    /// Registers a pin. Returns `None` if it would exceed the transaction limit.
     fn pin_at(&self, is_transaction: bool, at_last: bool, revision: impl Fn(&State) -> u64) -> Option<Arc<Pinned>> {
-        // All memory comes from outside SEQ, and what is left over goes back there.
+        // Allocate and free only outside the sequencer lock.
         let mut pinned = Arc::new(Pinned::new(is_transaction));
         let mut room = Vec::new();
         loop {
@@ -273,11 +271,11 @@ impl CommitOrder {
                 room.append(&mut state.pins);
                 std::mem::swap(&mut room, &mut state.pins);
             }
-            let new = Arc::get_mut(&mut pinned).expect("nobody else has it yet");
+            let new = Arc::get_mut(&mut pinned).expect("the pin is not shared yet");
             new.reign = self.reign();
             (new.revision, new.now) = match self.follows() {
                 false => (Revision(revision(state)), if at_last { self.now() } else { self.clocks.readers() }),
-                // Of another store's commits nobody looks at more than readers see: they may be taken back.
+                // A follower never reads above the visible revision, because those commits may be discarded.
                 true => (self.visible(), self.clocks.readers()),
             };
             let at = state.pins.partition_point(|other| other.revision <= new.revision);
@@ -289,7 +287,7 @@ impl CommitOrder {
         }
     }
 
-    /// Gives a read point up. One that was revoked is gone already.
+    /// Releases a pin. Does nothing if the pin was revoked.
     pub(crate) fn unpin(&self, pinned: &Arc<Pinned>) {
         let mut seq = self.enter();
         if let Some(at) = seq.state.pins.iter().position(|other| Arc::ptr_eq(other, pinned)) {
@@ -297,7 +295,7 @@ impl CommitOrder {
         }
     }
 
-    /// Takes the oldest read point from its reader. Returns whether there was one.
+    /// Revokes the oldest pin. Returns whether there was one.
     pub(crate) fn revoke_oldest(&self) -> bool {
         let mut seq = self.enter();
         let Some(oldest) = seq.state.pins.first() else { return false };
@@ -306,9 +304,9 @@ impl CommitOrder {
         true
     }
 
-    /// Before a commit: memory for it in the queue, so that none is asked for inside SEQ.
+    /// Grows the queue before a commit if needed, so that the commit does not allocate under the sequencer lock.
     pub(crate) fn make_place(&self) {
-        // Relaxed: a hint, some commits before there is no place left.
+        // Relaxed: the flag is a hint that is set well before the queue is full.
         if self.queues() && self.is_queue_short.load(Ordering::Relaxed) {
             self.add_block();
         }
@@ -318,15 +316,15 @@ impl CommitOrder {
         let mut block = Some(Box::new(Queue::with_room()));
         let mut seq = self.enter();
         if seq.state.queue.is_short() {
-            seq.state.queue.go_on_in(block.take().expect("nobody has taken it"));
+            seq.state.queue.go_on_in(block.take().expect("the block is unused"));
         }
         self.is_queue_short.store(false, Ordering::Relaxed); // a hint, see `make_place`
         drop(seq);
-        // One that somebody else was quicker with goes here, outside.
+        // If another thread added a block first, the unused block is freed here, outside the lock.
     }
 
-    /// Ends the group of commits to be synced next: takes what is queued. `spare` is an empty queue, whose memory changes places
-    /// with that of this one: who calls often keeps it.
+    /// Seals the next group of commits to sync, and returns its last revision and its batches. `spare` is an empty
+    /// queue that is swapped with the live one; frequent callers should reuse it.
     pub(crate) fn seal(&self, spare: &mut Queue) -> (Revision, Vec<Batch>) {
         if spare.is_short() {
             *spare = Queue::with_room();
@@ -341,42 +339,44 @@ impl CommitOrder {
         (sealed, spare.take_all())
     }
 
-    /// A mistake to be planted: readers see what came while the group was synced.
+    /// Injected bug: also makes visible the commits that arrived while the group was being synced.
     pub(crate) fn make_all_visible(&self) {
         let mut seq = self.enter();
         self.visible.store(seq.state.last, Ordering::Release); // pairs with the load in `visible`
         self.clocks.show(&mut seq.state.time, true);
     }
 
-    /// The end of the newest group.
+    /// Returns the last revision of the most recently sealed group (SEALED).
     pub(crate) fn sealed(&self) -> Revision {
         Revision(self.enter().state.sealed)
     }
 
-    /// How many commits are queued, if the newest group ends at `sealed`.
+    /// Returns the number of queued commits, given that the latest group ends at `sealed`.
     pub(crate) fn queued_after(&self, sealed: Revision) -> u64 {
         let seq = self.enter();
-        // The group may have been taken back meanwhile.
+        // The group may have been discarded in the meantime.
         if seq.state.queue.is_empty() { 0 } else { seq.state.last - sealed.0.min(seq.state.sealed) }
     }
 
-    /// Begins where a store was left: all that was loaded is visible. Before anyone else knows the store.
+    /// Initializes the sequencer after recovery, with all recovered commits visible. Must be called before the store is
+    /// shared.
     pub(crate) fn resume(&self, last: Revision, now: Now) {
         let mut seq = self.enter();
         (seq.state.last, seq.state.sealed) = (last.0, last.0);
         seq.state.databases.iter_mut().for_each(|sizes| sizes.changed_at = last);
-        // Release, both: pair with the loads in `last` and `visible`.
+        // Release: these stores pair with the loads in `last` and `visible`.
         self.last.store(last.0, Ordering::Release);
-        self.visible.store(last.0, Ordering::Release); // as above
+        self.visible.store(last.0, Ordering::Release); // pairs with the load in `visible`
         self.clocks.resume(now);
     }
 
-    /// The commits up to `revision` are on disk. Readers see them when all of their group are.
+    /// Reports that the commits up to `revision` are durable. They become visible only when the entire sealed group is
+    /// durable.
     pub(crate) fn make_visible(&self, revision: Revision) {
         let mut seq = self.enter();
-        assert!(revision.0 <= seq.state.sealed, "only what was sealed can be on disk");
+        assert!(revision.0 <= seq.state.sealed, "only sealed commits can be durable");
         if revision.0 < seq.state.sealed {
-            return; // of the commits inside a group, versions are gone that nobody could read
+            return; // versions inside a group may already be pruned
         }
         if revision > self.visible() {
             self.visible.store(revision.0, Ordering::Release); // Release: pairs with the load in `visible`
@@ -391,27 +391,27 @@ impl Seq<'_> {
         self.sequence.now()
     }
 
-    /// Whether readers see every commit.
+    /// Returns whether all commits are visible.
     fn is_decided(&self) -> bool {
         self.sequence.visible().0 == self.state.last
     }
 
-    /// The commit that comes next gives a key a duration.
+    /// Records that the next commit sets a relative TTL.
     pub(crate) fn note_duration(&mut self) {
         self.state.time.note_duration();
     }
 
-    /// Whether this commit must be queued. One that began without knowing begins again.
+    /// Returns whether this commit must be queued. A commit that has prepared no batch must then retry.
     pub(crate) fn queues(&self) -> bool {
-        self.sequence.queues() // stored inside SEQ, where this is
+        self.sequence.queues() // exact, because the flag is written under this lock
     }
 
-    /// Whether someone may read below the commit that comes next.
+    /// Returns whether a reader may need the versions that the next commit replaces.
     pub(crate) fn keeps_versions(&self) -> bool {
         self.sequence.visibility == Visibility::WhenDurable || self.sequence.history > 0 || !self.state.pins.is_empty()
     }
 
-    /// The commit: it gets the next revision, is queued, and `publish` makes it known. Nothing can fail any more.
+    /// Assigns the next revision, queues the batch and calls `publish`. This is the commit point and cannot fail.
     pub(crate) fn commit(&mut self, delta: &Delta, batch: Option<Batch>, publish: impl FnOnce(Revision)) -> Revision {
         self.count(delta);
         let revision = self.commit_batch(batch, publish);
@@ -426,19 +426,19 @@ impl Seq<'_> {
         publish(revision);
         self.sequence.last.store(revision.0, Ordering::Release); // pairs with the load in `last`
         if self.sequence.visibility == Visibility::Immediate {
-            // After `publish`: who sees this revision sees what it changed. Release: pairs with the load in `visible`.
-            self.sequence.visible.store(revision.0, Ordering::Release); // as above
+            // Store after `publish`, so that a reader that sees this revision also sees its changes.
+            self.sequence.visible.store(revision.0, Ordering::Release); // pairs with the load in `visible`
         }
         revision
     }
 
-    /// Queues a commit for the journal and for watches, if there is either.
+    /// Queues the batch, if there is one, for the journal and watches.
     pub(crate) fn queue(&mut self, batch: Option<Batch>, revision: Revision) {
         if let Some(mut batch) = batch {
             batch.revision = revision;
-            // Relaxed, both: a figure, only stored inside SEQ.
+            // Relaxed: this statistic is only written under the sequencer lock.
             let queued = self.sequence.queued.load(Ordering::Relaxed) + batch.memory_bytes();
-            self.sequence.queued.store(queued, Ordering::Relaxed); // as above
+            self.sequence.queued.store(queued, Ordering::Relaxed); // only a statistic
             self.state.queue.push(batch);
             if self.state.queue.is_short() {
                 self.sequence.is_queue_short.store(true, Ordering::Relaxed); // a hint, see `make_place`
@@ -446,10 +446,12 @@ impl Seq<'_> {
         }
     }
 
-    /// The revisions at which someone may still read; ends the section. Where `points` has too little room it gets more outside,
-    /// and those of then are taken: later ones serve as well, if the lock of the key's bucket is held all the while.
+    /// Copies the revisions at which readers may still read into `points`, and releases the sequencer lock.
+    ///
+    /// If `points` is too small, the lock is released while it grows. The later read points are equally valid as long
+    /// as the key's bucket stays locked.
     pub(crate) fn read_points(mut self, points: &mut ReadPoints) {
-        // The pins, VISIBLE and SEALED.
+        // Make space for the pins plus VISIBLE and SEALED.
         while points.points.capacity() < self.state.pins.len() + 2 {
             let (sequence, needed) = (self.sequence, self.state.pins.len() + 2);
             drop(self);
@@ -470,7 +472,7 @@ impl Seq<'_> {
         (points.history, points.forgotten) = (depth.older, depth.forgotten);
     }
 
-    /// Takes a pin out of the list. Who holds it frees it: it has its own reference as long as it is listed.
+    /// Removes a pin from the list. Its owner still holds a reference, so nothing is freed under the lock.
     fn take_out(&mut self, at: usize) {
         let pinned = self.state.pins.remove(at);
         self.state.transactions -= usize::from(pinned.is_transaction);

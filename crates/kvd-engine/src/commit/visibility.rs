@@ -1,4 +1,4 @@
-//! An answer that waits until readers see what it tells of, as a future.
+//! Asynchronous waiting for a commit to become visible.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,14 +9,12 @@ use kvd_types::Error;
 use crate::commit::position::Position;
 use crate::store::Engine;
 
-/// An answer that waits, for callers that have many and no thread for each.
-///
-/// # Errors
-/// [`Error::OutcomeUnknown`] when readers will never see its position, or nobody knows when.
+/// A future that resolves when a [`Position`] is visible. It fails with [`Error::OutcomeUnknown`] if the commit was
+/// discarded, or if the journal is stalled or has failed.
 pub struct Reached {
     engine: Engine,
     position: Position,
-    /// Under which it is registered.
+    /// The key under which the future's waker is registered.
     ticket: Option<u64>,
 }
 

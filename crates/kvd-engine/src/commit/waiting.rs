@@ -1,10 +1,10 @@
-//! Answers that wait until readers see what they tell of, and a flusher that waits for commits. Owns who waits and who wakes
-//! them; knows nothing of what is waited for but its revision.
+//! Wake-ups for responses that wait for a commit to become visible, and for the flusher, which waits for commits.
 //!
-//! | no wake-up is lost, because | |
-//! |---|---|
-//! | who waits looks at VISIBLE and registers under one lock | the flusher stores VISIBLE, then takes that lock |
-//! | the flusher says which commit wakes it, then looks at the queue in SEQ | a commit is queued in SEQ, then looks for that |
+//! No wake-up is lost:
+//!
+//! - A response checks VISIBLE and registers under one lock. The flusher stores VISIBLE and then takes that lock.
+//! - The flusher publishes the revision that should wake it, and then checks the queue under the sequencer lock. A
+//!   commit is queued under the sequencer lock and then checks that revision.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
@@ -17,48 +17,45 @@ use crate::commit::sequencer::CommitOrder;
 use crate::planted::{self, Bug};
 use crate::sync::{AtomicU64, Condvar, Mutex, Ordering, lock};
 
-/// Of no commit: the flusher is awake.
+/// The value of `wakes_at` while the flusher is awake.
 const AWAKE: u64 = u64::MAX;
 
-/// Everyone who waits.
 pub(crate) struct Waiting {
     answers: Mutex<Answers>,
-    /// Threads that wait for an answer; with `answers`.
+    /// The condition variable for blocked threads, used with `answers`.
     reached: Condvar,
-    /// The revision of the commit that is to wake the flusher, which is asleep or about to be. Stored before it looks at the
-    /// queue, loaded after a commit was queued.
+    /// The revision whose commit wakes the flusher. The flusher stores it before checking the queue, and commits load
+    /// it after queueing.
     wakes_at: AtomicU64,
-    /// The flusher is to wake; with `rung`.
+    /// Whether the flusher has a pending wake-up. Used with `rung`.
     bell: Mutex<bool>,
     rung: Condvar,
 }
 
 #[derive(Default)]
 struct Answers {
-    /// By position; the ticket tells those of one position apart.
+    /// Wakers by revision and ticket. The ticket distinguishes waiters for the same revision.
     waiting: BTreeMap<(Revision, u64), Waker>,
-    /// The next ticket.
     next: u64,
-    /// Threads that wait: without any, none is woken, which costs a call to the system.
+    /// The number of blocked threads. If it is 0, the system call to notify them is skipped.
     threads: usize,
-    /// Whether VISIBLE moves: who waits beyond it is told if it does not.
+    /// Whether visibility has stalled, in which case waiters get an error.
     halt: Halt,
 }
 
-/// Whether commits become visible.
+/// Whether commits have stopped becoming visible, and for how long.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Halt {
-    /// They do.
     #[default]
     None,
-    /// Not before the disk has space for what it is to take: nobody knows when that is.
+    /// Stalled until disk space is available.
     ForNow,
-    /// Never again.
+    /// Stopped permanently.
     ForGood,
 }
 
 impl Answers {
-    /// What an answer at `position` has come to, if anything.
+    /// Returns the result for a response at `position`, or `None` if it must keep waiting.
     fn outcome(&self, sequence: &CommitOrder, position: Position) -> Option<Result<(), Error>> {
         match sequence.shows(position) {
             Some(true) => Some(Ok(())),
@@ -81,10 +78,8 @@ impl Default for Waiting {
 }
 
 impl Waiting {
-    /// Blocks until readers see `position`.
-    ///
-    /// # Errors
-    /// [`Error::OutcomeUnknown`] when they never will, or nobody knows when.
+    /// Blocks until `position` is visible. Returns [`Error::OutcomeUnknown`] if the commit was discarded or visibility
+    /// has stalled.
     pub(crate) fn wait(&self, sequence: &CommitOrder, position: Position) -> Result<(), Error> {
         if sequence.shows(position) == Some(true) {
             return Ok(());
@@ -100,7 +95,7 @@ impl Waiting {
         }
     }
 
-    /// VISIBLE has moved, or does not.
+    /// Wakes the waiters whose revision is now visible, or all waiters if visibility has stalled.
     pub(crate) fn wake(&self, sequence: &CommitOrder, halt: Halt) {
         let mut answers = lock(&self.answers);
         if answers.halt != Halt::ForGood {
@@ -118,7 +113,7 @@ impl Waiting {
         reached.into_values().for_each(Waker::wake);
     }
 
-    /// Commits were taken back: everyone who waits for one is told.
+    /// Wakes all waiters after commits were discarded.
     pub(crate) fn wake_all(&self) {
         let mut answers = lock(&self.answers);
         let (waiting, threads) = (std::mem::take(&mut answers.waiting), answers.threads);
@@ -129,23 +124,25 @@ impl Waiting {
         waiting.into_values().for_each(Waker::wake);
     }
 
-    /// A commit was queued: wakes the flusher if it sleeps and is to wake by now. One load while it doesn't.
+    /// Wakes the flusher if enough commits are queued. This costs a single load while the flusher is awake.
     pub(crate) fn ring(&self, sequence: &CommitOrder) {
-        // Acquire: pairs with the store in `wait_for_commits`. SEQ, in which both were, makes one of them see the other.
+        // Acquire: pairs with the store in `wait_for_commits`. Both threads pass the sequencer lock, so at least one
+        // sees the other's write.
         let wakes_at = self.wakes_at.load(Ordering::Acquire);
-        // AcqRel: of all who come before it is awake, one wakes it.
+        // AcqRel: the swap lets only one of the concurrent commits wake the flusher.
         if wakes_at != AWAKE && sequence.last().0 >= wakes_at && self.wakes_at.swap(AWAKE, Ordering::AcqRel) != AWAKE {
             self.ring_anyway();
         }
     }
 
-    /// Wakes the flusher, now or when it next wants to sleep.
+    /// Wakes the flusher, or makes its next sleep return immediately.
     pub(crate) fn ring_anyway(&self) {
         *lock(&self.bell) = true;
         self.rung.notify_one();
     }
 
-    /// The flusher sleeps until `count` commits are queued or someone rings, for `timeout` at most. Returns whether it was woken.
+    /// Blocks the flusher until `count` commits are queued, it is woken explicitly, or `timeout` passes. Returns false
+    /// on a timeout.
     pub(crate) fn wait_for_commits(&self, sequence: &CommitOrder, count: u64, timeout: Duration) -> bool {
         let sealed = sequence.sealed();
         self.wakes_at.store(sealed.0 + count, Ordering::Release); // pairs with the load in `ring`
@@ -164,7 +161,7 @@ impl Waiting {
         is_woken
     }
 
-    /// Whether readers see `position`. If not, `context` is woken when they do; `ticket` tells answers of one position apart.
+    /// Polls whether `position` is visible. If it is not, registers the task's waker under `ticket`.
     pub(crate) fn poll(
         &self,
         sequence: &CommitOrder,
@@ -176,7 +173,7 @@ impl Waiting {
             return Poll::Ready(Ok(()));
         }
         let mut answers = lock(&self.answers);
-        // The mistake: to look only before the lock.
+        // The injected bug skips this second check under the lock.
         if !planted::is(Bug::CheckedThenRegistered)
             && let Some(outcome) = answers.outcome(sequence, position)
         {
@@ -188,7 +185,7 @@ impl Waiting {
         Poll::Pending
     }
 
-    /// Nobody waits for this answer any more.
+    /// Removes the waker of a cancelled wait.
     pub(crate) fn leave(&self, position: Position, ticket: u64) {
         lock(&self.answers).waiting.remove(&(position.revision(), ticket));
     }

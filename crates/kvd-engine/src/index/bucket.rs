@@ -1,12 +1,11 @@
-//! One bucket: a cache line of a header and seven slots, and the further lines chained to it when they are full. Owns its lock
-//! and the search in its slots; knows nothing of where buckets are or of what a commit is.
+//! A hash bucket: one cache line with a header and seven slots, plus overflow lines chained to it.
 //!
 //! ```text
 //!  header: changes (61 bits) | moved | waiters | locked      slot 0 .. slot 6, the last may be a link to seven more
 //! ```
 //!
-//! A key is guarded by the lock of its home bucket, and all its versions stay in one slot. Readers ignore the lock: they load
-//! slots, and whatever they find is whole.
+//! Writers lock a key's home bucket, and all versions of the key stay in one slot. Readers ignore the lock, because a
+//! slot only ever points to fully initialized data.
 
 use super::record::Record;
 use super::word::{View, Word};
@@ -14,7 +13,6 @@ use super::{search, version};
 use crate::memory::reclaim::Guard;
 use crate::sync::{AtomicU64, Ordering, yield_now};
 
-/// Slots of a bucket.
 pub(super) const SLOTS: usize = if cfg!(kvd_loom) { 2 } else { 7 };
 
 const LOCKED: u64 = 1 << 0;
@@ -22,26 +20,25 @@ const WAITERS: u64 = 1 << 1;
 const MOVED: u64 = 1 << 2;
 const CHANGE: u64 = 1 << 3;
 
-/// Tries before a waiting writer leaves the processor to others.
+/// The number of spins before a waiting writer parks.
 const SPINS: usize = 64;
 
-/// A line of the index.
 #[repr(C, align(64))]
 pub(crate) struct Bucket {
     header: AtomicU64,
     pub(super) slots: [AtomicU64; SLOTS],
 }
 
-// As `search` has it.
+// The assembly code in `search` relies on this layout.
 #[cfg(not(any(kvd_loom, kvd_shuttle)))]
 const _: () = assert!(std::mem::offset_of!(Bucket, slots) == 8 && size_of::<Bucket>() == 64);
 
-/// A locked bucket. It unlocks when dropped.
+/// A guard that unlocks its bucket when dropped.
 pub(crate) struct Locked<'g> {
     pub(super) bucket: &'g Bucket,
 }
 
-/// These buckets, each locked once, lowest address first; none if one has moved.
+/// Locks each distinct bucket in address order. Returns `None` if any bucket has moved.
 pub(super) fn lock_all(mut buckets: Vec<&Bucket>) -> Option<Vec<Locked<'_>>> {
     buckets.sort_unstable_by_key(|bucket| bucket.address());
     buckets.dedup_by_key(|bucket| bucket.address());
@@ -56,7 +53,7 @@ pub(super) fn lock_all(mut buckets: Vec<&Bucket>) -> Option<Vec<Locked<'_>>> {
     Some(locks)
 }
 
-/// A slot under its bucket's lock.
+/// A slot of a locked bucket.
 #[derive(Clone, Copy)]
 pub(crate) struct Slot<'g>(&'g AtomicU64);
 
@@ -65,34 +62,34 @@ impl Bucket {
         Bucket { header: AtomicU64::new(0), slots: std::array::from_fn(|_| AtomicU64::new(0)) }
     }
 
-    /// What locks are taken in the order of.
+    /// Returns the address, which defines the lock order.
     pub(super) fn address(&self) -> usize {
         std::ptr::from_ref(self).addr()
     }
 
-    /// Whether the bucket's keys are elsewhere now. Once true it stays so.
+    /// Returns whether the bucket's keys have moved elsewhere. The flag is never cleared.
     #[inline]
     pub(super) fn is_moved(&self) -> bool {
         self.header.load(Ordering::Acquire) & MOVED != 0 // pairs with the store in `set_moved`
     }
 
-    /// How often the bucket was changed, and whether it is being changed.
+    /// Returns the bucket's change counter together with its lock bit.
     pub(super) fn changes(&self) -> u64 {
         self.header.load(Ordering::Acquire) & !(WAITERS | MOVED) // pairs with the unlock
     }
 
-    /// Whether no key came or went between two counts, and none is on its way: a slot may have been emptied by a commit that
-    /// is not visible yet, and holds the lock until it is.
+    /// Returns whether two `changes` values prove that no key was added or removed in between. A locked bucket counts
+    /// as changed, because a commit that is not visible yet may already have emptied a slot.
     pub(super) fn is_unchanged(before: u64, after: u64) -> bool {
         before == after && before & LOCKED == 0
     }
 
-    /// The record of `key`, if it is the only version and lies where most do: in the first slot of this line that has the key's
-    /// tag. None says nothing.
+    /// Looks up `key` on the fast path: a single-version record in the first slot with a matching tag. `None` does not
+    /// mean that the key is absent.
     #[inline]
     pub(super) fn find_plain<'g>(&self, tag: u16, key: &[u8], guard: &'g Guard<'_>) -> Option<Record<'g>> {
-        // All slots before any branch: a search that stopped at its slot would be predicted wrong nearly every time, and the
-        // processor could not begin the next get before this one's bucket has come.
+        // Compare all slots without branching. An early exit would usually be mispredicted, and the CPU could not
+        // overlap this cache miss with the next lookup.
         let candidates = search::slots_with_tag(self, tag);
         let slot = self.slots.get(candidates.trailing_zeros() as usize)?;
         let word = Word(slot.load(Ordering::Acquire)); // pairs with the store in `Slot::store`
@@ -100,7 +97,7 @@ impl Bucket {
         word.plain_record(tag, guard).filter(|record| record.has_key(key))
     }
 
-    /// The slot with `key`, as a reader finds it: its word, loaded once.
+    /// Returns the word of the slot that holds `key`, or an empty word. Takes no lock.
     pub(super) fn find(&self, tag: u16, key: &[u8], guard: &Guard<'_>) -> Word {
         let mut bucket = self;
         loop {
@@ -118,7 +115,7 @@ impl Bucket {
         }
     }
 
-    /// The words of all slots, links followed.
+    /// Visits the word of every occupied slot, including those in overflow lines.
     pub(super) fn for_each_word(&self, guard: &Guard<'_>, mut visit: impl FnMut(Word)) {
         let mut next = Some(self);
         while let Some(bucket) = next.take() {
@@ -133,13 +130,13 @@ impl Bucket {
         }
     }
 
-    /// Waits until the bucket is this thread's to change. Who needs several takes them by address, lowest first.
+    /// Locks the bucket. Multiple buckets must be locked in ascending address order.
     pub(super) fn lock(&self) -> Locked<'_> {
         let mut spins = 0;
         loop {
-            let header = self.header.load(Ordering::Relaxed); // only a guess, the exchange below decides
+            let header = self.header.load(Ordering::Relaxed); // only a guess; the exchange below validates it
             let unlocked = header & !LOCKED;
-            // Acquire: pairs with the unlock. Relaxed on failure: another try follows.
+            // Acquire: pairs with the unlock. Relaxed on failure, because the loop retries.
             let exchange =
                 self.header.compare_exchange_weak(unlocked, header | LOCKED, Ordering::Acquire, Ordering::Relaxed);
             if exchange.is_ok() {
@@ -158,19 +155,20 @@ impl Bucket {
         }
     }
 
-    /// Sleeps until the lock was given up, if it is still held.
+    /// Parks the thread until the lock is released, if it is still held.
     #[cold]
     fn wait(&self) {
-        // Relaxed, all: what matters is decided by the exchange in `lock`; the parking lot's own lock orders the rest.
+        // Relaxed: the exchange in `lock` synchronizes the data, and the parking lot's own lock orders the rest.
         let marked = self.header.fetch_or(WAITERS, Ordering::Relaxed);
         if marked & LOCKED == 0 {
             return;
         }
         let still_held = || {
-            let header = self.header.load(Ordering::Relaxed); // see above
+            let header = self.header.load(Ordering::Relaxed); // ordered by the parking lot's lock
             header & (LOCKED | WAITERS) == LOCKED | WAITERS
         };
-        // SAFETY: the address is this bucket's header, which nobody else parks on; the callbacks do not park, and don't panic.
+        // SAFETY: only this function parks on the address of the bucket's header, and the callbacks neither park nor
+        // panic.
         unsafe {
             parking_lot_core::park(
                 &raw const self.header as usize,
@@ -185,25 +183,25 @@ impl Bucket {
 
     #[cold]
     fn wake(&self) {
-        // SAFETY: as in `wait`. All are woken: they are few, and each takes its chance again.
+        // SAFETY: the address is only used by this bucket's lock. All waiters are woken and compete for the lock again.
         unsafe {
             parking_lot_core::unpark_all(&raw const self.header as usize, parking_lot_core::DEFAULT_UNPARK_TOKEN);
         }
     }
 
-    /// Asks the processor to fetch the record of the first slot with this tag.
+    /// Prefetches the record in the first slot with this tag.
     #[inline]
     pub(super) fn prefetch(&self, tag: u16) {
         let candidates = search::slots_with_tag(self, tag);
         if let Some(slot) = self.slots.get(candidates.trailing_zeros() as usize) {
-            Word(slot.load(Ordering::Relaxed)).prefetch(); // only a hint: nothing is looked at
+            Word(slot.load(Ordering::Relaxed)).prefetch(); // the pointer is only prefetched, never dereferenced
         } else {
-            // The key is missing, or in the line that the last slot links to.
-            Word(self.slots[SLOTS - 1].load(Ordering::Relaxed)).prefetch(); // as above
+            // The key is either absent or in the overflow line that the last slot links to.
+            Word(self.slots[SLOTS - 1].load(Ordering::Relaxed)).prefetch(); // only prefetched
         }
     }
 
-    /// The line chained to this one.
+    /// Returns the next overflow line.
     pub(super) fn chained<'g>(&self, guard: &'g Guard<'_>) -> Option<&'g Bucket> {
         let word = Word(self.slots[SLOTS - 1].load(Ordering::Acquire)); // pairs with the store in `Slot::store`
         match word.view(guard) {
@@ -212,20 +210,20 @@ impl Bucket {
         }
     }
 
-    /// For the segment that frees its own lines.
+    /// Returns the next overflow line as a raw pointer, so that its segment can free it.
     pub(super) fn link(&self, guard: &Guard<'_>) -> Option<*mut Bucket> {
         self.chained(guard).map(|bucket| std::ptr::from_ref(bucket).cast_mut())
     }
 
-    /// Puts `word` into a bucket that is not published yet. Returns bytes allocated for it.
+    /// Inserts `word` into a bucket that is not published yet. Returns the number of bytes allocated.
     pub(super) fn fill(&self, word: Word, guard: &Guard<'_>) -> u64 {
         let bytes = self.reserve(1, guard);
         self.vacant(guard).store(word);
         bytes
     }
 
-    /// Makes the chain longer until it has `slots` empty slots. Words may change their slot: by then none must be known.
-    /// Returns bytes allocated.
+    /// Adds overflow lines until `slots` slots are empty, and returns the number of bytes allocated. This can move
+    /// words, so it invalidates slots found earlier.
     fn reserve(&self, slots: usize, guard: &Guard<'_>) -> u64 {
         let (mut empty, mut bytes) = (0, 0);
         let mut bucket = self;
@@ -238,16 +236,17 @@ impl Bucket {
                 let last = Slot(&bucket.slots[SLOTS - 1]);
                 empty -= usize::from(last.word().is_empty());
                 let more = Bucket::new();
-                // A reader finds the word of the last slot here or there: the copy is complete before the link is stored.
+                // Copy the last slot's word before storing the link, so that a reader finds it in one place or the
+                // other.
                 more.slots[0].store(last.word().0, Ordering::Relaxed); // published by the store of the link
                 last.store(Word::link(Box::into_raw(Box::new(more))));
                 bytes += size_of::<Bucket>() as u64;
-                bucket.chained(guard).expect("it was just chained")
+                bucket.chained(guard).expect("the overflow line was just linked")
             });
         }
     }
 
-    /// An empty slot. There is one: it was reserved.
+    /// Returns an empty slot, which must have been reserved.
     fn vacant<'g>(&'g self, guard: &'g Guard<'_>) -> Slot<'g> {
         let mut bucket = self;
         loop {
@@ -260,7 +259,7 @@ impl Bucket {
 }
 
 impl<'g> Locked<'g> {
-    /// The slot with `key`, if it has one.
+    /// Returns the slot that holds `key`, if any.
     pub(crate) fn find(&self, tag: u16, key: &[u8], guard: &'g Guard<'_>) -> Option<Slot<'g>> {
         let mut bucket = self.bucket;
         'chain: loop {
@@ -278,18 +277,18 @@ impl<'g> Locked<'g> {
         }
     }
 
-    /// Makes sure of so many empty slots, before any slot of this bucket is looked for: words may change theirs. Returns bytes
-    /// allocated.
+    /// Ensures that `slots` slots are empty, and returns the number of bytes allocated. Call it before looking up
+    /// slots, because it can move words.
     pub(super) fn reserve(&self, slots: usize, guard: &Guard<'_>) -> u64 {
         self.bucket.reserve(slots, guard)
     }
 
-    /// An empty slot of those reserved, for a key that has none.
+    /// Returns a reserved empty slot for a new key.
     pub(super) fn vacant(&self, guard: &'g Guard<'_>) -> Slot<'g> {
         self.bucket.vacant(guard)
     }
 
-    /// The slots that hold nodes with this tag.
+    /// Visits the slots that hold version nodes with this tag.
     pub(super) fn nodes(&self, tag: u16, guard: &'g Guard<'_>, mut visit: impl FnMut(Slot<'g>)) {
         let mut next = Some(self.bucket);
         while let Some(bucket) = next.take() {
@@ -304,7 +303,7 @@ impl<'g> Locked<'g> {
         }
     }
 
-    /// Tells all who come that the keys are elsewhere. The copy must be complete and its place known.
+    /// Marks the bucket as moved. The copy must be complete and its location published.
     pub(super) fn set_moved(&self) {
         self.bucket.header.fetch_or(MOVED, Ordering::Release); // Release: pairs with the load in `is_moved`
     }
@@ -312,10 +311,11 @@ impl<'g> Locked<'g> {
 
 impl Drop for Locked<'_> {
     fn drop(&mut self) {
-        // Release: pairs with the exchange in `lock`, and with the load in `changes`. LOCKED is set, so the sum takes it away.
+        // Release: pairs with the exchange in `lock` and the load in `changes`. The addition clears LOCKED and counts
+        // one change.
         let header = self.bucket.header.fetch_add(CHANGE - LOCKED, Ordering::Release);
         if header & WAITERS != 0 {
-            // Relaxed: who marks it again afterwards finds the lock free, or parks behind a new holder.
+            // Relaxed: a thread that sets the flag again either finds the lock free or parks behind a new holder.
             self.bucket.header.fetch_and(!WAITERS, Ordering::Relaxed);
             self.bucket.wake();
         }
@@ -323,9 +323,9 @@ impl Drop for Locked<'_> {
 }
 
 impl Slot<'_> {
-    /// What the slot holds. Under its bucket's lock nobody else stores to it.
+    /// Loads the slot's word, which only the holder of the bucket lock can change.
     pub(crate) fn word(self) -> Word {
-        Word(self.0.load(Ordering::Acquire)) // pairs with the stores of those who held the lock before
+        Word(self.0.load(Ordering::Acquire)) // pairs with the stores of earlier lock holders
     }
 
     pub(super) fn store(self, word: Word) {

@@ -1,12 +1,12 @@
-//! Emptying indexes: each gets a new root, and all of them get it or none. Knows nothing of how a commit gets its revision.
+//! Clears indexes atomically by giving each a new, empty root.
 
 use super::{Index, Root, root};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::sync::{Ordering, lock};
 
 impl Index {
-    /// Empties indexes, which come in the order of their databases. `commit` gives their new roots one revision inside SEQ, or
-    /// refuses.
+    /// Clears `indexes`, which must be in database order. `commit` assigns one revision to the new roots under the
+    /// sequencer lock. If it fails, the old roots are restored.
     pub(crate) fn clear<T, E>(
         indexes: &[&Index],
         guard: &Guard<'_>,
@@ -22,7 +22,7 @@ impl Index {
         let roots: Vec<&Root> = indexes.iter().map(install).collect();
         let committed = commit(&roots);
         for (index, root) in indexes.iter().zip(roots) {
-            index.settled_at.store(u64::MAX, Ordering::Relaxed); // there is a root more: see `is_settling_due`
+            index.settled_at.store(u64::MAX, Ordering::Relaxed); // a root was added; see `is_settling_due`
             if committed.is_err() {
                 trash.retire(Root::into_garbage(root::undo(&index.root, root), root.index_bytes(guard)));
             }

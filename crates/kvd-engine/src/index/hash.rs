@@ -1,25 +1,22 @@
-//! From a key to 64 bits that say where it lies. Owns the two hash functions and their secrets; knows nothing of buckets.
+//! The two 64-bit hash functions of the index.
 //!
-//! | | cost | for |
-//! |---|---|---|
-//! | fast: rapidhash, its seed and secrets drawn from the hash key | 16 bytes in 6 ns | every store, from the start |
-//! | keyed: SipHash-1-3 | 10 ns | a store whose keys were chosen to collide |
+//! - The fast hash is rapidhash, seeded from the hash key. Every store starts with it.
+//! - The keyed hash is SipHash-1-3, which is slower but resists hash flooding.
 //!
-//! The fast one disclaims that nobody can find colliding keys without knowing its secrets. So a bucket that is far too full is
-//! taken for an attack, and the keys move to a table that is ordered by the keyed one (`rehash`).
+//! rapidhash does not guarantee that collisions are hard to find without the seed. An overfull bucket is therefore
+//! treated as an attack, and all keys move to a table that uses the keyed hash (see `rehash`).
 
 use std::hash::Hasher;
 
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_micro_inline};
 use siphasher::sip::SipHasher13;
 
-/// The hash functions of a store.
 pub(crate) struct Hashing {
     pub(super) fast: RapidSecrets,
     keyed: [u64; 2],
 }
 
-/// A key and its fast hash: what every look at the index begins with.
+/// A key with its precomputed fast hash.
 #[derive(Clone, Copy)]
 pub(crate) struct Hashed<'k> {
     key: &'k [u8],
@@ -29,7 +26,7 @@ pub(crate) struct Hashed<'k> {
 impl Hashing {
     pub(super) fn new(hash_key: [u64; 2]) -> Hashing {
         let keyed = |key: &[u8]| sip(hash_key, key);
-        // One way: whoever finds the fast hash's seed out knows nothing of the key yet.
+        // Derive the seed with a one-way function, so that learning the seed does not reveal the hash key.
         Hashing { fast: RapidSecrets::seed(keyed(b"seed of the fast hash")), keyed: hash_key }
     }
 
@@ -38,7 +35,7 @@ impl Hashing {
         Hashed { key, fast: rapidhash_v3_micro_inline::<true, false>(key, &self.fast) }
     }
 
-    /// Where a key lies: by its fast hash, or by its keyed one.
+    /// Returns the hash that locates `key`: the keyed hash if `is_keyed`, and the fast hash otherwise.
     #[inline]
     pub(super) fn place(&self, key: Hashed<'_>, is_keyed: bool) -> u64 {
         if is_keyed { sip(self.keyed, key.key) } else { key.fast }
@@ -46,14 +43,14 @@ impl Hashing {
 }
 
 impl<'k> Hashed<'k> {
-    /// A place for one, in an array to be filled.
+    /// A placeholder for initializing arrays.
     pub(crate) const NONE: Hashed<'static> = Hashed { key: &[], fast: 0 };
 
     pub(super) fn key(&self) -> &'k [u8] {
         self.key
     }
 
-    /// Of equal keys it is equal: for callers that look for them among many.
+    /// Returns the fast hash, which callers can use to find duplicate keys.
     pub(crate) fn fast(&self) -> u64 {
         self.fast
     }

@@ -1,8 +1,7 @@
-//! The versions of a key that history keeps: listing them, putting them back when a store is loaded, walking through those of all
-//! keys. Owns where a history begins and ends; which versions stay is `version`'s, how many the caller's to say.
+//! Access to per-key version history: listing it, restoring it during recovery and scanning it for all keys.
 //!
-//! All of it happens under the lock of a bucket. A reader without it could go from a version to one that is not the next older
-//! one any more: what was between may just have been let go of.
+//! History is always read under the bucket lock. Otherwise concurrent pruning could unlink a version and make the
+//! reader skip it.
 
 use kvd_types::Revision;
 
@@ -13,35 +12,33 @@ use super::word::{Removal, View, Word};
 use super::{Hashed, Home, Index, Root, Target, root};
 use crate::memory::reclaim::{Guard, Trash};
 
-/// How far a history goes.
+/// The limits on a key's history.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Depth {
-    /// Older versions than the newest.
+    /// The number of versions kept in addition to the newest.
     pub(crate) older: usize,
-    /// It doesn't go back to a deletion of this revision or an earlier one.
+    /// History stops at any deletion at or below this revision.
     pub(crate) forgotten: u64,
 }
 
-/// The versions that are kept of a key.
+/// The retained history of a key.
 #[derive(Default)]
 pub(crate) struct Past<'g> {
-    /// Newest first, without a gap.
+    /// Consecutive versions, newest first.
     pub(crate) versions: Vec<Kept<'g>>,
-    /// Whether older ones were dropped.
+    /// Whether older versions were dropped.
     pub(crate) is_cut: bool,
-    /// How far it goes.
     pub(crate) depth: Depth,
 }
 
-/// One of them.
+/// One version in a key's history.
 #[derive(Clone, Copy)]
 pub(crate) struct Kept<'g> {
-    /// The commit it comes from.
     pub(crate) revision: Revision,
     pub(crate) content: Content<'g>,
 }
 
-/// What a key has at a version.
+/// The content of a version: a value or a deletion.
 #[derive(Clone, Copy)]
 pub(crate) enum Content<'g> {
     Value(Record<'g>),
@@ -49,8 +46,8 @@ pub(crate) enum Content<'g> {
 }
 
 impl<'g> Past<'g> {
-    /// The versions behind `head` from the newest that is not newer than `visible` on. Under the bucket's lock, where every node
-    /// has its revision.
+    /// Collects the versions at or below `visible` from the chain at `head`. Requires the bucket lock, under which
+    /// every node has its revision.
     fn of(head: Word, visible: Revision, depth: Depth, guard: &'g Guard<'_>) -> Past<'g> {
         let mut past = Past { depth, ..Past::default() };
         let mut next = head;
@@ -61,7 +58,7 @@ impl<'g> Past<'g> {
                     let content = match node.new.view(guard) {
                         View::Record(record) => Content::Value(record),
                         View::Tombstone(removal) => Content::Gone(removal),
-                        _ => unreachable!("a node is of a record or of a deletion"),
+                        _ => unreachable!("a node holds a record or a tombstone"),
                     };
                     (Revision(node.revision()), content, node.old())
                 }
@@ -85,15 +82,15 @@ impl<'g> Past<'g> {
         }
     }
 
-    /// What the key had at a revision; none where no kept version is so old.
+    /// Returns the version that was current at `revision`, or `None` if all retained versions are newer.
     pub(crate) fn at(&self, revision: Revision) -> Option<&Kept<'g>> {
         self.versions.iter().find(|version| version.revision <= revision)
     }
 }
 
 impl Index {
-    /// What readers may see of a key's history. `look` says up to which revision that is and how deep it goes; it is asked under
-    /// the lock. Returns that, the history, and the newest clear.
+    /// Returns the visible revision, the key's visible history and the revision of the latest clear. `look` supplies
+    /// the visible revision and the history limits, and is called again under the bucket lock.
     pub(crate) fn history<'g>(
         &self,
         key: Hashed<'_>,
@@ -104,21 +101,19 @@ impl Index {
             let (visible, _) = look();
             let root = root::resolve(&self.root, At(visible), guard);
             let home = self.lock(root, key, guard);
-            // Afresh: what came meanwhile may have pushed versions out, and every commit of the key up to this is done.
+            // Reload under the lock, because newer commits may have pushed versions out. All commits to the key up to
+            // this revision are now complete.
             let (visible, depth) = look();
             if !std::ptr::eq(root, root::resolve(&self.root, At(visible), guard)) {
-                continue; // it was cleared, or all keys have moved
+                continue; // a clear or a finished rehash replaced the root
             }
             let past = home.past(self, key, visible, depth, guard);
             return (visible, past, root.since());
         }
     }
 
-    /// All keys with the hashes of the bucket of `from`, from `from` on, deleted ones included, each with its history, newest
-    /// commits included. Otherwise as `walk`.
-    ///
-    /// # Errors
-    /// As `walk`.
+    /// Scans one bucket like `walk`, but returns each key's history. Includes deleted keys and commits that are not
+    /// visible yet.
     pub(crate) fn walk_histories<'g>(
         &self,
         from: u64,
@@ -135,7 +130,7 @@ impl Index {
         locked.bucket.for_each_word(guard, |word| {
             let Some(record) = version::any_record(word, guard) else { return };
             let hash = self.hashing.place(self.hash(record.key()), is_keyed);
-            // A bucket of a segment that grew meanwhile begins before.
+            // After a resize, the bucket may also hold hashes below `from`.
             if hash >= from {
                 found.push((record.key(), Past::of(word, Revision(u64::MAX), depth, guard)));
             }
@@ -145,12 +140,12 @@ impl Index {
 }
 
 impl<'g> Home<'g> {
-    /// The root under which the key was looked for.
+    /// Returns the root in which the key was looked up.
     pub(crate) fn root(&self) -> &'g Root {
         self.root
     }
 
-    /// What readers may see of the history of a key that lives here.
+    /// Returns the visible history of a key in this bucket.
     fn past(&self, index: &Index, key: Hashed<'_>, visible: Revision, depth: Depth, guard: &'g Guard<'_>) -> Past<'g> {
         match self.find(index, key, guard).0 {
             Some(target) => Past::of(target.slot.word(), visible, depth, guard),
@@ -160,22 +155,22 @@ impl<'g> Home<'g> {
 }
 
 impl<'g> Target<'g> {
-    /// What is kept of the key, newest commits included, as it was before this commit.
+    /// Returns the key's history before this commit, including versions that are not visible yet.
     pub(crate) fn past(&self, depth: Depth, guard: &'g Guard<'_>) -> Past<'g> {
         Past::of(self.before, Revision(u64::MAX), depth, guard)
     }
 
-    /// The newest commit that changed the key and is known here; 0 for a key that has no slot.
+    /// Returns the revision of the key's newest version, or 0 for a new key.
     pub(crate) fn head_revision(&self, guard: &Guard<'_>) -> Revision {
         Revision(version::head_revision(self.before, guard))
     }
 
-    /// The deletion that the key's newest version is, after the commit.
+    /// Returns the revision of the key's newest version after the commit, if that version is a deletion.
     pub(crate) fn deleted_at(&self, guard: &Guard<'_>) -> Option<Revision> {
         version::deleted_at(self.slot.word(), guard)
     }
 
-    /// Gives a slot that was empty the versions of a key, oldest first. Nobody else knows the store.
+    /// Fills an empty slot with a key's versions, oldest first. The store must not be shared yet.
     pub(crate) fn fill(&self, versions: impl Iterator<Item = (Revision, Change)>, is_cut: bool, guard: &Guard<'_>) {
         let mut word = if is_cut { Word::DROPPED } else { Word::EMPTY };
         let mut bytes = 0;
@@ -199,7 +194,7 @@ impl<'g> Target<'g> {
         self.root.count_held(bytes - version::newest_bytes(word, guard), 0);
     }
 
-    /// Takes the key out with all its versions, at once. Nobody else knows the store.
+    /// Removes the key and all its versions immediately. The store must not be shared yet.
     pub(crate) fn erase(&self, guard: &Guard<'_>, trash: &mut Trash) {
         let newest_bytes = version::newest_bytes(self.before, guard);
         self.slot.store(Word::EMPTY);

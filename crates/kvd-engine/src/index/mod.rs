@@ -1,18 +1,17 @@
-//! Where records are found: a directory of segments of buckets of slots. Owns the hash function and all memory that keys take;
-//! knows nothing of the order of commits, of conditions, or of where changes come from.
+//! The index: a concurrent extendible hash table made of a directory, segments, buckets and slots.
 //!
-//! # A get, step by step
+//! # Lookup
 //!
-//! | step | loads | cold |
+//! | Step | Loads | CPU cache |
 //! |---|---|---|
-//! | hash the key | | |
-//! | root: the table since the last clear | 3 words | cached |
-//! | directory entry: segment and its shape | 8 bytes for some 200 keys | cached |
-//! | bucket: header, then up to seven slots, compared by 16 bits of the hash | one line | miss |
-//! | record: key compared, value at hand | one line or more | miss |
+//! | Hash the key | | |
+//! | Resolve the root, which holds the table since the last clear | 3 words | Hit |
+//! | Load the segment's directory entry | 8 bytes per about 200 keys | Hit |
+//! | Compare a 16-bit tag with the bucket's seven slots | One line | Miss |
+//! | Compare the key in the record and read the value | One line or more | Miss |
 //!
-//! Readers load and nothing else. What they find is kept allocated by their pin (`reclaim`), and what they take of it is decided
-//! by `version`.
+//! Readers only perform loads. Their epoch guard keeps the memory allocated (see `reclaim`), and `version` selects the
+//! version that they see.
 
 mod bucket;
 mod clear;
@@ -53,47 +52,47 @@ use crate::prefetch::prefetch;
 use crate::sync::{AtomicBool, AtomicPtr, AtomicU64, Mutex, Ordering, lock};
 use kvd_types::{Database, Expiry, Revision};
 
-/// All records of a database.
+/// The hash index of one database.
 pub(crate) struct Index {
     pub(crate) database: Database,
-    /// The newest root. Stored under `change`, Release; loaded Acquire.
+    /// The newest root. Stored with Release under `change`, and loaded with Acquire.
     root: AtomicPtr<Root>,
-    /// Held by a thread that changes the root, or where a root leads.
+    /// The lock for changing the root pointer or the links between roots.
     change: Mutex<()>,
     hashing: Hashing,
     shape: Shape,
-    /// Whether any key has ever been given an expiry: without, there is nothing to sweep.
+    /// Whether any key was ever given an expiry. If not, the sweep has nothing to do.
     expires: AtomicBool,
-    /// How often keys were found to collide by intent.
+    /// The number of rehashes started because of hash flooding.
     rekeyed: AtomicU64,
-    /// The oldest read point when cleared roots were last settled.
+    /// The oldest read point at the time when cleared roots were last pruned.
     settled_at: AtomicU64,
     /// Lets a large commit lock all its buckets while other writers insert keys.
     resizing: ResizeSwitch,
 }
 
-/// A key's home: its bucket, locked, so that this thread alone may change the key.
+/// A key's locked home bucket. Only the holder may change the key.
 pub(crate) struct Home<'g> {
     locked: Locked<'g>,
     segment: SegmentWord,
     root: &'g Root,
 }
 
-/// A key's slot under its home's lock, and what it held before this commit.
+/// A key's slot in a locked bucket, with its content before the current commit.
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'g> {
     slot: Slot<'g>,
-    /// What the slot held: what a commit is judged on, and what undoing it puts back.
+    /// The slot's previous word. The commit is evaluated against it, and an undo restores it.
     before: Word,
-    /// The key's hash in its root.
+    /// The key's hash under the hash function of `root`.
     hash: u64,
     segment: SegmentWord,
     root: &'g Root,
-    /// Whether the slot was empty: the key is new in its segment.
+    /// Whether the slot was empty, so that the key is new to its segment.
     is_new: bool,
 }
 
-/// Where a reader found a key, or did not: enough to see whether that changed.
+/// The result of a lookup, with enough state to detect a later change.
 #[derive(Clone, Copy)]
 pub(crate) struct Seen<'g> {
     pub(crate) version: Option<Version<'g>>,
@@ -102,14 +101,15 @@ pub(crate) struct Seen<'g> {
 }
 
 impl Index {
-    /// Empty. One `to_load` waits for so many keys at least, until [`end_loading`](Index::end_loading).
+    /// Creates an empty index. With `to_load`, it stays sized for that many keys until
+    /// [`end_loading`](Index::end_loading).
     pub(crate) fn new(database: Database, shape: Shape, hash_key: [u64; 2], to_load: Option<u64>) -> Index {
         let root = to_load.map_or_else(|| Root::new(shape, false), |keys| Root::to_load(shape, keys));
         Index {
             database,
             root: AtomicPtr::new(Box::into_raw(root)),
             change: Mutex::new(()),
-            // A hash of its own: keys that are copied in the order of another database must not fall together here.
+            // Hash each database differently, so that keys copied in another database's scan order do not cluster here.
             hashing: Hashing::new([hash_key[0], hash_key[1] ^ u64::from(database.number())]),
             shape,
             expires: AtomicBool::new(false),
@@ -119,38 +119,36 @@ impl Index {
         }
     }
 
-    /// All keys have come: from now on it is as full as it is to be.
+    /// Ends bulk loading and restores the normal load factor limits.
     pub(crate) fn end_loading(&self, guard: &Guard<'_>) {
         self.newest(guard).table.end_loading(guard);
     }
 
-    /// A key and its hash, for the other calls.
     #[inline]
     pub(crate) fn hash<'k>(&self, key: &'k [u8]) -> Hashed<'k> {
         self.hashing.hash(key)
     }
 
-    /// Whether any key was ever given an expiry.
     pub(crate) fn has_expiries(&self) -> bool {
-        self.expires.load(Ordering::Relaxed) // stands for nothing but itself
+        self.expires.load(Ordering::Relaxed) // a hint that orders no other data
     }
 
-    /// Bytes of the index itself, without the records.
+    /// Returns the size of the index in bytes, excluding records.
     pub(crate) fn bytes(&self, guard: &Guard<'_>) -> u64 {
         self.newest(guard).index_bytes(guard)
     }
 
-    /// Bytes of versions beside the newest, and of what was cleared and someone still reads.
+    /// Returns the bytes used by older versions and by cleared data that readers still need.
     pub(crate) fn held_bytes(&self, guard: &Guard<'_>) -> u64 {
         self.newest(guard).held_bytes(guard)
     }
 
-    /// The newest clear; 0 without one.
+    /// Returns the revision of the latest clear, or 0 if there was none.
     pub(crate) fn cleared_at(&self, guard: &Guard<'_>) -> Revision {
         self.newest(guard).since()
     }
 
-    /// The root that commits change. Who has loaded it outside SEQ asks inside whether it still is.
+    /// Returns the root that commits modify. A commit must confirm it with `is_newest` under the sequencer lock.
     #[inline]
     pub(crate) fn newest<'g>(&self, guard: &'g Guard<'_>) -> &'g Root {
         root::newest(&self.root, guard)
@@ -162,7 +160,7 @@ impl Index {
         root.place(key, &self.hashing, guard)
     }
 
-    /// The version of a key that is seen at `horizon`. Loads only.
+    /// Returns the version of `key` that is visible at `horizon`. Performs only loads.
     #[inline(always)]
     pub(crate) fn get<'g>(&self, key: Hashed<'_>, horizon: impl Horizon, guard: &'g Guard<'_>) -> Option<Version<'g>> {
         let Place { bucket, hash, .. } = self.place(key, horizon, guard);
@@ -172,10 +170,11 @@ impl Index {
         }
     }
 
-    /// As `get`, and with it what tells a later look whether the key came and went in between.
+    /// Like `get`, but also records the bucket's change counter, so that a second lookup can detect an insert and
+    /// delete in between.
     pub(crate) fn look<'g>(&self, key: Hashed<'_>, horizon: impl Horizon, guard: &'g Guard<'_>) -> Seen<'g> {
         let Place { bucket, hash, .. } = self.place(key, horizon, guard);
-        // The count before the slots: a change that the slots show comes with a later count at the latest at its unlock.
+        // Load the counter before the slots. A writer increments it on unlock, after changing the slots.
         let changes = bucket.changes();
         let version = match bucket.find_plain(Word::tag_of(hash), key.key(), guard) {
             Some(record) => version::plain(record, horizon),
@@ -184,7 +183,7 @@ impl Index {
         Seen { version, bucket, changes }
     }
 
-    /// Locks the home of one key.
+    /// Locks the home bucket of `key`.
     pub(crate) fn lock<'g>(&self, root: &'g Root, key: Hashed<'_>, guard: &'g Guard<'_>) -> Home<'g> {
         loop {
             let Place { root, segment, bucket, .. } = root.place(key, &self.hashing, guard);
@@ -195,7 +194,8 @@ impl Index {
         }
     }
 
-    /// Locks the homes of many keys, each once, lowest address first. The second tells for each key which home it has.
+    /// Locks the distinct home buckets of `keys` in address order. The second result maps each key to the index of its
+    /// bucket.
     pub(crate) fn lock_many<'g>(
         &self,
         root: &'g Root,
@@ -225,15 +225,15 @@ impl Index {
         }
     }
 
-    /// Whether a commit that began under `root` may go on. Inside SEQ.
+    /// Returns whether `root` is still the newest root. Commits check this under the sequencer lock.
     #[inline]
     pub(crate) fn is_newest(&self, root: &Root, guard: &Guard<'_>) -> bool {
         std::ptr::eq(self.newest(guard), root)
     }
 
-    /// Grows or shrinks the segments of these keys as far as it is time. Without any lock held.
+    /// Resizes the segments of these keys where needed. No lock may be held.
     pub(crate) fn resize_due(&self, keys: &[Hashed<'_>], guard: &Guard<'_>, trash: &mut Trash) {
-        // A step for each in turn: if one went down all its splits before the others, the directory would be long for a few.
+        // Resize round-robin. Finishing one segment's splits first would enlarge the directory for only a few segments.
         let mut again = true;
         while again {
             again = false;
@@ -264,9 +264,11 @@ impl Index {
         step
     }
 
-    /// Settles the keys that have this hash in their root and more than one version. `copy` takes the read points; under the
-    /// lock, so that no version can come, and a reader for it, that they don't know. Returns the newest revision of what still
-    /// has more than one. Without any lock held.
+    /// Prunes old versions of the keys with this hash. Returns the newest revision among keys that must be pruned again
+    /// later. No lock may be held.
+    ///
+    /// `copy` fetches the read points. It runs under the bucket lock, so that they cover the readers of every version
+    /// in the bucket.
     pub(crate) fn settle_hash(
         &self,
         hash: u64,
@@ -277,7 +279,7 @@ impl Index {
     ) -> Option<Revision> {
         let root = self.newest(guard);
         let mut left = None;
-        // While keys move the hash may be of this root or of the next. In the other it settles what may be settled anyway.
+        // During a rehash, the hash may belong to either root. Pruning in the wrong root is harmless.
         for root in [Some(root), root.next(guard)].into_iter().flatten() {
             let Some((segment, locked)) = root.table.lock(hash, guard) else { continue };
             copy(points);
@@ -294,7 +296,8 @@ impl Index {
                 }
                 emptied += u64::from(settled.word.is_empty());
             });
-            segment.header(guard).keys.fetch_sub(emptied, Ordering::Relaxed); // a count, exact under the bucket's locks
+            // a counter that is exact under the segment's bucket locks
+            segment.header(guard).keys.fetch_sub(emptied, Ordering::Relaxed);
             drop(locked);
             if root.table.is_resize_due(segment, guard) {
                 self.resize(root, hash, guard, trash);
@@ -303,14 +306,14 @@ impl Index {
         left
     }
 
-    /// Whether what was cleared may go now, since the oldest read point is not what it was when that was last tried.
+    /// Returns whether cleared roots exist and the oldest read point has changed since they were last pruned.
     pub(crate) fn is_settling_due(&self, oldest_read_point: u64, guard: &Guard<'_>) -> bool {
-        // Relaxed: only which of them tries matters.
+        // Relaxed: the value only decides whether to attempt pruning.
         self.newest(guard).has_before() && self.settled_at.load(Ordering::Relaxed) != oldest_read_point
     }
 
-    /// Lets go of what was cleared, as far as nobody reads there. `copy` takes the read points; under the lock, so that nothing
-    /// is cleared meanwhile for a reader that they don't know.
+    /// Retires the cleared roots that no reader needs. `copy` fetches the read points under the `change` lock, so that
+    /// no clear can happen after they are taken.
     pub(crate) fn settle_roots(
         &self,
         points: &mut ReadPoints,
@@ -320,19 +323,19 @@ impl Index {
     ) {
         let _change = lock(&self.change);
         copy(points);
-        self.settled_at.store(points.oldest(), Ordering::Relaxed); // as above
+        self.settled_at.store(points.oldest(), Ordering::Relaxed); // only a hint for `is_settling_due`
         self.newest(guard).settle(points, guard, |root| trash.retire(root));
     }
 }
 
 impl Drop for Index {
     fn drop(&mut self) {
-        // SAFETY: the store is being dropped: nobody can reach it. Acquire: pairs with the stores in `root`.
+        // SAFETY: the store is being dropped, so the roots are unreachable. Acquire: pairs with the stores in `root`.
         unsafe { Root::free_all(self.root.load(Ordering::Acquire)) };
     }
 }
 
-/// The version of a key that is not there, or has several versions, or is in a full bucket.
+/// Looks up a key that the fast path missed: it is absent, has several versions, or is not in the first matching slot.
 #[cold]
 fn get_slowly<'g>(
     bucket: &Bucket,
@@ -345,7 +348,7 @@ fn get_slowly<'g>(
 }
 
 impl<'g> Home<'g> {
-    /// The slot of a key and its newest version.
+    /// Returns the key's slot and its newest version.
     pub(crate) fn find(
         &self,
         index: &Index,
@@ -359,16 +362,16 @@ impl<'g> Home<'g> {
         (Some(Target { slot, before, hash, segment: self.segment, root: self.root, is_new: false }), newest)
     }
 
-    /// Makes sure of so many empty slots. Slots found before may hold other keys afterwards: look again.
+    /// Ensures that `slots` slots are empty. This can move words, so slots found earlier must be looked up again.
     pub(crate) fn reserve(&self, slots: usize, guard: &Guard<'_>) {
         let bytes = if slots == 0 { 0 } else { self.locked.reserve(slots, guard) };
-        // Every get loads the line of this count.
+        // Avoid needless writes, because every lookup loads this counter's cache line.
         if bytes > 0 {
-            self.root.table.bytes.fetch_add(bytes, Ordering::Relaxed); // a count that stands for nothing but itself
+            self.root.table.bytes.fetch_add(bytes, Ordering::Relaxed); // a counter that orders no other data
         }
     }
 
-    /// An empty slot of those reserved, for a key that has none.
+    /// Returns a reserved empty slot for a new key.
     pub(crate) fn vacant(&self, index: &Index, key: Hashed<'_>, guard: &'g Guard<'_>) -> Target<'g> {
         let hash = index.hashing.place(key, self.root.is_keyed);
         let slot = self.locked.vacant(guard);
@@ -381,17 +384,18 @@ impl Target<'_> {
         Word::tag_of(self.hash)
     }
 
-    /// The key's hash in its root: what it is settled by later.
+    /// Returns the key's hash in its root, which identifies the key for later pruning.
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// Whether the slot holds one version that everyone sees, or nothing.
+    /// Returns whether the slot is empty or holds a single version that all readers see.
     pub(crate) fn is_plain(&self) -> bool {
         !self.before.is_node()
     }
 
-    /// The short cut: the slot takes the record, or nothing, at once. Inside SEQ, just before VISIBLE. Returns what it held.
+    /// Writes the change directly into the slot (the commit fast path) and returns the replaced record. Call it under
+    /// the sequencer lock, just before VISIBLE advances.
     pub(crate) fn replace(&self, change: Change, revision: Revision) -> Option<Record<'static>> {
         match change {
             Change::Put(draft) => {
@@ -404,7 +408,7 @@ impl Target<'_> {
         self.before.is_record().then(|| Record::from_address(self.before.address()))
     }
 
-    /// The slot takes a node: readers see what it held before until the commit has a revision.
+    /// Installs a version node. Readers see the previous version until the commit has a revision.
     pub(crate) fn install(&self, change: Change, commit: Option<&Commit>) {
         let node = version::Node::new(change.word(self.tag()), self.before, commit);
         if let Change::Put(draft) = change {
@@ -413,17 +417,17 @@ impl Target<'_> {
         self.slot.store(Word::node(node, self.tag()));
     }
 
-    /// Gives the installed node its commit's revision.
+    /// Sets the revision of the installed node.
     pub(crate) fn set_revision(&self, revision: Revision, guard: &Guard<'_>) {
         version::set_head_revision(self.slot.word(), revision, guard);
     }
 
-    /// Takes the installed node back, for a commit that has no revision and never will.
+    /// Removes the installed node of a commit that was aborted before it got a revision.
     pub(crate) fn undo(&self, guard: &Guard<'_>, trash: &mut Trash) {
         self.slot.store(version::undo(self.slot.word(), guard, trash));
     }
 
-    /// Drops what nobody needs of the key's versions. Returns the newest revision if more than one had to stay.
+    /// Prunes the key's unneeded versions. Returns its newest revision if the key must be pruned again later.
     pub(crate) fn settle(&self, points: &ReadPoints, guard: &Guard<'_>, trash: &mut Trash) -> Option<Revision> {
         let held = version::held_bytes(self.before, guard);
         let before = self.slot.word();
@@ -435,8 +439,8 @@ impl Target<'_> {
         settled.waits.then(|| Revision(version::head_revision(settled.word, guard)))
     }
 
-    /// Counts the key in or out of its segment, and notes when it expires. Under the bucket's lock, after the commit. Returns
-    /// whether the segment has more or fewer keys now. An overwrite leaves the segment's header alone: it would cost a miss.
+    /// Updates the segment's key count and expiry bound after a commit, under the bucket lock. Returns whether the
+    /// count changed. A plain overwrite skips the segment header to avoid a cache miss.
     pub(crate) fn account(&self, index: &Index, expiry: Option<Expiry>, guard: &Guard<'_>) -> bool {
         let is_empty = self.slot.word().is_empty();
         let is_counted = self.is_new != is_empty;
@@ -445,12 +449,12 @@ impl Target<'_> {
         }
         let header = self.segment.header(guard);
         let change = u64::from(!is_empty).wrapping_sub(u64::from(!self.is_new));
-        header.keys.fetch_add(change, Ordering::Relaxed); // a count: a hint, but exact under all locks of the segment
+        header.keys.fetch_add(change, Ordering::Relaxed); // a counter that is exact under the segment's bucket locks
         if let Some(expiry) = expiry {
             header.earliest.lower(expiry);
-            // Every get loads the line of this flag.
+            // Avoid needless writes, because every lookup loads this flag's cache line.
             if !index.has_expiries() {
-                index.expires.store(true, Ordering::Relaxed); // stands for nothing but itself: the next sweep will do
+                index.expires.store(true, Ordering::Relaxed); // a hint; it is enough that a later sweep sees it
             }
         }
         is_counted
@@ -458,7 +462,7 @@ impl Target<'_> {
 }
 
 impl Seen<'_> {
-    /// Whether two looks found the same: the same record, or no record and no change to the bucket between them.
+    /// Returns whether two lookups found the same record, or both found nothing in an unchanged bucket.
     pub(crate) fn is_same(&self, later: &Seen<'_>) -> bool {
         match (&self.version, &later.version) {
             (Some(one), Some(other)) => one.record.is_same(other.record) && one.revision == other.revision,
@@ -469,7 +473,7 @@ impl Seen<'_> {
         }
     }
 
-    /// The count again, after the slots: for the second look.
+    /// Reloads the change counter after the slots were read, as the second lookup of a pair must.
     pub(crate) fn recount(mut self) -> Self {
         self.changes = self.bucket.changes();
         self

@@ -11,7 +11,7 @@ use super::record::Record;
 use super::resize::sized_for;
 use crate::memory::reclaim::{Guard, Trash};
 
-/// Smaller commits need no preparation.
+/// The smallest number of keys for which a commit presizes the index.
 const KEYS_MIN: usize = 2_048;
 
 /// Counts the threads that have paused resizing. Chains absorb new keys meanwhile, and the next insert resizes the segment.
@@ -20,30 +20,30 @@ const KEYS_MIN: usize = 2_048;
 #[derive(Default)]
 pub(super) struct ResizeSwitch(AtomicUsize);
 
-/// Resizing resumes when this is dropped.
+/// A guard that resumes resizing when dropped.
 pub(super) struct ResizePause<'i>(&'i ResizeSwitch);
 
 impl ResizeSwitch {
-    /// Pauses resizing if a commit of so many keys needs that.
+    /// Pauses resizing if a commit of `keys` keys is large enough to need it.
     pub(super) fn pause_for(&self, keys: usize) -> Option<ResizePause<'_>> {
         (keys >= KEYS_MIN).then(|| {
-            self.0.fetch_add(1, Ordering::Relaxed); // no partner: a hint
+            self.0.fetch_add(1, Ordering::Relaxed); // a hint that orders no other data
             ResizePause(self)
         })
     }
 
     pub(super) fn is_paused(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > 0 // no partner: a hint
+        self.0.load(Ordering::Relaxed) > 0 // a hint that orders no other data
     }
 }
 
 impl Drop for ResizePause<'_> {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed); // no partner: a hint
+        self.0.0.fetch_sub(1, Ordering::Relaxed); // a hint that orders no other data
     }
 }
 
-/// The lowest hash of each of the segments that a table of uniform `depth` has.
+/// Returns the lowest hash of each segment in a table of uniform `depth`.
 fn prefixes(depth: u32) -> impl Iterator<Item = u64> {
     // Two shifts, because a shift by 64 overflows.
     (0..1_u64 << depth).map(move |index| index << (63 - depth) << 1)
@@ -60,7 +60,7 @@ impl Index {
         let (newest, mut has_split) = (self.newest(guard), false);
         for root in [Some(newest), newest.next(guard)].into_iter().flatten() {
             let hash_of = |record: Record<'_>| self.hashing.place(self.hash(record.key()), root.is_keyed);
-            // Level by level, because the directory does not double for a few deep segments.
+            // Split level by level, because the directory refuses to double for only a few deep segments.
             for depth in 0..target {
                 let spare = if depth + 1 == target { keys as u64 >> target } else { 0 };
                 for hash in prefixes(depth) {

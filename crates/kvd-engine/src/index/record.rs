@@ -1,14 +1,15 @@
-//! One version of one key, as it lies in memory: a single allocation, immutable once it is published but for the revision,
-//! which its commit fills in. Owns the layout; knows nothing of where records are found or when they are freed.
+//! The memory layout of one version of a key. A record is a single allocation. Once published it is immutable, except
+//! for the revision, which its commit fills in.
 //!
 //! ```text
 //!  bytes  8: revision << 8 | flags    1 or 4: key length    1, 2, 4 or 8: value length
-//!         6: expiry, if it has one    6: when it was written, where that is kept
-//!         1 + n: content type, if it has one    key    value
+//!         6: expiry (optional)        6: write time (optional)
+//!         1 + n: content type (optional)    key    value
 //! ```
 //!
-//! So a key and value of up to 255 bytes take 10 bytes beside their own, 16 with an expiry. A value of [`SHARED_BYTES`] or
-//! more is not copied: the record ends with a `Bytes`, aligned, that shares it with who brought it and with who reads it.
+//! With a key and value of up to 255 bytes each, the overhead is 10 bytes, or 16 with an expiry. A value of
+//! [`SHARED_BYTES`] or more is not copied: the record ends with an aligned `Bytes` that shares it with the writer and
+//! readers.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
@@ -20,39 +21,39 @@ use kvd_types::{ContentType, Entry, Expiry, Now, Revision};
 use crate::memory::reclaim::Garbage;
 use crate::sync::{AtomicU64, Ordering};
 
-/// From this length on, in bytes, a value is shared instead of copied: a copy would cost more than counting its users.
+/// The length in bytes from which a value is reference-counted instead of copied.
 pub(crate) const SHARED_BYTES: usize = 16 << 10;
 
-/// Of an expiry by either clock. 48 bits: the year 10889. Later is never.
+/// The largest expiry time that fits in 48 bits (the year 10889). Later times are clamped to it.
 pub(crate) const EXPIRES_AT_MS_MAX: u64 = (1 << 48) - 1;
 
 const EXPIRES: u64 = 1 << 0;
 const TYPED: u64 = 1 << 1;
 const SHARED: u64 = 1 << 2;
 const LONG_KEY: u64 = 1 << 3;
-/// Two bits: the value length takes 2 to this power bytes.
+/// The position of two flag bits that hold the log2 of the size of the value length field.
 const VALUE_WIDTH_SHIFT: u32 = 4;
 const TIMED: u64 = 1 << 6;
-/// Its expiry is by elapsed time, else by the system clock.
+/// Set if the expiry uses the monotonic clock instead of the system clock.
 const ELAPSED: u64 = 1 << 7;
 const REVISION_SHIFT: u32 = 8;
 const FLAGS: u64 = (1 << REVISION_SHIFT) - 1;
 
 const HEAD: usize = size_of::<AtomicU64>();
-/// Of an expiry, and of the time at which it was written.
+/// The size of the expiry and write time fields.
 const TIME_BYTES: usize = 6;
 
-/// A record that is allocated for as long as `'g`.
+/// A reference to a record that stays allocated for `'g`.
 #[derive(Clone, Copy)]
 pub(crate) struct Record<'g>(NonNull<u8>, PhantomData<&'g ()>);
 
-/// A record that nobody else can reach: not published yet.
+/// An owned record that is not published yet.
 pub(crate) struct Draft(Record<'static>);
 
-// SAFETY: the only owner of plain memory and of a `Bytes`, which may be used on any thread.
+// SAFETY: a draft exclusively owns plain memory and possibly a `Bytes`, which is `Send`.
 unsafe impl Send for Draft {}
 
-/// Where the parts of a record lie.
+/// The offsets and lengths of a record's fields.
 struct Parts {
     expiry: usize,
     written: usize,
@@ -69,12 +70,13 @@ impl<'g> Record<'g> {
         self.0.as_ptr().expose_provenance()
     }
 
-    /// The record at the address that `address` gave.
+    /// Rebuilds a record reference from the result of `address`.
     #[inline]
     pub(super) fn from_address(address: usize) -> Record<'g> {
         let pointer: *mut u8 = std::ptr::with_exposed_provenance_mut(address);
-        debug_assert!(!pointer.is_null(), "a record's word has its address");
-        // SAFETY: only `Word::record` packs a record's word, from the address of one; it is looked for on every get.
+        debug_assert!(!pointer.is_null(), "a record address is not null");
+        // SAFETY: record words are only created by `Word::record`, from a non-null address. The check is skipped
+        // because every lookup gets here.
         Record(unsafe { NonNull::new_unchecked(pointer) }, PhantomData)
     }
 
@@ -83,7 +85,7 @@ impl<'g> Record<'g> {
     }
 
     fn head(self) -> &'g AtomicU64 {
-        // SAFETY: a record begins with its head and is allocated for as long as `'g`.
+        // SAFETY: a record starts with its head word and stays allocated for `'g`.
         unsafe { self.0.cast::<AtomicU64>().as_ref() }
     }
 
@@ -91,11 +93,10 @@ impl<'g> Record<'g> {
         self.head().load(Ordering::Relaxed) // the flags never change; the revision is published by the slot or the node
     }
 
-    /// The bytes `at..at + len` of the record.
     #[inline]
     fn bytes_at(self, at: usize, len: usize) -> &'g [u8] {
-        // SAFETY: `at` and `len` come from `parts`, which describes what `Draft::new` has allocated and filled in; the bytes
-        // after the head never change while the record is allocated.
+        // SAFETY: `at` and `len` come from `parts`, so they lie in memory that `Draft::new` initialized. The bytes
+        // after the head are immutable.
         unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(at), len) }
     }
 
@@ -104,7 +105,7 @@ impl<'g> Record<'g> {
         usize::from(self.bytes_at(at, 1)[0])
     }
 
-    /// A number of 1 to 8 bytes.
+    /// Reads a little-endian integer of 1 to 8 bytes.
     fn number_at(self, at: usize, width: usize) -> usize {
         self.bytes_at(at, width).iter().rev().fold(0, |number, byte| number << 8 | usize::from(*byte))
     }
@@ -115,7 +116,7 @@ impl<'g> Record<'g> {
         if flags & FLAGS == 0 { self.parts_plain() } else { self.parts_by_flags(flags) }
     }
 
-    /// Where key and value lie in nearly every record: short, without expiry or content type.
+    /// Returns the layout in the common case: a short key and value with no optional fields.
     #[inline]
     fn parts_plain(self) -> Parts {
         let (key_len, value_len) = (self.byte_at(HEAD), self.byte_at(HEAD + 1));
@@ -150,7 +151,7 @@ impl<'g> Record<'g> {
         layout(parts.value + tail)
     }
 
-    /// Bytes the record takes: its allocation, and the value if that lies elsewhere.
+    /// Returns the record's size in bytes, including a shared value.
     pub(crate) fn bytes(self) -> u64 {
         let parts = self.parts();
         let reference = if self.flags() & SHARED == 0 { 0 } else { size_of::<Bytes>() };
@@ -163,14 +164,13 @@ impl<'g> Record<'g> {
         self.bytes_at(parts.key, parts.key_len)
     }
 
-    /// Whether it is a version of `key`.
     #[inline]
     pub(super) fn has_key(self, key: &[u8]) -> bool {
         let own = self.key();
         if own.len() != key.len() {
             return false;
         }
-        // Most keys are this long, and two words compared in place cost less than a call.
+        // Most keys have 8 to 16 bytes, and comparing two words inline is cheaper than calling `memcmp`.
         if (8..=16).contains(&key.len()) {
             let last = key.len() - 8;
             return word_of(own, 0) == word_of(key, 0) && word_of(own, last) == word_of(key, last);
@@ -196,7 +196,7 @@ impl<'g> Record<'g> {
         }
     }
 
-    /// A value that is shared instead of copied.
+    /// Returns the value if it is reference-counted instead of stored inline.
     pub(crate) fn shared_value(self) -> Option<&'g Bytes> {
         self.shared(&self.parts())
     }
@@ -205,7 +205,8 @@ impl<'g> Record<'g> {
         if self.flags() & SHARED == 0 {
             return None;
         }
-        // SAFETY: where the flag is set `Draft::new` has placed a `Bytes` there, aligned; it is dropped with the record.
+        // SAFETY: if the flag is set, `Draft::new` wrote an aligned `Bytes` at this offset. It lives as long as the
+        // record.
         Some(unsafe { self.0.add(parts.value).cast::<Bytes>().as_ref() })
     }
 
@@ -222,7 +223,7 @@ impl<'g> Record<'g> {
         })
     }
 
-    /// When it was written, in milliseconds since 1970, where that is kept.
+    /// Returns the write time in milliseconds since the Unix epoch, if it was recorded.
     pub(crate) fn written_at_ms(self) -> Option<u64> {
         (self.flags() & TIMED != 0).then(|| self.number_at(self.parts().written, TIME_BYTES) as u64)
     }
@@ -232,7 +233,7 @@ impl<'g> Record<'g> {
         self.expiry().is_some_and(|expiry| now.is_past(expiry))
     }
 
-    /// The text of its content type; none for the usual.
+    /// Returns the content type, or `None` for the default type.
     #[inline]
     pub(crate) fn content_type_text(self) -> Option<&'g [u8]> {
         let parts = self.parts();
@@ -242,24 +243,25 @@ impl<'g> Record<'g> {
 
     pub(crate) fn content_type(self) -> Option<ContentType> {
         let text = self.content_type_text()?;
-        Some(ContentType::new(text).expect("was a content type when it was stored"))
+        Some(ContentType::new(text).expect("the content type was validated when it was stored"))
     }
 
-    /// The commit that wrote it. Only meaningful once that is known: in a plain slot, or behind a node that has it.
+    /// Returns the revision of the commit that wrote the record. It is only valid once the record is stored without a
+    /// version node.
     #[inline]
     pub(crate) fn revision(self) -> Revision {
-        // Relaxed: filled in before the slot's Release store that made it plain.
+        // Relaxed: the revision is written before the Release store that puts the record directly in its slot.
         Revision(self.head().load(Ordering::Relaxed) >> REVISION_SHIFT)
     }
 
-    /// Fills in the revision. By the commit inside SEQ, or by the thread that makes the slot plain under the bucket's lock.
+    /// Sets the revision. Called by a commit under the sequencer lock, or by pruning under the bucket lock.
     pub(super) fn set_revision(self, revision: Revision) {
         let flags = self.flags() & FLAGS;
         // Relaxed: published by the Release store of the slot that follows.
         self.head().store(revision.0 << REVISION_SHIFT | flags, Ordering::Relaxed);
     }
 
-    /// What a reader is given: a small value is copied, a large one shared.
+    /// Converts the record to an [`Entry`], copying a small value and sharing a large one.
     pub(crate) fn entry(self, revision: Revision) -> Entry {
         let value = match self.shared(&self.parts()) {
             None => Bytes::copy_from_slice(self.value()),
@@ -268,9 +270,9 @@ impl<'g> Record<'g> {
         Entry { value, content_type: self.content_type(), expiry: self.expiry(), revision }
     }
 
-    /// The record as garbage, for the thread that unlinked it.
+    /// Converts the record to garbage. The caller must have unlinked it.
     pub(crate) fn into_garbage(self) -> Garbage {
-        // SAFETY: the caller has unlinked it, and `free` is right for what `Draft::new` allocates.
+        // SAFETY: the caller has unlinked the record, and `free` matches the allocation in `Draft::new`.
         unsafe { Garbage::new(self.0.as_ptr().cast(), free, self.bytes()) }
     }
 }
@@ -311,19 +313,19 @@ impl Draft {
             value_at = value_at.next_multiple_of(align_of::<Bytes>());
         }
         let layout = layout(value_at + if is_shared { size_of::<Bytes>() } else { value.len() });
-        // SAFETY: the size is not 0.
+        // SAFETY: the layout's size is not zero.
         let pointer = NonNull::new(unsafe { alloc(layout) }).unwrap_or_else(|| handle_alloc_error(layout));
         let write = |at: usize, bytes: &[u8]| {
-            // SAFETY: all parts lie one after the other inside the layout that was just computed from their lengths.
+            // SAFETY: every field lies within the layout, which was computed from the field lengths.
             unsafe { pointer.add(at).copy_from_nonoverlapping(NonNull::from(bytes).cast(), bytes.len()) }
         };
-        // SAFETY: the head lies at the beginning, aligned to 8 by the layout.
+        // SAFETY: the head is at offset 0, and the layout aligns it to 8 bytes.
         unsafe { pointer.cast::<AtomicU64>().write(AtomicU64::new(flags)) };
         write(HEAD, &(key.len() as u64).to_le_bytes()[..key_width]);
         write(HEAD + key_width, &(value.len() as u64).to_le_bytes()[..1 << value_width_log2]);
         for (place, time) in [(expiry_at, expires_at_ms), (written_at, written_at_ms)] {
             if let Some(at) = time {
-                // Later than that is never.
+                // Clamp the time to 48 bits, which in practice means never.
                 write(place, &at.min(EXPIRES_AT_MS_MAX).to_le_bytes()[..TIME_BYTES]);
             }
         }
@@ -334,7 +336,7 @@ impl Draft {
         }
         write(key_at, key);
         if is_shared {
-            // SAFETY: `value_at` is aligned for it, and the layout ends after it.
+            // SAFETY: `value_at` is aligned for `Bytes`, and the layout has space for one there.
             unsafe { pointer.add(value_at).cast::<Bytes>().write(value.clone()) };
         } else {
             write(value_at, value);
@@ -346,7 +348,7 @@ impl Draft {
         self.0
     }
 
-    /// Gives up ownership: the record is published, and whoever unlinks it retires it.
+    /// Gives up ownership of the record. The thread that later unlinks it must retire it.
     pub(super) fn publish(self) -> Record<'static> {
         let record = self.0;
         std::mem::forget(self);
@@ -356,7 +358,7 @@ impl Draft {
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        // SAFETY: nobody else can reach it.
+        // SAFETY: the record was never published.
         unsafe { free(self.0.0.as_ptr().cast()) };
     }
 }
@@ -371,15 +373,15 @@ fn layout(bytes: usize) -> Layout {
 }
 
 /// # Safety
-/// `pointer` is a record that `Draft::new` allocated and that nobody can reach any more.
+/// `pointer` must be an unreachable record allocated by `Draft::new`.
 unsafe fn free(pointer: *mut ()) -> Option<u64> {
     let record = Record::<'static>(NonNull::new(pointer.cast()).expect("a record has an address"), PhantomData);
     let (layout, parts) = (record.layout(), record.parts());
     if record.flags() & SHARED != 0 {
-        // SAFETY: placed there by `Draft::new`, dropped only here.
+        // SAFETY: `Draft::new` wrote this `Bytes`, and it is dropped only here.
         unsafe { record.0.add(parts.value).cast::<Bytes>().drop_in_place() };
     }
-    // SAFETY: allocated with this layout, which the record's lengths still say.
+    // SAFETY: `layout` is recomputed from the record's immutable lengths, so it matches the allocation.
     unsafe {
         record.0.cast::<AtomicU64>().drop_in_place();
         dealloc(record.0.as_ptr(), layout);
@@ -387,11 +389,11 @@ unsafe fn free(pointer: *mut ()) -> Option<u64> {
     None
 }
 
-/// Frees a record that was in an index which nobody can reach any more.
+/// Frees a record of an index that is being destroyed.
 ///
 /// # Safety
-/// Nobody can reach the record.
+/// The record must be unreachable.
 pub(super) unsafe fn free_record(record: Record<'_>) {
-    // SAFETY: the caller's word.
+    // SAFETY: the caller guarantees that the record is unreachable.
     unsafe { free(record.0.as_ptr().cast()) };
 }

@@ -1,16 +1,14 @@
-//! Moving all keys to a table that the keyed hash orders, bucket by bucket, while the store is in use. Owns the steps of that
-//! and their order; when keys are taken for chosen is `resize`'s to say.
+//! Incremental rehashing into a table that uses the keyed hash, after `resize` has detected hash flooding. Each bucket
+//! moves as follows:
 //!
-//! | step | why in this order |
-//! |---|---|
-//! | lock the old bucket and the new homes of its keys, by address | no commit is under way in them; readers go on |
-//! | store every word in the new bucket, nodes too, with the new tag | whoever goes on from the old bucket finds everything |
-//! | note keys with older versions by their new hash | they are settled by it |
-//! | mark the old bucket as moved | a reader that meets the mark goes on to the next root |
-//! | unlock; when every bucket has moved: replace the root, retire the old one | |
+//! 1. Lock the old bucket and the new buckets of its keys, in address order. This excludes commits but not readers.
+//! 2. Copy every word, including version nodes, to its new bucket with its new tag.
+//! 3. Schedule keys that have older versions for pruning under their new hash.
+//! 4. Mark the old bucket as moved. A reader that sees the mark continues in the next root, where the copy is complete.
+//! 5. Unlock. After the last bucket, replace the root and retire the old one.
 //!
-//! A key has one home at any time: its old bucket until that is marked, then its new one. The old words stay where they are, for
-//! readers that were there before.
+//! A key always has exactly one home bucket: the old one until it is marked, then the new one. The old words stay in
+//! place for readers that started earlier.
 
 use kvd_types::Revision;
 
@@ -22,32 +20,32 @@ use super::{Horizon, Index, version};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::sync::{Ordering, lock};
 
-/// `moved_below` when no bucket is left.
+/// The value of `moved_below` when all buckets have moved.
 pub(super) const ALL_MOVED: u64 = u64::MAX;
 
-/// `flooded` when no bucket is.
+/// The value of `flooded` when no bucket is flooded.
 pub(super) const NONE: u64 = u64::MAX;
 
-/// A key on its way.
+/// A key being migrated, with its destination.
 struct Moving<'g> {
     word: Word,
-    /// Its hash in the next root.
+    /// The key's hash in the next root.
     hash: u64,
     segment: SegmentWord,
     bucket: &'g Bucket,
 }
 
 impl Index {
-    /// Keys collide by intent: they are to be placed by the keyed hash from now on. Not if the root is another by now.
+    /// Starts a rehash with the keyed hash, unless one is running or `root` is no longer the newest root.
     pub(super) fn begin_rekey(&self, root: &Root, guard: &Guard<'_>) {
         let _change = lock(&self.change);
         if root.next(guard).is_none() && std::ptr::eq(self.newest(guard), root) {
             root.set_next(root.successor(self.shape));
-            self.rekeyed.fetch_add(1, Ordering::Relaxed); // a count that stands for nothing but itself
+            self.rekeyed.fetch_add(1, Ordering::Relaxed); // only a statistic
         }
     }
 
-    /// Takes all keys for chosen, whatever they look like.
+    /// Starts a rehash with the keyed hash even if no flooding was detected.
     pub(crate) fn rekey(&self, guard: &Guard<'_>) {
         loop {
             let root = self.newest(guard);
@@ -58,13 +56,15 @@ impl Index {
         }
     }
 
-    /// How often keys were found to collide by intent.
+    /// Returns the number of rehashes started.
     pub(crate) fn rekeyed(&self) -> u64 {
-        self.rekeyed.load(Ordering::Relaxed) // as above
+        self.rekeyed.load(Ordering::Relaxed) // only a statistic
     }
 
-    /// Moves the keys of some buckets of the root at `horizon`, if they are to move. `note` is told which keys are to be settled,
-    /// by their new hash, and whether they are deleted. Returns whether more are left. Without any lock held.
+    /// Migrates up to `buckets` buckets if the root at `horizon` is being rehashed. Returns whether more remain. No
+    /// lock may be held.
+    ///
+    /// `note` receives the revision and new hash of each key that needs pruning, and whether the key is deleted.
     #[inline]
     pub(crate) fn move_some(
         &self,
@@ -76,7 +76,7 @@ impl Index {
     ) -> bool {
         let root = root::resolve(&self.root, horizon, guard);
         let Some(next) = root.next(guard) else { return false };
-        // Relaxed: any bucket may be moved at any time; a bucket that was just found too full had better be the next.
+        // Relaxed: buckets can move in any order. Moving the flooded bucket first is only an optimization.
         let flooded = root.flooded.swap(NONE, Ordering::Relaxed);
         if flooded != NONE {
             self.move_bucket(root, next, flooded, &mut note, guard, trash);
@@ -88,13 +88,14 @@ impl Index {
                 return false;
             }
             let below = self.move_bucket(root, next, from, &mut note, guard, trash).unwrap_or(ALL_MOVED);
-            // Who goes on from here has seen what others moved, and hands it on. Pairs with the load above.
+            // AcqRel: pairs with the load above, so that a thread that reads this bound sees all buckets below it as
+            // moved.
             root.moved_below.fetch_max(below, Ordering::AcqRel);
         }
         true
     }
 
-    /// Moves the bucket of a hash. Returns the lowest hash behind it, if there is one.
+    /// Migrates the bucket of `hash`. Returns the first hash of the following bucket, if there is one.
     fn move_bucket(
         &self,
         root: &Root,
@@ -109,7 +110,7 @@ impl Index {
             let end = segment.next_hash(segment.index_of(hash), guard);
             if bucket.is_moved() {
                 match segment.forward(hash, guard) {
-                    // It was resized just now: its keys are in a newer segment of this table.
+                    // The segment was just resized, so the keys are in a newer segment of the same table.
                     Some(_) => continue,
                     None => return end,
                 }
@@ -117,14 +118,14 @@ impl Index {
             let planned = self.keys_to_move(bucket, next, guard);
             let homes = planned.iter().map(|key| key.bucket);
             let Some(locks) = bucket::lock_all(homes.chain([bucket]).collect()) else { continue };
-            // What came before the lock was there may have a home that is not locked.
+            // A key inserted before the locks were taken may need a bucket that is not locked.
             let keys = self.keys_to_move(bucket, next, guard);
             if keys.iter().any(|key| lock_of(key.bucket, &locks).is_none()) {
                 continue;
             }
-            let old = lock_of(bucket, &locks).expect("it was locked with them");
+            let old = lock_of(bucket, &locks).expect("the old bucket is locked");
             for key in &keys {
-                let home = lock_of(key.bucket, &locks).expect("that was just seen");
+                let home = lock_of(key.bucket, &locks).expect("all destination buckets are locked");
                 self.store_moved(next, key, home, note, guard);
             }
             old.set_moved();
@@ -138,11 +139,11 @@ impl Index {
         }
     }
 
-    /// What a bucket holds, and where it belongs.
+    /// Lists the keys in `bucket` with their destinations in `next`.
     fn keys_to_move<'g>(&self, bucket: &Bucket, next: &'g Root, guard: &'g Guard<'_>) -> Vec<Moving<'g>> {
         let mut keys = Vec::new();
         bucket.for_each_word(guard, |word| {
-            // None in a deletion that is being let go of, whose slot is about to be empty. Not to be met under the lock.
+            // A deleted key that is being pruned has no record. This cannot happen while the bucket is locked.
             let Some(record) = version::any_record(word, guard) else { return };
             let place = next.place(self.hash(record.key()), &self.hashing, guard);
             keys.push(Moving { word, hash: place.hash, segment: place.segment, bucket: place.bucket });
@@ -159,10 +160,10 @@ impl Index {
         guard: &Guard<'_>,
     ) {
         let bytes = home.reserve(1, guard);
-        next.table.bytes.fetch_add(bytes, Ordering::Relaxed); // a count that stands for nothing but itself
+        next.table.bytes.fetch_add(bytes, Ordering::Relaxed); // a counter that orders no other data
         home.vacant(guard).store(key.word.with_tag(Word::tag_of(key.hash)));
         let header = key.segment.header(guard);
-        header.keys.fetch_add(1, Ordering::Relaxed); // a count: exact under all locks of the segment
+        header.keys.fetch_add(1, Ordering::Relaxed); // a counter that is exact under the segment's bucket locks
         let newest = version::resolve(key.word, version::Newest, guard);
         if let Some(expiry) = newest.and_then(|version| version.record.expiry()) {
             header.earliest.lower(expiry);
@@ -173,7 +174,7 @@ impl Index {
         }
     }
 
-    /// Every bucket has moved: the next root is the root.
+    /// Replaces the root with its successor after all buckets have moved.
     fn end_rekey(&self, root: &Root, guard: &Guard<'_>, trash: &mut Trash) {
         let _change = lock(&self.change);
         if !std::ptr::eq(self.newest(guard), root) {
@@ -185,7 +186,7 @@ impl Index {
     }
 }
 
-/// The lock of this bucket, if it is among them.
+/// Finds the guard for `bucket` in `locks`, which is sorted by address.
 fn lock_of<'l, 'g>(bucket: &Bucket, locks: &'l [Locked<'g>]) -> Option<&'l Locked<'g>> {
     locks.binary_search_by_key(&bucket.address(), |lock| lock.bucket.address()).ok().map(|at| &locks[at])
 }
@@ -201,7 +202,7 @@ mod tests {
     use crate::index::segment::BUCKETS_MAX;
     use crate::{Config, Engine};
 
-    /// Lines of the longest chain, in all tables that commits look at.
+    /// Returns the length of the longest bucket chain in the active tables, in cache lines.
     fn longest_chain(index: &Index, guard: &Guard<'_>) -> usize {
         let newest = index.newest(guard);
         let mut longest = 0;
@@ -219,34 +220,34 @@ mod tests {
         longest
     }
 
-    /// Counted, not timed: how many lines a get looks at, at most.
+    /// Measures the lookup cost in cache lines instead of time, so that the test is deterministic.
     #[test]
-    fn chains_of_chosen_keys_are_bounded_and_then_gone() {
+    fn hash_flooding_is_bounded_and_fixed_by_rehash() {
         let config = Config::default();
         let first_half = Hashing::new(config.hash_key).fast.secrets[1].to_le_bytes();
         let engine = Engine::open(config);
         let mut worker = engine.worker();
         let mut set = |key: &[u8]| {
-            let set = Command::Set(Set::new(Key::new(key.to_vec()).expect("it is short"), "v"));
-            engine.execute(&mut worker, &set).expect("there is room");
+            let set = Command::Set(Set::new(Key::new(key.to_vec()).expect("the key is short"), "v"));
+            engine.execute(&mut worker, &set).expect("there is no memory limit");
             let longest = longest_chain(engine.store(&worker).index_of(Database::ZERO), &worker.reader.pin());
             (longest, engine.stats().rekeyed)
         };
         for number in 0..2_000u64 {
-            assert!(matches!(set(&number.to_le_bytes()), (..=3, 0)), "nobody has chosen these");
+            assert!(matches!(set(&number.to_le_bytes()), (..=3, 0)), "ordinary keys must not trigger a rehash");
         }
         let mut chosen = (0..3_000u64).map(|number| [first_half, number.to_le_bytes()].concat());
-        // A segment is looked at when it grows: until then all that it has room for may be chosen.
+        // Flooding is only checked when a segment grows, so colliding keys can fill one segment first.
         let room = bounds(BUCKETS_MAX, 0).end as usize;
         let noticed = chosen.by_ref().map(|key| set(&key)).find(|(longest, rekeyed)| {
-            assert!(*longest <= room / SLOTS + 2, "{longest} lines unnoticed");
+            assert!(*longest <= room / SLOTS + 2, "a chain of {longest} lines was not detected");
             *rekeyed == 1
         });
         assert!(noticed.is_some());
         while engine.maintain(&mut engine.worker()) {}
         for key in chosen {
             let (longest, _) = set(&key);
-            assert!(longest <= 3, "{longest} lines after all have moved");
+            assert!(longest <= 3, "a chain of {longest} lines remains after the rehash");
         }
     }
 }

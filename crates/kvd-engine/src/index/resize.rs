@@ -1,16 +1,16 @@
-//! Growing and shrinking, one segment at a time: it is copied into one with more or fewer buckets, into two, or together with
-//! its neighbour into one. Owns when that happens and the order of its steps; knows nothing of what is in the records.
+//! Resizes the index one segment at a time. A segment is copied into a larger or smaller one, split in two, or merged
+//! with its sibling:
 //!
-//! | step | why in this order |
-//! |---|---|
-//! | lock all buckets of the old segments, by address | no commit is under way in them; readers go on |
-//! | copy every word, nodes too | whoever goes on from the old segment finds everything |
-//! | lock the directory | one resize at a time changes it |
-//! | say where it went, mark every bucket as moved | a reader that meets the mark knows where to go on |
-//! | change the directory | later readers come here directly |
-//! | unlock, retire | readers still in the old segment saw it as it was when they came |
+//! 1. Lock all buckets of the old segments, in address order. This excludes commits but not readers.
+//! 2. Copy every word, including version nodes, into the new segments.
+//! 3. Lock the directory, so that only one resize changes it at a time.
+//! 4. Set the forwarding pointers, then mark every old bucket as moved. A reader that sees the mark follows the
+//!    pointer.
+//! 5. Update the directory, so that later readers reach the new segments directly.
+//! 6. Unlock and retire the old segments. Readers still in them see the state from when they arrived.
 //!
-//! The growth is by a quarter or less, not by double: the index stays 58 to 71% full, and each step copies at most 63 buckets.
+//! Segments grow by at most a quarter instead of doubling. This keeps the index 58% to 71% full, and each step copies
+//! at most 63 buckets.
 
 use std::ops::Range;
 
@@ -23,36 +23,37 @@ use super::word::Word;
 use crate::memory::reclaim::{Guard, Trash};
 use crate::sync::{AtomicU64, MutexGuard, Ordering, lock};
 
-/// A segment grows when it has more keys than this for each of its buckets: of seven slots five are taken then, and one
-/// bucket in eight has more than seven keys.
+/// The average number of keys per bucket above which a segment grows. At this load, about one bucket in eight
+/// overflows.
 const KEYS_PER_BUCKET_MAX: u64 = if cfg!(kvd_loom) { 1 } else { 5 };
 
-/// So many keys at most a bucket has after that, in hundredths.
+/// The maximum average number of keys per bucket just after a resize, in hundredths.
 const KEYS_PER_BUCKET_GROWN_CENTI: u64 = if cfg!(kvd_loom) { 70 } else { 440 };
 
-/// The same while a store is loaded: a third of the copies is worth a sixth more of memory for the index.
+/// The target number of keys per bucket during recovery, in hundredths. The lower load trades index memory for fewer
+/// copies.
 const KEYS_PER_BUCKET_LOADING_CENTI: u64 = if cfg!(kvd_loom) { 70 } else { 330 };
 
-/// Bytes of the index that a key takes otherwise.
+/// The approximate index size per key in normal operation, in bytes.
 pub(crate) const KEY_BYTES: u64 = 64 * 100 / KEYS_PER_BUCKET_GROWN_CENTI;
 
-/// A segment shrinks when it has fewer keys than this for each bucket.
+/// The average number of keys per bucket below which a segment shrinks.
 const KEYS_PER_BUCKET_MIN: u64 = 2;
 
-/// The directory is not doubled when it has more entries for each segment than this: few hashes agree in so many bits, unless
-/// they were chosen or the others are gone.
+/// The maximum ratio of directory entries to segments. Only crafted keys or mass deletions produce such an unbalanced
+/// table.
 const ENTRIES_PER_SEGMENT_MAX: u64 = 64;
 
-/// No segment is split that needs fewer buckets than this, or than the most that the shape allows.
+/// The lowest bucket count above which a segment splits, unless `Shape::buckets_max` is lower.
 const BUCKETS_OF_SMALLEST_SPLIT: usize = 39;
 
-/// Keys of one bucket from which on they are taken for chosen.
+/// The number of keys in one bucket above which hash flooding is assumed.
 const FLOODED_KEYS: usize = 48;
 
-/// Keys of one bucket that no shrinking brings about: what is left after deletions in order of hash lies close together.
+/// The most keys that shrinking may put in one bucket. Deleting in hash order leaves the remaining keys clustered.
 const CROWDED_KEYS: usize = 21;
 
-/// Keys below which a segment of so many buckets is to shrink, and above which it is to grow.
+/// Returns the range of key counts in which a segment needs no resizing.
 pub(super) fn bounds(buckets: usize, depth: u32) -> Range<u64> {
     let is_least = buckets == 1 && depth == 0;
     let fewest = if is_least { 0 } else { buckets as u64 * KEYS_PER_BUCKET_MIN };
@@ -63,14 +64,15 @@ fn has_too_few(segment: SegmentWord, keys: u64, guard: &Guard<'_>) -> bool {
     keys < segment.header(guard).shrink_below.load(Ordering::Relaxed) // a hint
 }
 
-/// Buckets for so many keys. With its header a segment has 4 to 7 times a power of 2 lines: allocators round other sizes up to
-/// these, and can use the memory of one segment for the next.
+/// Returns the bucket count for `keys` keys. With its header, a segment has 4 to 7 times a power of two cache lines.
+/// These sizes match allocator size classes, so freed segments can be reused.
 fn buckets_for(keys: u64, keys_per_bucket_centi: u64) -> usize {
     let lines = (keys * 100).div_ceil(keys_per_bucket_centi).max(1) as usize + 1;
     lines.next_multiple_of((lines.next_power_of_two() / 8).max(1)) - 1
 }
 
-/// Bits of a directory for so many keys, and buckets of each of its segments: those that will have the most do not split soon.
+/// Returns the directory depth and the buckets per segment for `keys` keys, chosen so that even the fullest segments do
+/// not split soon.
 pub(super) fn sized_for(keys: u64, shape: Shape) -> (u32, usize) {
     let buckets_max = shape.buckets_max.min(BUCKETS_OF_SMALLEST_SPLIT);
     let most = (buckets_max as u64 * KEYS_PER_BUCKET_GROWN_CENTI / 100).max(1);
@@ -78,33 +80,32 @@ pub(super) fn sized_for(keys: u64, shape: Shape) -> (u32, usize) {
     while keys >> bits > most {
         bits += 1;
     }
-    // As full as segments are on the average, not as just after they have grown: the index is to be no larger than before.
+    // Aim for the average load, not the load just after growth, so that presizing does not enlarge the index.
     let each = (keys >> bits) * (KEYS_PER_BUCKET_GROWN_CENTI + KEYS_PER_BUCKET_MAX * 100) / 2;
     let each = each.div_ceil(KEYS_PER_BUCKET_MAX * 100);
     (bits, buckets_for(each, KEYS_PER_BUCKET_GROWN_CENTI).min(shape.buckets_max))
 }
 
-/// What one step of resizing came to.
+/// The result of one resize step.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Another may help.
+    /// Another step may be needed.
     Again,
-    /// Nothing is left to do.
     Done,
-    /// More keys have one bucket than chance would give.
+    /// A bucket holds too many keys to be explained by chance.
     Flooded,
 }
 
-/// Whether a segment that has just grown, and has room for its keys, has a bucket with far too many: some five are expected; that
-/// chance puts more than 48 there has a probability below 10^-30.
+/// Returns whether a segment that is within its capacity has an overfull bucket. About five keys are expected, and the
+/// probability of more than 48 is below 10^-30.
 fn is_flooded(segment: SegmentWord, guard: &Guard<'_>) -> bool {
     let header = segment.header(guard);
-    // Relaxed, both: its locks are not held any more, but a few keys more or fewer make no difference.
+    // Relaxed: the bucket locks need not be held, because an approximate count is enough.
     let has_room = header.keys.load(Ordering::Relaxed) <= header.grow_above.load(Ordering::Relaxed);
     has_room && most_keys(segment, guard) > FLOODED_KEYS
 }
 
-/// Keys of the fullest bucket.
+/// Returns the number of keys in the fullest bucket.
 fn most_keys(segment: SegmentWord, guard: &Guard<'_>) -> usize {
     let keys = |index: usize| {
         let mut keys = 0;
@@ -114,20 +115,20 @@ fn most_keys(segment: SegmentWord, guard: &Guard<'_>) -> usize {
     (0..segment.buckets()).map(keys).max().unwrap_or(0)
 }
 
-/// A slot's word and the hash of its key.
+/// A key's hash and its slot word.
 type Placed = (u64, Word);
 
 impl Table {
-    /// Whether a segment has more or fewer keys than it should.
+    /// Returns whether the segment's key count is outside its bounds.
     #[inline]
     pub(super) fn is_resize_due(&self, segment: SegmentWord, guard: &Guard<'_>) -> bool {
         let header = segment.header(guard);
-        // Relaxed, both: hints; the count is exact under the locks.
+        // Relaxed: these values are hints. The count is only exact under the bucket locks.
         let keys = header.keys.load(Ordering::Relaxed);
         keys > header.grow_above.load(Ordering::Relaxed) || has_too_few(segment, keys, guard)
     }
 
-    /// Resizes the segment of `hash` if it has more or fewer keys than it should: one step, after which more may be due.
+    /// Performs one resize step on the segment of `hash`, if its key count is outside its bounds.
     pub(super) fn resize(
         &self,
         hash: u64,
@@ -139,7 +140,7 @@ impl Table {
         if !self.is_resize_due(segment, guard) {
             return Step::Done;
         }
-        let keys = segment.header(guard).keys.load(Ordering::Relaxed); // a hint, as above
+        let keys = segment.header(guard).keys.load(Ordering::Relaxed); // only a hint
         let is_growing = !has_too_few(segment, keys, guard);
         let sibling = self.sibling_to_merge(segment, guard);
         if sibling.is_none() && !is_growing && self.buckets_for(keys) >= segment.buckets() {
@@ -153,15 +154,15 @@ impl Table {
         let keys = header.keys.load(Ordering::Relaxed); // exact under the locks
         if !is_growing && new.iter().any(|segment| most_keys(*segment, guard) > CROWDED_KEYS) {
             new.into_iter().for_each(|segment| self.discard(segment, guard, trash));
-            header.shrink_below.store(keys / 2, Ordering::Relaxed); // a hint, as above
+            header.shrink_below.store(keys / 2, Ordering::Relaxed); // only a hint
             return Step::Done;
         }
         let mut growth = lock(&self.growth);
         if new.iter().any(|segment| !self.has_room_for(segment.depth(), &mut growth, guard, trash)) {
-            // The directory would be long for a few: the keys chain, and it is tried again with a quarter more.
+            // The directory would grow for only a few segments. Let the keys overflow, and retry after 25% more keys.
             drop(growth);
             new.into_iter().for_each(|segment| self.discard(segment, guard, trash));
-            header.grow_above.store(keys + keys / 4 + 1, Ordering::Relaxed); // a hint, as above
+            header.grow_above.store(keys + keys / 4 + 1, Ordering::Relaxed); // only a hint
             return if most_keys(segment, guard) > FLOODED_KEYS { Step::Flooded } else { Step::Done };
         }
         self.publish(&old, &new, &mut growth, &locks, guard, trash);
@@ -170,24 +171,24 @@ impl Table {
     }
 
     fn buckets_for(&self, keys: u64) -> usize {
-        let is_loading = self.is_loading.load(Ordering::Relaxed); // only how much room is left depends on it
+        let is_loading = self.is_loading.load(Ordering::Relaxed); // only affects the spare capacity
         buckets_for(keys, if is_loading { KEYS_PER_BUCKET_LOADING_CENTI } else { KEYS_PER_BUCKET_GROWN_CENTI })
     }
 
-    /// The store is loaded: segments that were made for keys to come shrink from now on when they have too few.
+    /// Ends bulk loading, which allows presized segments to shrink.
     pub(super) fn end_loading(&self, guard: &Guard<'_>) {
-        self.is_loading.store(false, Ordering::Relaxed); // as in `buckets_for`
+        self.is_loading.store(false, Ordering::Relaxed); // only affects the spare capacity
         let (entries, bits) = self.entries(guard);
         let mut at = 0;
         while at < entries.len() {
             let segment = SegmentWord(entries[at].load(Ordering::Acquire)); // pairs with the store in `publish`
             let fewest = bounds(segment.buckets(), segment.depth()).start;
-            segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // a hint, as above
+            segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // only a hint
             at += 1 << (bits - segment.depth());
         }
     }
 
-    /// The other half of what was one segment once, if together they fit well into one.
+    /// Returns the segment's sibling if the segment is underfull and both fit comfortably into one.
     fn sibling_to_merge(&self, segment: SegmentWord, guard: &Guard<'_>) -> Option<SegmentWord> {
         let keys = |segment: SegmentWord| segment.header(guard).keys.load(Ordering::Relaxed); // a hint
         let depth = segment.depth();
@@ -199,8 +200,8 @@ impl Table {
         (sibling.depth() == depth && fits).then_some(sibling)
     }
 
-    /// Buckets from which on a segment is split. Segments differ in that by chance: if all grew in step, they would leave the
-    /// allocator the memory of one size all at once, and ask for another.
+    /// Returns the bucket count above which a segment splits. It varies pseudorandomly, because segments that grew in
+    /// lockstep would all free blocks of one size and allocate another.
     fn buckets_max(&self, prefix: u64, depth: u32) -> usize {
         const SIZES: [usize; 4] = [BUCKETS_OF_SMALLEST_SPLIT, 47, 55, 63];
         let draw = (prefix | u64::from(depth)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 62;
@@ -245,7 +246,7 @@ impl Table {
         segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // only a hint
     }
 
-    /// The two segments that replace `old`, each with capacity for `spare` more keys.
+    /// Builds the two segments that replace `old`, each with capacity for `spare` more keys.
     fn halves(&self, old: SegmentWord, placed: &[Placed], spare: u64, guard: &Guard<'_>) -> [SegmentWord; 2] {
         let (depth, prefix) = (old.depth(), old.header(guard).prefix);
         let (upper, lower): (Vec<Placed>, Vec<Placed>) = placed.iter().partition(|(hash, _)| hash & bit(depth) != 0);
@@ -253,7 +254,7 @@ impl Table {
             .map(|(prefix, placed)| self.fill(prefix, depth + 1, &placed, spare, guard))
     }
 
-    /// A new segment with these keys, and with capacity for `spare` more.
+    /// Builds a segment that holds `placed`, with capacity for `spare` more keys.
     fn fill(&self, prefix: u64, depth: u32, placed: &[Placed], spare: u64, guard: &Guard<'_>) -> SegmentWord {
         let buckets = self.buckets_for(placed.len() as u64 + spare).min(self.shape.buckets_max);
         let segment = SegmentWord::new(prefix, depth, buckets, bounds(buckets, depth));
@@ -261,13 +262,13 @@ impl Table {
         for (hash, word) in placed {
             bytes += segment.bucket_at(segment.index_of(*hash), guard).fill(*word, guard);
         }
-        // Relaxed, both: published with the segment; a count.
+        // Relaxed: `keys` is published with the segment, and `bytes` is only a statistic.
         segment.header(guard).keys.store(placed.len() as u64, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         segment
     }
 
-    /// What these segments hold, in one or two new ones. All their buckets are locked.
+    /// Copies the contents of `old` into one or two new segments. All buckets of `old` must be locked.
     fn copy(&self, old: &[SegmentWord], hash_of: &impl Fn(Record<'_>) -> u64, guard: &Guard<'_>) -> Vec<SegmentWord> {
         let placed = placed_in(old, hash_of, guard);
         let (depth, prefix) = (old[0].depth(), old[0].header(guard).prefix);
@@ -280,7 +281,8 @@ impl Table {
         }
     }
 
-    /// Whether the directory tells segments of this depth apart. It is doubled for that, unless it is long for a few already.
+    /// Ensures that the directory can address segments of `depth`, doubling it if needed. Returns false if it is
+    /// already too large for its number of segments.
     fn has_room_for(
         &self,
         depth: u32,
@@ -295,19 +297,19 @@ impl Table {
         if entries.len() as u64 * 2 > growth.segments * ENTRIES_PER_SEGMENT_MAX {
             return false;
         }
-        // In one go, since it may be megabytes and others may wait for it.
+        // Allocate once, because the directory can be megabytes and other threads may be waiting.
         let mut doubled = Vec::with_capacity(2 * entries.len());
         for entry in entries {
-            let segment = entry.load(Ordering::Relaxed); // the directory only changes under the lock that is held
+            let segment = entry.load(Ordering::Relaxed); // the directory only changes under `growth`, which is held
             doubled.extend([AtomicU64::new(segment), AtomicU64::new(segment)]);
         }
-        self.bytes.fetch_add(8 * entries.len() as u64, Ordering::Relaxed); // a count
+        self.bytes.fetch_add(8 * entries.len() as u64, Ordering::Relaxed); // only a statistic
         trash.retire(self.replace_directory(doubled));
         growth.deepest = 0;
         true
     }
 
-    /// Readers and writers go to `new` from here on.
+    /// Redirects readers and writers from the segments `old` to `new`, and retires `old`.
     fn publish(
         &self,
         old: &[SegmentWord],
@@ -322,7 +324,7 @@ impl Table {
             old.iter().for_each(|old| earliest.lower_by(&old.header(guard).earliest));
         }
         for segment in old {
-            segment.set_forward([new[0], *new.last().expect("at least one")], guard);
+            segment.set_forward([new[0], *new.last().expect("a resize creates at least one segment")], guard);
         }
         locks.iter().for_each(Locked::set_moved);
         let (entries, bits) = self.entries(guard);
@@ -341,7 +343,7 @@ impl Table {
         }
     }
 
-    /// Retires a segment that is not in use any more, or never was: its memory, not that of its keys.
+    /// Retires a segment that was replaced or never published. Its records are not freed.
     fn discard(&self, segment: SegmentWord, guard: &Guard<'_>, trash: &mut Trash) {
         let mut bytes = segment.bytes();
         for index in 0..segment.buckets() {
@@ -351,21 +353,21 @@ impl Table {
                 chained = bucket.chained(guard);
             }
         }
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed); // a count
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed); // only a statistic
         trash.retire(segment.into_garbage(bytes));
     }
 
-    /// Gives back half of the directory while no segment needs all of its bits.
+    /// Halves the directory for as long as no segment needs its full depth.
     fn maybe_halve(&self, growth: &mut MutexGuard<'_, Growth>, guard: &Guard<'_>, trash: &mut Trash) {
         while growth.deepest == 0 {
             let (entries, bits) = self.entries(guard);
             if bits == 0 {
                 return;
             }
-            // Relaxed, all: the directory only changes under the lock that is held; a count.
+            // Relaxed: the directory only changes under `growth`, which is held.
             let every_other = entries.iter().step_by(2).map(|entry| entry.load(Ordering::Relaxed));
             let halved: Vec<u64> = every_other.collect();
-            self.bytes.fetch_sub(4 * entries.len() as u64, Ordering::Relaxed); // a count
+            self.bytes.fetch_sub(4 * entries.len() as u64, Ordering::Relaxed); // only a statistic
             let mut at = 0;
             while at < halved.len() {
                 let depth = SegmentWord(halved[at]).depth();
@@ -377,12 +379,12 @@ impl Table {
     }
 }
 
-/// The bit of a hash that tells segments of depth `depth + 1` apart.
+/// Returns the hash bit on which a segment of `depth` splits.
 fn bit(depth: u32) -> u64 {
     1 << (63 - depth)
 }
 
-/// All buckets of these segments, locked; none if one has moved.
+/// Locks all buckets of `segments`. Returns `None` if any bucket has moved.
 fn lock_segments<'g>(segments: &[SegmentWord], guard: &'g Guard<'_>) -> Option<Vec<Locked<'g>>> {
     let buckets = |segment: &SegmentWord| {
         let segment = *segment;
@@ -391,7 +393,7 @@ fn lock_segments<'g>(segments: &[SegmentWord], guard: &'g Guard<'_>) -> Option<V
     bucket::lock_all(segments.iter().flat_map(buckets).collect())
 }
 
-/// The words of these locked segments, with their hashes.
+/// Returns the words in these locked segments, with their hashes.
 fn placed_in(segments: &[SegmentWord], hash_of: &impl Fn(Record<'_>) -> u64, guard: &Guard<'_>) -> Vec<Placed> {
     let mut placed = Vec::new();
     for segment in segments {
@@ -403,7 +405,7 @@ fn placed_in(segments: &[SegmentWord], hash_of: &impl Fn(Record<'_>) -> u64, gua
     placed
 }
 
-/// Fills in the hashes. The records are asked for ahead, or each would cost a miss of its own.
+/// Computes the hash of each word's key. Prefetches the records first, so that their cache misses overlap.
 fn hash_all(placed: &mut [Placed], hash_of: &impl Fn(Record<'_>) -> u64, guard: &Guard<'_>) {
     for (_, word) in placed.iter() {
         if word.is_record() {
@@ -411,6 +413,6 @@ fn hash_all(placed: &mut [Placed], hash_of: &impl Fn(Record<'_>) -> u64, guard: 
         }
     }
     for (hash, word) in placed {
-        *hash = hash_of(version::any_record(*word, guard).expect("what is not empty has a record"));
+        *hash = hash_of(version::any_record(*word, guard).expect("an occupied slot has a record"));
     }
 }

@@ -1,18 +1,17 @@
-//! The root of the index: one table of all keys, and what was before it while someone may read there. Owns the chain of roots
-//! that clears leave, which of them a reader takes, and freeing those that are done with; knows nothing of what is in a table.
+//! The root of the index. It holds the current table, and links to cleared tables while readers still need them.
 //!
 //! ```text
-//!  settled            root -> R1
-//!  clear under way    root -> R2 { since: 0, before: R1 }          readers take R1
-//!  cleared at 8       root -> R2 { since: 8, before: R1 }          readers of 8 and later take R2
-//!  settled            root -> R2                                   nobody reads below 8; R1 is retired
+//!  steady state       root -> R1
+//!  clear in flight    root -> R2 { since: 0, before: R1 }          readers use R1
+//!  cleared at 8       root -> R2 { since: 8, before: R1 }          readers at 8 and later use R2
+//!  pruned             root -> R2                                   no reader is below 8; R1 is retired
 //!
-//!  re-keying          root -> R1 { next: K }                       keys of buckets marked as moved are in K
-//!  re-keyed           root -> K                                    R1 is retired, its keys stay
+//!  rehashing          root -> R1 { next: K }                       the keys of moved buckets are in K
+//!  rehashed           root -> K                                    R1 is retired, its records remain
 //! ```
 //!
-//! A root is to a clear what a node is to the commit of one key: see `version`. All that changes in the chain does so under the
-//! index's `change` lock, but for `since`, which is the clear's commit.
+//! Roots version the entire table in the way that nodes version one key (see `version`). The chain only changes under
+//! the index's `change` lock. Storing `since` is the commit point of a clear.
 
 use std::ptr::null_mut;
 use std::sync::Arc;
@@ -29,33 +28,33 @@ use crate::memory::reclaim::{Garbage, Guard};
 use crate::stats::Totals;
 use crate::sync::{AtomicPtr, AtomicU64, Ordering};
 
-/// All keys since the last clear.
+/// The table of all keys written since a clear.
 #[repr(align(64))]
 pub(crate) struct Root {
-    /// What was there before the clear that made this root; null once nobody can read it any more. Stored Release, loaded
-    /// Acquire.
+    /// The root that the clear replaced, or null once no reader needs it. Stored with Release and loaded with Acquire.
     before: AtomicPtr<Root>,
-    /// The revision of that clear, 0 while it has none. Stored inside SEQ, Release; loaded Acquire.
+    /// The revision of the clear that created this root, or 0. Stored with Release under the sequencer lock, and loaded
+    /// with Acquire.
     since: AtomicU64,
     pub(super) table: Table,
-    /// Whether the keyed hash says where keys lie.
+    /// Whether the table uses the keyed hash.
     pub(super) is_keyed: bool,
-    /// Where the keys of moved buckets are; null while none moves. Stored Release, loaded Acquire.
+    /// The destination of a running rehash, or null. Stored with Release and loaded with Acquire.
     next: AtomicPtr<Root>,
-    /// All buckets of lower hashes have moved to `next`; none is left when it is all ones. Raised by the thread that moved one,
-    /// Release; loaded Acquire: who sees it sees them moved.
+    /// All buckets below this hash have moved to `next`; `u64::MAX` means all buckets. Release and Acquire ensure that
+    /// a thread that reads the bound also sees the moves.
     pub(super) moved_below: AtomicU64,
-    /// A hash of the bucket that was last found to have far too many keys: it is moved before the others.
+    /// A hash in the most recently flooded bucket, which is migrated first.
     pub(super) flooded: AtomicU64,
-    /// Bytes of versions beside the newest of each key. One count with the root that keys move to: what is kept in one may go in
-    /// the other.
+    /// The bytes used by older versions. The counter is shared with `next`, because a version counted in one root may
+    /// be freed in the other.
     held: Arc<AtomicU64>,
-    /// Sizes of the newest versions when they were cleared. The standard library's mutex also under a model checker: it orders
-    /// nothing.
+    /// The data sizes at the time when this root was cleared. The mutex is not replaced under a model checker, because
+    /// it orders nothing.
     cleared: std::sync::Mutex<Totals>,
 }
 
-/// Where a key lies.
+/// The location of a key in the index.
 #[derive(Clone, Copy)]
 pub(super) struct Place<'g> {
     pub(super) root: &'g Root,
@@ -70,15 +69,16 @@ impl Root {
         Root::counting(Table::new(shape), is_keyed, Arc::new(AtomicU64::new(0)))
     }
 
-    /// For a store to be loaded, which will have so many keys at least.
+    /// Creates a root presized for loading at least `keys` keys.
     pub(super) fn to_load(shape: Shape, keys: u64) -> Box<Root> {
         Root::counting(Table::to_load(shape, keys), false, Arc::new(AtomicU64::new(0)))
     }
 
-    /// The root that the keys of this one move to, which is there since the same clear. That has its revision: else no key moves.
+    /// Creates the destination root for a rehash. It inherits `since`, which is final because keys only move after the
+    /// clear has committed.
     pub(super) fn successor(&self, shape: Shape) -> Box<Root> {
         let next = Root::counting(Table::new(shape), true, Arc::clone(&self.held));
-        // Relaxed, both: published by the store in `set_next`.
+        // Relaxed: the new root is published by the store in `set_next`.
         next.since.store(self.since.load(Ordering::Relaxed), Ordering::Relaxed);
         next
     }
@@ -97,7 +97,7 @@ impl Root {
         })
     }
 
-    /// Where a key lies: here or, once its bucket has moved, in the next root. Loads only.
+    /// Locates `key` in this root, or in the next root if its bucket was rehashed. Performs only loads.
     #[inline]
     pub(super) fn place<'g>(&'g self, key: Hashed<'_>, hashing: &Hashing, guard: &'g Guard<'_>) -> Place<'g> {
         let hash = hashing.place(key, self.is_keyed);
@@ -108,7 +108,7 @@ impl Root {
         self.place_on(key, hash, hashing, guard)
     }
 
-    /// The same for a key whose bucket has moved.
+    /// Locates a key whose bucket has moved.
     #[cold]
     fn place_on<'g>(&'g self, key: Hashed<'_>, hash: u64, hashing: &Hashing, guard: &'g Guard<'_>) -> Place<'g> {
         match self.table.place(hash, guard) {
@@ -120,32 +120,34 @@ impl Root {
         }
     }
 
-    /// Where keys are moving to, if they are.
+    /// Returns the destination of the running rehash, if any.
     #[inline]
     pub(super) fn next<'g>(&'g self, _guard: &'g Guard<'_>) -> Option<&'g Root> {
-        // SAFETY: null or a live root; it is not retired before this one is, and the guard keeps that one. Acquire: pairs with
-        // the store in `set_next`.
+        // SAFETY: the pointer is null or a live root that is not retired before `self`, which the guard protects.
+        // Acquire: pairs with the store in `set_next`.
         unsafe { self.next.load(Ordering::Acquire).as_ref() }
     }
 
-    /// Says where keys are moving to. Once.
+    /// Publishes the destination of a rehash. May be called only once.
     pub(super) fn set_next(&self, next: Box<Root>) {
         self.next.store(Box::into_raw(next), Ordering::Release); // pairs with the load in `next`
     }
 
-    /// What was there before the last clear, while someone may read it.
+    /// Returns the root that the last clear replaced, if readers may still need it.
     #[inline]
     fn before<'g>(&'g self, _guard: &'g Guard<'_>) -> Option<&'g Root> {
-        // SAFETY: as in `next`. Acquire: pairs with the stores in `install` and `settle`.
+        // SAFETY: the pointer is null or a root that the guard keeps allocated. Acquire: pairs with the stores in
+        // `install` and `settle`.
         unsafe { self.before.load(Ordering::Acquire).as_ref() }
     }
 
-    /// Whether cleared keys are kept because someone may read them.
+    /// Returns whether a cleared root is still kept for readers.
     pub(super) fn has_before(&self) -> bool {
         !self.before.load(Ordering::Relaxed).is_null() // a hint
     }
 
-    /// The clear that made this root has its revision, and `before` had these sizes then. Inside SEQ.
+    /// Commits the clear that created this root, and records the sizes of the cleared root. Requires the sequencer
+    /// lock.
     pub(crate) fn set_since(&self, revision: Revision, sizes: Totals, guard: &Guard<'_>) {
         if let Some(before) = self.before(guard) {
             *before.cleared() = sizes;
@@ -153,27 +155,27 @@ impl Root {
         self.since.store(revision.0, Ordering::Release); // Release: pairs with the load in `resolve`
     }
 
-    /// The clear that made this root; 0 without one.
+    /// Returns the revision of the clear that created this root, or 0 if there was none.
     pub(crate) fn since(&self) -> Revision {
         Revision(self.since.load(Ordering::Acquire)) // pairs with the store in `set_since`
     }
 
-    /// Bytes of the table, and of that which keys move to.
+    /// Returns the size of the table in bytes, including the destination of a running rehash.
     pub(super) fn index_bytes(&self, guard: &Guard<'_>) -> u64 {
         self.table.bytes() + self.next(guard).map_or(0, |next| next.table.bytes())
     }
 
-    /// `kept` bytes of older versions came, `freed` went.
+    /// Adds `kept` bytes to, and subtracts `freed` bytes from, the size of older versions.
     pub(super) fn count_held(&self, kept: u64, freed: u64) {
-        // Mostly the older version goes at once, and all writers share this line.
+        // The old version is usually freed immediately. Skip the write then, because all writers share this cache line.
         if kept != freed {
-            self.held.fetch_add(kept.wrapping_sub(freed), Ordering::Relaxed); // a count that stands for nothing but itself
+            self.held.fetch_add(kept.wrapping_sub(freed), Ordering::Relaxed); // only a statistic
         }
     }
 
-    /// Bytes of versions beside the newest of each key, and of all that was cleared and is still kept.
+    /// Returns the bytes used by older versions and by cleared roots that are still kept.
     pub(super) fn held_bytes(&self, guard: &Guard<'_>) -> u64 {
-        let mut bytes = self.held.load(Ordering::Relaxed); // a count, as above
+        let mut bytes = self.held.load(Ordering::Relaxed); // only a statistic
         let mut root = self;
         while let Some(before) = root.before(guard) {
             bytes += before.all_bytes(guard);
@@ -182,55 +184,56 @@ impl Root {
         bytes
     }
 
-    /// Everything that goes with a cleared root.
+    /// Returns the number of bytes that freeing this cleared root releases.
     fn all_bytes(&self, guard: &Guard<'_>) -> u64 {
-        // First, so that the lock is free while the rest is looked up.
+        // Read this separately, so that the mutex is released before the other loads.
         let data_bytes = self.cleared().data_bytes();
-        data_bytes + self.index_bytes(guard) + self.held.load(Ordering::Relaxed) // a count
+        data_bytes + self.index_bytes(guard) + self.held.load(Ordering::Relaxed) // only a statistic
     }
 
     fn cleared(&self) -> std::sync::MutexGuard<'_, Totals> {
         self.cleared.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// The next root takes this one's place, whose every bucket has moved: with what was before the clear.
+    /// Prepares `next` to replace this fully migrated root by giving it the chain of cleared roots, and returns it.
     pub(super) fn hand_over(&self, guard: &Guard<'_>) -> *mut Root {
-        let next = self.next(guard).expect("it was re-keyed");
-        // Relaxed, all: only changed under the lock that is held; published by the store of the root.
+        let next = self.next(guard).expect("a rehashed root has a successor");
+        // Relaxed: these pointers only change under the `change` lock, and storing the root publishes them.
         next.before.store(self.before.load(Ordering::Relaxed), Ordering::Relaxed);
-        self.next.load(Ordering::Relaxed) // as above
+        self.next.load(Ordering::Relaxed) // protected by the `change` lock
     }
 
     /// Unlinks the cleared roots that no read point needs, as `version::settle` does with nodes, and hands them to `retire`.
     pub(super) fn settle(&self, points: &ReadPoints, guard: &Guard<'_>, mut retire: impl FnMut(Garbage)) {
         let mut successor = self;
         while let Some(before) = successor.before(guard) {
-            // Acquire, both: pair with the store in `set_since`.
+            // Acquire: both loads pair with the store in `set_since`.
             let (from, to) = (before.since.load(Ordering::Acquire), successor.since.load(Ordering::Acquire));
             if points.need(from, to) {
                 successor = before;
                 continue;
             }
             let bytes = before.all_bytes(guard);
-            let older = before.before.load(Ordering::Relaxed); // only changed under the lock that is held
+            let older = before.before.load(Ordering::Relaxed); // protected by the `change` lock
             let unlinked = successor.before.swap(older, Ordering::AcqRel); // pairs with the load in `before`
-            let next = before.next.load(Ordering::Relaxed); // no keys begin to move once they are cleared
+            let next = before.next.load(Ordering::Relaxed); // no rehash starts in a cleared root
             retire(Dying::garbage([unlinked, next].into_iter().filter(|root| !root.is_null()).collect(), bytes));
         }
     }
 
-    /// As garbage, for the thread that unlinked it: what was before it and what it moves to have others who know them.
+    /// Converts an unlinked root to garbage. Its `before` and `next` roots are not freed, because they are owned
+    /// elsewhere.
     pub(super) fn into_garbage(root: *mut Root, bytes: u64) -> Garbage {
         Dying::garbage(vec![root], bytes)
     }
 
-    /// Frees a root, all it leads to, and all keys.
+    /// Frees a root, all roots linked from it, and all their records.
     ///
     /// # Safety
-    /// Nobody can reach it.
+    /// The root must be unreachable.
     pub(super) unsafe fn free_all(root: *mut Root) {
         let (mut roots, mut last) = (Vec::new(), root);
-        // SAFETY: the caller's word; every link is null or leads to a live root.
+        // SAFETY: the caller has exclusive access, and every link is null or points to a live root.
         while let Some(root) = unsafe { last.as_ref() } {
             let next = root.next.load(Ordering::Acquire); // pairs with the store in `set_next`
             roots.extend([last, next].iter().filter(|root| !root.is_null()));
@@ -241,11 +244,11 @@ impl Root {
     }
 }
 
-/// The root that a reader takes. Loads only, no retry, no wait.
+/// Returns the root that is visible at `horizon`. Wait-free.
 #[inline]
 pub(super) fn resolve<'g>(slot: &AtomicPtr<Root>, horizon: impl Horizon, guard: &'g Guard<'_>) -> &'g Root {
-    // SAFETY: never null; a root is retired, not freed, when it is unlinked, and the guard keeps it. Acquire: pairs with the
-    // stores in `install` and `replace`.
+    // SAFETY: the pointer is never null. An unlinked root is retired, not freed, so the guard keeps it allocated.
+    // Acquire: pairs with the stores in `install` and `replace`.
     let root: &'g Root = unsafe { &*slot.load(Ordering::Acquire) };
     match root.before(guard) {
         None => root,
@@ -253,7 +256,7 @@ pub(super) fn resolve<'g>(slot: &AtomicPtr<Root>, horizon: impl Horizon, guard: 
     }
 }
 
-/// The same while someone may read what was cleared.
+/// Resolves the visible root while cleared roots are still linked.
 #[cold]
 fn resolve_cleared<'g>(
     mut root: &'g Root,
@@ -262,7 +265,7 @@ fn resolve_cleared<'g>(
     guard: &'g Guard<'_>,
 ) -> &'g Root {
     loop {
-        // After `before`, as in a node: what that shows is only right if the clear isn't seen after it was loaded.
+        // Load `since` after `before`. The loaded `before` is only correct if the clear is still invisible afterward.
         let since = root.since.load(Ordering::Acquire); // pairs with the store in `set_since`
         if since != 0 && horizon.shows(since) {
             return root;
@@ -275,34 +278,34 @@ fn resolve_cleared<'g>(
     }
 }
 
-/// The root that commits change.
+/// Returns the root that commits modify.
 #[inline]
 pub(super) fn newest<'g>(slot: &AtomicPtr<Root>, guard: &'g Guard<'_>) -> &'g Root {
     resolve(slot, Newest, guard)
 }
 
-/// Begins a clear: a root without keys is to follow the present one.
+/// Starts a clear by installing the empty root `new` in front of the current root.
 pub(super) fn install<'g>(slot: &AtomicPtr<Root>, new: Box<Root>, _guard: &'g Guard<'_>) -> &'g Root {
-    // Relaxed, both: only changed under the lock that is held; published by the next store.
+    // Relaxed: the root only changes under the `change` lock, and the next store publishes `before`.
     new.before.store(slot.load(Ordering::Relaxed), Ordering::Relaxed);
     let new = Box::into_raw(new);
     slot.store(new, Ordering::Release); // Release: pairs with the load in `resolve`
-    // SAFETY: a live root; it is retired, not freed, when it is unlinked.
+    // SAFETY: the root is live. Once unlinked it is retired, not freed, so the guard keeps it allocated.
     unsafe { &*new }
 }
 
-/// Takes the newest root out, for another in its place. Returns it.
+/// Replaces the newest root with `new` and returns the old root.
 pub(super) fn replace(slot: &AtomicPtr<Root>, new: *mut Root) -> *mut Root {
     slot.swap(new, Ordering::AcqRel) // pairs with the load in `resolve`
 }
 
-/// Takes a clear back that has no revision and never will. Returns its root.
+/// Undoes a clear that was aborted before it got a revision. Returns the unlinked root.
 pub(super) fn undo(slot: &AtomicPtr<Root>, installed: &Root) -> *mut Root {
-    replace(slot, installed.before.load(Ordering::Relaxed)) // only changed under the lock that is held
+    replace(slot, installed.before.load(Ordering::Relaxed)) // protected by the `change` lock
 }
 
-/// Takes the newest clear back, which no reader has seen. `data_bytes` is what has come since. Returns the sizes of what is there
-/// again.
+/// Discards the newest clear, which must not be visible. `data_bytes` is the size of the data written since the clear.
+/// Returns the sizes of the restored root.
 pub(super) fn take_back(
     slot: &AtomicPtr<Root>,
     data_bytes: u64,
@@ -310,18 +313,18 @@ pub(super) fn take_back(
     mut retire: impl FnMut(Garbage),
 ) -> Totals {
     let cleared = newest(slot, guard);
-    let before = cleared.before(guard).expect("readers see what was there before");
+    let before = cleared.before(guard).expect("the root before an invisible clear is still linked");
     let bytes = data_bytes + cleared.all_bytes(guard);
-    let next = cleared.next.load(Ordering::Relaxed); // only changed under the lock that is held
+    let next = cleared.next.load(Ordering::Relaxed); // protected by the `change` lock
     let unlinked = undo(slot, cleared);
     retire(Dying::garbage([unlinked, next].into_iter().filter(|root| !root.is_null()).collect(), bytes));
     *before.cleared()
 }
 
-/// Roots that nobody can reach, being freed.
+/// Unreachable roots that are being freed incrementally.
 struct Dying {
     roots: Vec<*mut Root>,
-    /// Where freeing the last of them goes on: an entry of its directory.
+    /// The directory entry of the last root at which freeing resumes.
     from: usize,
 }
 
@@ -332,32 +335,32 @@ impl Dying {
         unsafe { Garbage::new(boxed, free_dying, bytes) }
     }
 
-    /// Frees some thousand keys. Returns their bytes; none when all is gone.
+    /// Frees a few thousand keys and returns their size in bytes, or `None` when nothing is left.
     fn free_piece(&mut self) -> Option<u64> {
         let root = *self.roots.last()?;
-        // SAFETY: nobody can reach it: it was unlinked, and two epochs have passed.
+        // SAFETY: the root is unreachable, because it was unlinked and two epochs have passed.
         let dying = unsafe { &mut *root };
-        // SAFETY: as above.
+        // SAFETY: the table is unreachable, like its root.
         if let Some((from, bytes)) = unsafe { dying.table.free_piece(self.from) } {
             self.from = from;
             return Some(bytes);
         }
         self.roots.pop();
         self.from = 0;
-        // SAFETY: it came from a box, and its table is gone.
+        // SAFETY: the root came from a `Box`, and its table is already freed.
         drop(unsafe { Box::from_raw(root) });
         Some(0)
     }
 }
 
 /// # Safety
-/// `pointer` is a boxed `Dying` whose roots nobody can reach any more.
+/// `pointer` must be a boxed `Dying` whose roots are unreachable.
 unsafe fn free_dying(pointer: *mut ()) -> Option<u64> {
     let pointer = pointer.cast::<Dying>();
-    // SAFETY: boxed by `garbage`; only this thread has it.
+    // SAFETY: `garbage` boxed the value, and only this thread has access to it.
     let freed = unsafe { &mut *pointer }.free_piece();
     if freed.is_none() {
-        // SAFETY: as above; nothing is left to free.
+        // SAFETY: `garbage` boxed the value, and it is not used again after `None` is returned.
         drop(unsafe { Box::from_raw(pointer) });
     }
     freed

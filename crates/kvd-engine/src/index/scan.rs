@@ -1,5 +1,4 @@
-//! Going to many keys: to those that are named, ahead of their change; through all, in order of hash. Owns that order and the
-//! cursor; what a reader takes of each key is `version`'s.
+//! Operations on many keys: prefetching, scanning in hash order and finding expired keys.
 
 use kvd_types::Now;
 
@@ -12,12 +11,12 @@ use super::{Hashed, Index};
 use crate::memory::reclaim::Guard;
 use crate::sync::Ordering;
 
-/// The order of a walk is not that of the index any more.
+/// The error returned when a rehash has changed the order of a scan.
 #[derive(Debug)]
 pub(crate) struct Reordered;
 
 impl Index {
-    /// Asks the processor to fetch the buckets of these keys, and then their records.
+    /// Prefetches the buckets of `keys`, and then their records.
     #[inline]
     pub(crate) fn prefetch(&self, keys: &[Hashed<'_>], guard: &Guard<'_>) {
         let root = self.newest(guard);
@@ -30,14 +29,14 @@ impl Index {
         }
     }
 
-    /// The root that a walk at `horizon` goes through.
+    /// Returns the root that a scan at `horizon` uses.
     pub(super) fn root_to_walk<'g>(&self, horizon: impl Horizon, guard: &'g Guard<'_>) -> &'g Root {
         let root = root::resolve(&self.root, horizon, guard);
         let is_moved = root.moved_below.load(Ordering::Acquire) == ALL_MOVED; // pairs with the exchange in `move_some`
         root.next(guard).filter(|_| is_moved).unwrap_or(root)
     }
 
-    /// Whether a walk at `horizon` is in order of the keyed hash.
+    /// Returns whether a scan at `horizon` is ordered by the keyed hash.
     pub(crate) fn is_keyed(&self, horizon: impl Horizon, guard: &Guard<'_>) -> bool {
         self.root_to_walk(horizon, guard).is_keyed
     }
@@ -47,12 +46,11 @@ impl Index {
         self.hashing.place(self.hash(key), is_keyed)
     }
 
-    /// The versions seen at `horizon` of all keys with the hashes of the bucket of `from`, from `from` on, in order of hash.
-    /// Returns the hash to go on with; none at the end. A key that is there all the time comes exactly once: growth moves keys
-    /// between segments, never past a hash.
+    /// Appends the versions visible at `horizon` in the bucket of `from`, in hash order and starting at `from`. Returns
+    /// the hash at which to continue, or `None` at the end.
     ///
-    /// # Errors
-    /// Keys are not, or not all, where the hash `is_keyed` tells of puts them.
+    /// A key that exists throughout a scan is returned exactly once, because resizing preserves the hash order. Fails
+    /// if a rehash has moved keys out of the order given by `is_keyed`.
     pub(crate) fn walk<'g>(
         &self,
         from: u64,
@@ -68,7 +66,7 @@ impl Index {
         let (segment, bucket) = root.table.place(from, guard).ok_or(Reordered)?;
         let begin = found.len();
         if !cfg!(any(kvd_loom, kvd_shuttle)) {
-            // All records of the bucket at once: each is a miss.
+            // Prefetch all records first, so that their cache misses overlap.
             bucket.for_each_word(guard, Word::prefetch);
         }
         bucket.for_each_word(guard, |word| {
@@ -83,9 +81,11 @@ impl Index {
         Ok(segment.next_hash(segment.index_of(from), guard))
     }
 
-    /// Keys of the segment of `from` that have expired by now, the hash of the next segment, and how long ago the first of them
-    /// has, in milliseconds. Segments where none can have are passed over by one look at their header. While keys move, some may
-    /// be passed over until later.
+    /// Appends the expired keys in the segment of `from`. Returns the first hash of the next segment and the longest
+    /// time since an expiry, in milliseconds.
+    ///
+    /// A segment is skipped if its expiry bound is in the future. During a rehash, some keys may only be found by a
+    /// later sweep.
     pub(crate) fn expired(
         &self,
         from: u64,
@@ -99,7 +99,7 @@ impl Index {
         if !segment.header(guard).earliest.is_past(now) {
             return (next_of(segment), 0);
         }
-        // One bucket's lock keeps the segment from being replaced: the copy of its bound would miss what is found here.
+        // Holding one bucket lock prevents a resize, which would copy the expiry bound while it is being recomputed.
         let Some((segment, _locked)) = table.lock(from, guard) else {
             return (next_of(table.last_place(from, guard).0), 0);
         };
@@ -109,12 +109,12 @@ impl Index {
         for index in 0..segment.buckets() {
             let bucket = segment.bucket_at(index, guard);
             if bucket.is_moved() {
-                continue; // its words are of then: what they lead to may be gone
+                continue; // its words are stale and may point to freed memory
             }
             bucket.for_each_word(guard, |word| {
                 let Some(version) = version::resolve(word, version::Newest, guard) else { return };
                 let Some(expiry) = version.record.expiry() else { return };
-                // Those that have expired count too: should their removal not come about, the next sweep finds them.
+                // Include expired keys in the bound, so that the next sweep finds them if their removal fails.
                 earliest.lower(expiry);
                 if now.is_past(expiry) {
                     lag_ms = lag_ms.max(now.wall_ms().saturating_sub(now.wall_ms_at(expiry)));

@@ -1,19 +1,18 @@
-//! Which slots of a bucket have a tag: the one step of a get that is worth more than a loop. Owns that comparison and nothing
-//! else; what is in the slots is for the caller.
+//! Finds the slots of a bucket that have a given tag, using SSE2 on x86-64.
 //!
-//! The answer is a hint. Whoever follows it loads the slot again, with Acquire, and looks at its tag.
+//! The result is a hint. The caller must reload the slot with Acquire and check its tag.
 
 use super::bucket::Bucket;
 
-/// Bits of the slots, lowest first, whose words have this tag.
+/// Returns a bit mask of the slots that have this tag, with slot 0 in the lowest bit.
 #[cfg(all(target_arch = "x86_64", not(any(kvd_loom, kvd_shuttle, miri))))]
 #[inline(always)]
 pub(super) fn slots_with_tag(bucket: &Bucket, tag: u16) -> u32 {
     const { assert!(super::bucket::SLOTS == 7) };
     let found: u32;
-    // SAFETY: loads the 64 bytes of one bucket, which end with the seven slots and begin with its header: `Bucket` is aligned to
-    // 64 and laid out in this order, and the assertion in `bucket` says so. The processor loads each aligned eight bytes at
-    // once, so no word is torn, and in program order, as Acquire asks for. Nothing is stored.
+    // SAFETY: the code only reads the 64 bytes of one `Bucket`, which is aligned to 64 bytes and holds the header
+    // followed by seven slots, as `bucket` asserts. The CPU loads each aligned 8-byte word atomically and in program
+    // order, as Acquire requires.
     unsafe {
         std::arch::asm!(
             "movd {tags}, {tag:e}",
@@ -26,7 +25,8 @@ pub(super) fn slots_with_tag(bucket: &Bucket, tag: u16) -> u32 {
             "pcmpeqw {b}, [{line} + 16]",
             "pcmpeqw {c}, [{line} + 32]",
             "pcmpeqw {tags}, [{line} + 48]",
-            // The upper half of each word, of which the sign is that of the tag's comparison; then the signs.
+            // Keep the upper half of each word, whose sign bit is the result of the tag comparison, then collect the
+            // sign bits.
             "shufps {a}, {b}, 0xdd",
             "shufps {c}, {tags}, 0xdd",
             "packssdw {a}, {c}",
@@ -42,11 +42,11 @@ pub(super) fn slots_with_tag(bucket: &Bucket, tag: u16) -> u32 {
             options(nostack, preserves_flags),
         );
     }
-    // The first is the header. Eight bits, twice.
+    // The mask holds the eight results twice. Keep one copy and drop the header's bit.
     (found & 0xff) >> 1
 }
 
-/// Bits of the slots, lowest first, whose words have this tag.
+/// Returns a bit mask of the slots that have this tag, with slot 0 in the lowest bit.
 #[cfg(not(all(target_arch = "x86_64", not(any(kvd_loom, kvd_shuttle, miri)))))]
 #[inline]
 pub(super) fn slots_with_tag(bucket: &Bucket, tag: u16) -> u32 {

@@ -1,13 +1,11 @@
-//! A run of buckets for all keys whose hashes begin with the same bits: one allocation, a header line and 1 to 63 bucket
-//! lines. Owns that allocation, which bucket a hash has in it, and where its keys went when it was replaced; knows nothing of
-//! the directory.
+//! A segment holds all keys whose hashes share a prefix. It is one allocation with a header line and 1 to 63 buckets.
 //!
 //! ```text
 //!  hash  = [ depth bits: the segment ][ the rest, as a fraction: the bucket ]
 //!  word  = [ depth (6) | buckets - 1 (6) | - (3) | aligned (1) ][ address (48) ]
 //! ```
 //!
-//! Buckets are in order of hash, so a walk over all keys has the next hash as its cursor.
+//! Buckets are in hash order, so a scan can use the next hash as its cursor.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ops::Range;
@@ -20,38 +18,38 @@ use super::word::Word;
 use crate::memory::reclaim::{Garbage, Guard};
 use crate::sync::{AtomicU64, Ordering};
 
-/// Most buckets of a segment: it is copied as a whole when it grows. With the header that makes 4 KiB.
+/// The maximum number of buckets per segment. It bounds the copy in a resize to 4 KiB, including the header.
 pub(super) const BUCKETS_MAX: usize = 63;
 
 const DEPTH_SHIFT: u32 = 58;
 const BUCKETS_SHIFT: u32 = 52;
-/// Its memory was asked for with the alignment of lines.
+/// Set if the segment was allocated with explicit cache line alignment.
 const ALIGNED: u64 = 1 << 48;
 const ADDRESS_MASK: u64 = (1 << 48) - 1;
 
-/// Where a segment is and what shape it has: all that a reader needs, in one word of the directory.
+/// A directory entry: a segment's address and shape, packed into one word.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct SegmentWord(pub(super) u64);
 
-/// What writers and resizers know of a segment.
+/// Segment metadata used by writers and resizes.
 #[repr(C, align(64))]
 pub(super) struct Header {
-    /// The bits that all hashes in it begin with, upper bits of the word, the rest 0.
+    /// The hash prefix of the segment, left-aligned and padded with zeros.
     pub(super) prefix: u64,
-    /// Keys in it, pending ones too. Counted by writers under the bucket's lock.
+    /// The number of occupied slots. Writers update it under their bucket lock.
     pub(super) keys: AtomicU64,
-    /// It is to be rebuilt when it has more keys than this. Raised when a split would not help.
+    /// The key count above which the segment grows. It is raised when a split would not help.
     pub(super) grow_above: AtomicU64,
-    /// It is to be rebuilt when it has fewer keys than this. Lowered when that would crowd what is left.
+    /// The key count below which the segment shrinks. It is lowered when shrinking would overfill a bucket.
     pub(super) shrink_below: AtomicU64,
     pub(super) earliest: Earliest,
-    /// The segments that have its keys now, by the hash's next bit; 0 while it is in use. Stored once, before its buckets are
-    /// marked as moved. It stays 0 when they move to another table.
+    /// The replacement segments, indexed by the next hash bit. They are stored once, before the buckets are marked as
+    /// moved. Both are 0 while the segment is in use, and stay 0 after a rehash.
     forward: [AtomicU64; 2],
 }
 
 impl SegmentWord {
-    /// An empty segment. It is to be rebuilt when it has fewer keys than `bounds` begin with, or more than they end with.
+    /// Allocates an empty segment that is resized when its key count leaves `bounds`.
     pub(super) fn new(prefix: u64, depth: u32, buckets: usize, bounds: Range<u64>) -> SegmentWord {
         assert!((1..=BUCKETS_MAX).contains(&buckets) && depth < 48, "a segment of {buckets} buckets at depth {depth}");
         let (pointer, align) = allocate(buckets);
@@ -63,13 +61,13 @@ impl SegmentWord {
             earliest: Earliest::never(),
             forward: [AtomicU64::new(0), AtomicU64::new(0)],
         };
-        // SAFETY: the header lies at the beginning of the allocation.
+        // SAFETY: the header is at the start of the allocation.
         unsafe { pointer.cast::<Header>().write(header) };
         let shape = u64::from(depth) << DEPTH_SHIFT | (buckets as u64 - 1) << BUCKETS_SHIFT;
         let aligned = if align == align_of::<Header>() { ALIGNED } else { 0 };
         let word = SegmentWord(shape | aligned | expose(pointer.as_ptr()));
         for index in 0..buckets {
-            // SAFETY: the buckets lie behind the header; this one is inside the allocation.
+            // SAFETY: the buckets follow the header, and `index` is within the allocation.
             unsafe { word.bucket_pointer(index).write(Bucket::new()) };
         }
         word
@@ -83,7 +81,7 @@ impl SegmentWord {
         (self.0 >> BUCKETS_SHIFT & 0x3f) as usize + 1
     }
 
-    /// Bytes of the allocation, without what is chained to buckets.
+    /// Returns the size of the allocation in bytes, excluding overflow lines.
     pub(super) fn bytes(self) -> u64 {
         bytes(self.buckets()) as u64
     }
@@ -93,7 +91,7 @@ impl SegmentWord {
     }
 
     fn bucket_pointer(self, index: usize) -> *mut Bucket {
-        // A header is as large as a bucket line, or a whole number of them: see `bytes`.
+        // The header's size is a multiple of the bucket alignment; see `bytes`.
         self.pointer().wrapping_add(size_of::<Header>()).cast::<Bucket>().wrapping_add(index)
     }
 
@@ -104,19 +102,20 @@ impl SegmentWord {
 
     #[inline]
     pub(super) fn bucket_at<'g>(self, index: usize, _guard: &'g Guard<'_>) -> &'g Bucket {
-        debug_assert!(index < self.buckets(), "a bucket of this segment");
-        // SAFETY: as in `header`; `index` is below the number of buckets, which `new` has filled in.
+        debug_assert!(index < self.buckets(), "the bucket index is in range");
+        // SAFETY: the guard keeps the segment allocated, and `index` is below the number of buckets that `new`
+        // initialized.
         unsafe { &*self.bucket_pointer(index) }
     }
 
-    /// The bucket of a hash, counted from 0: the fraction that follows the segment's bits.
+    /// Returns the bucket index for `hash`, by scaling the bits after the prefix to the number of buckets.
     #[inline]
     pub(super) fn index_of(self, hash: u64) -> usize {
         let fraction = hash << self.depth();
         ((u128::from(fraction) * self.buckets() as u128) >> 64) as usize
     }
 
-    /// The lowest hash above those of bucket `index`; none behind the last bucket of all.
+    /// Returns the first hash after bucket `index`, or `None` for the table's last bucket.
     pub(super) fn next_hash(self, index: usize, guard: &Guard<'_>) -> Option<u64> {
         let prefix = self.header(guard).prefix;
         if index + 1 < self.buckets() {
@@ -130,14 +129,14 @@ impl SegmentWord {
         }
     }
 
-    /// Says where the keys are from now on, by the bit of the hash that follows this segment's.
+    /// Records the replacement segments, indexed by the hash bit after this segment's prefix.
     pub(super) fn set_forward(self, segments: [SegmentWord; 2], guard: &Guard<'_>) {
         for (forward, segment) in self.header(guard).forward.iter().zip(segments) {
             forward.store(segment.0, Ordering::Release); // pairs with the load in `forward`
         }
     }
 
-    /// The segment that has this hash, once this one was replaced; none if its keys moved to another table.
+    /// Returns the replacement segment for `hash`, or `None` if the segment was not resized.
     pub(super) fn forward(self, hash: u64, guard: &Guard<'_>) -> Option<SegmentWord> {
         let bit = (hash << self.depth() >> 63) as usize;
         // Acquire: pairs with the store in `set_forward`, which came before the bucket was marked as moved.
@@ -145,17 +144,18 @@ impl SegmentWord {
         (word != 0).then_some(SegmentWord(word))
     }
 
-    /// The segment as garbage, for the thread that unlinked it: its memory, not that of the keys.
+    /// Converts an unlinked segment to garbage. Its records are not freed with it.
     pub(super) fn into_garbage(self, bytes: u64) -> Garbage {
         let boxed = Box::into_raw(Box::new(self)).cast();
-        // SAFETY: the caller has unlinked it; it is freed once.
+        // SAFETY: the caller has unlinked the segment, so it is freed only once.
         unsafe { Garbage::new(boxed, free, bytes) }
     }
 
-    /// Frees the segment, and every key that has not moved elsewhere. Returns its bytes, roughly.
+    /// Frees the segment and the records of all buckets that have not moved. Returns the approximate number of bytes
+    /// freed.
     ///
     /// # Safety
-    /// Nobody can reach it; `guard` may be any guard.
+    /// The segment must be unreachable. `guard` may be any guard.
     pub(super) unsafe fn free_all(self, guard: &Guard<'_>) -> u64 {
         let mut bytes = self.bytes();
         for index in 0..self.buckets() {
@@ -163,12 +163,12 @@ impl SegmentWord {
             if !bucket.is_moved() {
                 bucket.for_each_word(guard, |word: Word| {
                     bytes += version::newest_bytes(word, guard);
-                    // SAFETY: the caller's word.
+                    // SAFETY: the caller guarantees that the segment and its records are unreachable.
                     unsafe { version::free_chain(word, guard) };
                 });
             }
         }
-        // SAFETY: the caller's word.
+        // SAFETY: the caller guarantees that the segment is unreachable.
         unsafe { free_memory(self, guard) };
         bytes
     }
@@ -180,7 +180,7 @@ fn expose(pointer: *mut u8) -> u64 {
     address
 }
 
-/// Header and buckets, one after the other: both are whole lines.
+/// Returns the size in bytes of a segment with `buckets` buckets, including the header.
 fn bytes(buckets: usize) -> usize {
     const { assert!(size_of::<Header>().is_multiple_of(align_of::<Bucket>())) };
     size_of::<Header>() + buckets * size_of::<Bucket>()
@@ -190,49 +190,51 @@ fn layout(buckets: usize, align: usize) -> Layout {
     Layout::from_size_align(bytes(buckets), align).expect("63 buckets are small")
 }
 
-/// Memory for a segment, on whole lines, and the alignment it was asked for with. Allocators align blocks of these sizes to lines
-/// by themselves, and take a larger block when they are asked to: so they are not asked at first.
+/// Allocates cache-line-aligned memory for a segment, and returns it with the alignment that was requested.
+///
+/// The first attempt requests no special alignment. Allocators usually align blocks of these sizes anyway, and an
+/// explicit request makes them use a larger block.
 fn allocate(buckets: usize) -> (NonNull<u8>, usize) {
     let try_with = |align: usize| {
         let layout = layout(buckets, align);
-        // SAFETY: the size is not 0.
+        // SAFETY: the layout's size is not zero.
         NonNull::new(unsafe { alloc(layout) }).unwrap_or_else(|| handle_alloc_error(layout))
     };
     let pointer = try_with(align_of::<u64>());
     if pointer.addr().get().is_multiple_of(align_of::<Header>()) {
         return (pointer, align_of::<u64>());
     }
-    // SAFETY: it was just allocated with this layout.
+    // SAFETY: the block was just allocated with this layout.
     unsafe { dealloc(pointer.as_ptr(), layout(buckets, align_of::<u64>())) };
     (try_with(align_of::<Header>()), align_of::<Header>())
 }
 
 /// # Safety
-/// `pointer` is a boxed word of a segment that nobody can reach any more, and whose keys are elsewhere.
+/// `pointer` must be the boxed `SegmentWord` of an unreachable segment whose records are owned elsewhere.
 unsafe fn free(pointer: *mut ()) -> Option<u64> {
-    // SAFETY: boxed by `into_garbage`.
+    // SAFETY: `into_garbage` boxed the word.
     let segment = *unsafe { Box::from_raw(pointer.cast::<SegmentWord>()) };
     Guard::unprotected(|guard| {
-        // SAFETY: the caller's word.
+        // SAFETY: the caller guarantees that the segment is unreachable.
         unsafe { free_memory(segment, guard) }
     });
     None
 }
 
 /// # Safety
-/// Nobody can reach the segment.
+/// The segment must be unreachable.
 unsafe fn free_memory(segment: SegmentWord, guard: &Guard<'_>) {
     for index in 0..segment.buckets() {
         let mut chained = segment.bucket_at(index, guard).link(guard);
         while let Some(bucket) = chained {
-            // SAFETY: links are boxes, owned by the bucket they hang from; nobody can reach it.
+            // SAFETY: each overflow line is a `Box` owned by the preceding line, and is unreachable.
             let bucket = unsafe { Box::from_raw(bucket) };
             chained = bucket.link(guard);
         }
-        // SAFETY: initialised by `new`; nobody can reach it.
+        // SAFETY: `new` initialized the bucket, and it is unreachable.
         unsafe { segment.bucket_pointer(index).drop_in_place() };
     }
-    // SAFETY: allocated by `new` with this layout.
+    // SAFETY: `new` allocated the segment with this layout.
     unsafe {
         let align = if segment.0 & ALIGNED == 0 { align_of::<u64>() } else { align_of::<Header>() };
         segment.pointer().cast::<Header>().drop_in_place();

@@ -1,12 +1,4 @@
-//! The directory of segments: which one has a hash, now. Owns the directory's memory; growing and shrinking is `resize`'s.
-//!
-//! ```text
-//!  directory of 8            segments
-//!  000 001 --------------->  [ depth 2, prefix 00 ]
-//!  010 ------------------->  [ depth 3, prefix 010 ]
-//!  011 ------------------->  [ depth 3, prefix 011 ]
-//!  100 101 110 111 ------->  [ depth 1, prefix 1 ]
-//! ```
+//! The extendible hashing directory, which maps hash prefixes to segments. `resize` grows and shrinks it.
 
 use super::bucket::{Bucket, Locked};
 use super::resize::{bounds, sized_for};
@@ -14,37 +6,37 @@ use super::segment::{BUCKETS_MAX, SegmentWord};
 use crate::memory::reclaim::{Garbage, Guard};
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
 
-/// Segments that are freed in one go: some 2,000 keys, which a thread that serves can bear.
+/// The number of segments freed per step, about 2,000 keys. This bounds the pause for a thread that serves requests.
 const FREED_SEGMENTS: usize = 8;
 
 const BITS_SHIFT: u32 = 58;
 const ADDRESS_MASK: u64 = (1 << 48) - 1;
 
-/// Keys in order of one hash.
+/// A hash table whose keys are ordered by one hash function.
 pub(crate) struct Table {
-    /// Address of the entries and their number's binary logarithm. Stored under `growth`, Release; loaded Acquire.
+    /// The address of the entries, packed with the log2 of their count. Stored with Release under `growth`, and loaded
+    /// with Acquire.
     directory: AtomicU64,
-    /// Held by a thread that changes the directory.
+    /// The lock for changing the directory.
     pub(super) growth: Mutex<Growth>,
-    /// Bytes of directory, segments and chained buckets.
+    /// The size of the directory, segments and overflow lines, in bytes.
     pub(super) bytes: AtomicU64,
     pub(super) shape: Shape,
-    /// Many keys are to come and nobody reads yet.
+    /// Whether the table is being bulk-loaded and has no readers yet.
     pub(super) is_loading: AtomicBool,
 }
 
-/// How large parts may be; smaller ones make tests meet splits earlier.
+/// Size limits for segments. Tests use small limits to trigger splits early.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
-    /// Most buckets of a segment, 1 to 63.
+    /// The maximum number of buckets per segment, from 1 to 63.
     pub(crate) buckets_max: usize,
 }
 
-/// What is known of the directory under its lock.
+/// Segment counts, protected by the directory lock.
 pub(super) struct Growth {
-    /// Segments there are.
     pub(super) segments: u64,
-    /// Of them, those as deep as the directory: when there are none it can be halved.
+    /// The number of segments at the directory's full depth. At 0, the directory can be halved.
     pub(super) deepest: u64,
 }
 
@@ -53,7 +45,7 @@ impl Table {
         Table::with_capacity(shape, 0)
     }
 
-    /// To load a store: with room for so many keys, in segments that don't shrink for having too few until `end_loading`.
+    /// Creates a table presized for loading `keys` keys. Its segments do not shrink until `end_loading`.
     pub(super) fn to_load(shape: Shape, keys: u64) -> Table {
         Table { is_loading: AtomicBool::new(true), ..Table::with_capacity(shape, keys) }
     }
@@ -63,10 +55,10 @@ impl Table {
         let (bits, buckets) = sized_for(keys, shape);
         let segments = 1_u64 << bits;
         let most = bounds(buckets, bits).end;
-        // In two steps, since a shift by 64 is none.
+        // Shift twice, because a shift by 64 overflows.
         let segment = |index: u64| SegmentWord::new(index << (63 - bits) << 1, bits, buckets, 0..most);
         let entries: Vec<AtomicU64> = (0..segments).map(|index| AtomicU64::new(segment(index).0)).collect();
-        let first = SegmentWord(entries[0].load(Ordering::Relaxed)); // nobody else knows it yet
+        let first = SegmentWord(entries[0].load(Ordering::Relaxed)); // the table is not shared yet
         Table {
             bytes: AtomicU64::new(segments * (first.bytes() + 8)),
             directory: AtomicU64::new(publishable(entries)),
@@ -76,47 +68,48 @@ impl Table {
         }
     }
 
-    /// Bytes of the index itself.
+    /// Returns the size of the table in bytes, excluding records.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed) // a count that stands for nothing but itself
+        self.bytes.load(Ordering::Relaxed) // only a statistic
     }
 
     #[inline]
     fn entry_of(directory: u64, hash: u64) -> usize {
-        // In two steps, since a shift by 64 is none.
+        // Shift twice, because a shift by 64 overflows.
         (hash >> 1 >> (63 - (directory >> BITS_SHIFT))) as usize
     }
 
-    /// The directory's entries. Valid as long as `_guard`, or under `growth`.
+    /// Returns the directory's entries and its depth. They are only guaranteed to be current while `growth` is held.
     pub(super) fn entries<'g>(&self, _guard: &'g Guard<'_>) -> (&'g [AtomicU64], u32) {
         let directory = self.directory.load(Ordering::Acquire); // pairs with the store in `replace_directory`
         let bits = (directory >> BITS_SHIFT) as u32;
         let pointer = std::ptr::with_exposed_provenance((directory & ADDRESS_MASK) as usize);
-        // SAFETY: `publishable` leaked a slice of this length; it is retired when it is replaced, and the guard keeps it.
+        // SAFETY: `publishable` leaked a slice of this length. A replaced slice is retired, so the guard keeps it
+        // allocated.
         (unsafe { std::slice::from_raw_parts(pointer, 1 << bits) }, bits)
     }
 
-    /// Publishes other entries. Under `growth`. Returns the old ones, to be retired.
+    /// Publishes a new directory and returns the old one for retirement. Requires the `growth` lock.
     pub(super) fn replace_directory(&self, entries: Vec<AtomicU64>) -> Garbage {
         let old = self.directory.swap(publishable(entries), Ordering::AcqRel); // pairs with the load in `entries`
         let boxed = Box::into_raw(Box::new(old)).cast();
-        // SAFETY: unlinked by the swap; freed once.
+        // SAFETY: the swap unlinked the old directory, so it is freed only once.
         unsafe { Garbage::new(boxed, free_directory, 8 << (old >> BITS_SHIFT)) }
     }
 
-    /// The segment that the directory has for a hash; it may have been replaced since.
+    /// Returns the directory's segment for `hash`, which a concurrent resize may already have replaced.
     #[inline]
     pub(super) fn segment(&self, hash: u64, _guard: &Guard<'_>) -> SegmentWord {
         let directory = self.directory.load(Ordering::Acquire); // pairs with the store in `replace_directory`
         let pointer: *const AtomicU64 = std::ptr::with_exposed_provenance((directory & ADDRESS_MASK) as usize);
         let index = Table::entry_of(directory, hash);
-        // SAFETY: as in `entries`; the index has as many bits as the directory.
+        // SAFETY: the guard keeps the directory allocated, and `index` has only as many bits as the directory's depth.
         let entry = unsafe { &*pointer.add(index) };
         SegmentWord(entry.load(Ordering::Acquire)) // pairs with the store in `resize`
     }
 
-    /// The bucket that has a hash: by the directory, and on from segments that were replaced. No retry, no wait: each step is
-    /// towards newer segments. None if the bucket has moved to another table.
+    /// Returns the current bucket for `hash`, following the forwarding pointers of resized segments, or `None` if it
+    /// was rehashed into another table. It never waits or retries, because each step leads to a newer segment.
     pub(super) fn place<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> Option<(SegmentWord, &'g Bucket)> {
         let (mut segment, mut bucket) = self.first_place(hash, guard);
         while bucket.is_moved() {
@@ -126,14 +119,14 @@ impl Table {
         Some((segment, bucket))
     }
 
-    /// The bucket that the directory has for a hash; it may have moved since.
+    /// Returns the directory's bucket for `hash`, without checking whether it has moved.
     #[inline]
     pub(super) fn first_place<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> (SegmentWord, &'g Bucket) {
         let segment = self.segment(hash, guard);
         (segment, segment.bucket_at(segment.index_of(hash), guard))
     }
 
-    /// The newest bucket of a hash in this table, whether or not its keys are in another table now.
+    /// Returns this table's newest bucket for `hash`, even if it was rehashed into another table.
     pub(super) fn last_place<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> (SegmentWord, &'g Bucket) {
         let mut segment = self.segment(hash, guard);
         while let Some(newer) = segment.forward(hash, guard) {
@@ -142,7 +135,7 @@ impl Table {
         (segment, segment.bucket_at(segment.index_of(hash), guard))
     }
 
-    /// Locks the bucket of a hash; none if it has moved to another table.
+    /// Locks the bucket for `hash`. Returns `None` if it was rehashed into another table.
     pub(super) fn lock<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> Option<(SegmentWord, Locked<'g>)> {
         loop {
             let (segment, bucket) = self.place(hash, guard)?;
@@ -153,17 +146,17 @@ impl Table {
         }
     }
 
-    /// Asks the processor to fetch the bucket of a hash.
+    /// Prefetches the bucket for `hash`.
     #[inline]
     pub(crate) fn prefetch(&self, hash: u64, guard: &Guard<'_>) {
         super::prefetch(std::ptr::from_ref(self.first_place(hash, guard).1).cast());
     }
 
-    /// Frees some segments, with the keys of buckets that have not moved, from entry `from` of the directory on; at the end the
-    /// directory. Returns the entry to go on with, and the bytes of the segments; none when all is gone.
+    /// Frees a few segments and their records, starting at directory entry `from`. Returns the next entry and the bytes
+    /// freed. When no segment is left, frees the directory and returns `None`.
     ///
     /// # Safety
-    /// Nobody can reach the table. After none was returned it is not used again.
+    /// The table must be unreachable, and must not be used after `None` is returned.
     pub(super) unsafe fn free_piece(&mut self, from: usize) -> Option<(usize, u64)> {
         let (mut at, mut bytes) = (from, 0);
         let is_end = Guard::unprotected(|guard| {
@@ -172,9 +165,10 @@ impl Table {
                 if at == entries.len() {
                     break;
                 }
-                let segment = SegmentWord(entries[at].load(Ordering::Acquire)); // nobody else is left to store
+                let segment = SegmentWord(entries[at].load(Ordering::Acquire)); // there are no concurrent writers
                 at += 1 << (bits - segment.depth());
-                // SAFETY: the caller's word. Each is met once: by its first entry.
+                // SAFETY: the caller guarantees that the table is unreachable. Each segment is visited once, at its
+                // first entry.
                 bytes += unsafe { segment.free_all(guard) };
             }
             at == from
@@ -182,14 +176,15 @@ impl Table {
         if !is_end {
             return Some((at, bytes));
         }
-        let directory = Box::into_raw(Box::new(self.directory.load(Ordering::Acquire))).cast(); // as above
-        // SAFETY: the caller's word.
+        // there are no concurrent writers
+        let directory = Box::into_raw(Box::new(self.directory.load(Ordering::Acquire))).cast();
+        // SAFETY: the caller guarantees that the table is unreachable.
         unsafe { free_directory(directory) };
         None
     }
 }
 
-/// Moves the entries where readers find them.
+/// Leaks `entries` and packs their address and depth into a directory word.
 fn publishable(entries: Vec<AtomicU64>) -> u64 {
     let bits = entries.len().ilog2();
     assert_eq!(entries.len(), 1 << bits, "a directory's size is a power of 2");
@@ -199,13 +194,13 @@ fn publishable(entries: Vec<AtomicU64>) -> u64 {
 }
 
 /// # Safety
-/// `pointer` is a boxed directory word that nobody can reach any more.
+/// `pointer` must be the boxed word of an unreachable directory.
 unsafe fn free_directory(pointer: *mut ()) -> Option<u64> {
-    // SAFETY: boxed by `replace_directory`.
+    // SAFETY: the caller passes a boxed directory word.
     let directory = *unsafe { Box::from_raw(pointer.cast::<u64>()) };
     let entries: *mut AtomicU64 = std::ptr::with_exposed_provenance_mut((directory & ADDRESS_MASK) as usize);
     let entries = std::ptr::slice_from_raw_parts_mut(entries, 1 << (directory >> BITS_SHIFT));
-    // SAFETY: leaked by `publishable`.
+    // SAFETY: `publishable` leaked this slice from a `Box`.
     drop(unsafe { Box::from_raw(entries) });
     None
 }

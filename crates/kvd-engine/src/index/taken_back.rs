@@ -1,5 +1,5 @@
-//! Commits that are taken back after they had their revision: their versions leave the chains of their keys, the roots of their
-//! clears go. All are commits that no reader has seen. Knows nothing of the reason, nor of readers that still hold what went.
+//! Removes the versions and clears of discarded commits from the index. These commits have a revision but were never
+//! visible.
 
 use kvd_types::Revision;
 
@@ -10,18 +10,19 @@ use crate::memory::reclaim::{Guard, Trash};
 use crate::stats::Totals;
 use crate::sync::{Ordering, lock};
 
-/// What taking versions of a key back has changed.
+/// The result of discarding a key's invisible versions.
 pub(crate) struct Restored<'g> {
-    /// What the key had.
+    /// The newest record before the discard.
     pub(crate) gone: Option<Record<'g>>,
-    /// What it has again.
+    /// The newest record after the discard.
     pub(crate) back: Option<Record<'g>>,
-    /// Its newest revision, if it has more than one that somebody may read.
+    /// The key's newest revision, if the key must be pruned again later.
     pub(crate) waits: Option<Revision>,
 }
 
 impl Index {
-    /// Takes the clears above `visible` back. `data_bytes` is what the index has. Returns the sizes before the first of them.
+    /// Discards the clears above `visible`. `data_bytes` is the current data size. Returns the sizes from before the
+    /// earliest discarded clear, if there was one.
     pub(crate) fn take_clears_back(
         &self,
         visible: Revision,
@@ -41,7 +42,7 @@ impl Index {
 }
 
 impl<'g> Target<'g> {
-    /// Takes the versions back that readers don't see. Under the lock of the key's home.
+    /// Discards the key's invisible versions. The key's home bucket must be locked.
     pub(crate) fn take_back(&self, points: &ReadPoints, guard: &'g Guard<'_>, trash: &mut Trash) -> Restored<'g> {
         let before = self.slot.word();
         let gone = version::resolve(before, Newest, guard).map(|version| version.record);
@@ -51,12 +52,12 @@ impl<'g> Target<'g> {
         let settled = version::settle(left, points, guard, trash);
         self.slot.store(settled.word);
 
-        // The newest version counts among the sizes, all others are held.
+        // The newest version counts as data, and all older versions count as held bytes.
         let bytes = |record: Option<Record<'_>>| record.map_or(0, |record| record.bytes());
         self.root.count_held(bytes(gone), freed_bytes + bytes(back) + settled.freed_bytes);
         let header = self.segment.header(guard);
         if settled.word.is_empty() {
-            header.keys.fetch_sub(1, Ordering::Relaxed); // a count, exact under the bucket's locks
+            header.keys.fetch_sub(1, Ordering::Relaxed); // a counter that is exact under the segment's bucket locks
         }
         if let Some(expiry) = back.and_then(|record| record.expiry()) {
             header.earliest.lower(expiry);

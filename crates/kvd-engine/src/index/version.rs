@@ -1,17 +1,18 @@
-//! The versions of one key: a chain of nodes behind its slot while more than the newest is needed, or while a commit is under
-//! way. Owns which version a reader takes and which versions may go; knows nothing of where slots are.
+//! Multi-version concurrency control (MVCC) for one key. A slot points to a chain of version nodes while a commit is in
+//! flight or older versions are needed. This module selects the version that a reader sees and prunes unneeded
+//! versions.
 //!
 //! ```text
-//!  settled            slot -> record
-//!  commit under way   slot -> node { new: record', old: record, revision: 0 }          readers take old
-//!  committed          slot -> node { new: record', old: record, revision: 7 }          readers of 7 and later take new
-//!  settled            slot -> record', with revision 7 filled in                       nobody reads below 7
-//!  kept               slot -> node 9 -> node 7 -> record                               a read point lies in 7..9
-//!  history of 1       slot -> node 9 -> node 7 -> dropped                              there was a version before 7
+//!  steady state       slot -> record
+//!  commit in flight   slot -> node { new: record', old: record, revision: 0 }          readers use old
+//!  committed          slot -> node { new: record', old: record, revision: 7 }          readers at 7 and later use new
+//!  pruned             slot -> record', with revision 7 filled in                       no reader is below 7
+//!  retained           slot -> node 9 -> node 7 -> record                               a read point lies in 7..9
+//!  history of 1       slot -> node 9 -> node 7 -> dropped                              a version before 7 was dropped
 //! ```
 //!
-//! All nodes of one commit point at one [`Commit`], whose revision is stored once: so all its keys change by one store. Later,
-//! still under the bucket's lock, each node gets the revision itself, and the `Commit` is retired.
+//! All nodes of a multi-key commit point to one [`Commit`], so a single store of its revision changes all keys
+//! atomically. The revision is then copied into each node, still under the bucket locks, and the `Commit` is retired.
 
 use kvd_types::Revision;
 
@@ -20,36 +21,37 @@ use super::word::{Removal, View, Word};
 use crate::memory::reclaim::{Garbage, Guard, Trash};
 use crate::sync::{AtomicU64, Ordering};
 
-/// A version of a key and what came before it.
+/// One version of a key, with a link to the previous version.
 pub(super) struct Node {
-    /// This version: a record or a tombstone. Never changes.
+    /// The content of this version: a record or a tombstone. It is immutable.
     pub(super) new: Word,
-    /// The version before: a word like a slot's. Stored under the bucket's lock, Release; loaded by readers, Acquire.
+    /// The previous version, as a slot word. Stored with Release under the bucket lock, and loaded with Acquire.
     old: AtomicU64,
-    /// The commit's revision; 0 as long as it is not known here. Stored by the commit, Release; loaded by readers, Acquire.
+    /// The commit's revision, or 0 until it is set. Stored with Release and loaded with Acquire.
     revision: AtomicU64,
-    /// Where a commit of many keys stores its revision for all of them; null for a commit of one key.
+    /// The shared revision cell of a multi-key commit, or null for a single-key commit.
     commit: *const Commit,
 }
 
-// SAFETY: all that changes is atomic, and the commit outlives every reader that can see `revision` 0.
+// SAFETY: all mutable fields are atomic, and `commit` outlives every reader that can see `revision` as 0.
 unsafe impl Sync for Node {}
 
-/// The one revision of a commit of many keys.
+/// The revision cell shared by all nodes of a multi-key commit.
 pub(crate) struct Commit(AtomicU64);
 
-/// Which commits a reader sees. Asked afresh for every node: an answer that was remembered would mix states.
+/// Defines which commits a reader sees. It is evaluated again for every node, because a cached result would mix states.
 pub(crate) trait Horizon: Copy {
-    /// Whether the commit `revision`, which is known to be committed, is seen.
+    /// Returns whether the reader sees the committed `revision`.
     fn shows(&self, revision: u64) -> bool;
 
-    /// Whether a version in a plain slot is seen. All but readers at a fixed revision see every one.
+    /// Returns whether the reader sees a record that is stored without a node. Only readers at a fixed revision can
+    /// miss such a record.
     fn shows_plain(&self, _revision: u64) -> bool {
         true
     }
 }
 
-/// Sees every commit: for the holder of the bucket's lock.
+/// A horizon that sees every commit, used by the holder of the bucket lock.
 #[derive(Clone, Copy)]
 pub(crate) struct Newest;
 
@@ -59,7 +61,7 @@ impl Horizon for Newest {
     }
 }
 
-/// Sees the commits up to one revision.
+/// A horizon that sees the commits up to a fixed revision.
 #[derive(Clone, Copy)]
 pub(crate) struct At(pub(crate) Revision);
 
@@ -73,7 +75,7 @@ impl Horizon for At {
     }
 }
 
-/// A version that a reader took, and the commit that wrote it.
+/// A record and the revision of the commit that wrote it.
 #[derive(Clone, Copy)]
 pub(crate) struct Version<'g> {
     pub(crate) record: Record<'g>,
@@ -81,27 +83,29 @@ pub(crate) struct Version<'g> {
 }
 
 impl Commit {
-    /// A commit without a revision. Not owned by its maker: nodes point at it until it is retired, whatever happens.
+    /// Allocates a cell without a revision. It is leaked, because nodes point to it until it is retired, even if the
+    /// commit fails.
     pub(crate) fn new() -> &'static Commit {
         Box::leak(Box::new(Commit(AtomicU64::new(0))))
     }
 
-    /// Makes the commit known to all its nodes at once.
+    /// Publishes the revision to all nodes of the commit atomically.
     pub(crate) fn store(&self, revision: Revision) {
         self.0.store(revision.0, Ordering::Release); // Release: pairs with the load in `Node::revision`
     }
 
-    /// For the commit that has filled the revision into all nodes.
+    /// Converts the cell to garbage. Every node must already have its revision or be unlinked.
     pub(crate) fn as_garbage(&'static self) -> Garbage {
         let bytes = size_of::<Commit>() as u64;
         let pointer = std::ptr::from_ref(self).cast_mut().cast();
-        // SAFETY: readers that pin from now on find the revision in the nodes and never come here; it came from a box.
+        // SAFETY: the cell came from a `Box`. Readers that pin from now on find the revision in the nodes and never
+        // access the cell.
         unsafe { Garbage::new(pointer, free_boxed::<Commit>, bytes) }
     }
 }
 
 impl Node {
-    /// A node for a commit that has no revision yet.
+    /// Allocates a node whose commit has no revision yet.
     pub(super) fn new(new: Word, old: Word, commit: Option<&Commit>) -> *mut Node {
         let commit = commit.map_or(std::ptr::null(), std::ptr::from_ref);
         Box::into_raw(Box::new(Node { new, old: AtomicU64::new(old.0), revision: AtomicU64::new(0), commit }))
@@ -115,46 +119,48 @@ impl Node {
         self.old.store(old.0, Ordering::Release); // pairs with the load in `old`
     }
 
-    /// The commit's revision, 0 while it has none.
+    /// Returns the commit's revision, or 0 if it has none yet.
     pub(super) fn revision(&self) -> u64 {
         // Acquire: pairs with the store in `set_revision`.
         let revision = self.revision.load(Ordering::Acquire);
         if revision != 0 || self.commit.is_null() {
             return revision;
         }
-        // SAFETY: `commit` is retired after `revision` was filled in; a reader that still found 0 was pinned before.
+        // SAFETY: `commit` is retired only after `revision` is set, so a reader that still saw 0 was pinned before
+        // that.
         let commit = unsafe { &*self.commit };
         commit.0.load(Ordering::Acquire) // pairs with the store in `Commit::store`
     }
 
-    /// Gives the node its commit's revision: the commit itself, if it has one key; otherwise after it.
+    /// Sets the node's revision. This publishes a single-key commit; a multi-key commit is already published.
     pub(super) fn set_revision(&self, revision: Revision) {
         self.revision.store(revision.0, Ordering::Release); // Release: pairs with the load in `revision`
     }
 
     fn into_garbage(self: &Node) -> Garbage {
         let pointer = std::ptr::from_ref(self).cast_mut().cast();
-        // SAFETY: the caller has unlinked it; it came from a box.
+        // SAFETY: the node came from a `Box`, and the caller has unlinked it.
         unsafe { Garbage::new(pointer, free_boxed::<Node>, size_of::<Node>() as u64) }
     }
 }
 
 /// # Safety
-/// `pointer` came from `Box::<T>::into_raw`, and nobody can reach it any more.
+/// `pointer` must come from `Box::<T>::into_raw` and be unreachable.
 unsafe fn free_boxed<T>(pointer: *mut ()) -> Option<u64> {
-    // SAFETY: the caller's word.
+    // SAFETY: the caller guarantees that `pointer` is an unreachable `Box<T>`.
     drop(unsafe { Box::from_raw(pointer.cast::<T>()) });
     None
 }
 
-/// The version that a reader takes from `word`. Loads only, no retry, no wait.
+/// Returns the version in the chain at `word` that is visible at `horizon`. Wait-free.
 #[inline]
 pub(super) fn resolve<'g>(mut word: Word, horizon: impl Horizon, guard: &'g Guard<'_>) -> Option<Version<'g>> {
     loop {
         match word.view(guard) {
             View::Record(record) => return plain(record, horizon),
             View::Node(node) => {
-                // The order is the protocol: what `old` shows is only right if the node isn't seen *after* it was loaded.
+                // Load `old` before the revision. The loaded `old` is only correct if the node is still invisible
+                // afterward.
                 let old = node.old();
                 let revision = node.revision();
                 if revision == 0 || !horizon.shows(revision) {
@@ -169,14 +175,14 @@ pub(super) fn resolve<'g>(mut word: Word, horizon: impl Horizon, guard: &'g Guar
     }
 }
 
-/// The version in a plain slot.
+/// Returns the version for a record stored without a node, if it is visible at `horizon`.
 #[inline]
 pub(super) fn plain<'g>(record: Record<'g>, horizon: impl Horizon) -> Option<Version<'g>> {
     let revision = record.revision();
     horizon.shows_plain(revision.0).then_some(Version { record, revision })
 }
 
-/// Any record of the chain: they all have the key. None in an empty slot.
+/// Returns any record in the chain, from which the key can be read, or `None` for an empty slot.
 #[inline]
 pub(super) fn any_record<'g>(mut word: Word, guard: &'g Guard<'_>) -> Option<Record<'g>> {
     loop {
@@ -191,13 +197,13 @@ pub(super) fn any_record<'g>(mut word: Word, guard: &'g Guard<'_>) -> Option<Rec
     }
 }
 
-/// Whether the chain is that of `key`.
+/// Returns whether the chain belongs to `key`.
 #[inline]
 pub(super) fn has_key(word: Word, key: &[u8], guard: &Guard<'_>) -> bool {
     any_record(word, guard).is_some_and(|record| record.has_key(key))
 }
 
-/// What a commit puts into a slot.
+/// The new version that a commit writes to a slot.
 pub(crate) enum Change {
     Put(Draft),
     Delete(Removal),
@@ -212,39 +218,39 @@ impl Change {
     }
 }
 
-/// The revisions at which someone may still read: sorted, without duplicates. The first is the oldest.
+/// A copy of the state that decides which versions must be kept.
 #[derive(Default)]
 pub(crate) struct ReadPoints {
-    /// Pins, the sealed revision and the visible one.
+    /// The sorted revisions at which readers may still read: the pins, SEALED and VISIBLE.
     pub(crate) points: Vec<u64>,
-    /// What is visible now.
     pub(crate) visible: u64,
-    /// Older versions kept of each key, whether or not someone reads there.
+    /// The number of older versions kept per key, whether or not a reader needs them.
     pub(crate) history: usize,
-    /// No history goes back to a deletion of this revision or an earlier one.
+    /// History stops at any deletion at or below this revision.
     pub(crate) forgotten: u64,
 }
 
 impl ReadPoints {
-    /// Nobody reads, and everything is visible.
+    /// Returns the read points of a store that has no readers and in which all commits are visible.
     pub(crate) fn of_nobody(history: usize, forgotten: u64) -> ReadPoints {
         ReadPoints { points: vec![u64::MAX], visible: u64::MAX, history, forgotten }
     }
 
-    /// Whether a history ends before this version: it is a deletion that is forgotten.
+    /// Returns whether `version` is a deletion whose history has been dropped.
     fn forgets(&self, version: Word, guard: &Guard<'_>) -> bool {
         let View::Node(node) = version.view(guard) else { return false };
-        // Not before readers see it: until then they have what was before.
+        // The deletion must be visible first, because until then readers need the previous version.
         !node.new.is_record() && node.revision() <= self.forgotten.min(self.visible)
     }
 
-    /// The oldest.
     pub(crate) fn oldest(&self) -> u64 {
-        *self.points.first().expect("VISIBLE is one of them")
+        *self.points.first().expect("VISIBLE is always a read point")
     }
 
-    /// What is behind `older` versions of a history when one behind them goes that had `rest` behind it. Where it is pushed out
-    /// by newer ones a mark stays; where it is forgotten `forgotten` says so.
+    /// Returns the link that replaces a pruned version, which linked to `rest` and followed `older` history versions.
+    ///
+    /// If the chain ends because history is full, a `DROPPED` marker records the truncation. Expired deletions need no
+    /// marker, because `forgotten` covers them.
     fn rest(&self, rest: Word, older: usize) -> Word {
         match rest.is_end() {
             true if self.history > 0 && older >= self.history => Word::DROPPED,
@@ -253,24 +259,23 @@ impl ReadPoints {
         }
     }
 
-    /// Whether a reader may ask for the version `from`, whose successor is of revision `to`.
+    /// Returns whether a read point lies in `from..to`, so that a reader may need version `from`, which `to` replaced.
     pub(super) fn need(&self, from: u64, to: u64) -> bool {
         let first = self.points.partition_point(|point| *point < from);
         self.points.get(first).is_some_and(|point| *point < to)
     }
 }
 
-/// What settling a slot did.
+/// The result of pruning a version chain.
 pub(super) struct Settled {
-    /// What the slot is to hold now.
+    /// The new content of the slot.
     pub(super) word: Word,
-    /// Bytes of the versions that went.
     pub(super) freed_bytes: u64,
-    /// Whether more is to be done once the oldest read point has moved.
+    /// Whether the chain must be pruned again after the oldest read point advances.
     pub(super) waits: bool,
 }
 
-/// Takes a version out of its chain. Returns what was behind it.
+/// Retires the first version of the chain at `word` and returns the rest of the chain.
 fn retire(word: Word, freed_bytes: &mut u64, guard: &Guard<'_>, trash: &mut Trash) -> Word {
     match word.view(guard) {
         View::Record(record) => {
@@ -292,7 +297,7 @@ fn retire(word: Word, freed_bytes: &mut u64, guard: &Guard<'_>, trash: &mut Tras
     }
 }
 
-/// Takes all versions out. Returns their bytes and those of their nodes.
+/// Retires all versions of a chain and returns their size in bytes, including the nodes.
 pub(super) fn retire_all(mut word: Word, guard: &Guard<'_>, trash: &mut Trash) -> u64 {
     let mut freed_bytes = 0;
     while !word.is_end() {
@@ -301,15 +306,16 @@ pub(super) fn retire_all(mut word: Word, guard: &Guard<'_>, trash: &mut Trash) -
     freed_bytes
 }
 
-/// Drops the versions behind `head` that nobody needs, and makes a lone visible version plain again. Under the bucket's lock,
-/// after the commit has its revision and with read points taken under SEQ after that.
+/// Prunes unneeded versions from the chain at `head`, and replaces a lone visible node with its record. Requires the
+/// bucket lock, and read points copied under the sequencer lock after the commit got its revision.
 ///
-/// What a history has to have stays in any case: the versions that readers don't see yet, the one that they see, and so many
-/// before that. So there is no gap between these; behind them there may be.
+/// With history on, the invisible versions, the visible version and the configured number of older versions always
+/// stay, without gaps. Beyond those, the chain may have gaps.
 pub(super) fn settle(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: &mut Trash) -> Settled {
     let mut freed_bytes = 0;
     let mut successor = head;
-    // Versions that history wants, without the newest; of them, those that are older than what readers see.
+    // `wanted` counts the versions kept for history, excluding the newest. `older` counts those that precede the
+    // visible version.
     let (mut wanted, mut older, mut waits) = (0, 0, false);
     let mut has_history = points.history > 0 && !points.forgets(head, guard);
     while let View::Node(node) = successor.view(guard) {
@@ -320,7 +326,8 @@ pub(super) fn settle(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: 
             View::Empty | View::Tombstone(_) | View::Dropped | View::Link(_) => break,
         };
         has_history = has_history && !points.forgets(old, guard);
-        // Where history ends before it is full, the deletion stays between it and what readers need, and goes with that.
+        // If history stops at a deletion before it is full, keep the deletion as a boundary for as long as readers need
+        // older versions.
         let is_end = older < points.history && points.forgets(old, guard);
         let is_hidden = node.revision() > points.visible;
         let is_wanted = has_history && (is_hidden || older < points.history);
@@ -343,11 +350,11 @@ pub(super) fn settle(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: 
         let is_alone = node.old().is_end();
         let is_tombstone = !node.new.is_record();
         if is_alone && (is_tombstone || node.revision() <= points.visible) {
-            // The record lives on in the slot itself.
+            // The record moves directly into the slot, so it needs its own revision.
             if let View::Record(record) = node.new.view(guard) {
                 record.set_revision(Revision(node.revision()));
             }
-            // With the slot's tag: the keys of a re-keyed store have another one than when the node was made.
+            // Use the slot's tag, because a rehash may have changed it since the node was created.
             let word = if is_tombstone { Word::EMPTY } else { node.new.with_tag(head.tag()) };
             freed_bytes += size_of::<Node>() as u64;
             trash.retire(node.into_garbage());
@@ -358,8 +365,11 @@ pub(super) fn settle(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: 
     Settled { word: head, freed_bytes, waits }
 }
 
-/// A deletion with nothing older behind it, and the node before it: to every reader it is the same as nothing. If it stayed, a
-/// chain could be left without any record to tell its key by. The `wanted` newest older versions stay for histories.
+/// Returns a tombstone at the end of the chain and the node that links to it, unless the tombstone is among the
+/// `wanted` history versions.
+///
+/// To readers, such a tombstone is equivalent to no version. Keeping it could leave a chain without any record that
+/// identifies its key.
 fn trailing_tombstone<'g>(head: Word, wanted: usize, guard: &'g Guard<'_>) -> Option<(Word, &'g Node)> {
     let View::Node(mut before) = head.view(guard) else { return None };
     let mut older = 1;
@@ -374,13 +384,13 @@ fn trailing_tombstone<'g>(head: Word, wanted: usize, guard: &'g Guard<'_>) -> Op
     }
 }
 
-/// Takes out the versions above `visible`, whose commits are taken back. Under the bucket's lock. Returns what is behind them.
+/// Retires the discarded versions above `visible` and returns the rest of the chain. Requires the bucket lock.
 pub(super) fn take_back(head: Word, visible: u64, freed_bytes: &mut u64, guard: &Guard<'_>, trash: &mut Trash) -> Word {
     let mut word = head;
     while version_is_above(word, visible, guard) {
         word = retire(word, freed_bytes, guard, trash);
     }
-    // Behind a version that readers don't see is the one that they see, if the key had any.
+    // An invisible version is always followed by the visible one, if the key had any.
     if word.is_end() { Word::EMPTY } else { word.with_tag(head.tag()) }
 }
 
@@ -388,8 +398,10 @@ fn version_is_above(word: Word, visible: u64, guard: &Guard<'_>) -> bool {
     matches!(word.view(guard), View::Node(node) if node.revision() > visible)
 }
 
-/// Takes back a commit that has no revision and never will: the slot's old word. Readers that hold the node find revision 0
-/// for ever and take `old`; the record may be looked at by a thread that compares keys, so it is retired.
+/// Undoes the node of an aborted commit and returns the slot's previous word.
+///
+/// Readers that hold the node always see revision 0 and follow `old`. The record is retired instead of freed, because
+/// another thread may be comparing its key.
 pub(super) fn undo(word: Word, guard: &Guard<'_>, trash: &mut Trash) -> Word {
     let View::Node(node) = word.view(guard) else { return word };
     if let View::Record(record) = node.new.view(guard) {
@@ -399,24 +411,24 @@ pub(super) fn undo(word: Word, guard: &Guard<'_>, trash: &mut Trash) -> Word {
     node.old()
 }
 
-/// Bytes of the newest version's record.
+/// Returns the size of the newest version's record, in bytes.
 pub(super) fn newest_bytes(word: Word, guard: &Guard<'_>) -> u64 {
     resolve(word, Newest, guard).map_or(0, |version| version.record.bytes())
 }
 
-/// Bytes that a commit over `before` keeps beside the newest version, until they are settled.
+/// Returns the extra bytes that a commit on top of `before` holds until the chain is pruned.
 pub(super) fn held_bytes(before: Word, guard: &Guard<'_>) -> u64 {
     newest_bytes(before, guard) + size_of::<Node>() as u64
 }
 
-/// Gives the head of a chain its revision.
+/// Sets the revision of the chain's first node.
 pub(super) fn set_head_revision(word: Word, revision: Revision, guard: &Guard<'_>) {
     if let View::Node(node) = word.view(guard) {
         node.set_revision(revision);
     }
 }
 
-/// Revision of the newest version: that of the node, or of the record.
+/// Returns the revision of the chain's newest version, or 0 for an empty slot.
 pub(super) fn head_revision(word: Word, guard: &Guard<'_>) -> u64 {
     match word.view(guard) {
         View::Node(node) => node.revision(),
@@ -425,7 +437,7 @@ pub(super) fn head_revision(word: Word, guard: &Guard<'_>) -> u64 {
     }
 }
 
-/// The revision of the newest version, if that is a deletion.
+/// Returns the revision of the newest version, if it is a deletion.
 pub(super) fn deleted_at(word: Word, guard: &Guard<'_>) -> Option<Revision> {
     match word.view(guard) {
         View::Node(node) if !node.new.is_record() => Some(Revision(node.revision())),
@@ -433,22 +445,22 @@ pub(super) fn deleted_at(word: Word, guard: &Guard<'_>) -> Option<Revision> {
     }
 }
 
-/// Frees a whole chain in an index that nobody can reach any more.
+/// Frees an entire version chain immediately.
 ///
 /// # Safety
-/// Nobody can reach the chain, and `guard` may be any guard: nothing else is protected by it.
+/// The chain must be unreachable. `guard` may be any guard.
 pub(super) unsafe fn free_chain(mut word: Word, guard: &Guard<'_>) {
     loop {
         match word.view(guard) {
-            // SAFETY: the caller's word.
+            // SAFETY: the caller guarantees that the chain is unreachable.
             View::Record(record) => return unsafe { record::free_record(record) },
             View::Node(node) => {
                 if let View::Record(record) = node.new.view(guard) {
-                    // SAFETY: the caller's word.
+                    // SAFETY: the caller guarantees that the chain is unreachable.
                     unsafe { record::free_record(record) };
                 }
                 word = node.old();
-                // SAFETY: the caller's word; it came from a box.
+                // SAFETY: the node came from a `Box`, and the caller guarantees that it is unreachable.
                 unsafe { free_boxed::<Node>(std::ptr::from_ref(node).cast_mut().cast()) };
             }
             View::Empty | View::Tombstone(_) | View::Dropped | View::Link(_) => return,

@@ -1,10 +1,10 @@
-//! What a slot holds, in 64 bits: nothing, or a pointer to a record, a node, a link to more slots, or the mark of a deletion,
-//! beside 16 bits of the key's hash. Owns packing and unpacking; knows nothing of when a word may be read or written.
+//! The 64-bit tagged pointer in a slot. It is empty, points to a record, a version node or an overflow line, or encodes
+//! a tombstone. The tag is 16 bits of the key's hash.
 //!
 //! ```text
 //!   63          48 47                         3 2    0
 //!  [ tag          | address / 8                | kind ]
-//!  [ tag          | time, in ms       | reason | kind ]     of a deletion; the time up to the year 2248
+//!  [ tag          | time, in ms       | reason | kind ]     a tombstone; times up to the year 2248
 //! ```
 
 use kvd_types::Reason;
@@ -14,7 +14,7 @@ use super::record::Record;
 use super::version::Node;
 use crate::memory::reclaim::Guard;
 
-/// A slot's content.
+/// The packed content of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Word(pub(super) u64);
 
@@ -31,42 +31,40 @@ const DROPPED: u64 = 5;
 const REASON_SHIFT: u32 = 3;
 const REASON_MASK: u64 = 0b11;
 const TIME_SHIFT: u32 = 5;
-/// The latest time that a deletion can have.
+/// The largest deletion time that fits in a tombstone.
 const TIME_MAX_MS: u64 = (1 << (TAG_SHIFT - TIME_SHIFT)) - 1;
 
-/// That a key went.
+/// The reason and time of a deletion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Removal {
-    /// Why.
     pub(crate) reason: Reason,
-    /// When, where that is kept.
+    /// The deletion time in milliseconds since the Unix epoch, if history records it.
     pub(crate) time_ms: Option<u64>,
 }
 
-/// A word, unpacked.
+/// The decoded form of a `Word`.
 #[derive(Clone, Copy)]
 pub(super) enum View<'g> {
-    /// No key.
     Empty,
-    /// A key whose newest version this is, visible to everyone.
+    /// A version that is stored without a node.
     Record(Record<'g>),
-    /// A key with several versions, or one that is not visible to everyone yet.
+    /// A version chain, for a key that has several versions or a version that is not visible yet.
     Node(&'g Node),
-    /// More slots of the same bucket.
+    /// An overflow line of the same bucket.
     Link(&'g Bucket),
-    /// As a version: the key is deleted.
+    /// A version that deletes the key.
     Tombstone(Removal),
-    /// As a version: there were some, which are not kept any more.
+    /// The end of a chain whose older versions were dropped.
     Dropped,
 }
 
 impl Word {
     pub(crate) const EMPTY: Word = Word(0);
 
-    /// Behind a version: older ones were dropped.
+    /// The marker that ends a chain whose older versions were dropped.
     pub(super) const DROPPED: Word = Word(DROPPED);
 
-    /// The tag of a key with this hash: its lower bits, since the upper ones say where it is.
+    /// Returns the tag for `hash`. It uses the low bits, because the high bits select the bucket.
     pub(super) fn tag_of(hash: u64) -> u16 {
         hash as u16
     }
@@ -95,12 +93,12 @@ impl Word {
             Reason::Expired => 1,
             Reason::Evicted => 2,
         };
-        // No deletion is of the begin of 1970: 0 stands for none.
+        // A time of 0 encodes `None`, since no deletion happens at the Unix epoch.
         let time = removal.time_ms.map_or(0, |time| time.min(TIME_MAX_MS));
         Word(u64::from(tag) << TAG_SHIFT | time << TIME_SHIFT | reason << REASON_SHIFT | TOMBSTONE)
     }
 
-    /// What a tombstone says.
+    /// Decodes a tombstone.
     fn removal(self) -> Removal {
         let reason = match self.0 >> REASON_SHIFT & REASON_MASK {
             0 => Reason::Asked,
@@ -115,7 +113,6 @@ impl Word {
         (self.0 >> TAG_SHIFT) as u16
     }
 
-    /// The same for a key with another hash.
     pub(super) fn with_tag(self, tag: u16) -> Word {
         Word(self.0 & !(u64::from(u16::MAX) << TAG_SHIFT) | u64::from(tag) << TAG_SHIFT)
     }
@@ -124,7 +121,7 @@ impl Word {
         self.0 == 0
     }
 
-    /// Whether no version follows.
+    /// Returns whether the word ends a version chain.
     pub(super) fn is_end(self) -> bool {
         self == Word::EMPTY || self == Word::DROPPED
     }
@@ -141,38 +138,40 @@ impl Word {
         (self.0 & ADDRESS_MASK) as usize
     }
 
-    /// Asks the processor to fetch what the word leads to.
+    /// Prefetches the first two cache lines of the word's target.
     #[inline]
     pub(super) fn prefetch(self) {
         super::prefetch(std::ptr::without_provenance(self.address()));
         self.prefetch_rest();
     }
 
-    /// Asks for the second line of that: few records with their values lie in one, and how long one is stands in the first.
+    /// Prefetches the target's second cache line. Most records need it, and the length is unknown until the first line
+    /// arrives.
     #[inline]
     pub(super) fn prefetch_rest(self) {
         super::prefetch(std::ptr::without_provenance(self.address().wrapping_add(64)));
     }
 
-    /// The record, if the word is of a key with this tag that has one version alone. As `view`.
+    /// Returns the record if the word points directly to one and has this tag. The requirements of `view` apply.
     #[inline]
     pub(super) fn plain_record<'g>(self, tag: u16, _guard: &'g Guard<'_>) -> Option<Record<'g>> {
         let is_plain = self.0 & !ADDRESS_MASK == u64::from(tag) << TAG_SHIFT | RECORD;
         is_plain.then(|| Record::from_address(self.address()))
     }
 
-    /// Looks behind the word.
+    /// Decodes the word.
     ///
-    /// The word must have been loaded from the index, with Acquire, while `_guard` was held (or under the lock of its
-    /// bucket): then what it points to was initialised before, and stays allocated as long as the guard.
+    /// The word must have been loaded from the index with Acquire while `_guard` was held, or under its bucket lock.
+    /// Its target is then initialized and stays allocated for the lifetime of the guard.
     #[inline]
     pub(super) fn view<'g>(self, _guard: &'g Guard<'_>) -> View<'g> {
         match self.0 & KIND_MASK {
             RECORD => View::Record(Record::from_address(self.address())),
-            // SAFETY: only `Word::node` packs this kind, from a live `Node` that is retired, not freed, when it is unlinked;
-            // the guard keeps it allocated, and all that changes in it is atomic.
+            // SAFETY: only `Word::node` creates this kind, from a live `Node`. An unlinked node is retired, not freed,
+            // so the guard keeps it allocated. Its mutable fields are atomic.
             NODE => View::Node(unsafe { &*std::ptr::with_exposed_provenance(self.address()) }),
-            // SAFETY: only `Word::link` packs this kind, from a live `Bucket`; otherwise as above.
+            // SAFETY: only `Word::link` creates this kind, from a live `Bucket` that the guard keeps allocated. Its
+            // fields are atomic.
             LINK => View::Link(unsafe { &*std::ptr::with_exposed_provenance(self.address()) }),
             TOMBSTONE => View::Tombstone(self.removal()),
             DROPPED => View::Dropped,
@@ -186,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tombstone_says_why_and_when() {
+    fn tombstone_round_trips_reason_and_time() {
         for reason in [Reason::Asked, Reason::Expired, Reason::Evicted] {
             for time_ms in [None, Some(1), Some(1_700_000_000_000), Some(TIME_MAX_MS)] {
                 let removal = Removal { reason, time_ms };

@@ -1,4 +1,4 @@
-//! Commits that another store decides: whose may have a revision, and what becomes of those that were never decided.
+//! The sequencer's leader and follower modes, and discarding of uncommitted revisions.
 
 use kvd_types::{Database, Error, Revision};
 
@@ -9,23 +9,22 @@ use crate::stats::{Delta, Totals};
 use crate::sync::Ordering;
 
 impl CommitOrder {
-    /// Whether commits are those of another store. Outside SEQ a hint.
+    /// Returns whether the store is a follower. Outside the sequencer lock this is only a hint.
     pub(crate) fn follows(&self) -> bool {
-        self.follows.load(Ordering::Relaxed) // stored inside SEQ, a hint elsewhere
+        self.follows.load(Ordering::Relaxed) // written under the sequencer lock
     }
 
-    /// From now on commits are this store's own.
+    /// Switches to leader mode, in which the store makes its own commits.
     pub(crate) fn lead(&self) {
         let seq = self.enter();
-        assert_eq!(self.visible().0, seq.state.last, "a store leads when all that it follows is decided");
-        self.follows.store(false, Ordering::Relaxed); // SEQ makes it known to the commit that decides, see `check_own`
+        assert_eq!(self.visible().0, seq.state.last, "all commits must be visible before a store becomes the leader");
+        self.follows.store(false, Ordering::Relaxed); // the sequencer lock publishes it; see `check_own`
     }
 
-    /// From now on commits are those of another store. Readers above VISIBLE lose their read points: the commits that they see
-    /// may be taken back.
+    /// Switches to follower mode. Revokes the pins above the visible revision, because those commits may be discarded.
     pub(crate) fn follow(&self) {
         let mut seq = self.enter();
-        self.follows.store(true, Ordering::Relaxed); // SEQ makes it known to the commit that decides, see `check_own`
+        self.follows.store(true, Ordering::Relaxed); // the sequencer lock publishes it; see `check_own`
         while let Some(newest) = seq.state.pins.last().filter(|pin| pin.revision > self.visible()) {
             newest.revoke();
             let at = seq.state.pins.len() - 1;
@@ -33,28 +32,28 @@ impl CommitOrder {
         }
     }
 
-    /// The reign that is, for the position of an answer: loaded before the store is looked at, so that what is taken back
-    /// meanwhile makes the answer's outcome unknown.
+    /// Returns the leadership epoch. Load it before accessing the store, so that a concurrent discard gives the
+    /// response an unknown outcome.
     #[inline]
     pub(crate) fn reign(&self) -> u64 {
         self.reign.load(Ordering::Acquire) // pairs with the store in `take_back`
     }
 
-    /// Whether readers see what stands at `position`; none where they never will, since it was taken back.
+    /// Returns whether `position` is visible, or `None` if commits were discarded since the position was taken.
     #[inline]
     pub(crate) fn shows(&self, position: Position) -> Option<bool> {
-        // A client that only reads asks this too: it must not load a line that each commit stores to.
+        // Read-only clients also get here. Spare them the cache line that every commit writes.
         if position.revision() == Revision(0) {
             return Some(true);
         }
-        // In this order: a revision that was given again is seen after the new reign is.
+        // Load the revision before the epoch: a thread that sees a reused revision then also sees the new epoch.
         let is_seen = self.visible() >= position.revision();
         let is_of_now = position.reign() == self.reign() || planted::is(Bug::ReignForgotten);
         is_of_now.then_some(is_seen)
     }
 
-    /// What readers don't see never was. `cleared` has the sizes of databases before their first such clear, `delta` is
-    /// what has changed beside.
+    /// Resets the sequencer to the visible revision. `cleared` holds the sizes of databases before their first
+    /// discarded clear, and `delta` holds the remaining size corrections.
     pub(crate) fn take_back(&self, cleared: &[(Database, Totals)], delta: &Delta) {
         let mut seq = self.enter();
         let visible = self.visible().0;
@@ -63,19 +62,17 @@ impl CommitOrder {
         seq.state.databases.iter_mut().for_each(|sizes| sizes.changed_at = sizes.changed_at.min(Revision(visible)));
         seq.count(delta);
         self.last.store(visible, Ordering::Release); // pairs with the load in `last`
-        // After all is as it was, and before any of these revisions is given again.
+        // Advance the epoch after the state is restored and before any revision is reused.
         self.reign.fetch_add(1, Ordering::Release); // pairs with the load in `reign`
         self.forgotten.fetch_min(visible, Ordering::AcqRel); // pairs with the load in `depth`
     }
 }
 
 impl Seq<'_> {
-    /// Whether a commit may have its revision: one of this store's own, or one that is applied.
-    ///
-    /// # Errors
-    /// Another store decides by now. What this commit has looked at may be taken back, so that nothing can be told.
+    /// Checks that the commit matches the store's role: local on a leader, replicated on a follower. Otherwise the
+    /// outcome is unknown, because the data that the commit read may be discarded.
     pub(crate) fn check_own(&self, is_applied: bool) -> Result<(), Error> {
-        // Stored inside SEQ, where this is.
+        // The flag is exact here, because it is written under the sequencer lock.
         if self.sequence.follows() == is_applied { Ok(()) } else { Err(Error::OutcomeUnknown) }
     }
 }

@@ -1,4 +1,4 @@
-//! What SEQ keeps for each database: its sizes, and the last commit that changed it. Knows nothing of keys.
+//! Per-database state under the sequencer lock: the sizes and the revision of the last change.
 
 use kvd_types::{Database, Databases, Error, Revision};
 
@@ -7,7 +7,7 @@ use crate::commit::queue::Batch;
 use crate::stats::{DatabaseDelta, Delta, Totals};
 use crate::sync::Ordering;
 
-/// What SEQ keeps for one database. The counts are those of [`Totals`].
+/// The sizes of one database. The fields match those of [`Totals`].
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sizes {
     keys: u64,
@@ -15,7 +15,7 @@ pub(super) struct Sizes {
     key_bytes: u64,
     value_bytes: u64,
     record_bytes: u64,
-    /// No later commit has changed the database.
+    /// An upper bound on the revision of the database's last change.
     pub(super) changed_at: Revision,
 }
 
@@ -27,7 +27,7 @@ impl Sizes {
 
     fn apply(&mut self, delta: &DatabaseDelta) {
         let add = |total: &mut u64, change: i64| {
-            *total = total.checked_add_signed(change).expect("nothing goes that did not come");
+            *total = total.checked_add_signed(change).expect("a size never becomes negative");
         };
         add(&mut self.keys, delta.keys);
         add(&mut self.expiring, delta.expiring);
@@ -38,7 +38,6 @@ impl Sizes {
 }
 
 impl Seq<'_> {
-    /// Changes the sizes.
     pub(crate) fn count(&mut self, delta: &Delta) {
         let mut used = self.sequence.used_bytes();
         for part in delta.parts() {
@@ -48,7 +47,6 @@ impl Seq<'_> {
         self.note_used(used);
     }
 
-    /// Replaces the sizes of a database.
     pub(super) fn set_sizes(&mut self, database: Database, sizes: Totals) {
         let Totals { keys, expiring, key_bytes, value_bytes, record_bytes, .. } = sizes;
         let own = &mut self.state.databases[database.index()];
@@ -57,27 +55,26 @@ impl Seq<'_> {
     }
 
     fn note_used(&self, bytes: u64) {
-        self.sequence.used.store(bytes, Ordering::Relaxed); // exact inside SEQ, a hint elsewhere
+        self.sequence.used.store(bytes, Ordering::Relaxed); // exact under the sequencer lock, a hint elsewhere
     }
 
-    /// Sizes of what is stored, and the commit as of which.
+    /// Returns the total sizes and the revision to which they apply.
     pub(crate) fn totals(&self) -> (Totals, Revision) {
         (self.databases().iter().fold(Totals::default(), Totals::and), Revision(self.state.last))
     }
 
-    /// Sizes of each database.
     pub(crate) fn databases(&self) -> [Totals; Database::COUNT] {
         self.state.databases.map(Sizes::totals)
     }
 
-    /// # Errors
-    /// [`Error::Conflict`] if one of the databases was changed after the revision.
+    /// Returns [`Error::Conflict`] if one of `databases` has changed after revision `since`.
     pub(crate) fn check_unchanged(&self, (databases, since): (Databases, Revision)) -> Result<(), Error> {
         let is_changed = databases.iter().any(|database| self.state.databases[database.index()].changed_at > since);
         if is_changed { Err(Error::Conflict { keys: Vec::new() }) } else { Ok(()) }
     }
 
-    /// The commit that empties databases: `publish` is told the sizes that each had, too. Returns how many keys went.
+    /// Commits a clear of `databases`, passing their previous sizes to `publish`. Returns the revision and the number
+    /// of keys removed.
     pub(crate) fn commit_clear(
         &mut self,
         databases: Databases,
@@ -100,7 +97,7 @@ mod tests {
     use crate::{Config, Engine};
 
     #[test]
-    fn a_commit_is_refused_once_a_database_that_it_relies_on_has_changed() {
+    fn commit_conflicts_when_a_guarded_database_changes() {
         let engine = Engine::open(Config::default());
         let (mut worker, mut other) = (engine.worker(), engine.worker());
         let one = Database::new(1).unwrap();
