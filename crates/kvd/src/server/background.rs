@@ -1,5 +1,5 @@
-//! The thread beside the serving ones: gives the store its time, removes what has expired, ends transactions that were left
-//! alone, and frees what is too large or too late for a serving thread to free. Knows nothing of what it frees.
+//! The background thread. It advances the store's clock, removes expired keys, ends idle transactions, and frees memory
+//! that worker threads have deferred.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,39 +13,35 @@ use tracing::{info, warn};
 use super::clock::{Clock, STEP_MS, roughly};
 use super::shared::Shared;
 
-/// How long the store may be left alone.
+/// The interval between maintenance passes.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// How long the store's time may stand still where keys end by it.
+/// The interval between clock updates while TTLs are in use.
 const TICK: Duration = Duration::from_millis(STEP_MS);
 
-/// From so much on, in ms, people are told that the system clock was set.
+/// The smallest system clock jump that is logged.
 const TOLD_MS: u64 = 1_000;
 
-/// Segments of the index that are swept between two looks at the clock: where many keys end together, some 100 ms of removals.
+/// The number of index segments swept between two clock updates. This takes about 100 ms when many keys expire
+/// together.
 const SWEEP_SEGMENTS: usize = 512;
 
-/// So many times in a round at most, which ends with the last segment: all of them up to some ten million keys.
+/// The maximum number of sweeps per pass. It covers the whole index up to about ten million keys.
 const SWEEPS: usize = 128;
 
-/// How long the rest of a sorted list waits for a client at least, and at most twice as long.
+/// An unused sorted listing is kept for at least this long, and at most twice as long.
 const LIST_IDLE: Duration = Duration::from_secs(10);
 
-/// The thread. It ends when it is told to.
 pub(super) struct Background {
     is_ending: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
 
 impl Background {
-    /// Starts the thread.
-    ///
-    /// # Errors
-    /// The system gives no thread.
     pub(super) fn start(shared: &Arc<Shared>) -> anyhow::Result<Background> {
         let is_ending = Arc::new(AtomicBool::new(false));
         let (beside, ending) = (Arc::clone(shared), Arc::clone(&is_ending));
-        // At once: a time to live counts from here.
+        // Update the clock before the first request, because TTLs count from the store's current time.
         shared.inside.opened().tick();
         let work = move || {
             let (engine, clock) = (&beside.inside.opened().engine, &beside.inside.opened().clock);
@@ -58,7 +54,7 @@ impl Background {
                 for _ in 0..SWEEPS {
                     clock.tick(engine);
                     lag_ms = engine.sweep(&mut worker, SWEEP_SEGMENTS).max(lag_ms);
-                    // At once: where many keys end together a round takes seconds.
+                    // Publish the lag immediately, because a pass takes seconds when many keys expire together.
                     if lag_ms > 0 {
                         beside.set_expiry_lag_ms(lag_ms);
                     }
@@ -77,10 +73,11 @@ impl Background {
                 let before = std::mem::replace(&mut rekeyed, engine.stats().rekeyed);
                 if rekeyed > before {
                     warn!(
-                        "many keys have one hash, as if someone had chosen them to: all keys are placed by SipHash now"
+                        "many keys have the same hash, which may indicate a hash flooding attack: the index now \
+                         uses SipHash"
                     );
                 }
-                // A slice at a time, since the store's time stands still meanwhile.
+                // Run maintenance in short slices, because the store's clock does not advance during a slice.
                 let wait = if engine.maintain(&mut worker) { Duration::ZERO } else { PERIOD };
                 if !pause(engine, clock, &ending, wait) {
                     return;
@@ -91,10 +88,7 @@ impl Background {
         Ok(Background { is_ending, thread: thread.context("starting a thread")? })
     }
 
-    /// Ends the thread.
-    ///
-    /// # Errors
-    /// It panicked.
+    /// Stops the thread and waits for it to exit.
     pub(super) fn end(self) -> anyhow::Result<()> {
         self.is_ending.store(true, Ordering::Release); // pairs with the load in `pause`
         self.thread.thread().unpark();
@@ -102,7 +96,7 @@ impl Background {
     }
 }
 
-/// Waits, while the store's time goes on. Returns whether the thread is to go on too.
+/// Sleeps for `wait` while keeping the store's clock up to date. Returns `false` if the thread must stop.
 fn pause(engine: &Engine, clock: &Clock, is_ending: &AtomicBool, wait: Duration) -> bool {
     let until = Instant::now() + wait;
     loop {
@@ -120,7 +114,7 @@ fn pause(engine: &Engine, clock: &Clock, is_ending: &AtomicBool, wait: Duration)
     }
 }
 
-/// How far the system clock was set when people were last told, in milliseconds.
+/// The system clock's offset from elapsed time when a jump was last logged, in milliseconds.
 #[derive(Default)]
 struct ClockSet(i64);
 
@@ -135,7 +129,8 @@ impl ClockSet {
         let direction = if offset_ms > self.0 { "ahead" } else { "back" };
         self.0 = offset_ms;
         let by = roughly(by_ms);
-        info!("the system clock was set {direction} by {by}: times to live go on as they were, moments follow it");
+        info!("the system clock was set {direction} by {by}: relative TTLs are unaffected, and absolute expiry \
+             times follow the new time");
         if engine.has_outdated_times() {
             shared.inside.snapshots.ask();
         }

@@ -1,4 +1,4 @@
-//! Long work, on a thread that serves no connections.
+//! Runs slow work on the blocking thread pool so that it does not stall connections.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use kvd_wire::resp::error::Refusal;
 use kvd_wire::rest::problem::Problem;
 use tracing::error;
 
-/// The work panicked. The log has more.
+/// The error returned when a blocking task panics. The details are logged.
 #[derive(Debug)]
 pub(super) struct Failed;
 
@@ -20,7 +20,7 @@ impl From<Failed> for Problem {
 
 impl From<Failed> for Refusal {
     fn from(_: Failed) -> Refusal {
-        "ERR internal error; the server's log has more".into()
+        "ERR internal error; see the server log for details".into()
     }
 }
 
@@ -28,7 +28,8 @@ tokio::task_local! {
     static KEPT: Option<Arc<dyn Any + Send + Sync>>;
 }
 
-/// Keeps a guard until a future has ended, and with it all long work that it has begun. That goes on when the future is dropped.
+/// Holds `guard` until `future` and all blocking tasks that it started have finished. Blocking tasks keep running if
+/// the future is dropped.
 pub(super) fn keeping<F: Future>(
     guard: Option<Arc<dyn Any + Send + Sync>>,
     future: F,
@@ -36,10 +37,8 @@ pub(super) fn keeping<F: Future>(
     KEPT.scope(guard, future)
 }
 
-/// Does work on such a thread. The work can ask whether a client still waits for it: none does once this future is dropped.
-///
-/// # Errors
-/// The work panicked.
+/// Runs `work` on the blocking thread pool. Its `Awaited` argument reports whether this future has been dropped, so
+/// that the work can stop early.
 pub(super) async fn run<T: Send + 'static>(work: impl FnOnce(Awaited) -> T + Send + 'static) -> Result<T, Failed> {
     let waiter = Waiter::default();
     let (awaited, kept) = (waiter.awaited(), KEPT.try_with(Option::clone).ok());

@@ -1,5 +1,5 @@
-//! Bytes of bodies on their way in and out, in bounded amounts: what comes in is counted against a budget of the whole
-//! server while it is in memory; what goes out is handed to the socket piece by piece, without a copy.
+//! Memory accounting for HTTP bodies. Request bodies count against a server-wide budget while they are in memory.
+//! Response bodies are written to the socket in chunks, without copying.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -16,36 +16,36 @@ use kvd_types::{KEY_BYTES_CEILING, Limit, LimitExceeded, Limits};
 use kvd_wire::rest::problem::Problem;
 use tokio::time::timeout;
 
-/// Memory for all request bodies of a server together.
+/// The memory budget shared by all request bodies.
 pub(super) struct Budget {
-    /// Changes when the configuration is read again.
+    /// Changes when the configuration is reloaded.
     bytes_max: AtomicUsize,
     used: AtomicUsize,
-    /// Where it is counted once more, with what is on its way out.
+    /// The server's total buffer usage, which includes this budget and outgoing responses.
     buffers: Buffers,
-    /// The allowances of all workers together, in bytes.
+    /// The sum of all workers' allowances, in bytes.
     allowances: usize,
 }
 
-/// What a worker has in use of its own part of the budget, in bytes. Short bodies that announce their length are counted
-/// here, so that they store to no cache line that workers share.
+/// The bytes in use from a worker's private share of the budget. Short bodies of known length are counted here, to
+/// avoid writing to a cache line that workers share.
 #[derive(Default)]
 pub(super) struct Allowance(Cell<usize>);
 
-/// Of each worker, in bytes.
 const ALLOWANCE_BYTES: usize = 64 << 10;
 
-/// Workers have allowances where the budget is at least so many times all of them.
+/// Per-worker allowances are enabled only if the budget is at least this multiple of their sum.
 const ALLOWANCES_SHARE: usize = 64;
 
-/// What an item of an import has beside its value, in bytes: above all a key, of which JSON may write each byte as six.
+/// The maximum size of an import item without its value. Most of it is the key, because JSON may escape each byte as
+/// six.
 const BESIDE_VALUE_BYTES_MAX: usize = 6 * KEY_BYTES_CEILING + 4096;
 
-/// Part of the budget, given back when dropped.
+/// A reservation from the budget, released on drop.
 pub(super) struct Reserved<'a> {
     budget: &'a Budget,
     bytes: usize,
-    /// Bytes of a worker's allowance, in the place of the others.
+    /// Set if the bytes come from a worker's allowance instead of the shared counter.
     allowed: Option<(&'a Allowance, usize)>,
 }
 
@@ -55,12 +55,12 @@ impl Budget {
         Budget { bytes_max: AtomicUsize::new(bytes_max), used: AtomicUsize::new(0), buffers, allowances }
     }
 
-    /// What is set aside for workers, in bytes.
+    /// Returns the number of bytes reserved for per-worker allowances.
     fn set_aside(&self) -> usize {
         if self.bytes_max() / ALLOWANCES_SHARE >= self.allowances { self.allowances } else { 0 }
     }
 
-    /// Room for a whole body in the allowance, if that has so much left.
+    /// Reserves an entire body from the worker's allowance, or returns `None` if it does not fit.
     fn allow<'a>(&'a self, allowance: &'a Allowance, bytes: u64) -> Option<Reserved<'a>> {
         let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= ALLOWANCE_BYTES - allowance.0.get())?;
         (self.set_aside() > 0).then(|| {
@@ -69,74 +69,70 @@ impl Budget {
         })
     }
 
-    /// All of it.
     pub(super) fn bytes_max(&self) -> usize {
-        self.bytes_max.load(Ordering::Relaxed) // no partner: it stands for nothing but itself
+        self.bytes_max.load(Ordering::Relaxed) // Relaxed: the limit publishes no other data.
     }
 
-    /// Makes it larger or smaller; what is taken stays taken.
+    /// Resizes the budget. Existing reservations remain valid.
     pub(super) fn set_bytes_max(&self, bytes: usize) {
-        self.bytes_max.store(bytes, Ordering::Relaxed); // no partner, as above
+        self.bytes_max.store(bytes, Ordering::Relaxed); // Relaxed: the limit publishes no other data.
     }
 
-    /// Whether a request of so many bytes is too much even when there is no other.
+    /// Returns whether a request of this size exceeds the entire budget.
     pub(super) fn never_fits(&self, bytes: u64) -> bool {
         bytes > self.bytes_max() as u64
     }
 
-    /// Longest item of an import, in bytes. A value that fits the budget is a third longer in a file, as base64.
+    /// Returns the maximum size of an import item. Base64 makes a value one third larger in the file than in memory.
     pub(super) fn item_bytes_max(&self) -> usize {
         let bytes_max = self.bytes_max();
         bytes_max.saturating_add(bytes_max / 3).saturating_add(BESIDE_VALUE_BYTES_MAX)
     }
 
-    /// Nothing yet: it grows.
     pub(super) fn reserve(&self) -> Reserved<'_> {
         Reserved { budget: self, bytes: 0, allowed: None }
     }
 }
 
 impl Reserved<'_> {
-    /// Takes `bytes` more.
-    ///
-    /// # Errors
-    /// 503 when the budget is spent; the client may try again.
+    /// Reserves `bytes` more, or fails with a retryable 503 if the budget is exhausted.
     fn grow(&mut self, bytes: usize) -> Result<(), Problem> {
         if self.allowed.is_some() || self.hold(self.bytes + bytes) { Ok(()) } else { Err(Problem::busy()) }
     }
 
-    /// Takes as much as makes it `bytes`, or gives back what is more. Returns whether the budget has that much.
+    /// Resizes the reservation to `bytes`. Returns `false` if the budget has too little left.
     pub(super) fn hold(&mut self, bytes: usize) -> bool {
         self.hold_up_to(bytes, self.budget.bytes_max())
     }
 
-    /// The same for an item of an import: where nobody else holds anything, it may have as much as one item needs.
+    /// Resizes the reservation for an import item. If this is the only reservation, it may exceed the budget, up to the
+    /// maximum item size.
     pub(super) fn hold_item(&mut self, bytes: usize) -> bool {
         self.hold_up_to(bytes, self.budget.item_bytes_max())
     }
 
-    /// `alone_max`: what all may come to while this is the only part that is taken.
+    /// Resizes the reservation. `alone_max` is the limit that applies if there is no other reservation.
     fn hold_up_to(&mut self, bytes: usize, alone_max: usize) -> bool {
         if bytes == self.bytes {
-            // Mostly nothing is held and nothing needed: not worth a store that all workers share.
+            // Usually both sizes are zero. Skip the write to the shared counter.
             return true;
         }
         let used = &self.budget.used;
         if let Some(more) = bytes.checked_sub(self.bytes).filter(|more| *more > 0) {
-            let before = used.fetch_add(more, Ordering::Relaxed); // no partner, see `used`
+            let before = used.fetch_add(more, Ordering::Relaxed); // Relaxed: the counter publishes no other data.
             let max = if before == self.bytes {
                 alone_max
             } else {
                 self.budget.bytes_max().saturating_sub(self.budget.set_aside())
             };
             if before + more > max {
-                // What one can't have must not be missing to others.
-                used.fetch_sub(more, Ordering::Relaxed); // as above
+                // Undo the failed reservation so that other requests can use the bytes.
+                used.fetch_sub(more, Ordering::Relaxed);
                 return false;
             }
             self.budget.buffers.add(more as u64);
         } else {
-            used.fetch_sub(self.bytes - bytes, Ordering::Relaxed); // as above
+            used.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
             self.budget.buffers.remove((self.bytes - bytes) as u64);
         }
         self.bytes = bytes;
@@ -153,14 +149,14 @@ impl Drop for Reserved<'_> {
     }
 }
 
-/// Reads a whole body of at most as many bytes as `limit` allows.
+/// Reads an entire request body, up to `limit`.
 ///
-/// The result owns exactly its bytes: no part of a socket's buffer is kept alive by a value.
+/// The result has its own exactly sized allocation, so a stored value never keeps a socket buffer alive.
 ///
 /// # Errors
-/// 413, or 507 for what is more than the whole budget, before anything is read when the announced length is too much, or as soon
-/// as too much has come; 408 when the client pauses for too long; 503 when others have spent the budget; 400 when the client
-/// went away.
+/// Returns 413 if the body exceeds the limit, and 507 if it exceeds the entire budget. A declared length is checked
+/// before reading. Returns 408 if the client stalls, 503 if other requests have exhausted the budget, and 400 if the
+/// client disconnects.
 pub(super) async fn read<'a>(
     body: &mut Incoming,
     limit: Limit,
@@ -183,7 +179,7 @@ pub(super) async fn read<'a>(
     while let Some(frame) =
         timeout(limits.body_idle_timeout, body.frame()).await.map_err(|_| Problem::request_timeout())?
     {
-        // Trailers say nothing to us.
+        // Ignore HTTP trailers.
         let Ok(data) = frame.map_err(|_| Problem::incomplete_body())?.into_data() else { continue };
         let length = read.len() + data.len();
         if length > bytes_max {
@@ -197,7 +193,7 @@ pub(super) async fn read<'a>(
             return Ok((Bytes::copy_from_slice(&data), reserved));
         }
         if read.capacity() == 0 {
-            // The pages of what never comes are never touched.
+            // Reserving the declared length is cheap, because pages are only touched when data arrives.
             read.reserve_exact(announced.map_or(0, |length| length as usize));
         }
         read.extend_from_slice(&data);
@@ -206,10 +202,8 @@ pub(super) async fn read<'a>(
     Ok((Bytes::from(read), reserved))
 }
 
-/// Reads a body that is of no use when it is longer than `bytes_max`; nothing of the budget is worth taking for one that is not.
-///
-/// # Errors
-/// 400 for a longer one, and as [`read`].
+/// Reads a body of at most `bytes_max` bytes, which is too small to count against the budget. A longer body fails
+/// with 400.
 pub(super) async fn read_short(body: &mut Incoming, bytes_max: usize, limits: &Limits) -> Result<Bytes, Problem> {
     let whole = timeout(limits.body_idle_timeout, Limited::new(body, bytes_max).collect());
     match whole.await.map_err(|_| Problem::request_timeout())? {
@@ -219,8 +213,8 @@ pub(super) async fn read_short(body: &mut Incoming, bytes_max: usize, limits: &L
     }
 }
 
-/// Reads the rest of a refused request's body and throws it away, so that the client gets to read the answer instead of an
-/// error about the connection. A client that goes on for more than a batch may be, or pauses, is cut off.
+/// Drains the body of a rejected request, so that the client sees the response instead of a connection reset. Stops if
+/// the client stalls or sends more than the batch size limit.
 pub(super) async fn discard(mut body: Incoming, limits: Limits) {
     let mut left = limits.batch_bytes_max;
     while let Ok(Some(Ok(frame))) = timeout(limits.body_idle_timeout, body.frame()).await {
@@ -232,12 +226,12 @@ pub(super) async fn discard(mut body: Incoming, limits: Limits) {
     }
 }
 
-/// An answer's body that leaves in pieces: one big reader doesn't hold up its neighbours.
+/// A response body that is sent in chunks, so that one large response does not stall other connections.
 pub(super) struct Pieces {
     rest: Bytes,
 }
 
-/// Bytes counted among the buffers until this is dropped.
+/// A guard that counts bytes towards the server's buffer usage until it is dropped.
 pub(super) struct Counted {
     buffers: Buffers,
     bytes: u64,
@@ -250,7 +244,6 @@ impl Counted {
         Counted { buffers: buffers.clone(), bytes }
     }
 
-    /// It is so much now.
     pub(super) fn set(&mut self, bytes: usize) {
         let bytes = bytes as u64;
         self.buffers.add(bytes);
@@ -265,7 +258,7 @@ impl Drop for Counted {
     }
 }
 
-/// Memory with its count.
+/// A buffer together with the guard that accounts for it.
 struct Owned<T> {
     memory: T,
     _counted: Counted,
@@ -277,22 +270,22 @@ impl<T: AsRef<[u8]>> AsRef<[u8]> for Owned<T> {
     }
 }
 
-/// Bytes on their way out, which are counted until the last part of them is dropped: hyper keeps what a client does not read, and
-/// drops the body that they came from before that.
+/// Wraps outgoing data so that it counts as buffer usage until its last slice is dropped. Counting the body would not
+/// be enough, because hyper drops the body while it still buffers unsent data.
 pub(super) fn counted(memory: impl AsRef<[u8]> + Send + 'static, buffers: &Buffers) -> Bytes {
     let _counted = Counted::new(buffers, memory.as_ref().len());
     Bytes::from_owner(Owned { memory, _counted })
 }
 
-/// Longest piece. Of the order of a socket's buffer, so that more would wait anyway.
+/// The maximum chunk size. It is about the size of a socket buffer, so a larger chunk would have to wait anyway.
 const PIECE_BYTES_MAX: usize = 256 << 10;
 
-/// From this size on, in bytes, an answer is counted: a shorter one is not worth a store that all workers share.
+/// Smaller responses are not counted, to avoid a write to a counter that all workers share.
 pub(super) const COUNTED_BYTES_MIN: usize = 16 << 10;
 
 impl Pieces {
     pub(super) fn new(whole: Bytes, buffers: &Buffers) -> Pieces {
-        // A value that lies in the store is counted there.
+        // A value that is shared with the store is already counted there.
         let is_counted = whole.len() >= COUNTED_BYTES_MIN && whole.is_unique();
         Pieces { rest: if is_counted { counted(whole, buffers) } else { whole } }
     }
@@ -326,15 +319,15 @@ mod tests {
         let (budget, allowance) = (Budget::new(bytes_max, 2, buffers.clone()), Allowance::default());
         let mut short = budget.allow(&allowance, ALLOWANCE_BYTES as u64 - 1).unwrap();
         short.grow(1_000).unwrap();
-        assert_eq!(buffers.bytes(), 0, "nothing shared is stored to");
+        assert_eq!(buffers.bytes(), 0, "the shared counter is unchanged");
         assert!(budget.allow(&allowance, 2).is_none());
         drop(short);
         assert!(budget.allow(&allowance, ALLOWANCE_BYTES as u64).is_some());
 
         let (mut one, mut other) = (budget.reserve(), budget.reserve());
         assert!(one.hold(bytes_max - 2 * ALLOWANCE_BYTES) && !other.hold(1));
-        assert!(one.hold(bytes_max), "a body that is alone may be as long as the limit says");
+        assert!(one.hold(bytes_max), "a single body may use the entire budget");
         budget.set_bytes_max(bytes_max - 1);
-        assert!(budget.allow(&allowance, 1).is_none(), "a small budget sets nothing aside");
+        assert!(budget.allow(&allowance, 1).is_none(), "a small budget has no per-worker allowances");
     }
 }

@@ -1,4 +1,4 @@
-//! The client of a connection: to this server, or to another member of its cluster, which hands the connection on.
+//! Describes the client of a connection, whether it connects directly or through another cluster member.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,33 +8,27 @@ use kvd_cluster::Client;
 use super::stream::Stream;
 use super::tls::client_names;
 
-/// The client of a connection.
 pub(super) struct Caller {
     /// None for a Unix socket.
     pub(super) address: Option<SocketAddr>,
-    /// Ours; none as above.
+    /// The server's own address. `None` for a Unix socket.
     pub(super) local: Option<SocketAddr>,
-    /// Of its certificate.
+    /// The names in the client's TLS certificate.
     pub(super) names: Vec<String>,
     /// Whether its TCP connection uses TLS. `None` for a Unix socket, and for a client that an older member forwards.
     pub(super) is_tls: Option<bool>,
-    /// Another member has let it in, and hands on what it says.
+    /// Whether another member accepted the connection and proxies it to this one.
     pub(super) is_forwarded: bool,
 }
 
 impl Caller {
-    /// # Errors
-    /// The connection is gone already.
     pub(super) fn new(stream: &Stream) -> io::Result<Caller> {
         let (address, local) = stream.addresses()?.unzip();
         let is_tls = address.map(|_| matches!(stream, Stream::Tls(_)));
         Ok(Caller { address, local, names: client_names(stream), is_tls, is_forwarded: false })
     }
 
-    /// One that another member tells of.
-    ///
-    /// # Errors
-    /// As above.
+    /// Describes a client whose connection another member proxies over `stream`.
     pub(super) fn forwarded(client: Client, stream: &Stream) -> io::Result<Caller> {
         let local = stream.addresses()?.map(|(_, local)| local);
         Ok(Caller {
@@ -46,7 +40,7 @@ impl Caller {
         })
     }
 
-    /// As another member is told of it.
+    /// Returns the description of this client that is sent to another member.
     pub(super) fn client(&self) -> Client {
         let address = self.address.map(|address| address.to_string()).unwrap_or_default();
         Client { address, names: self.names.clone(), is_tls: self.is_tls }

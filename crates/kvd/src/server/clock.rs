@@ -1,5 +1,5 @@
-//! The clocks that drive the store: elapsed time, which goes on while the machine sleeps, and the system clock, which somebody
-//! may set. Owns how they are read, and how often the store is told; what follows from a time is the engine's.
+//! Reads the two clocks that drive the store: monotonic elapsed time, which includes system suspend, and the system
+//! clock, which can jump. This module decides how often the store's time is updated. The engine handles expiry.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,69 +10,68 @@ use kvd_engine::Engine;
 use kvd_types::Now;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Two clocks that are read within this time were read at one moment.
+/// Two clock readings within this interval count as simultaneous.
 const MOMENT: Duration = Duration::from_micros(500);
 
-/// So many tries to do so. A busy machine may interrupt each.
+/// The maximum number of attempts to read both clocks simultaneously. A busy machine may preempt any attempt.
 const TRIES: usize = 5;
 
-/// The store is told the time so often, in ms, where anything goes by it.
+/// The interval between updates of the store's time while TTLs are in use.
 pub(super) const STEP_MS: u64 = 4;
 
-/// From so far apart on, in ms, people are told of it.
+/// The smallest clock difference that is logged.
 pub(super) const APART_MS: u64 = 60_000;
 
-/// The clocks since a moment at which both said the same.
+/// Tracks elapsed time and the system clock from a common starting point.
 pub(super) struct Clock {
-    /// What the system clock said then, in ms since 1970.
+    /// The system time at the starting point, in milliseconds since 1970.
     begin_ms: u64,
     begun: Duration,
-    /// Whether anything goes by the time: from then on the store is told often.
+    /// Set once a command uses a TTL. From then on the store's time is updated frequently.
     is_needed: AtomicBool,
-    /// The thread that tells it, to be woken at the first need.
+    /// The thread that updates the store's time. It is woken when `is_needed` is first set.
     ticker: OnceLock<Thread>,
-    /// The members of a cluster have one time, which the store is told with their commits.
+    /// Whether the store uses the cluster's time, which arrives with replicated commits.
     is_shared: bool,
 }
 
 impl Clock {
-    /// Begins now.
     pub(super) fn start() -> Clock {
         let (begun, begin_ms) = both();
         Clock { begin_ms, begun, is_needed: AtomicBool::new(false), ticker: OnceLock::new(), is_shared: false }
     }
 
-    /// The same for a member of a cluster: it measures, and the store goes by the cluster's time.
+    /// Converts this into a cluster member's clock, which measures time but does not update the store.
     pub(super) fn shared(self) -> Clock {
         Clock { is_shared: true, ..self }
     }
 
-    /// Whether the store goes by another one.
     pub(super) fn is_shared(&self) -> bool {
         self.is_shared
     }
 
-    /// What the system clock said at the begin, in milliseconds since 1970.
+    /// Returns the system time at startup, in milliseconds since 1970.
     pub(super) fn begin_ms(&self) -> u64 {
         self.begin_ms
     }
 
-    /// Elapsed time, in milliseconds.
+    /// Returns the system time at startup plus the monotonic time since then, in milliseconds.
     pub(super) fn elapsed_ms(&self) -> u64 {
         self.elapsed_ms_at(boot_time())
     }
 
-    /// Tells the store what time it is.
+    /// Updates the store's time, unless the store uses the cluster's time.
     pub(super) fn tick(&self, engine: &Engine) {
         if !self.is_shared {
             engine.tick_to(self.now());
         }
     }
 
-    /// The same before a command that goes by the time, and from now on often.
+    /// Updates the store's time before a command that uses a TTL, and turns on frequent updates.
     pub(super) fn tick_for(&self, engine: &Engine) {
         self.tick(engine);
-        // AcqRel: pairs with the load in `is_needed`. The thread sees it when it is woken. The load spares a shared store.
+        // AcqRel: pairs with the load in `is_needed`, so the woken thread sees the flag. Loading first avoids a write
+        // to a shared cache line.
         if !self.is_needed()
             && !self.is_needed.swap(true, Ordering::AcqRel)
             && let Some(ticker) = self.ticker.get()
@@ -81,12 +80,12 @@ impl Clock {
         }
     }
 
-    /// Whether anything goes by the time.
+    /// Returns whether any command has used a TTL.
     pub(super) fn is_needed(&self) -> bool {
         self.is_needed.load(Ordering::Acquire) // pairs with the swap in `tick_for`
     }
 
-    /// This thread tells the store from now on.
+    /// Registers the current thread as the one that updates the store's time.
     pub(super) fn is_told_here(&self) {
         self.ticker.get_or_init(std::thread::current);
     }
@@ -104,7 +103,7 @@ impl Clock {
     }
 }
 
-/// What both clocks say at one moment: the time since the machine was started, and the system clock in ms.
+/// Reads both clocks as close together as possible. Returns the time since boot and the system time in milliseconds.
 fn both() -> (Duration, u64) {
     let mut best = (Duration::MAX, (Duration::ZERO, 0));
     for _ in 0..TRIES {
@@ -120,7 +119,7 @@ fn both() -> (Duration, u64) {
     best.1
 }
 
-/// How long that is, as people say it.
+/// Formats a duration in its largest suitable unit, such as "2 hours".
 pub(super) fn roughly(ms: u64) -> String {
     let units = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes"), (1_000, "seconds")];
     let whole = units.into_iter().map(|(unit_ms, unit)| (ms / unit_ms, unit)).find(|(count, _)| *count >= 2);
@@ -128,14 +127,14 @@ pub(super) fn roughly(ms: u64) -> String {
     format!("{count} {unit}")
 }
 
-/// The system clock. One that stands before 1970 counts as just that.
+/// Returns the system time in milliseconds since 1970, or 0 if it is earlier.
 fn wall_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |wall| u64::try_from(wall.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Time since the machine was started, with that while it slept.
+/// Returns the time since boot, including time spent suspended.
 fn boot_time() -> Duration {
-    // Elsewhere the monotonic clock counts sleep too.
+    // Outside Linux, the monotonic clock already includes suspend.
     let clock = if cfg!(target_os = "linux") { ClockId::Boottime } else { ClockId::Monotonic };
     let time = clock_gettime(clock);
     Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
@@ -146,13 +145,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_told_in_its_largest_unit() {
+    fn durations_use_the_largest_unit() {
         let told = [900, 59_999, 119_999, 7_200_000, 172_799_999, 364 * 86_400_000].map(roughly);
         assert_eq!(told, ["900 ms", "59 seconds", "119 seconds", "2 hours", "47 hours", "364 days"]);
     }
 
     #[test]
-    fn both_clocks_go_on_together() {
+    fn both_clocks_advance_together() {
         let clock = Clock::start();
         let first = clock.now();
         assert!(first.offset_ms.abs() <= 2, "{first:?}");

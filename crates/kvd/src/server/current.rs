@@ -1,21 +1,20 @@
-//! A value that every request reads and that hardly ever changes. Each thread has it at hand, and looks with one load whether
-//! there is a newer one; only then it takes a lock. Knows nothing of what the value is.
+//! A read-mostly value with per-thread caches. A reader checks a version counter with one atomic load, and takes the
+//! lock only if the value has changed.
 
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The value, shared by all threads.
 pub(super) struct Current<T> {
     newest: Mutex<Arc<T>>,
-    /// How often it was changed.
+    /// The version, incremented by each update.
     changes: AtomicU64,
 }
 
-/// What one thread has at hand of it.
+/// One thread's cached copy of the value.
 pub(super) struct Held<T> {
     value: RefCell<Arc<T>>,
-    /// The changes that are in it, at least.
+    /// The cached value is at least as new as this version.
     changes: Cell<u64>,
 }
 
@@ -24,31 +23,31 @@ impl<T> Current<T> {
         Current { newest: Mutex::new(Arc::new(value)), changes: AtomicU64::new(0) }
     }
 
-    /// Changes it: what is read from now on is the new one.
+    /// Replaces the value for all subsequent reads.
     pub(super) fn set(&self, value: T) {
         *self.lock() = Arc::new(value);
-        // Release: pairs with the load in `read`. Who sees the change finds the value.
+        // Release: pairs with the load in `read`. A reader that sees the new version also sees the new value.
         self.changes.fetch_add(1, Ordering::Release);
     }
 
-    /// The newest value, for who asks seldom.
     pub(super) fn newest(&self) -> Arc<T> {
         Arc::clone(&self.lock())
     }
 
-    /// How often it was changed: who has seen this number has the value at hand, or a newer one.
+    /// Returns the version. A subsequent read sees a value that is at least this new.
     pub(super) fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire) // pairs with `set`
     }
 
-    /// For one more thread.
+    /// Creates a cache for one thread.
     pub(super) fn hold(&self) -> Held<T> {
-        // Older than the value at most: then the next `read` takes it once more.
+        // Load the version before the value. If an update comes in between, the next `read` merely refreshes the cache
+        // again.
         let changes = Cell::new(self.changes.load(Ordering::Acquire)); // pairs with `set`
         Held { value: RefCell::new(Arc::clone(&self.lock())), changes }
     }
 
-    /// Shows the newest value, with the number of changes so far.
+    /// Calls `see` with the latest value and its version.
     pub(super) fn read<R>(&self, held: &Held<T>, see: impl FnOnce(&T, u64) -> R) -> R {
         // Acquire: pairs with the addition in `set`.
         let changes = self.changes.load(Ordering::Acquire);
@@ -59,7 +58,7 @@ impl<T> Current<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Arc<T>> {
-        // An assignment is done or not.
+        // Poisoning is harmless, because the lock only protects a single assignment.
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,35 +1,35 @@
-//! Deleting all keys with a prefix: a walk over the keys, and a commit for each page of it. Owns that loop; to other clients,
-//! some keys are gone and others not yet, and what others add meanwhile may stay.
+//! Deletes all keys with a prefix by scanning them and committing one page at a time. The operation is not atomic:
+//! other clients can see a partial result, and keys added during the scan may survive.
 
 use kvd_engine::{Engine, Position, Worker};
 use kvd_types::{Command, Delete, Error, Key, List, ListValues, Reply, Revision};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::response::Answer;
 
-/// Keys of a commit. Few enough that it holds nobody up.
+/// The number of keys per commit, small enough not to delay other clients.
 const BATCH_KEYS: usize = 1_000;
 
-/// What went.
 #[derive(Default)]
 pub(super) struct Deletion {
     pub(super) deleted: u64,
-    /// The last commit's; where nothing was deleted, the one that was looked at.
+    /// The revision of the last commit, or the revision that was scanned if nothing was deleted.
     pub(super) revision: Revision,
-    /// What the answer waits for.
+    /// The position that must be visible before the response is sent.
     pub(super) position: Position,
-    /// Why not all of them did. To be told when what went is there to stay: it says how many.
+    /// The error that stopped the deletion. It includes the number of deleted keys, so it must also wait for
+    /// `position`.
     pub(super) failure: Option<Problem>,
 }
 
-/// Deletes all keys that begin with `prefix`, or those before the store took no more deletes. Long work, for a thread that serves
-/// no one.
+/// Deletes all keys that start with `prefix`, stopping at the first error. This is slow, so call it on a blocking
+/// thread.
 pub(super) fn delete_prefix(engine: &Engine, prefix: &Key<'_>, answer: &Answer) -> Deletion {
     let mut worker = engine.worker();
     let mut done = Deletion::default();
     loop {
         match walk(engine, &mut worker, prefix, &mut done) {
             Ok(()) => return done,
-            // Its keys were put into another order: those that are left are found from the begin.
+            // The index was reordered. Restart the scan to find the remaining keys.
             Err(Error::StaleCursor) => {}
             Err(error) => {
                 done.failure = Some(answer.refuse_whole(error).after(&format!("{} keys were deleted", done.deleted)));
@@ -45,7 +45,7 @@ fn walk(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, done: &mut Delet
         let list = List { prefix: prefix.borrow(), limit: BATCH_KEYS, cursor, values: ListValues::None };
         let page = match engine.execute(worker, &Command::List(list))? {
             Reply::Page(page) => page,
-            other => unreachable!("a list is answered with a page: {other:?}"),
+            other => unreachable!("expected a page in reply to a list: {other:?}"),
         };
         done.revision = done.revision.max(page.revision);
         let deletes: Vec<Delete<'_>> = page.items.into_iter().map(|item| Delete::new(item.key)).collect();
@@ -56,7 +56,7 @@ fn walk(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, done: &mut Delet
                     done.revision = revision;
                     done.position = done.position.and(worker.position());
                 }
-                other => unreachable!("a delete of many is answered as one: {other:?}"),
+                other => unreachable!("unexpected reply to a multi-key delete: {other:?}"),
             }
         }
         cursor = page.cursor;

@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::daemon::quoted;
 
 pub(super) const REMOVED: &str =
-    "this server was taken out of its cluster: to have it back, start it with an empty data directory and --join";
+    "this server was removed from its cluster: to add it again, start it with an empty data directory and --join";
 
 pub(super) enum Departure {
     /// An operator has removed the member.
@@ -34,10 +34,7 @@ impl Departure {
         }
     }
 
-    /// Prepares what follows the stop.
-    ///
-    /// # Errors
-    /// The member needs an operator.
+    /// Decides whether the server exits or restarts, and prepares the restart. Fails if an operator must intervene.
     pub(super) fn prepare(self, config: &Config, shared: &Shared) -> anyhow::Result<End> {
         match self {
             Departure::Removed => {

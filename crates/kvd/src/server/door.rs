@@ -1,5 +1,6 @@
-//! The door: every way from a client to the data, or to control of the server. A session says which client asks (`Principal`) and
-//! what for (`Request`); then it gets what is inside, or the reason why not. Threads that serve no client are inside already.
+//! Authorization. Every client request for data or for control of the server passes through this module. A session
+//! supplies the client's identity (`Principal`) and the operation (`Request`), and receives either access to the store
+//! or a denial. Internal threads need no authorization.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,25 +17,25 @@ use super::inside::Inside;
 use super::shared::Shared;
 use crate::tokens::Token;
 
-/// What the log calls lines about who did what; they are written at any level.
+/// The log target of audit lines, which are written at every log level.
 pub(crate) const AUDIT: &str = "audit";
 
-/// Most beginnings of keys that a refusal names.
+/// The maximum number of key prefixes listed in a permission error.
 const NAMED_MAX: usize = 8;
 
-/// A client, as far as its rights go.
+/// A client's identity for the purpose of authorization.
 #[derive(Clone, Debug)]
 pub(super) enum Principal {
-    /// One of a server without tokens, where every client may do everything.
+    /// Any client of a server without tokens. It has all permissions.
     Anyone,
     /// The server's owner, on the private socket.
     Owner,
-    /// One that has yet to say who it is.
+    /// A client that has not authenticated yet.
     Stranger,
     Known(Known),
 }
 
-/// A client that has said its token.
+/// A client that has authenticated with a token.
 #[derive(Clone, Debug)]
 pub(super) struct Known {
     pub(super) token: Arc<Token>,
@@ -42,55 +43,53 @@ pub(super) struct Known {
     pub(super) address: Option<SocketAddr>,
 }
 
-/// What a client asks for, in any protocol.
+/// The operation that a client needs permission for, independent of the protocol.
 #[derive(Debug)]
 pub(super) enum Request<'a> {
-    /// The values of these keys.
+    /// Read the values of these keys.
     Get(Database, &'a [&'a [u8]]),
-    /// To have these carried out, in an open transaction too.
+    /// Execute these commands, directly or in an open transaction.
     Run(&'a [Command<'a>]),
-    /// To open a transaction, to commit it, or to give it up; to run a script. Each command in it is judged when it comes.
+    /// Begin, commit or roll back a transaction, or run a script. Each command inside is authorized separately.
     Transaction,
-    /// The names of keys that begin so.
+    /// List the keys with this prefix.
     Walk(Database, &'a [u8]),
-    /// Every commit that the filter lets through.
+    /// Watch the commits that match the filter.
     Watch(&'a Filter<'a>),
-    /// All keys that begin so, with their values.
+    /// Export the keys with this prefix, and their values.
     Export(&'a Key<'a>),
-    /// To set the keys of a file. Each is judged when it is read.
+    /// Import a file. Each key is authorized as it is read.
     Import,
-    /// To delete all keys that begin so.
     DeletePrefix(&'a Key<'a>),
-    /// To send a message to this channel.
     Publish(&'a [u8]),
-    /// The messages of these channels or patterns. Each message is judged again when it is sent.
+    /// Subscribe to these channels or patterns. Each message is authorized again before delivery.
     Subscribe(Naming, &'a [&'a [u8]]),
-    /// Invalidations of keys. Each is judged when it is sent.
+    /// Receive key invalidations. Each invalidation is authorized before delivery.
     Track,
-    /// To swap all keys of these databases.
     Swap(Databases),
-    /// Counters, sizes and limits.
+    /// Read counters, sizes and limits.
     Figures,
-    /// Settings, and connections of others.
+    /// Read the settings, or list other clients' connections.
     Settings,
-    /// To do this with the server.
+    /// Perform the named administrative action.
     Control(&'static str),
 }
 
-/// A client may not do what it asks for.
+/// The error returned when a client lacks a permission.
 #[derive(Debug)]
 pub(super) struct Denied(Box<Reason>);
 
 #[derive(Debug)]
 struct Reason {
-    /// None of a stranger.
+    /// `None` for an unauthenticated client.
     known: Option<Known>,
-    /// The part of the request that its rights do not cover; none for what takes an admin.
+    /// The part of the request that the token does not permit. `None` if the request needs an admin token.
     forbidden: Option<Forbidden>,
 }
 
 impl Principal {
-    /// Whether the client may do this. A permission is a variant of `Request` and its arm in `Known::may`.
+    /// Checks whether the client may make this request. To add a permission, add a variant to `Request` and an arm to
+    /// `Known::may`.
     #[inline]
     pub(super) fn may(&self, request: &Request<'_>) -> Result<(), Denied> {
         match self {
@@ -103,17 +102,17 @@ impl Principal {
         }
     }
 
-    /// Whether the client may learn that this key has changed.
+    /// Returns whether the client may be notified of changes to this key.
     pub(super) fn sees_key(&self, key: &Key<'_>) -> bool {
         self.has(|grant| grant.covers(key.database()) && grant.reads(key.as_bytes()))
     }
 
-    /// Whether it may learn that this database was flushed.
+    /// Returns whether the client may be notified that this database was flushed.
     pub(super) fn sees_database(&self, database: Database) -> bool {
         self.has(|grant| grant.covers(database))
     }
 
-    /// Whether it may learn of this channel, and of what clients publish there.
+    /// Returns whether the client may see this channel and its messages.
     pub(super) fn sees_channel(&self, channel: &[u8]) -> bool {
         self.has(|grant| grant.reads(channel))
     }
@@ -126,7 +125,7 @@ impl Principal {
         }
     }
 
-    /// Whose the transactions are that it opens.
+    /// Returns the owner recorded for transactions that this client opens.
     pub(super) fn owner(&self) -> Owner {
         match self {
             Principal::Known(known) => Owner(Some(known.token.id)),
@@ -134,7 +133,7 @@ impl Principal {
         }
     }
 
-    /// How the log and other clients call it.
+    /// Returns the client's name as shown in the log and to other clients.
     pub(super) fn name(&self) -> &str {
         match self {
             Principal::Anyone | Principal::Stranger => "default",
@@ -144,13 +143,13 @@ impl Principal {
     }
 }
 
-/// Who has opened a transaction, and with which rights: to others it is not there.
+/// Identifies the token that opened a transaction, including its permissions. Other tokens cannot see the transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Owner(Option<crate::tokens::Hash>);
 
 impl Known {
-    /// # Errors
-    /// The part that its rights do not cover; none for what takes an admin.
+    /// Checks the token's permissions. The error holds the forbidden part of the request, or `None` if it needs an
+    /// admin token.
     fn may(&self, request: &Request<'_>) -> Result<(), Option<Forbidden>> {
         let grant = &self.token.grant;
         let judge = |is_allowed, is_write| {
@@ -171,7 +170,8 @@ impl Known {
             Request::DeletePrefix(prefix) => {
                 judge(grant.covers(prefix.database()) && grant.writes(prefix.as_bytes()), true)
             }
-            // Subscribers take these for the word of the store, about any database.
+            // Subscribers trust these channels to carry the store's own notifications for any database, so only admins
+            // may publish there.
             Request::Publish(channel) if channel.starts_with(events::CHANNEL_PREFIX) => judge(grant.is_admin, true),
             Request::Publish(channel) => judge(grant.writes(channel), true),
             Request::Subscribe(naming, names) => names.iter().try_for_each(|&name| {
@@ -195,7 +195,7 @@ impl Known {
 }
 
 impl Request<'_> {
-    /// What the log tells of it: what changes the server, or all there is.
+    /// Returns the action's name in the audit log. Only administrative actions and bulk changes are audited.
     fn audited(&self) -> Option<&'static str> {
         match self {
             Request::Run(commands) => commands
@@ -212,10 +212,7 @@ impl Request<'_> {
 }
 
 impl Shared {
-    /// Lets a client in, for this request.
-    ///
-    /// # Errors
-    /// The client may not do that.
+    /// Authorizes a request and returns access to the store.
     #[inline]
     pub(super) fn enter(&self, principal: &Principal, request: &Request<'_>) -> Result<&Inside, Denied> {
         #[cfg(test)]
@@ -227,7 +224,7 @@ impl Shared {
     }
 }
 
-/// Out of line, so that a server without tokens has the short way.
+/// Authorizes and audits a request. It is not inlined, to keep the fast path short on servers without tokens.
 #[inline(never)]
 fn judge(principal: &Principal, request: &Request<'_>) -> Result<(), Denied> {
     let outcome = principal.may(request);
@@ -246,17 +243,18 @@ fn audit(principal: &Principal, request: &Request<'_>, is_allowed: bool) {
 }
 
 impl Denied {
-    /// The part of a command that is not for the client.
+    /// Returns the part of the command that was denied.
     pub(super) fn part(&self) -> Part {
         self.0.forbidden.map_or(Part::Whole, |forbidden| forbidden.part)
     }
 
-    /// For people: what the client may do instead.
+    /// Returns a human-readable message that says what the token permits.
     pub(super) fn detail(&self) -> String {
         let Some(Known { token, .. }) = &self.0.known else { return NO_AUTH.to_owned() };
         let (name, grant) = (&token.name, &token.grant);
         let (verb, granted) = match self.0.forbidden {
-            None => return format!("the token {name} may not do this: it takes one that was made with --admin"),
+            None => return format!("permission denied for the token {name}: this operation needs a token created \
+                 with --admin"),
             Some(Forbidden { is_write: true, .. }) => ("write", grant.writes.iter().collect::<Vec<_>>()),
             Some(_) => ("read", grant.reads.iter().chain(&grant.writes).collect()),
         };
@@ -272,10 +270,10 @@ impl Denied {
             let numbers: Vec<String> = databases.iter().map(|database| database.to_string()).collect();
             format!(" in database {}", numbers.join(" or "))
         });
-        format!("the token {name} may {verb} keys that begin with {}{place}, and no others", names.join(", "))
+        format!("the token {name} may only {verb} keys that start with {}{place}", names.join(", "))
     }
 
-    /// In Redis' words, of this command, which names a key or not.
+    /// Returns the denial as a Redis error. `names_key` says whether the command has a key argument.
     pub(super) fn refusal(&self, command: &str, names_key: bool) -> Refusal {
         match (&self.0.known, self.0.forbidden) {
             (None, _) => NO_AUTH.into(),

@@ -1,6 +1,5 @@
-//! What happens behind the door: a command is run, by itself or in an open transaction, its reply becomes an answer, and that
-//! leaves when readers see what it tells of. Long work is done on a thread that serves no connections. Knows nothing of sockets
-//! or of how a request was read.
+//! Executes authorized commands, directly or in an open transaction, and builds their responses. A response is held
+//! back until the state that it reflects is visible to readers. Slow work runs on the blocking thread pool.
 
 mod replies;
 mod waiting;
@@ -35,31 +34,32 @@ use super::shared::Shared;
 use super::transactions::{Committing, Name, remembered_bytes};
 use super::visibility_wait::Answers;
 
-/// From this size on, in bytes, reading a batch or writing its answer would hold up the worker's other connections: a
-/// millisecond or so of parsing.
+/// The size from which a batch is parsed or encoded on a blocking thread. Parsing this much takes about a millisecond,
+/// which would stall the worker's other connections.
 pub(super) const LONG_WORK_BYTES: usize = 256 << 10;
 
-// A value below this length may be a part of its request. Store and journal must copy it, or they would keep the whole request.
+// A value shorter than `LARGE_BYTES` may be a slice of its request. The store and the journal must copy it, or they
+// would keep the whole request in memory.
 const _: () = assert!(LARGE_BYTES <= SHARED_BYTES && LARGE_BYTES <= COPIED_BYTES_MIN);
 
 /// Runs commands for one worker.
 pub(super) struct Executor {
     index: usize,
     shared: Arc<Shared>,
-    /// None before the first command.
+    /// Created on the first command.
     worker: RefCell<Option<Worker>>,
     answers: Answers,
-    /// In a cluster: what reads wait for.
+    /// The read index state that linearizable reads wait on. Only used in a cluster.
     reads: OnceCell<kvd_cluster::Reads>,
     router: Rc<Router>,
 }
 
-/// Why an answer does not leave.
+/// The reason why a response cannot be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Withheld {
-    /// Readers will never see its position, or nobody knows.
+    /// The commit may or may not become visible.
     OutcomeUnknown,
-    /// It tells of what another member may have changed.
+    /// This member cannot confirm that its data is current.
     NoLeader,
 }
 
@@ -69,16 +69,16 @@ impl Executor {
         Executor { index, shared, worker, answers: Answers::default(), reads: OnceCell::new(), router }
     }
 
-    /// This worker's way to the partitions, where the store has some.
+    /// Returns this worker's router for partitioned stores.
     pub(super) fn router(&self) -> &Rc<Router> {
         &self.router
     }
 
-    /// Runs one command, in `transaction` if it names one.
+    /// Runs one command, inside `transaction` if one is given.
     ///
     /// # Errors
-    /// The engine's refusal, in HTTP's words; a precondition of a read that did not hold; the transaction is not to be had; the
-    /// store is still loading, or its disk has failed.
+    /// Fails if the engine rejects the command, a read precondition does not hold, the transaction is unavailable, the
+    /// store is still loading, or the disk has failed.
     pub(super) async fn run(
         &self,
         principal: &Principal,
@@ -87,7 +87,7 @@ impl Executor {
         transaction: Option<TransactionId>,
     ) -> Result<Response<Bytes>, Problem> {
         if matches!(command, Command::ListSorted(_)) {
-            // It looks at every key there is.
+            // A sorted listing scans every key, so it runs on a blocking thread.
             let reads = answer.reads(self.shared.reads);
             let (command, principal) = (command.into_owned(), principal.clone());
             let run =
@@ -101,7 +101,8 @@ impl Executor {
         }
         let since = self.reign();
         let engine = enter(&self.shared, principal, &command, &answer)?;
-        // A replica holds the locks of the request, so it cannot wait for memory after a write.
+        // A replica holds the request's locks, so it must reserve memory for the response before the write instead of
+        // waiting afterwards.
         if self.shared.partition.is_some() && transaction.is_none() && !is_read(&command) {
             let bytes = self.with_worker(engine, |worker| returned_bytes(engine, worker, &command));
             if !outbound::admit(encoded_bytes(bytes)) {
@@ -135,10 +136,7 @@ impl Executor {
         })
     }
 
-    /// Reads and runs a batch.
-    ///
-    /// # Errors
-    /// As `run`, and whatever is wrong with the body.
+    /// Parses and runs a batch request.
     pub(super) async fn run_batch(
         &self,
         principal: &Principal,
@@ -160,10 +158,8 @@ impl Executor {
         .await
     }
 
-    /// Deletes all keys that begin with `prefix`.
-    ///
-    /// # Errors
-    /// As `run`; then some are gone, and the problem says how many.
+    /// Deletes all keys that start with `prefix`. After a failure some keys may already be deleted, and the error says
+    /// how many.
     pub(super) async fn delete_prefix(
         &self,
         principal: &Principal,
@@ -174,7 +170,7 @@ impl Executor {
         let inside = self.shared.enter(principal, &Request::DeletePrefix(&prefix))?;
         let engine = inside.engine()?;
         let (on_thread, prefix, refusing) = (engine.clone(), prefix.into_owned(), answer.clone());
-        // Goes on without its client, as every write does.
+        // Like every write, the deletion continues if the client disconnects.
         let deletion = blocking::run(move |_| delete_prefix(&on_thread, &prefix, &refusing)).await?;
         self.reach(deletion.position, Reads::Linearizable, since).await?;
         match deletion.failure {
@@ -183,10 +179,7 @@ impl Executor {
         }
     }
 
-    /// Opens a transaction.
-    ///
-    /// # Errors
-    /// As many are open as there may be, or whatever is wrong with the body.
+    /// Opens a transaction. Fails if too many are open or the body is invalid.
     pub(super) async fn begin(
         &self,
         principal: &Principal,
@@ -201,7 +194,8 @@ impl Executor {
         let mode = if is_short { begin.mode(&body) } else { blocking::run(move |_| begin.mode(&body)).await? }?;
         let begun = inside.transactions.begin(engine, mode, database, principal.owner());
         let begun = begun.map_err(|error| answer.refuse_whole(error))?;
-        // It reads the newest commits, and a power cut could take them back.
+        // The transaction reads the newest commits, which a power failure could still undo. Wait until they are
+        // visible.
         self.reach(begun.position, Reads::Linearizable, since).await?;
         let idle_timeout_ms = self.shared.limits.transaction_idle_timeout.as_millis() as u64;
         Ok(answer.begun(&BeginAnswer {
@@ -212,10 +206,8 @@ impl Executor {
         }))
     }
 
-    /// Commits a transaction, or tells again what its commit came to.
-    ///
-    /// # Errors
-    /// A key that it has read was changed since, or as a batch of writes; it is not to be had.
+    /// Commits a transaction, or repeats the outcome if it was already committed. Fails with a conflict if a key that
+    /// the transaction read has changed.
     pub(super) async fn commit(
         &self,
         principal: &Principal,
@@ -226,7 +218,7 @@ impl Executor {
         let since = self.reign();
         let inside = self.shared.enter(principal, &Request::Transaction)?;
         let engine = inside.engine()?;
-        // What it gives a time to live counts from the commit on.
+        // TTLs set in the transaction count from the commit.
         inside.opened().clock.tick_for(engine);
         let outcome = match inside.transactions.commit(Name { id, owner: principal.owner() })? {
             Committing::Ended(outcome) => outcome,
@@ -245,10 +237,6 @@ impl Executor {
         }
     }
 
-    /// Gives a transaction up.
-    ///
-    /// # Errors
-    /// It is not to be had.
     pub(super) fn roll_back(
         &self,
         principal: &Principal,
@@ -260,7 +248,7 @@ impl Executor {
         Ok(answer.done())
     }
 
-    /// Does all of a request's work on a thread that serves no connections.
+    /// Runs an entire request on a blocking thread.
     async fn run_elsewhere(
         &self,
         reads: Reads,
@@ -273,8 +261,9 @@ impl Executor {
         answer
     }
 
-    /// Runs many commands of one client in order, each by itself, and hands each answer out with its position. Those that read
-    /// see what the client wrote before, also where its answers, up to position `unanswered`, have not left yet.
+    /// Runs a client's pipelined commands in order, each as a separate operation, and passes each result and its
+    /// position to `answer`. Reads see the client's earlier writes up to `unanswered`, even if those are not
+    /// acknowledged yet.
     pub(super) fn run_many(
         &self,
         engine: &Engine,
@@ -291,7 +280,7 @@ impl Executor {
         });
     }
 
-    /// Looks many keys up as readers see them, each by itself, and shows what they hold.
+    /// Looks up each key independently in the visible state, and passes the result to `take`.
     pub(super) fn get_many(
         &self,
         engine: &Engine,
@@ -302,10 +291,7 @@ impl Executor {
         self.with_worker(engine, |worker| engine.get_many_in(worker, database, keys, |_, found| take(found)));
     }
 
-    /// Runs one command that takes long: on a thread that serves no connections.
-    ///
-    /// # Errors
-    /// The thread failed.
+    /// Runs one slow command on a blocking thread.
     pub(super) async fn run_long(
         &self,
         engine: &Engine,
@@ -321,12 +307,12 @@ impl Executor {
             engine.execute_batch(&mut engine.worker(), &[command], unanswered, |_, result, position| {
                 answered = Some((result, position));
             });
-            answered.expect("a command is answered")
+            answered.expect("every command produces a result")
         });
         answered.await
     }
 
-    /// Does work with the engine's worker of this thread.
+    /// Calls `work` with this thread's engine worker.
     pub(super) fn with_worker<R>(&self, engine: &Engine, work: impl FnOnce(&mut Worker) -> R) -> R {
         let mut worker = self.worker.borrow_mut();
         let worker = worker.get_or_insert_with(|| engine.worker());
@@ -334,49 +320,50 @@ impl Executor {
         work(worker)
     }
 
-    /// Whether the store is there, and decides. That of a cluster's member may leave it to another one.
+    /// Returns whether the store is loaded and this server is standalone or the leader.
     #[inline]
     pub(super) fn decides(&self) -> bool {
         self.shared.inside.loaded().is_some_and(|engine| !engine.follows())
     }
 
-    /// The same for plain gets, which this member may answer from what it has. A node's own store has no keys.
+    /// Returns whether this server can serve plain GETs from its own store. A follower can if local reads are enabled.
+    /// A partitioned node cannot, because its own store has no keys.
     #[inline]
     pub(super) fn answers_gets(&self) -> bool {
-        // In this order: the node is known once the store is loaded.
+        // The order matters: `node()` is only set once the store is loaded.
         (self.decides() || self.shared.reads.is_local() && self.is_loaded()) && self.shared.node().is_none()
     }
 
-    /// Whether the store is there for commands.
     #[inline]
     pub(super) fn is_loaded(&self) -> bool {
         self.shared.inside.loaded().is_some()
     }
 
-    /// The most that a write may need there, in bytes.
+    /// Returns the maximum memory that a single write may use, in bytes.
     pub(super) fn write_bytes_max(&self) -> u64 {
         self.shared.inside.loaded().map_or(u64::MAX, Engine::write_bytes_max)
     }
 
-    /// The store's time, for an answer that tells of it.
+    /// Returns the store's current time, for responses that include expiry times.
     pub(super) fn now(&self) -> Now {
         self.shared.inside.opened().now()
     }
 
-    /// Whether an answer may leave at once that tells of what stands at `position`.
+    /// Returns whether a response that reflects `position` can be sent without waiting.
     #[inline]
     pub(super) fn may_leave(&self, position: Position) -> bool {
         self.is_visible(position) && self.shared.member().is_none()
     }
 
-    /// Whether readers see what stands at `position`.
+    /// Returns whether `position` is visible to readers.
     #[inline]
     pub(super) fn is_visible(&self, position: Position) -> bool {
         self.shared.inside.loaded().is_some_and(|engine| engine.shows(position))
     }
 }
 
-/// An open transaction keeps the values of a batch, so there they must not keep the whole body in memory.
+/// Parses a batch. Values are copied for an open transaction, because it retains them and would otherwise keep the
+/// whole body in memory.
 fn read_batch<'b>(
     batch: &Batch,
     body: &'b Bytes,
@@ -386,7 +373,6 @@ fn read_batch<'b>(
     if transaction.is_some() { batch.command(body, answer) } else { batch.command_in(body, answer) }
 }
 
-/// The store, for a client that asks for this command.
 fn enter<'s>(
     shared: &'s Shared,
     principal: &Principal,
@@ -402,13 +388,14 @@ fn enter<'s>(
 /// The state that a blocking thread takes over from its request's task.
 type OnThread = (Awaited, Option<Arc<Claims>>);
 
-/// What a request came to, and what its answer waits for.
+/// A request's result, and the position that must be visible before it is sent.
 struct Done {
     answer: Result<Response<Bytes>, Problem>,
     position: Position,
 }
 
-/// Carries a command out by a worker of its own, and answers it. Its request holds `request_bytes` of the memory for bodies.
+/// Executes a command with a new engine worker and builds the response. `request_bytes` is the request's share of the
+/// body budget.
 fn run_here(
     shared: &Shared,
     principal: &Principal,
@@ -438,7 +425,7 @@ fn run_here(
     Ok(Done { answer, position: worker.position() })
 }
 
-/// Carries a command out: by itself, or in an open transaction. The inner error is the store's.
+/// Executes a command, directly or in an open transaction. The inner error comes from the store.
 fn carry_out(
     engine: &Engine,
     shared: &Shared,
@@ -469,8 +456,10 @@ fn carry_out(
     }
 }
 
-/// Whether a command says when a key goes. The store's time moves in steps: a time to live must not lose what has passed of the
-/// last one, nor a moment that has passed still lie ahead. `has_default`: all that are set have a time to live.
+/// Returns whether a command sets an expiry. `has_default` says whether a default TTL is configured.
+///
+/// The store's time advances in steps, so it must be updated before such a command. Otherwise a TTL would be shortened,
+/// and a time that has just passed would appear to be in the future.
 pub(super) fn goes_by_time(command: &Command<'_>, has_default: bool) -> bool {
     let counts = |ttl: &Ttl| matches!(ttl, Ttl::Ms(_) | Ttl::At(_)) || has_default && *ttl == Ttl::Default;
     match command {
@@ -487,7 +476,7 @@ pub(super) fn goes_by_time(command: &Command<'_>, has_default: bool) -> bool {
 }
 
 fn store(engine: &Engine, shared: &Shared, command: &Command<'_>) -> Store {
-    // A time to live that was just given is shown as it was given, not what is left of it a moment later.
+    // Report a TTL that was just set exactly as given, without subtracting the time since the write.
     let is_given = goes_by_time(command, shared.default_ttl_ms.is_some());
     let now = if is_given { engine.now() } else { shared.inside.opened().now() };
     Store { epoch: engine.epoch(), now }

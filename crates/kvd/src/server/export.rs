@@ -1,7 +1,8 @@
-//! Exports: the keys of one revision as text, made piece by piece on threads that serve no one, no faster than the client reads.
-//! Owns the order in which keys come; how they are written is `kvd-wire`'s.
+//! Streams an export of the keys at one revision. Chunks are built on blocking threads, only as fast as the client
+//! reads. This module determines the key order, and `kvd-wire` the format.
 //!
-//! The state that is read stays for as long as memory allows. When it had to go, the answer ends without its last record.
+//! The exported revision is retained for as long as memory allows. If it is discarded, the response ends without its
+//! final record.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -21,77 +22,76 @@ use super::door::{Principal, Request};
 use super::shared::Shared;
 use super::timeouts::{LOOK_PERIOD, Streaming};
 
-/// Bytes from which on a piece is handed to the client. One large value may exceed them alone.
+/// The target size of a chunk. A single large value may exceed it.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Items that are asked of the store at once.
+/// The page size when scanning keys without their values.
 const PAGE_ITEMS: usize = 1_000;
 
-/// The same with their values, of which short ones are copied: they are held while the client reads.
+/// The page size when scanning keys with their values. It is smaller because short values are copied and held while the
+/// client reads.
 const PAGE_VALUES: usize = 100;
 
-/// Keys that are sorted at once, in bytes: for each so many, or half as many, there is one walk over all keys.
+/// The default amount of key data sorted per pass. Each pass scans all keys and yields between half of this amount and
+/// all of it.
 const SORTED_BYTES_MIN: usize = 64 << 20;
 
-/// Of all keys, the part that is sorted at once where that is more: so there are at most twice as many walks.
+/// In a large store, a pass sorts one in this many key bytes, which limits the number of passes to twice this value.
 const SORTED_SHARE: usize = 16;
 
-/// What a key takes in memory beside its bytes.
 const KEY_OVERHEAD_BYTES: usize = 48;
 
-/// Of the memory limit, the part that sorted keys may take at most.
+/// Sorted keys may use at most the memory limit divided by this value.
 const LIMIT_SHARE: u64 = 16;
 
-/// But two of the longest keys always fit: with room for less, half of what a walk finds may be nothing.
+/// The sort buffer must fit two maximum-length keys. Otherwise halving it could leave nothing, and a pass would make no
+/// progress.
 const SORTED_BYTES_FLOOR: usize = 2 * (KEY_BYTES_CEILING + KEY_OVERHEAD_BYTES);
 
-/// Bytes of a piece that are held back while the next one is made. One leaves at each look at whether the client is still there:
-/// a connection tells that only to its writer.
+/// The number of bytes held back while the next chunk is built. They are sent one at a time to detect a disconnected
+/// client, which only a write reveals.
 const LOOK_BYTES: usize = 64;
 
-/// Longest frame. Of the order of a socket's buffer.
+/// The maximum frame size, about the size of a socket buffer.
 const FRAME_BYTES_MAX: usize = 256 << 10;
 
-/// An export between two pieces.
 pub(super) struct Exporter {
     engine: Engine,
     view: View,
-    /// Its prefix is in the database that is being read.
+    /// Its prefix names the database that is currently being read.
     export: Export<'static>,
-    /// None before the first piece.
+    /// `None` before the first chunk.
     text: Option<ExportText>,
     source: Source,
-    /// Bytes of keys that are sorted at once.
+    /// The size of the sort buffer.
     sorted_bytes: usize,
-    /// What it has in memory, beside the store's.
+    /// The memory that the export uses in addition to the store.
     held: Counted,
 }
 
-/// Where the next items come from.
+/// The source of the next items.
 enum Source {
-    /// The index, in its order.
+    /// Pages of the index, in index order.
     Index { page: std::vec::IntoIter<PageItem>, next: Option<Next> },
-    /// Keys that were sorted, and from which on others follow.
+    /// A batch of sorted keys, and the key at which the next batch starts.
     Sorted { keys: std::vec::IntoIter<Key<'static>>, next: Option<Key<'static>> },
 }
 
-/// The page that follows.
 enum Next {
     First,
     At(Cursor),
 }
 
-/// A key and its record.
+/// A key and its encoded export record.
 pub(super) type Keyed = (Key<'static>, Vec<u8>);
 
-/// Some text of an export.
 pub(super) struct Piece {
     text: Vec<u8>,
-    /// What follows; none at the end.
+    /// The state for the next chunk, or `None` after the last chunk.
     rest: Option<Exporter>,
 }
 
-/// The store, for a client that may read every database of the export.
+/// Checks that the client may read every exported database, and returns the engine.
 pub(super) fn enter<'s>(shared: &'s Shared, principal: &Principal, export: &Export<'_>) -> Result<&'s Engine, Problem> {
     for other in export.databases().iter().filter(|database| *database != export.prefix.database()) {
         shared.enter(principal, &Request::Export(&export.prefix.borrow().in_database(other)))?;
@@ -100,7 +100,6 @@ pub(super) fn enter<'s>(shared: &'s Shared, principal: &Principal, export: &Expo
 }
 
 impl Source {
-    /// At the start of the prefix's database.
     fn new(export: &Export<'_>) -> Source {
         let first = Key::empty().in_database(export.prefix.database());
         match export.sorted {
@@ -121,10 +120,9 @@ impl Exporter {
         Exporter { engine: engine.clone(), view, export, text: None, source, sorted_bytes, held }
     }
 
-    /// Makes the next piece. Long work, which ends early when it is not awaited.
+    /// Builds the next chunk. This is slow, so call it on a blocking thread.
     ///
-    /// # Errors
-    /// The state that is read is not kept any more, or its keys were put into another order; nobody waits for the piece.
+    /// Fails if the exported revision was discarded, the index was reordered, or the caller stopped waiting.
     pub(super) fn piece(mut self, awaited: &Awaited) -> Result<Piece, Error> {
         let mut worker = self.engine.worker();
         let mut to = Vec::new();
@@ -142,11 +140,8 @@ impl Exporter {
         Ok(Piece { text: to, rest: Some(self) })
     }
 
-    /// The next records of about so many bytes, each with its key, for a node that merges partitions. Returns also whether they
-    /// are the last.
-    ///
-    /// # Errors
-    /// As `piece`.
+    /// Returns about `bytes_max` bytes of records with their keys, and whether they are the last. A node uses this to
+    /// merge the exports of partitions.
     pub(super) fn records(&mut self, bytes_max: usize, awaited: &Awaited) -> Result<(Vec<Keyed>, bool), Error> {
         let (mut worker, mut records, mut bytes) = (self.engine.worker(), Vec::new(), 0);
         while bytes < bytes_max {
@@ -193,7 +188,7 @@ impl Exporter {
                         let command = Command::Peek { key: key.borrow() };
                         return match self.view.execute(&self.engine, worker, &command)? {
                             Reply::Got { entry: Some(entry), .. } => Ok(Some(PageItem { key, entry })),
-                            other => unreachable!("the key was there at this revision: {other:?}"),
+                            other => unreachable!("the key exists at this revision: {other:?}"),
                         };
                     }
                     let Some(from) = next.take() else { return Ok(None) };
@@ -204,7 +199,7 @@ impl Exporter {
         }
     }
 
-    /// The first keys from `from` on, in the order of their bytes, and the one that comes after them.
+    /// Returns the next batch of keys starting at `from`, in byte order, and the first key of the following batch.
     fn sorted(
         &mut self,
         worker: &mut Worker,
@@ -213,7 +208,7 @@ impl Exporter {
     ) -> Result<(Vec<Key<'static>>, Option<Key<'static>>), Error> {
         loop {
             match self.nearest(worker, awaited, from) {
-                // The keys were put into another order, which is none of ours: it is only the walk that begins again.
+                // The index was reordered. That does not affect the sort order, so just restart the scan.
                 Err(Error::StaleCursor) => {}
                 outcome => return outcome,
             }
@@ -240,7 +235,7 @@ impl Exporter {
                 }
             }
             if bytes > self.sorted_bytes {
-                // The later half is for another walk.
+                // Leave the upper half for a later pass.
                 let half = keys.len() / 2;
                 let (_, middle, _) = keys.select_nth_unstable(half);
                 rest = Some(middle.clone());
@@ -256,7 +251,7 @@ impl Exporter {
         }
     }
 
-    /// Memory that it holds between two pieces, beside the store's.
+    /// Returns the memory held between two chunks, excluding data shared with the store.
     fn held_bytes(&self) -> usize {
         match &self.source {
             Source::Index { page, .. } => page.as_slice().iter().map(item_bytes).sum(),
@@ -265,7 +260,6 @@ impl Exporter {
     }
 }
 
-/// A page of the index, for whoever still waits for it.
 fn list_while(
     awaited: &Awaited,
     view: &View,
@@ -280,36 +274,37 @@ fn bytes_of(key: &Key<'_>) -> usize {
     key.len() + KEY_OVERHEAD_BYTES
 }
 
-/// A long value is the store's, and counted there.
+/// Returns an item's memory usage. A long value is shared with the store and counted there.
 fn item_bytes(item: &PageItem) -> usize {
     let value = item.entry.value.len();
     bytes_of(&item.key) + if value < SHARED_BYTES { value } else { 0 }
 }
 
-/// The body of an answer that is an export.
+/// The response body of an export.
 pub(super) struct Exported {
-    /// What the client has not taken yet of the newest piece.
+    /// The unsent part of the current chunk.
     text: Bytes,
     next: Work,
     buffers: Buffers,
-    /// When to look whether the client is still there.
+    /// The timer for checking whether the client is still connected.
     looks: Interval,
-    /// Keeps the connection from being taken for an idle one.
+    /// Prevents the connection from being closed as idle.
     _streaming: Streaming,
 }
 
 enum Work {
-    /// To be begun when the text is taken.
+    /// The next chunk is started once the current one has been sent.
     Waiting(Box<Exporter>),
-    /// Ends early when the waiter is dropped.
+    /// A chunk is being built. Dropping the waiter cancels it.
     UnderWay(JoinHandle<Result<Piece, Error>>, Waiter),
     Over,
 }
 
-/// Why an export ends without its last record. The connection is cut, so that nobody takes it for whole.
+/// The reason why an export ends before its final record. The connection is aborted so that the export does not look
+/// complete.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BrokenOff {
-    #[error("an export could not go on: {0}")]
+    #[error("an export was aborted: {0}")]
     Refused(#[from] Error),
     #[error("an export failed: {0}")]
     Failed(#[from] JoinError),
@@ -388,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_piece_that_nobody_waits_for_is_broken_off_and_holds_nothing() {
+    fn abandoned_export_stops_and_frees_its_memory() {
         let (engine, buffers) = (Engine::open(Config::default()), Buffers::default());
         let mut worker = engine.worker();
         for n in 0..100_000 {
@@ -402,7 +397,7 @@ mod tests {
         let waiter = Waiter::default();
         let awaited = waiter.awaited();
         let piece = begin(true).piece(&awaited).unwrap();
-        assert!(buffers.bytes() > 1 << 20, "the keys that were sorted are held for the next pieces, and counted");
+        assert!(buffers.bytes() > 1 << 20, "sorted keys are retained and counted between chunks");
         drop((piece, waiter));
         for sorted in [false, true] {
             assert_eq!(begin(sorted).piece(&awaited).map(|_| ()), Err(Error::Abandoned), "sorted: {sorted}");
@@ -411,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_keys_are_sorted_also_in_little_memory() {
+    fn longest_keys_are_sorted_with_a_small_memory_limit() {
         let engine = Engine::open(Config { memory_bytes_max: 1 << 20, ..Config::default() });
         let (mut worker, buffers) = (engine.worker(), Buffers::default());
         for begin in [b'd', b'a', b'c', b'b'] {

@@ -1,5 +1,5 @@
-//! Clients with a missing or wrong token: counted, and told in the log once a minute for each address. There is no lock-out: a
-//! secret can't be guessed, and a lock-out would hit whoever shares the address.
+//! Counts failed authentications, and logs them at most once a minute per address. There is no lockout, because secrets
+//! are too long to guess and a lockout would affect every client at the same address.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -9,21 +9,20 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-/// How often it is told of an address.
+/// The minimum interval between log lines for one address.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
-/// Most addresses that are remembered; of others it is told in one line.
+/// The maximum number of tracked addresses. Further addresses share one log line.
 const ADDRESSES_MAX: usize = 1_000;
 
-/// Of all clients.
 #[derive(Default)]
 pub(super) struct Failures {
     count: AtomicU64,
-    /// None is everybody on Unix sockets, and whoever there is no room for.
+    /// The key `None` covers Unix socket clients and addresses beyond `ADDRESSES_MAX`.
     by_address: Mutex<HashMap<Option<IpAddr>, Untold>>,
 }
 
-/// Failures of an address since the last line.
+/// An address's failures since its last log line.
 struct Untold {
     count: u64,
     told: Instant,
@@ -31,19 +30,20 @@ struct Untold {
 
 impl Failures {
     pub(super) fn count(&self) -> u64 {
-        self.count.load(Ordering::Relaxed) // no partner: a count that stands for nothing but itself
+        self.count.load(Ordering::Relaxed) // Relaxed: the counter publishes no other data.
     }
 
-    /// One more.
+    /// Records a failed authentication.
     pub(super) fn add(&self, address: Option<SocketAddr>) {
-        self.count.fetch_add(1, Ordering::Relaxed); // no partner, as above
+        self.count.fetch_add(1, Ordering::Relaxed); // Relaxed: the counter publishes no other data.
         if let Some(times) = self.to_tell(address.map(|address| address.ip()), Instant::now()) {
             let address = address.map_or("a Unix socket".to_owned(), |address| address.ip().to_string());
-            warn!(address, times, "a client says no token that there is");
+            warn!(address, times, "authentication failed: missing or unknown token");
         }
     }
 
-    /// How many are to be told now, if any: the first at once, then those of a minute together.
+    /// Returns the number of failures to log now, if any. The first failure is logged immediately, and later ones are
+    /// summed once a minute.
     fn to_tell(&self, address: Option<IpAddr>, now: Instant) -> Option<u64> {
         let is_due = |untold: &Untold| now.duration_since(untold.told) >= TOLD_EVERY;
         let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_told_of_at_once_and_then_once_a_minute() {
+    fn failures_are_logged_immediately_then_once_a_minute() {
         let (failures, begin) = (Failures::default(), Instant::now());
         let tell = |host: u32, s| {
             let address = IpAddr::V4(Ipv4Addr::from_bits(host));
@@ -82,7 +82,7 @@ mod tests {
         };
         assert_eq!((tell(1, 0), tell(1, 1), tell(2, 1), tell(1, 59)), (Some(1), None, Some(1), None));
         assert_eq!(tell(1, 60), Some(3));
-        // A flood from everywhere fills neither memory nor the log.
+        // Failures from many addresses must not exhaust memory or flood the log.
         let told = (0..100_000).filter(|host| tell(100 + host, 61).is_some()).count();
         assert!(told <= ADDRESSES_MAX, "{told}");
         assert!(failures.by_address.lock().unwrap().len() <= ADDRESSES_MAX + 1);

@@ -1,5 +1,5 @@
-//! The thread that brings commits to the disk, round by round, and says so when the disk fails or is full. What a round is,
-//! is the engine's.
+//! The thread that flushes commits to the journal, and logs when the disk fails or fills up. The engine performs each
+//! flush.
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -15,26 +15,23 @@ use super::shared::Shared;
 use super::store::Opened;
 use crate::config::{Durability, Fsync};
 
-/// Without commits for so long the store counts as idle; a full disk is tried again as often.
+/// The time without commits after which the store counts as idle. It is also the retry interval for a full disk.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// The thread. It ends when it is told to, and when the journal fails.
+/// A handle to the flusher thread, which runs until it is stopped or the journal fails.
 pub(super) struct Flusher {
     shared: Arc<Shared>,
-    /// Dropped to end the thread.
+    /// Dropping this stops the thread.
     running: Sender<()>,
     thread: JoinHandle<()>,
 }
 
 impl Flusher {
-    /// Starts the thread.
-    ///
-    /// # Errors
-    /// The system gives no thread.
     pub(super) fn start(shared: &Arc<Shared>, durability: Durability) -> anyhow::Result<Flusher> {
         let (running, told_to_end) = channel::<()>();
         let idle = if durability.fsync == Fsync::Interval { durability.interval.clamp(GATHER, IDLE) } else { IDLE };
-        // Where no answer waits for a round, commits gather between two, and don't wake the thread one by one.
+        // If responses do not wait for fsync, let commits accumulate between flushes instead of waking the thread for
+        // each one.
         let gather = if durability.fsync == Fsync::Always { Duration::ZERO } else { GATHER };
         let beside = Arc::clone(shared);
         let work = move || {
@@ -53,22 +50,22 @@ impl Flusher {
                     group.waited(engine.sleep_until_many_commits(commits, patience));
                 }
                 let begun = Instant::now();
-                // Before: what the system clock says now is what the disk is to have.
+                // Update the clock first, so that the journal records the current system time.
                 clock.tick(engine);
                 let flushed = engine.flush(clock.elapsed_ms()).map(|flushed| last = flushed);
                 group.ended(last.commits, begun.elapsed());
                 let done = if is_idle { flushed.and_then(|()| engine.mark(clock.elapsed_ms())) } else { flushed };
                 if let Err(error) = done {
-                    error!("{error}. Reads go on, writes are refused until kvd is restarted");
+                    error!("{error}. Reads continue, but writes are rejected until kvd is restarted");
                     return;
                 }
                 let pause = engine.durability().and_then(|durability| durability.pause);
                 let is_full = pause.is_some();
                 match pause {
                     Some(pause) if !was_full => {
-                        warn!("the journal has no room for more, and writes are refused soon: {}", pause.reason());
+                        warn!("the journal is out of space, and writes will soon be rejected: {}", pause.reason());
                     }
-                    None if was_full => info!("the journal has room again"),
+                    None if was_full => info!("the journal has free space again"),
                     _ => {}
                 }
                 was_full = is_full;
@@ -82,16 +79,13 @@ impl Flusher {
         Ok(Flusher { shared: Arc::clone(shared), running, thread: thread.context("starting a thread")? })
     }
 
-    /// Ends the thread, and with it the journal in order: everything is on disk. The store is closed.
-    ///
-    /// # Errors
-    /// The journal has failed: the stop is not in order.
+    /// Stops the thread, syncs all commits to disk and closes the journal. Fails if the journal has failed.
     pub(super) fn end(self) -> anyhow::Result<()> {
         drop(self.running);
         let Opened { engine, clock, .. } = self.shared.inside.opened();
         engine.wake_flusher();
-        self.thread.join().map_err(|_| anyhow!("the flusher's thread panicked"))?;
+        self.thread.join().map_err(|_| anyhow!("the flusher thread panicked"))?;
         clock.tick(engine);
-        engine.finish(clock.elapsed_ms()).context("the journal can't be ended in order")
+        engine.finish(clock.elapsed_ms()).context("cannot close the journal cleanly")
     }
 }

@@ -1,5 +1,5 @@
-//! Who may come in: by which names clients may call the server, and which tokens they have to say. What a client may do then is
-//! for `door` to judge.
+//! Authenticates clients by token or certificate, and holds the allowed host names. Permissions are checked separately,
+//! by the authorization module.
 
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
@@ -18,39 +18,38 @@ use super::tls::Tls;
 use crate::config::Config;
 use crate::tokens::{Hash, Token, Tokens, of_secret};
 
-/// After this long a client is looked up again: the clock may have been set since.
+/// The maximum time for which an authentication is cached. The system clock may have been changed since, which affects
+/// token expiry.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// As configured now.
+/// The current authentication settings.
 pub(super) struct Gate {
-    /// Names of the server.
+    /// The host names by which clients may address the server.
     pub(super) hosts: Arc<Access>,
     /// The path of tokens.toml.
     pub(super) file: Option<PathBuf>,
-    /// Of the file.
+    /// The tokens from the local file.
     own: Option<Arc<Tokens>>,
-    /// Those that count. None where every client may do everything.
+    /// The effective tokens, including the cluster's replicated changes. `None` if authentication is off.
     tokens: Option<Tokens>,
 }
 
-/// A client that was found, and until when that holds without another look.
+/// A successful authentication, and the time until which it may be cached.
 pub(super) struct Admitted {
     pub(super) token: Arc<Token>,
     pub(super) until: Instant,
 }
 
 impl Gate {
-    /// `own_hosts` are the addresses that are listened on, and `agreed` is what a cluster's members know of tokens.
-    ///
-    /// # Errors
-    /// A host in the configuration is none, or the tokens can't be read.
+    /// Loads the authentication settings. `own_hosts` are the listen addresses, and `agreed` holds the cluster's
+    /// replicated token changes. Fails if a configured host is invalid or the token file cannot be read.
     pub(super) fn new(
         own_hosts: &[String],
         tls: Option<&Tls>,
         config: &Config,
         agreed: &Agreed,
     ) -> anyhow::Result<Gate> {
-        // A name with a star stands for others, which only the configuration can tell.
+        // Skip wildcard names. The hosts that they match must be configured explicitly.
         let certified = tls.into_iter().flat_map(|tls| &tls.names).filter(|name| !name.contains('*'));
         let hosts = own_hosts.iter().chain(certified).chain(&config.allowed_hosts);
         let hosts = Access::new(hosts).context("http.allowed_hosts")?;
@@ -59,36 +58,36 @@ impl Gate {
         Ok(Gate { hosts: Arc::new(hosts), file: config.tokens.clone(), own: own.map(Arc::new), tokens })
     }
 
-    /// The same where the members have agreed on this.
+    /// Returns a copy with these replicated token changes applied.
     fn with(&self, agreed: &Agreed) -> Gate {
         let (hosts, own) = (Arc::clone(&self.hosts), self.own.clone());
         Gate { hosts, file: self.file.clone(), tokens: own.as_ref().map(|own| own.in_force(agreed)), own }
     }
 
-    /// All clients that are let in; none where everyone is.
+    /// Returns the effective tokens, or `None` if authentication is off.
     pub(super) fn tokens(&self) -> Option<&Tokens> {
         self.tokens.as_ref()
     }
 
-    /// Whether a client has to say a token.
+    /// Returns whether clients must authenticate.
     pub(super) fn asks(&self) -> bool {
         self.tokens.is_some()
     }
 
-    /// The client with this claim. Redis' clients call whoever they are `default`.
+    /// Authenticates a client's credentials. The user name `default`, which Redis clients send, matches any token.
     pub(super) fn find(&self, claim: &Claim, now: Instant) -> Option<Admitted> {
         let found = self.again(&of_secret(&claim.secret), now)?;
         let is_named = |name: &Vec<u8>| *name == found.token.name.as_bytes() || name.is_empty() || name == b"default";
         claim.name.as_ref().is_none_or(is_named).then_some(found)
     }
 
-    /// The client whose certificate has these names: one of them is that of its token.
+    /// Authenticates a client whose certificate contains the name of a token.
     pub(super) fn certified(&self, names: &[String], now: Instant) -> Option<Admitted> {
         let tokens = self.tokens.as_ref().filter(|_| !names.is_empty())?;
         names.iter().find_map(|name| self.again(&tokens.named(name)?.hash, now))
     }
 
-    /// The client that had this token, unless it has ended.
+    /// Looks up a token by its hash. Returns `None` if it was revoked or has expired.
     pub(super) fn again(&self, hash: &Hash, now: Instant) -> Option<Admitted> {
         let token = self.tokens.as_ref()?.find(hash)?;
         let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
@@ -96,7 +95,7 @@ impl Gate {
         (!left.is_zero()).then(|| Admitted { token: Arc::clone(token), until: now + left })
     }
 
-    /// Whether there is a token of this name.
+    /// Returns whether `name` is `default` or the name of a token.
     pub(super) fn has_name(&self, name: &[u8]) -> bool {
         name == b"default"
             || str::from_utf8(name)
@@ -105,7 +104,7 @@ impl Gate {
 }
 
 impl Shared {
-    /// The members of the cluster have agreed on this: from now on it counts.
+    /// Applies the cluster's replicated tokens and settings.
     pub(super) fn agree(&self, tokens: &Agreed) {
         let mut agreed = self.agreed.lock().unwrap_or_else(PoisonError::into_inner);
         self.gate.set(self.gate.newest().with(tokens));
@@ -113,10 +112,8 @@ impl Shared {
         self.override_settings(tokens);
     }
 
-    /// The same client with the rights that it has by now.
-    ///
-    /// # Errors
-    /// 401: its token has ended, or it has none and needs one by now.
+    /// Returns the principal with its current permissions. Fails with 401 if its token is no longer valid, or if it has
+    /// no token and authentication is now required.
     pub(super) fn renewed(&self, principal: &Principal) -> Result<Principal, Problem> {
         let gate = self.gate.newest();
         match principal {

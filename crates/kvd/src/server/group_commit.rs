@@ -1,28 +1,30 @@
-//! How long a sync waits for more commits where answers wait for it: a client that was just answered is on the way back, and one
-//! sync for all costs what it costs for a few. Reads no clock.
+//! Adaptive group commit. When responses wait for fsync, the next fsync is delayed briefly to collect more commits.
+//! Clients that just received a response tend to write again soon, and one fsync costs about the same for any number of
+//! commits.
 
 use std::time::Duration;
 
-/// Most that a sync is put off.
+/// The maximum delay of an fsync.
 pub(super) const GATHER: Duration = Duration::from_millis(5);
 
-/// What the last round tells of the next.
+/// Predicts the next flush from the previous one.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
-    /// Commits of the last round, and how long that took.
+    /// The number of commits in the previous flush.
     commits: usize,
     took: Duration,
-    /// How long the next may wait: longer after commits came, shorter after they did not.
+    /// The maximum wait before the next flush. It doubles if the expected commits arrived, and halves otherwise.
     patience: Duration,
 }
 
 impl GroupCommit {
-    /// A round has ended.
+    /// Records a completed flush.
     pub(super) fn ended(&mut self, commits: usize, took: Duration) {
         (self.commits, self.took) = (commits, took);
     }
 
-    /// So many commits are worth waiting for, for so long. None after a single commit; and the last few are not waited for.
+    /// Returns how many commits to wait for (seven eighths of the previous flush) and for how long. Returns `None` if
+    /// the previous flush had at most one commit.
     pub(super) fn wanted(&mut self) -> Option<(usize, Duration)> {
         if self.commits <= 1 {
             return None;
@@ -31,7 +33,7 @@ impl GroupCommit {
         Some((self.commits - self.commits / 8, self.patience))
     }
 
-    /// Whether they came in time.
+    /// Records whether the expected commits arrived in time.
     pub(super) fn waited(&mut self, are_there: bool) {
         self.patience = if are_there { self.patience * 2 } else { self.patience / 2 };
     }
@@ -43,7 +45,7 @@ mod tests {
 
     const SYNC: Duration = Duration::from_micros(800);
 
-    /// How long each of some rounds waits, if commits come back in time or not.
+    /// Returns the waits of six successive flushes. `are_there` says whether the expected commits arrive in time.
     fn waits(commits: usize, sync: Duration, are_there: bool) -> Vec<Duration> {
         let mut group = GroupCommit::default();
         let mut wait = || {
@@ -57,11 +59,11 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_waits_longer_for_clients_that_come_back_and_hardly_for_others() {
+    fn delay_adapts_to_whether_clients_return() {
         let micros = |waits: Vec<Duration>| waits.iter().map(Duration::as_micros).collect::<Vec<_>>();
-        assert_eq!(micros(waits(64, SYNC, true)), [100, 200, 400, 800, 1_600, 1_600], "twice a sync at most");
-        assert_eq!(micros(waits(64, SYNC, false)), [100; 6], "an eighth of a sync at least");
-        assert_eq!(waits(64, 100 * SYNC, true), [GATHER; 6], "a slow disk is put off no longer");
-        assert!(waits(1, SYNC, true).is_empty(), "one client alone is answered at once");
+        assert_eq!(micros(waits(64, SYNC, true)), [100, 200, 400, 800, 1_600, 1_600], "at most twice the fsync time");
+        assert_eq!(micros(waits(64, SYNC, false)), [100; 6], "at least an eighth of the fsync time");
+        assert_eq!(waits(64, 100 * SYNC, true), [GATHER; 6], "the delay is capped on a slow disk");
+        assert!(waits(1, SYNC, true).is_empty(), "a single client is never delayed");
     }
 }

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_alarm_appears_once_whether_or_not_the_leader_knows_it() {
+    fn own_alarm_is_reported_exactly_once() {
         let own = Alarm { member: 2, address: "b:7490".into(), code: "disk-full".into(), detail: "Free space.".into() };
         for alarms in [Vec::new(), vec![own.clone()]] {
             let group = GroupHealth::new(Ok(&Health { voters: 3, current: 3, alarms }), Some(&own));

@@ -1,5 +1,5 @@
-//! Imports: a file that is set as it comes in, in commits of many items, on threads that serve no one. Owns how much of it is in
-//! memory and what has become of it; what its records mean is `kvd-wire`'s.
+//! Streams an import into the store as it is uploaded, in multi-item commits on blocking threads. This module bounds
+//! memory use and tracks progress. `kvd-wire` parses the records.
 
 use std::sync::Arc;
 
@@ -22,41 +22,37 @@ use super::door::{Principal, Request};
 use super::execute::Executor;
 use super::shared::Shared;
 
-/// Bytes of the file that are read before they are worked on. An item that is longer is waited for.
+/// The number of bytes buffered before parsing. A longer item is buffered until it is complete.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Items of a commit. Few enough that it holds nobody up.
+/// The number of items per commit, small enough not to delay other clients.
 const COMMIT_ITEMS: usize = 1_000;
 
-/// From this length on, in bytes, what was read is given back before it is stored: a value would need its memory twice.
+/// Input of at least this size is freed before its items are stored, so that a large value is not held in memory twice.
 const LARGE_BYTES: usize = 2 * PIECE_BYTES;
 
-/// Items that were read and are still to be set.
+/// Items that are parsed but not stored yet.
 struct Large {
     sets: Vec<Set<'static>>,
-    /// What is wrong behind them.
+    /// The parse error that follows these items, if any.
     refusal: Option<Problem>,
 }
 
-/// A file that is being imported.
 struct Importer {
     engine: Engine,
     shared: Arc<Shared>,
     principal: Principal,
     answer: Answer,
     reader: ImportReader,
-    /// What waits for the memory of its text.
+    /// Items that are stored once their input buffer has been freed.
     large: Option<Large>,
-    /// So far.
     done: ImportAnswer,
-    /// What the answer waits for.
+    /// The position that must be visible before the response is sent.
     position: Position,
 }
 
-/// Imports the file that is `body`: all of it into `target`, or each item into the database that it names.
-///
-/// # Errors
-/// What is wrong with the file, or with the store; the problem says how many items are done.
+/// Imports `body` into `target`, or each item into the database that it names if there is no target. After a failure,
+/// the error says how many items were imported.
 pub(super) async fn import(
     shared: &Arc<Shared>,
     executor: &Executor,
@@ -83,7 +79,7 @@ pub(super) async fn import(
     };
     let mut importer = Some(importer);
     let outcome = read_all(shared, body, &mut importer).await;
-    // It is missing when the thread that had it failed: then nobody knows how far it came.
+    // The importer is lost if its thread panicked, and then the progress is unknown.
     let Some(Importer { done, position, reader, .. }) = importer else { return Err(Problem::internal()) };
     executor.reach(position, Reads::Linearizable, since).await?;
     match outcome {
@@ -93,13 +89,13 @@ pub(super) async fn import(
     }
 }
 
-/// What sets the items of a file.
+/// A destination for imported items.
 pub(super) trait Setter {
-    /// Sets all items that are whole, and takes them out. `is_end`: nothing follows.
+    /// Stores all complete items and removes them from `read`. `is_end` means that no more input follows.
     async fn work_on(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem>;
 }
 
-/// Reads to the end, or to what is wrong.
+/// Feeds the body to `setter` until it ends or an error occurs.
 pub(super) async fn read_all(shared: &Shared, body: &mut Incoming, setter: &mut impl Setter) -> Result<(), Problem> {
     let mut read = Pending { bytes: Vec::new(), reserved: shared.inbound.reserve() };
     let mut enough = PIECE_BYTES;
@@ -108,10 +104,10 @@ pub(super) async fn read_all(shared: &Shared, body: &mut Incoming, setter: &mut 
         let Some(frame) = frame.map_err(|_| Problem::request_timeout())? else {
             return setter.work_on(&mut read, true).await;
         };
-        // Trailers say nothing to us.
+        // Ignore HTTP trailers.
         let Ok(data) = frame.map_err(|_| Problem::incomplete_body())?.into_data() else { continue };
         if !read.take(&data) {
-            // What has come whole makes room.
+            // Store the complete items to free memory.
             setter.work_on(&mut read, false).await?;
             if !read.take(&data) {
                 let (needed, max) = (read.bytes.len() + data.len(), shared.inbound.item_bytes_max());
@@ -120,20 +116,20 @@ pub(super) async fn read_all(shared: &Shared, body: &mut Incoming, setter: &mut 
         }
         if read.bytes.len() >= enough {
             setter.work_on(&mut read, false).await?;
-            // Twice as much, so that a long item is not looked at again for every packet of it.
+            // Double the threshold, so that a long item is not parsed again for every packet.
             enough = PIECE_BYTES.max(2 * read.bytes.len());
         }
     }
 }
 
-/// What has come of the file and is not stored yet.
+/// Received input that is not stored yet.
 pub(super) struct Pending<'a> {
     pub(super) bytes: Vec<u8>,
     reserved: Reserved<'a>,
 }
 
 impl Pending<'_> {
-    /// Returns whether there is memory for this, too.
+    /// Appends `data`, or returns `false` if the memory budget does not allow it.
     fn take(&mut self, data: &[u8]) -> bool {
         let has_room = self.reserved.hold_item(self.bytes.len() + data.len());
         if has_room {
@@ -162,7 +158,7 @@ impl Setter for Option<Importer> {
             if is_done {
                 return Ok(());
             }
-            // The value is the store's from here on, and counted there.
+            // Release the reservation, because the store accounts for the value from here on.
             read.bytes.shrink_to_fit();
             read.reserved.hold(read.bytes.len());
         }
@@ -170,8 +166,8 @@ impl Setter for Option<Importer> {
 }
 
 impl Importer {
-    /// Sets the items that are whole, or some of them, where `large` has more to be set. Returns how many bytes are behind us.
-    /// Long work.
+    /// Stores the complete items and returns the number of bytes consumed. Stops early after a large item, which is
+    /// left in `large` for the next call. Call this on a blocking thread.
     fn take(&mut self, bytes: &[u8], is_end: bool) -> Result<usize, Problem> {
         let mut worker = self.engine.worker();
         worker.set_request_bytes(bytes.len());
@@ -194,20 +190,19 @@ impl Importer {
         }
     }
 
-    /// One commit, and why nothing comes behind it, if so.
+    /// Commits `sets`, then returns the parse error that followed them, if any.
     fn set_all(&mut self, worker: &mut Worker, sets: Vec<Set<'_>>, refusal: Option<Problem>) -> Result<(), Problem> {
         self.set(worker, sets)?;
         self.done.items = self.reader.items();
         refusal.map_or(Ok(()), Err)
     }
 
-    /// One commit.
     fn set(&mut self, worker: &mut Worker, sets: Vec<Set<'_>>) -> Result<(), Problem> {
         let commands = alive(&self.shared, sets);
         if commands.is_empty() {
             return Ok(());
         }
-        // Its token may have been changed since the upload began.
+        // The client's token may have changed since the upload began.
         self.principal = self.shared.renewed(&self.principal)?;
         self.shared.enter(&self.principal, &Request::Run(&commands))?;
         let outcome = commit(&self.engine, worker, commands, &mut self.done);
@@ -216,31 +211,28 @@ impl Importer {
     }
 }
 
-/// The sets that have not expired since they were exported.
+/// Converts sets into commands, dropping items that have expired since the export.
 pub(super) fn alive<'s>(shared: &Shared, sets: Vec<Set<'s>>) -> Vec<Command<'s>> {
     let opened = shared.inside.opened();
-    // A store without expiries moves its time seldom.
+    // Update the clock first, because a store without TTLs updates it rarely.
     opened.tick();
     let wall_ms = opened.engine.now().wall_ms();
     let is_alive = |set: &Set<'_>| !matches!(set.ttl, Ttl::At(at_ms) if at_ms <= wall_ms);
     sets.into_iter().filter(is_alive).map(Command::Set).collect()
 }
 
-/// Makes one commit of sets, and counts them in `done`. What doesn't meet its condition is passed over.
-///
-/// # Errors
-/// The store's.
+/// Commits the sets together and counts them in `done`. Items whose condition fails are skipped.
 pub(super) fn commit(
     engine: &Engine,
     worker: &mut Worker,
     commands: Vec<Command<'_>>,
     done: &mut ImportAnswer,
 ) -> Result<(), Error> {
-    // Not a multi-set, which takes a key once: here the last one of a file wins, wherever it stands.
+    // Use a transaction because a multi-set rejects duplicate keys. In an import, the last occurrence of a key wins.
     let on_failure = OnFailure::Continue;
     let command = Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise: None, on_failure });
     let Reply::Transaction { revision, replies, .. } = engine.execute_own(worker, &command)? else {
-        unreachable!("a transaction is answered as one");
+        unreachable!("unexpected reply to a transaction");
     };
     done.revision = revision;
     for reply in replies {

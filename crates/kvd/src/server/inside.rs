@@ -1,5 +1,5 @@
-//! What is behind the door: the store, and control of the server. Clients come to it by `door` alone; the server's own threads
-//! have it.
+//! The store and the server's controls. Client requests reach them only through authorization, while internal threads
+//! use them directly.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -15,24 +15,23 @@ use super::snapshots::Asked;
 use super::store::Opened;
 use super::transactions::Transactions;
 
-/// The store, and control of the server.
+/// The state that a client can access once it is authorized.
 pub(super) struct Inside {
     /// None while the store is loading.
     opened: OnceLock<Opened>,
-    /// How far the loading is, for people.
+    /// A human-readable description of the loading progress.
     progress: Mutex<String>,
-    /// Transactions that clients hold open.
+    /// The open interactive transactions.
     pub(super) transactions: Arc<Transactions>,
-    /// Requests for snapshots, and what became of them.
+    /// Snapshot requests and their results.
     pub(super) snapshots: Asked,
-    /// Requests to read the configuration again.
+    /// Requests to reload the configuration.
     pub(super) reload_askers: UnboundedSender<Asker>,
-    /// A client has asked for the server's end.
+    /// Notified when a client requests a shutdown.
     stop_asked: Notify,
 }
 
 impl Inside {
-    /// Before the store is open.
     pub(super) fn new(transactions: Transactions, reload_askers: UnboundedSender<Asker>) -> Inside {
         Inside {
             opened: OnceLock::new(),
@@ -44,38 +43,34 @@ impl Inside {
         }
     }
 
-    /// The store is open.
     pub(super) fn set_opened(&self, opened: Opened) {
         assert!(self.opened.set(opened).is_ok(), "the store is opened once");
     }
 
-    /// The store and what goes with it, for callers that come after it was opened.
+    /// Returns the opened store. Panics while it is still loading.
     pub(super) fn opened(&self) -> &Opened {
         self.opened.get().expect("the store is open")
     }
 
-    /// The store; none while it is loading.
+    /// Returns the engine, or `None` while the store is loading.
     #[inline]
     pub(super) fn loaded(&self) -> Option<&Engine> {
         self.opened.get().map(|opened| &opened.engine)
     }
 
-    /// This server's part in a cluster, if it has one.
+    /// Returns this server's cluster member, or `None` on a standalone server.
     #[inline]
     pub(super) fn member(&self) -> Option<&Member> {
         self.opened.get()?.member.as_ref()
     }
 
-    /// This server's part in a store with partitions, if it has one.
+    /// Returns this server's node, or `None` unless the store is partitioned.
     #[inline]
     pub(super) fn node(&self) -> Option<&Arc<Node>> {
         self.opened.get()?.node.as_ref()
     }
 
-    /// The store.
-    ///
-    /// # Errors
-    /// It is still loading.
+    /// Returns the engine, or an error with the progress while the store is loading.
     pub(super) fn engine(&self) -> Result<&Engine, Problem> {
         self.loaded().ok_or_else(|| Problem::loading(self.progress()))
     }
@@ -88,17 +83,17 @@ impl Inside {
         self.locked_progress().clone()
     }
 
-    /// Has the server end in order.
+    /// Requests a graceful shutdown.
     pub(super) fn ask_to_stop(&self) {
         self.stop_asked.notify_one();
     }
 
-    /// Waits until a client has asked for that.
+    /// Waits until a client requests a shutdown.
     pub(super) async fn stop_is_asked(&self) {
         self.stop_asked.notified().await;
     }
 
-    /// It is whole between any two statements.
+    /// Locks the progress text. Poisoning is ignored because the text is always valid.
     fn locked_progress(&self) -> MutexGuard<'_, String> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }

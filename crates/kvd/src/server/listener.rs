@@ -1,6 +1,5 @@
-//! Where connections come in: listens, and hands each socket to the worker with the fewest. Knows of what is spoken on them
-//! only the name. One listener with a count for each worker shares connections evenly; `SO_REUSEPORT` would go by a hash of the
-//! client's port.
+//! Accepts connections and assigns each to the worker that has the fewest. A single acceptor balances connections
+//! evenly, whereas `SO_REUSEPORT` would distribute them by a hash of the client's port.
 
 use std::future::pending;
 use std::io::{self, ErrorKind};
@@ -23,45 +22,45 @@ use super::worker::{Incoming, Protocol, Workers};
 use crate::config::{Address, Config};
 use crate::socket_path::SocketPath;
 
-/// Connections the system holds for us while we are busy.
+/// The length of the kernel's queue of pending connections.
 pub(crate) const BACKLOG: u32 = 1024;
 
-/// What the system holds for a connection beyond what is on its way, in bytes. Without it that is up to 4 MiB for each client
-/// that does not read, which no limit of ours counts. What is on its way it holds as ever, so no transfer is slower.
+/// The limit on unsent data that the kernel buffers per connection (`TCP_NOTSENT_LOWAT`). Without it, each client that
+/// stops reading can hold up to 4 MiB that no kvd limit counts. Data in flight is not limited, so throughput is
+/// unaffected.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
-/// How long to wait when the system has no more file descriptors: until one is freed there is nothing to be done.
+/// The pause before accepting again when the process is out of file descriptors.
 const OUT_OF_FILES_PAUSE: Duration = Duration::from_millis(100);
 
-/// Who may open the private socket: the server's user, and root.
+/// Only the server's user and root may open the private socket.
 const PRIVATE_MODE: u32 = 0o600;
 
-/// How often it is told that connections can't be accepted.
+/// The minimum interval between log lines about accept failures.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
 /// Names the address in the error of a failed bind.
 #[derive(Debug, thiserror::Error)]
-#[error("can't listen on {0}")]
+#[error("cannot listen on {0}")]
 pub(crate) struct CannotListen(pub(crate) Address);
 
 /// Names the address in the error of a failed name lookup.
 #[derive(Debug, thiserror::Error)]
-#[error("can't resolve {0}")]
+#[error("cannot resolve {0}")]
 pub(super) struct Unresolved(String);
 
-/// The sockets that are listened on, and what is spoken there.
+/// The listening sockets and their protocols.
 pub(super) struct Listeners(Vec<(Listener, Protocol)>);
 
 enum Listener {
     Tcp(TcpListener),
-    /// Clients have to use TLS.
     Tls(TcpListener),
     Unix(unix_socket::Listener),
 }
 
 impl Listeners {
-    /// Listens where the server's owner asks it, whatever the addresses are like. A file system without sockets is none to end
-    /// for: then the owner goes by an address as others do.
+    /// Listens on the private socket, which the owner's `kvd` commands use regardless of the configured addresses. A
+    /// failure is not fatal, because some file systems do not support sockets. The commands then use a regular address.
     pub(super) async fn bind_private(path: &Path) -> Listeners {
         let bound = async { unix_socket::Listener::bind(SocketPath::new(path)?, PRIVATE_MODE, BACKLOG).await };
         match bound.await {
@@ -69,32 +68,26 @@ impl Listeners {
             Err(error) => {
                 let path = path.display();
                 warn!(
-                    "`kvd status` and `kvd reload` ask at the first address, for there is no socket {path}: {error:#}"
+                    "`kvd status` and `kvd reload` will use the first listen address, because the socket {path} \
+                     cannot be created: {error:#}"
                 );
                 Listeners(Vec::new())
             }
         }
     }
 
-    /// Listens where other members of the cluster reach this one, on every address that the name has.
-    ///
-    /// # Errors
-    /// The name is unknown, or the address can't be listened on.
+    /// Listens for other cluster members on every address that `address` resolves to.
     pub(super) async fn bind_peers(address: &str) -> anyhow::Result<Listeners> {
         let found = tokio::net::lookup_host(address).await.with_context(|| Unresolved(address.to_owned()))?;
         let bind = |address| Ok((Listener::Tcp(bind_tcp(address, Protocol::Peer)?), Protocol::Peer));
         found.map(bind).collect::<anyhow::Result<_>>().map(Listeners)
     }
 
-    /// None.
     pub(super) fn nowhere() -> Listeners {
         Listeners(Vec::new())
     }
 
-    /// Listens on all addresses of the configuration, or on none.
-    ///
-    /// # Errors
-    /// Names the address that can't be listened on.
+    /// Listens on all configured addresses. If one fails, none stays open.
     pub(super) async fn bind(config: &Config) -> anyhow::Result<Listeners> {
         let (rest, resp) =
             (config.listen.iter().zip(repeat(Protocol::Rest)), config.resp.iter().zip(repeat(Protocol::Resp)));
@@ -114,15 +107,16 @@ impl Listeners {
         Ok(Listeners(listeners))
     }
 
-    /// The addresses of a protocol, with the ports that the system chose for port 0.
+    /// Returns the bound addresses of a protocol, with port 0 replaced by the assigned port.
     pub(super) fn addresses(&self, protocol: Protocol) -> anyhow::Result<Vec<Address>> {
         let listeners = self.0.iter().filter(|(_, spoken)| *spoken == protocol);
-        listeners.map(|(listener, _)| listener.address().context("asking for the address listened on")).collect()
+        listeners.map(|(listener, _)| listener.address().context("cannot get the listen address")).collect()
     }
 
-    /// Accepts connections until the future is dropped; at most `connections_max` are open at a time, further ones wait.
+    /// Accepts connections until the future is dropped. At most `connections_max` are open at a time, and further
+    /// clients wait.
     ///
-    /// Returns only when a worker is gone, which no server survives.
+    /// Returns only if a worker has died, which is fatal for the server.
     pub(super) async fn accept(mut self, workers: &Workers, connections_max: usize) -> anyhow::Error {
         if self.0.is_empty() {
             return pending().await;
@@ -130,12 +124,12 @@ impl Listeners {
         let mut failures = Failures::default();
         let permits = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
         loop {
-            // One for whoever comes next, wherever that is: a listener that nobody calls keeps none from the others.
+            // Take one permit for all listeners, so that an idle listener does not withhold a permit from the others.
             let permit = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
             let accepts = self.0.iter().map(|(listener, _)| Box::pin(listener.accept()));
             let (accepted, index, _) = select_all(accepts).await;
             let protocol = self.0[index].1;
-            // The next one begins behind it, so that all have their turn.
+            // Rotate the listeners so that none is starved.
             self.0.rotate_left(index + 1);
             match accepted {
                 Ok(socket) => {
@@ -146,7 +140,8 @@ impl Listeners {
                 Err(error) if is_of_the_connection(&error) => {}
                 Err(error) => {
                     if let Some(times) = failures.add(Instant::now()) {
-                        warn!(%error, times, "connections can't be accepted: new ones wait, those that are open go on");
+                        warn!(%error, times, "cannot accept connections: new clients must wait, and open \
+                             connections are unaffected");
                     }
                     tokio::time::sleep(OUT_OF_FILES_PAUSE).await;
                 }
@@ -155,17 +150,16 @@ impl Listeners {
     }
 }
 
-/// Failures to accept a connection. Each is followed by the next until the system has file descriptors again, so they are told
-/// together.
+/// Rate-limits the logging of accept failures, which repeat until file descriptors become available.
 #[derive(Default)]
 struct Failures {
-    /// Since the last line.
     untold: u64,
     told: Option<Instant>,
 }
 
 impl Failures {
-    /// One more. Returns how many are to be told: the first at once, then once a minute all since the last line.
+    /// Records a failure and returns the number to log now, if any. The first is logged immediately, and later ones are
+    /// summed once a minute.
     fn add(&mut self, now: Instant) -> Option<u64> {
         self.untold += 1;
         if self.told.is_some_and(|told| now.duration_since(told) < TOLD_EVERY) {
@@ -185,7 +179,7 @@ impl Listener {
         }
     }
 
-    /// A socket that no longer belongs to this thread's runtime.
+    /// Accepts a connection and detaches it from this thread's runtime.
     async fn accept(&self) -> io::Result<Accepted> {
         match self {
             Listener::Tcp(listener) => accept_tcp(listener).await.map(Accepted::Tcp),
@@ -197,7 +191,7 @@ impl Listener {
 
 async fn accept_tcp(listener: &TcpListener) -> io::Result<std::net::TcpStream> {
     let (socket, _) = listener.accept().await?;
-    // Without it, answers to pipelined requests wait 40 ms for the client's acknowledgement.
+    // Without TCP_NODELAY, responses to pipelined requests wait 40 ms for the client's delayed ACK.
     socket.set_nodelay(true)?;
     socket.into_std()
 }
@@ -205,11 +199,12 @@ async fn accept_tcp(listener: &TcpListener) -> io::Result<std::net::TcpStream> {
 fn bind_tcp(address: SocketAddr, protocol: Protocol) -> anyhow::Result<TcpListener> {
     let listen = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        // A port whose last owner left connections in TIME_WAIT is free all the same.
+        // Allow binding while connections of a previous process are in TIME_WAIT.
         socket.set_reuseaddr(true)?;
-        // Connections have it from the socket that accepts them. Some sandboxes refuse it, and it only saves memory.
+        // Accepted connections inherit this option. It only saves memory and some sandboxes reject it, so a failure is
+        // not fatal.
         if let Err(error) = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
-            debug!(%error, "the system sets no bound on what it holds for clients that don't read");
+            debug!(%error, "cannot limit the kernel's send buffer for slow clients");
         }
         socket.bind(address)?;
         socket.listen(BACKLOG)
@@ -230,7 +225,7 @@ fn bind_tcp(address: SocketAddr, protocol: Protocol) -> anyhow::Result<TcpListen
     listen().map_err(explained).context(CannotListen(Address::Tcp(address)))
 }
 
-/// Whether only the one connection failed, before we saw it.
+/// Returns whether an accept error affects only that one connection.
 fn is_of_the_connection(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -246,14 +241,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_are_told_at_once_and_then_once_a_minute_with_their_number() {
+    fn accept_failures_are_logged_immediately_then_once_a_minute() {
         let (mut failures, begin) = (Failures::default(), Instant::now());
-        // Ten a second, for three minutes and a bit.
+        // Simulate ten failures per second for just over three minutes.
         let lines: Vec<(u64, u64)> = (0..1_850)
             .filter_map(|n| failures.add(begin + n * OUT_OF_FILES_PAUSE).map(|times| (u64::from(n) / 10, times)))
             .collect();
         assert_eq!(lines, [(0, 1), (60, 600), (120, 600), (180, 600)]);
-        // After a quiet hour the next one is told at once.
+        // After an hour without failures, the next one is logged immediately.
         assert_eq!(failures.add(begin + 60 * TOLD_EVERY), Some(50));
     }
 }

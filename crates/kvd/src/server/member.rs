@@ -1,5 +1,5 @@
-//! This server as a member of a cluster: where requests are carried out, here or by another member, and whether what this one
-//! shows is the newest. How members agree is `kvd-cluster`'s, which has threads of its own here.
+//! The server's role as a cluster member: routing requests to the leader and confirming that reads are current. Raft
+//! itself is in `kvd-cluster`, which runs on a separate runtime.
 
 mod changes;
 
@@ -27,82 +27,72 @@ use crate::config::Config;
 /// How long the cluster's threads may take to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a request waits for a member that leads.
+/// How long a request waits for a leader.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a change of tokens may take. `kvd token` waits a little longer.
+/// The timeout for a token change. `kvd token` waits slightly longer.
 const TOKENS_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Between two tries to reach the member that leads.
+/// The pause between attempts to reach the leader.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Entries of the log that are kept for members which are a little behind. In a debug build they are few, so that tests have
-/// members which are far behind.
+/// The number of log entries retained for lagging followers. Debug builds keep few, so that tests exercise catching up
+/// from a snapshot.
 const KEPT_ENTRIES: u64 = if cfg!(debug_assertions) { 200 } else { 10_000 };
 
-/// Threads for what members say to each other.
+/// The number of threads for communication between members.
 const THREADS: usize = 2;
 
-/// Bytes of the newest entries of the log that a server keeps in memory.
+/// The size of the in-memory cache of recent log entries.
 pub(super) const NEWEST_BYTES: u64 = 16 << 20;
 
-/// The secret's file in a data directory.
+/// The name of the cluster secret file in a data directory.
 pub(crate) const SECRET_FILE: &str = "cluster.secret";
 
-/// This server's part in a cluster.
 pub(super) struct Member {
     cluster: Arc<Cluster>,
     links: Links,
     leader: watch::Receiver<Leader>,
-    /// Answers without an end are to end that another member gives.
+    /// Set at shutdown to end streaming responses that are proxied from another member.
     is_stopping: watch::Sender<bool>,
-    /// What the cluster runs in; none when it has ended, and for a replica, which uses its node's.
+    /// The cluster's runtime. `None` after shutdown, and for a replica, which uses its node's runtime.
     runtime: Mutex<Option<Runtime>>,
     handle: Handle,
 }
 
-/// No member of the cluster decides, or this one is not sure whether it does.
+/// The error returned when the cluster has no leader, or this member cannot confirm its leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NoLeader;
 
-/// The member that carries a request out.
+/// Where a request is executed: on this member or on another one.
 pub(super) enum Way {
     Here,
     There(Peer),
 }
 
-/// The threads in which members speak to each other.
-///
-/// # Errors
-/// The system gives none.
+/// Creates the runtime for communication between members.
 pub(super) fn runtime() -> anyhow::Result<Runtime> {
     let runtime = Builder::new_multi_thread().worker_threads(THREADS).thread_name("kvd-cluster").enable_all().build();
     runtime.context("starting the cluster's threads")
 }
 
-/// How a member behaves that keeps so many bytes of its log in memory.
+/// Returns the Raft settings for a member that caches `newest_bytes` of its log in memory.
 pub(super) fn settings(config: &Config, newest_bytes: u64) -> Settings {
     let election_timeout = config.cluster.election_timeout;
     Settings { election_timeout, kept_entries: KEPT_ENTRIES, newest_bytes: newest_bytes as usize }
 }
 
-/// The connections to other members.
-///
-/// # Errors
-/// The secret can't be read.
+/// Reads the cluster secret and returns the connector for other members.
 pub(super) fn links(config: &Config) -> anyhow::Result<Links> {
     let path = config.cluster.secret_file.clone().unwrap_or_else(|| config.data_dir.join(SECRET_FILE));
     let secret = fs::read(&path).with_context(|| {
-        format!("can't read the cluster's secret, {}: copy that of another member there", path.display())
+        format!("cannot read the cluster secret {}: copy the file from another member", path.display())
     })?;
     super::links_with_secret(&path, &secret)
 }
 
 impl Member {
-    /// Begins its part, with a store that was just opened.
-    ///
-    /// # Errors
-    /// Its log can't be read, or the system gives no thread.
+    /// Starts Raft on a newly opened store.
     pub(super) fn start(
         member: kvd_engine::Member,
         disk: Arc<dyn Disk>,
@@ -120,7 +110,7 @@ impl Member {
         Ok(Member { runtime: Mutex::new(Some(runtime)), ..member })
     }
 
-    /// One that has begun in this runtime.
+    /// Wraps a cluster member that is already running on the given runtime.
     pub(super) fn new(cluster: Arc<Cluster>, links: Links, handle: Handle) -> Member {
         let (leader, is_stopping) = (cluster.leaders(), watch::Sender::new(false));
         Member { cluster, links, leader, is_stopping, runtime: Mutex::new(None), handle }
@@ -134,31 +124,27 @@ impl Member {
         &self.handle
     }
 
-    /// Where others reach it: what the configuration says, else what they know, else the address by which it reaches them.
-    ///
-    /// # Errors
-    /// None of them can be found, or they know another address.
+    /// Returns this member's cluster address: the one recorded in the membership, else the configured one, else the
+    /// local address of the route to the other members. Fails if the configured and recorded addresses differ, or if
+    /// there is none.
     pub(super) fn address(&self, config: &Config) -> anyhow::Result<String> {
         match (&config.cluster.address, self.cluster.peer()) {
             (Some(address), Some(Peer { address: known })) if *address != known => bail!(
-                "the other members reach this one at {known}, and would not find it at {address}: leave out --cluster \
-                 (cluster.address), or remove this member and have it join with an empty data directory"
+                "this member's address in the cluster is {known}, but {address} is configured: omit --cluster \
+                 (cluster.address), or remove this member and join again with an empty data directory"
             ),
             (_, Some(Peer { address })) => Ok(address),
             (_, None) if config.cluster.join.is_empty() => bail!(
-                "this server is in no cluster yet, or not any more: start it with --join, and an empty data directory where it \
-                 was taken out"
+                "this server is not a member of a cluster: start it with --join, and with an empty data directory \
+                 if it was removed"
             ),
             (Some(address), None) => Ok(address.clone()),
             (None, None) => own_address(&config.cluster.join)
-                .context("the other members have to reach this one: say where with --cluster HOST:PORT"),
+                .context("cannot determine this member's address: set it with --cluster HOST:PORT"),
         }
     }
 
-    /// Becomes one of those that vote, under this address, if it is none.
-    ///
-    /// # Errors
-    /// No other member was reached, or none leads.
+    /// Joins as a voter with this address, unless this member is one already. Fails if no leader can be reached.
     pub(super) async fn enter(&self, address: &str, members: &[String]) -> io::Result<()> {
         let (cluster, members) = (Arc::clone(&self.cluster), members.to_vec());
         let peer = Peer { address: address.to_owned() };
@@ -166,18 +152,19 @@ impl Member {
         entered.await.map_err(io::Error::other)?
     }
 
-    /// Waits until this one counts for the cluster, but not for long: the others may be gone.
+    /// Waits until the cluster counts this member, for at most two election timeouts, because the other members may be
+    /// down.
     pub(super) async fn is_counted(&self) {
         let _ = tokio::time::timeout(2 * self.cluster.election_timeout(), self.cluster.is_counted()).await;
     }
 
-    /// The member that decides at the moment.
+    /// Returns the current leader.
     pub(super) fn leader(&self) -> Leader {
         self.leader.borrow().clone()
     }
 
-    /// The member that carries a request out. Waits for a while if none does. What another member has sent is sent to no third
-    /// one.
+    /// Returns where a request must be executed, waiting up to `LEADER_TIMEOUT` for a leader. A forwarded request is
+    /// never forwarded again.
     pub(super) async fn way(&self, is_forwarded: bool) -> Result<Way, NoLeader> {
         let mut leader = self.leader.clone();
         let is_known = |leader: &Leader| match leader {
@@ -201,7 +188,7 @@ impl Member {
         }
     }
 
-    /// Waits until another member leads than the one at `peer`, or, without it, than this one.
+    /// Waits until `peer` is no longer the leader. With `None`, waits until this member is no longer the leader.
     pub(super) async fn is_over(&self, peer: Option<&Peer>) {
         let is_over = |leader: &Leader| match (leader, peer) {
             (Leader::There(now), Some(peer)) => now != peer,
@@ -209,26 +196,25 @@ impl Member {
             _ => true,
         };
         if self.leader.clone().wait_for(is_over).await.is_err() {
-            // The member has ended, and with it the server ends.
+            // The member has stopped, and the server is about to stop too.
             pending().await
         }
     }
 
-    /// The same, and until what was asked before that has had time to be answered.
+    /// Waits until `peer` is no longer the leader, and then one election timeout for responses that are still in
+    /// flight.
     pub(super) async fn is_long_over(&self, peer: &Peer) {
         self.is_over(Some(peer)).await;
         tokio::time::sleep(self.cluster.election_timeout()).await;
     }
 
-    /// What the reads of a worker wait for, which calls this.
+    /// Returns the read barrier for the calling worker.
     pub(super) fn reads_of(&self, worker: usize) -> kvd_cluster::Reads {
         self.cluster.reads_of(worker + 1)
     }
 
-    /// Makes sure that what this member has shown since then was the newest. `own` are the worker's.
-    ///
-    /// # Errors
-    /// It does not lead, or not in the reign `since` any more; or most others don't say so.
+    /// Confirms that the reads made during leadership `since` were current. `own` is the worker's read barrier. Fails
+    /// if that leadership has ended or a quorum does not confirm it.
     pub(super) async fn confirm(
         &self,
         own: &kvd_cluster::Reads,
@@ -237,19 +223,17 @@ impl Member {
     ) -> Result<(), NoLeader> {
         let confirmed = match reads {
             Reads::Linearizable => own.confirm().await,
-            // Boxed: otherwise each connection of any server would keep 2 KB for it.
+            // Boxed because the future would otherwise add 2 KB to every connection, even on a standalone server.
             Reads::Lease => Box::pin(own.has_lease()).await,
             Reads::Local(_) => Ok(()),
         };
-        // Between two reigns another member may have changed what was read.
+        // If leadership was lost and regained, another leader may have changed the data in between.
         let is_of_reign = || reads.is_local() || since.is_some() && since == self.reign();
         if confirmed.is_ok() && is_of_reign() { Ok(()) } else { Err(NoLeader) }
     }
 
-    /// Waits until readers see here whatever was answered before, by any member. Returns false where only the leader can answer.
-    ///
-    /// # Errors
-    /// No member leads for a while.
+    /// Waits until this follower has applied every acknowledged write (Raft read index). Returns `false` if only the
+    /// leader can serve the read. Fails if no leader is found in time.
     pub(super) async fn catches_up(&self, own: &kvd_cluster::Reads) -> Result<bool, NoLeader> {
         let catching_up = async {
             loop {
@@ -264,31 +248,29 @@ impl Member {
         tokio::time::timeout(LEADER_TIMEOUT, catching_up).await.unwrap_or(Err(NoLeader))
     }
 
-    /// Waits until readers see this revision here. Returns whether it has come to that in time.
+    /// Waits until `revision` is visible on this member. Returns `false` on timeout.
     pub(super) async fn shows(&self, revision: Revision) -> bool {
         tokio::time::timeout(LEADER_TIMEOUT, self.cluster.shows(revision)).await.is_ok()
     }
 
-    /// The time in which this member decides, by its number; none where another does.
+    /// Returns the current leadership ID, or `None` on a follower.
     pub(super) fn reign(&self) -> Option<u64> {
         self.cluster.reign()
     }
 
-    /// Ends the watches that another member answers: the server stops.
+    /// Ends the watches that are proxied to another member, at shutdown.
     pub(super) fn end_watches(&self) {
         self.is_stopping.send_replace(true);
     }
 
-    /// Waits until they are to end.
+    /// Waits until `end_watches` is called.
     pub(super) async fn watches_end(&self) {
-        // The sender is here.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
     }
 
-    /// Connects to the member that leads; none if that is this one. Where it is gone, waits for the next one.
-    ///
-    /// # Errors
-    /// There was none for a while.
+    /// Connects to the leader, or returns `None` if this member is the leader. If the leader is unreachable, retries
+    /// until `LEADER_TIMEOUT`.
     pub(super) async fn connect(
         &self,
         is_forwarded: bool,
@@ -310,10 +292,7 @@ impl Member {
         tokio::time::timeout(LEADER_TIMEOUT, connecting).await.unwrap_or(Err(NoLeader))
     }
 
-    /// The same where this one may serve itself, as it does others.
-    ///
-    /// # Errors
-    /// As `connect`.
+    /// Connects to the leader, even if that is this member.
     pub(super) async fn connect_anywhere(&self, purpose: &Purpose) -> Result<(Peer, Outgoing), NoLeader> {
         if let Some(connected) = self.connect(false, purpose).await? {
             return Ok(connected);
@@ -323,44 +302,43 @@ impl Member {
         Ok((own, stream))
     }
 
-    /// Waits until this member leads no more, should it ever.
+    /// Waits until this member has been the leader and has lost leadership.
     pub(super) async fn is_deposed(&self) {
-        // It fails where the member has ended, and with it the server ends.
+        // This fails only if the member has stopped, and then the server is about to stop too.
         if self.leader.clone().wait_for(|leader| *leader == Leader::Here).await.is_err() {
             pending().await
         }
         self.is_over(None).await;
     }
 
-    /// Waits a moment for another member to lead than this one, which may lead on, and be there again.
+    /// Waits briefly for a leader other than `peer`. The wait is short because `peer` may remain the leader and become
+    /// reachable again.
     pub(super) async fn is_over_soon(&self, peer: &Peer) {
         let _ = tokio::time::timeout(PAUSE, self.is_over(Some(peer))).await;
     }
 
-    /// What it knows of others before they have spoken.
+    /// Returns the connector that authenticates other members.
     pub(super) fn links(&self) -> &Links {
         &self.links
     }
 
-    /// Has another member lead, if this one does, so that clients need not wait until it is missed.
+    /// Transfers leadership if this member is the leader, so that clients do not have to wait for an election timeout.
     pub(super) async fn hand_over(&self) {
         let cluster = Arc::clone(&self.cluster);
         let handed_over = self.handle.spawn(async move { cluster.hand_over().await });
         if matches!(handed_over.await, Ok(true)) {
-            // Without a word from it the others choose one by themselves.
+            // If the transfer does not complete, the other members hold a normal election.
             let mut leader = self.leader.clone();
             let has_successor = leader.wait_for(|leader| matches!(leader, Leader::There(_)));
             let _ = tokio::time::timeout(self.cluster.election_timeout(), has_successor).await;
         }
     }
 
-    /// Has all members know this of tokens.
-    ///
-    /// # Errors
-    /// Nobody leads, or it is not known whether it came to that.
+    /// Replicates a token change to all members. Fails if there is no leader or the outcome is unknown.
     pub(super) async fn change_tokens(&self, tokens: Tokens) -> Result<(), Problem> {
         let cluster = Arc::clone(&self.cluster);
-        // Whoever is told that the outcome is unknown must not see it change for ever: it is given up with the time.
+        // Abandon the change at the timeout, so that it is not retried indefinitely after the client has received
+        // "outcome unknown".
         let changing = async move { tokio::time::timeout(TOKENS_TIMEOUT, cluster.change_tokens(tokens)).await };
         match self.handle.spawn(changing).await {
             Ok(Ok(Ok(()))) => Ok(()),
@@ -370,19 +348,19 @@ impl Member {
         }
     }
 
-    /// Waits until the store is to be opened again.
+    /// Waits until a snapshot from the leader has replaced the store, which must then be reopened.
     pub(super) async fn is_replaced(&self) {
         self.cluster.is_replaced().await;
     }
 
-    /// The store has made a snapshot: the log can be shorter.
+    /// Notifies Raft of a new snapshot, so that it can purge the log.
     pub(super) fn snapshot_made(&self) {
         self.handle.block_on(self.cluster.snapshot_made());
     }
 
-    /// All members, as far as this one knows.
+    /// Returns this member's view of the cluster membership.
     pub(super) fn members(&self) -> ClusterAnswer {
-        // One that most others don't hear does not lead, whatever it was.
+        // A former leader that cannot reach a quorum is not shown as the leader.
         let has_leader = self.leader() != Leader::Unknown;
         let members = self.cluster.members().into_iter().map(|member| ClusterMember {
             id: member.id,
@@ -401,7 +379,7 @@ impl Member {
         ClusterAnswer { member: Some(self.cluster.id()), members: members.collect(), term: self.cluster.term() }
     }
 
-    /// Ends it, in order. Not in a thread that serves.
+    /// Shuts the member down gracefully. This blocks, so do not call it on a worker thread.
     pub(super) fn end(&self) {
         let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.handle.block_on(self.cluster.end());
@@ -411,9 +389,9 @@ impl Member {
     }
 }
 
-/// The address by which this machine reaches one of these members, with the same port.
+/// Returns the local address of the route to one of `members`, with that member's port.
 pub(super) fn own_address(members: &[String]) -> io::Result<String> {
-    let mut failure = io::Error::other("no member is named");
+    let mut failure = io::Error::other("no member address is configured");
     for member in members {
         match member.to_socket_addrs().and_then(|mut found| found.next().map(address_towards).transpose()) {
             Ok(Some(address)) => return Ok(address.to_string()),
@@ -424,7 +402,8 @@ pub(super) fn own_address(members: &[String]) -> io::Result<String> {
     Err(failure)
 }
 
-/// Sends nothing: the system only says which way it would take.
+/// Returns the local address of the route to `member`. Connecting a UDP socket selects the route without sending
+/// anything.
 fn address_towards(member: SocketAddr) -> io::Result<SocketAddr> {
     let anywhere: IpAddr = if member.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((anywhere, 0))?;
@@ -432,7 +411,7 @@ fn address_towards(member: SocketAddr) -> io::Result<SocketAddr> {
     Ok(SocketAddr::new(socket.local_addr()?.ip(), member.port()))
 }
 
-/// By the system clock, in ms since 1970.
+/// Returns the system time in milliseconds since 1970.
 pub(super) fn wall_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |wall| wall.as_millis() as u64)
 }

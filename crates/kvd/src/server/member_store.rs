@@ -1,4 +1,4 @@
-//! The store of a cluster's member: opened from its data directory, or from another member when it joins.
+//! Opens a cluster member's store from its data directory, or copies it from another member when joining.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,39 +42,34 @@ pub(super) fn refuse_wiped_member(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes the store of a stopped server the first member of a cluster, which others reach at `address`.
-///
-/// # Errors
-/// The data can't be used, or is of a member already.
+/// Converts a stopped standalone server's store into the first member of a cluster, with the cluster address `address`.
+/// Fails if the data is unusable or already belongs to a member.
 pub(crate) fn found(config: &Config, address: &str) -> anyhow::Result<()> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
     let engine = engine_config(config, &Buffers::default())?;
-    let durability = config.durability.context("a member keeps its data on disk")?;
+    let durability = config.durability.context("a cluster member requires on-disk storage")?;
     let (options, peer) = (options(&engine, durability)?, Peer { address: address.to_owned() });
     match kvd_cluster::found(&disk, engine, options, peer, member::wall_ms()) {
         Err(Error::Replicated { location }) => {
-            bail!("{location} is of a member of a cluster already: `kvd start` starts it")
+            bail!("{location} already belongs to a cluster member: start it with `kvd start`")
         }
         founded => founded.with_context(|| format!("the data in {}", config.data_dir.display())),
     }
 }
 
-/// Makes a new cluster of what a member has in the directory `from`. The store of its first member is where the configuration
-/// says, and others reach it at `address`.
-///
-/// # Errors
-/// The data can't be used, or is of no member; there is a store already.
+/// Creates a new cluster from a member's data in `from`. The first member uses the configured data directory and the
+/// cluster address `address`. Fails if `from` has no usable member data, or if the target already has a store.
 pub(crate) fn recover(config: &Config, from: &Path, address: &str) -> anyhow::Result<Recovered> {
     let (old, new): (Arc<dyn Disk>, Arc<dyn Disk>) =
         (Arc::new(RealDisk::open(from)?), Arc::new(RealDisk::open(&config.data_dir)?));
     let engine = engine_config(config, &Buffers::default())?;
-    let durability = config.durability.context("a member keeps its data on disk")?;
+    let durability = config.durability.context("a cluster member requires on-disk storage")?;
     let (options, peer) = (options(&engine, durability)?, Peer { address: address.to_owned() });
     let recovered = kvd_cluster::recover(&old, &new, engine, options, peer, member::wall_ms());
     recovered.map_err(|error| explain(error, from)).with_context(|| format!("the data in {}", from.display()))
 }
 
-/// What a member is opened with.
+/// The parameters for opening a member's store.
 pub(super) struct Beginning<'c> {
     pub(super) config: &'c Config,
     pub(super) engine: kvd_engine::Config,
@@ -85,7 +80,7 @@ pub(super) struct Beginning<'c> {
     pub(super) show: &'c dyn Fn(&str),
 }
 
-/// A store that is open, and its part in the cluster.
+/// An opened store and its running cluster member.
 pub(super) struct Begun {
     engine: Engine,
     member: Member,
@@ -93,10 +88,8 @@ pub(super) struct Begun {
 }
 
 impl Beginning<'_> {
-    /// Opens it. `joins`: there is nothing yet but what an interrupted start may have left.
-    ///
-    /// # Errors
-    /// The data can't be used; no other member was reached, or none leads.
+    /// Opens the store, joining the cluster first if needed. `joins` means that the directory has no data, except for
+    /// leftovers of an interrupted start.
     pub(super) fn member(self, now_ms: u64, joins: bool, tell: &(dyn Fn(Loading) + Sync)) -> anyhow::Result<Begun> {
         let Beginning { config, engine, disk, options, on_tokens, show } = self;
         let (links, runtime) = (member::links(config)?, member::runtime()?);
@@ -107,8 +100,8 @@ impl Beginning<'_> {
             let joined =
                 runtime.block_on(kvd_cluster::join(carrier, members, &disk, options, member::wall_ms(), || {}));
             joined.context(
-                "can't join the cluster. Is this the address that `kvd cluster init` was given, do most members run, and is the \
-                 secret a copy of theirs?",
+                "cannot join the cluster. Check that the address is the one given to `kvd cluster init`, that a \
+                 quorum is running, and that this server has a copy of the cluster secret",
             )
         };
         if joins || !config.cluster.join.is_empty() && !has_snapshot(&*disk)? {
@@ -130,21 +123,21 @@ impl Beginning<'_> {
 }
 
 fn has_snapshot(disk: &dyn Disk) -> anyhow::Result<bool> {
-    let names = disk.list().with_context(|| format!("can't read {}", disk.location()))?;
+    let names = disk.list().with_context(|| format!("cannot read {}", disk.location()))?;
     Ok(names.iter().any(|name| name.ends_with(".snapshot")))
 }
 
 impl Begun {
-    /// The same as any other store.
+    /// Converts this into the form that standalone servers also use.
     pub(super) fn opened(self, clock: Clock, config: &Config) -> Opened {
         let is_ignored = config.durability.is_some_and(|durability| durability.fsync != Fsync::default());
-        let ignored = "storage.fsync is for a server by itself, and ignored";
+        let ignored = "storage.fsync is ignored, because it only applies to a standalone server";
         let mended = if is_ignored { vec![ignored.to_owned()] } else { Vec::new() };
         let Begun { engine, member, node } = self;
         let totals = engine.stats().totals;
         let loaded = Loaded { keys: totals.keys, bytes: totals.key_bytes + totals.value_bytes };
         let (keys, bytes, revision) = (loaded.keys, loaded.bytes, engine.revision().0);
-        info!(keys, bytes, revision, "the newest snapshot is loaded, the log follows");
+        info!(keys, bytes, revision, "loaded the latest snapshot; applying the log next");
         Opened { engine, clock: clock.shared(), member: Some(member), node, written_ms: 0, loaded, mended }
     }
 }

@@ -1,5 +1,5 @@
-//! The running server: a store, a thread per core that serves it, the listeners that hand connections out, and an orderly
-//! end. Knows nothing of where its configuration comes from or whether it runs as a daemon.
+//! The running server: the store, one worker thread per core, the listeners, and graceful shutdown. The caller loads
+//! the configuration and handles daemonization.
 
 mod background;
 mod blocking;
@@ -86,45 +86,42 @@ use crate::daemon::Home;
 use crate::notify;
 use crate::reload::Reload;
 
-/// Open files for everything that is not a connection: listeners, log, runtimes.
+/// The file descriptors reserved for everything except connections: listeners, the log and runtimes.
 pub(crate) const OTHER_FILES: u64 = 64;
 
-/// On the private socket.
+/// The connection limit of the private socket.
 const PRIVATE_CONNECTIONS_MAX: usize = 16;
 
-/// What is known once the server serves.
+/// Information about a server that has become ready.
 pub(crate) struct Started {
-    /// Where REST is served, ports as the system gave them.
+    /// The REST addresses, with their actual ports.
     pub(crate) listen: Vec<Address>,
-    /// Where RESP is served, likewise; empty where it is not.
+    /// The RESP addresses, with their actual ports. Empty if RESP is off.
     pub(crate) resp: Vec<Address>,
-    /// What becomes of the data, in a word.
+    /// The name of the durability policy.
     pub(crate) policy: &'static str,
-    /// Keys that were loaded.
+    /// The number of keys loaded.
     pub(crate) keys: u64,
-    /// What was wrong with the data, and how it was mended.
+    /// Warnings from loading, such as damage that recovery repaired.
     pub(crate) mended: Vec<String>,
 }
 
-/// How a server has ended.
+/// The action that the caller must take after the server has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// It was told to.
+    /// Exit.
     Stopped,
-    /// It must start again, with the leader's snapshot or to rejoin its cluster.
+    /// Start the server again, to load the leader's snapshot or to rejoin the cluster.
     Restart,
 }
 
-/// Is given a line on the progress of the loading now and then, from any thread; dropped when that is done.
+/// A callback for loading progress messages. It may be called from any thread, and is dropped when loading is complete.
 pub(crate) type Show = Box<dyn Fn(&str) + Send + Sync>;
 
-/// Serves until it is told to stop by a signal, then ends in order.
+/// Runs the server until it is asked to stop, then shuts it down gracefully.
 ///
-/// `private` is where the server's owner asks it. `ready` is called when the store is loaded and every address is listened on, in
-/// a runtime that ends with the server. From then on the configuration can be read again.
-///
-/// # Errors
-/// An address can't be listened on, the system refuses threads or randomness, or the end was not in order.
+/// `private` is the path of the owner's socket. `ready` is called inside the server's runtime once the store is loaded
+/// and all addresses are bound. The configuration can be reloaded from then on.
 pub(crate) fn run(
     config: &Config,
     private: &Path,
@@ -149,7 +146,8 @@ fn serve(
     show: Show,
     ready: impl FnOnce(&Started),
 ) -> anyhow::Result<End> {
-    // Before the first thread. A server that is about to join learns only then whether it is a node.
+    // Huge pages must be disabled before the first thread starts. A joining server only learns later whether it is a
+    // node, so assume that it is.
     let may_be_node = config.data_dir.join(PARTITIONS_DIR).exists()
         || !config.cluster.join.is_empty() && !Home::new(&config.data_dir).has_data();
     if may_be_node {
@@ -158,7 +156,7 @@ fn serve(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
     runtime.block_on(async {
         let mut signals = Signals::new()?;
-        // Listened for from the start: else it would end a server that is still loading.
+        // Install the SIGHUP handler now, or the signal would kill a server that is still loading.
         let hangup = shutdown::hangup()?;
         let listeners = tokio::select! {
             listeners = network_wait::bind_clients(config, &*show) => listeners?,
@@ -172,14 +170,14 @@ fn serve(
         let (askers, asking) = tokio::sync::mpsc::unbounded_channel();
         let shared = Arc::new(Shared::new(config, &listen, &resp, askers)?);
         let workers = Workers::start(config.workers, &shared)?;
-        // Clients that take all connections there may be leave the owner's alone.
+        // The private socket has its own limit, so that clients cannot lock the owner out.
         let accepting = [
             listeners.accept(&workers, connections_max(config)).boxed_local(),
             private.accept(&workers, PRIVATE_CONNECTIONS_MAX).boxed_local(),
         ];
         let mut accepting = select_all(accepting);
 
-        // Beside those who serve, so that a probe is told how far it is.
+        // Load the store while the workers already serve, so that probes can report the progress.
         let show: Arc<dyn Fn(&str) + Send + Sync> = show.into();
         let opened = tokio::select! {
             opened = detached({
@@ -215,7 +213,8 @@ fn serve(
         let mut meeting = peers.accept(&workers, connections_max(config)).boxed_local();
         let entered = tokio::select! {
             entered = enter(config, &shared, show) => entered,
-            reason = told_to_stop(&mut signals, &shared) => Err(anyhow!("stopped before it was a member ({reason})")),
+            reason = told_to_stop(&mut signals, &shared) => Err(anyhow!("stopped before joining the cluster \
+                 ({reason})")),
             error = &mut meeting => Err(error),
             (error, ..) = &mut accepting => Err(error),
         };
@@ -225,7 +224,7 @@ fn serve(
             return stop(next, workers, threads, config.stop_timeout, &shared, &mut signals).await;
         }
         shared.set_ready();
-        // A member has got more from the others since.
+        // Count again, because a member has received more data from the leader since loading.
         let keys = match shared.node() {
             Some(node) => node.stats(&shared).keys,
             None => shared.member().map_or(keys, |_| shared.inside.opened().engine.stats().totals.keys),
@@ -234,7 +233,7 @@ fn serve(
         let stop_timeout = Cell::new(config.stop_timeout);
         let next = tokio::select! {
             reason = told_to_stop(&mut signals, &shared) => {
-                info!(reason, "stopping: no new connections, requests under way finish");
+                info!(reason, "stopping: refusing new connections and finishing requests in flight");
                 Ok(End::Stopped)
             }
             (error, ..) = &mut accepting => Err(error),
@@ -287,8 +286,8 @@ async fn stop(
     threads.end(shared, served).map(|()| end)
 }
 
-/// Has a member that is to join be one of those that vote, and each hear of the others before it says that it is ready.
-/// A node opens its replicas first. Returns the event that has interrupted this, if any.
+/// Completes startup in a cluster. A node opens its replicas, a joining member becomes a voter, and every member waits
+/// for contact with the others. Returns the event that interrupted this, if any.
 async fn enter(
     config: &Config,
     shared: &Arc<Shared>,
@@ -325,10 +324,7 @@ async fn enter(
     }
 }
 
-/// Whether the tokens and the certificate of a configuration can be used.
-///
-/// # Errors
-/// What is wrong with them.
+/// Checks that the configured token file and TLS certificate are usable.
 pub(crate) fn check_files(config: &Config) -> anyhow::Result<()> {
     let tls = Tls::new(config)?;
     Gate::new(&[], tls.as_ref(), config, &Agreed::default()).map(drop)
@@ -340,7 +336,7 @@ pub(crate) fn certificate_warnings(config: &Config) -> Vec<String> {
     Tls::new(config).ok().flatten().map(|tls| tls.warnings).unwrap_or_default()
 }
 
-/// Waits until someone wants the server to end, and names how.
+/// Waits for a stop signal or a SHUTDOWN command, and returns its name.
 async fn told_to_stop(signals: &mut Signals, shared: &Shared) -> &'static str {
     tokio::select! {
         reason = signals.stop() => reason,
@@ -348,7 +344,7 @@ async fn told_to_stop(signals: &mut Signals, shared: &Shared) -> &'static str {
     }
 }
 
-/// Lets requests under way finish, unless it is told to stop again.
+/// Waits for requests in flight to finish. A second stop signal ends the wait.
 async fn drain(workers: Workers, timeout: Duration, shared: &Shared, signals: &mut Signals) -> anyhow::Result<()> {
     shared.set_stopping();
     shared.inside.opened().engine.end_watches();
@@ -358,36 +354,36 @@ async fn drain(workers: Workers, timeout: Duration, shared: &Shared, signals: &m
     shared.inside.snapshots.end_waiting();
     tokio::select! {
         drained = workers.drain(timeout) => drained,
-        reason = signals.stop() => bail!("told to stop again ({reason}): ended with requests under way"),
+        reason = signals.stop() => bail!("received a second stop signal ({reason}): aborted the requests in flight"),
     }
 }
 
-/// Does work on a thread that nobody waits for when the server ends. The outer error is that there is no thread, the inner
-/// that it panicked.
+/// Runs `work` on a thread that shutdown does not wait for. The outer error means that the thread could not start, and
+/// the inner error that it panicked.
 fn detached<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> anyhow::Result<impl Future<Output = anyhow::Result<T>>> {
     let (done, result) = tokio::sync::oneshot::channel();
     let work = move || {
-        // Nobody listens any more when the server was told to stop meanwhile.
+        // The receiver is gone if the server was stopped in the meantime.
         let _ = done.send(work());
     };
     std::thread::Builder::new().name("kvd-loading".into()).spawn(work).context("starting a thread")?;
     Ok(async move { result.await.context("a thread panicked") })
 }
 
-/// As many connections as configured, if the system gives us as many file descriptors.
+/// Returns the configured connection limit, capped by the open file limit.
 fn connections_max(config: &Config) -> usize {
     let configured = config.limits.connections_max;
     let allowed = match shutdown::raise_open_files_limit() {
         Ok(limit) => usize::try_from(limit.saturating_sub(OTHER_FILES)).unwrap_or(usize::MAX).max(1),
         Err(error) => {
-            warn!(%error, "the limit on open files is not known");
+            warn!(%error, "cannot determine the open file limit");
             return configured;
         }
     };
     if allowed < configured {
-        warn!(allowed, configured, "the system allows fewer open files than limits.connections_max asks for");
+        warn!(allowed, configured, "the open file limit is too low for limits.connections_max");
     }
     configured.min(allowed)
 }

@@ -19,19 +19,13 @@ const RETRY_PERIOD: Duration = Duration::from_millis(500);
 /// The time between two warnings in the log.
 const WARNING_PERIOD: Duration = Duration::from_secs(30);
 
-/// Listens for clients. Only a member waits for its addresses; a standalone server fails at once.
-///
-/// # Errors
-/// An address cannot be used, and waiting would not help.
+/// Listens for clients. Only a member waits for its addresses; a standalone server fails immediately.
 pub(super) async fn bind_clients(config: &Config, show: &dyn Fn(&str)) -> anyhow::Result<Listeners> {
     let is_member = config.durability.is_some() && secret_file(config).exists();
     if is_member { retry(show, async || Listeners::bind(config).await).await } else { Listeners::bind(config).await }
 }
 
 /// Listens for other members, if the server is a member.
-///
-/// # Errors
-/// As for `bind_clients`.
 pub(super) async fn bind_peers(config: &Config, shared: &Shared, show: &dyn Fn(&str)) -> anyhow::Result<Listeners> {
     let Some(member) = shared.member() else { return Ok(Listeners::nowhere()) };
     let show = |waiting: &str| {
@@ -49,10 +43,7 @@ pub(super) async fn bind_peers(config: &Config, shared: &Shared, show: &dyn Fn(&
     retry(&show, attempt).await
 }
 
-/// Waits until a server that is about to join has its address.
-///
-/// # Errors
-/// As for `bind_clients`.
+/// Waits until the cluster address of a joining server is available.
 pub(super) async fn before_joining(config: &Config, show: &dyn Fn(&str)) -> anyhow::Result<()> {
     let attempt = async || match &config.cluster.address {
         Some(address) => Listeners::bind_peers(address).await.map(drop),
@@ -65,10 +56,8 @@ pub(super) async fn before_joining(config: &Config, show: &dyn Fn(&str)) -> anyh
     retry(show, attempt).await
 }
 
-/// Repeats `attempt` for as long as it fails because a name, an address or a route is missing. `show` gets each such error.
-///
-/// # Errors
-/// Any other error of `attempt`.
+/// Repeats `attempt` for as long as it fails because a name, an address or a route is missing. Each such error is
+/// passed to `show`.
 async fn retry<T>(show: &dyn Fn(&str), attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let (mut attempts, mut warned) = (interval(RETRY_PERIOD), None::<Instant>);
     attempts.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -63,7 +63,7 @@ pub(super) struct Reservation {
     bytes: usize,
 }
 
-/// The copies that one run of a request makes.
+/// The memory claimed for copies during one run of a request.
 pub(super) struct Claims(Mutex<Claimed>);
 
 struct Claimed {
@@ -109,7 +109,7 @@ impl Outbound {
 
     /// Returns whether a reservation would have to wait.
     pub(super) fn is_full(&self) -> bool {
-        self.is_full.load(Ordering::Relaxed) // no partner: a hint, and reserving takes the lock
+        self.is_full.load(Ordering::Relaxed) // Relaxed: this is only a hint, and reserving takes the lock.
     }
 
     /// Changes the state, and then grants memory to the waiters that can have it.
@@ -124,7 +124,7 @@ impl Outbound {
                 unwanted.resize(&mut state, 0);
             }
         }
-        self.is_full.store(state.used >= state.limit, Ordering::Relaxed); // no partner, see `is_full`
+        self.is_full.store(state.used >= state.limit, Ordering::Relaxed); // Relaxed: see `is_full`.
         result
     }
 }
@@ -152,7 +152,7 @@ impl State {
 
 impl Account {
     fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed) // no partner: the lock of the state orders the changes
+        self.bytes.load(Ordering::Relaxed) // Relaxed: the state's lock orders the changes.
     }
 
     /// Returns whether this connection holds memory that other connections need.
@@ -217,7 +217,7 @@ impl Reservation {
     fn resize(&mut self, state: &mut State, bytes: usize) {
         let Account { outbound, bytes: held } = &*self.account;
         state.used = state.used - self.bytes + bytes;
-        held.store(self.account.bytes() - self.bytes + bytes, Ordering::Relaxed); // no partner, see `Account::bytes`
+        held.store(self.account.bytes() - self.bytes + bytes, Ordering::Relaxed); // Relaxed: see `Account::bytes`.
         outbound.buffers.add(bytes as u64);
         outbound.buffers.remove(self.bytes as u64);
         self.bytes = bytes;
@@ -317,12 +317,13 @@ pub(super) fn admit(bytes: usize) -> bool {
     bytes < FREE_BYTES || CLAIMS.try_with(|claims| claims.admit(bytes)).unwrap_or(true)
 }
 
-/// Makes the request that this task runs wait for `bytes` and run again. It must have changed nothing, or [`take_refusal`].
+/// Makes the current request wait for `bytes` and run again. If the request has already changed something, it must
+/// cancel this with [`take_refusal`].
 pub(super) fn refuse(bytes: usize) {
     CLAIMS.try_with(|claims| claims.refuse(bytes)).unwrap_or(());
 }
 
-/// Cancels a refusal, so that the request does not run again. Returns the number of bytes that it needed.
+/// Cancels a refused claim, so that the request does not run again. Returns the number of bytes that it needed.
 pub(super) fn take_refusal() -> Option<usize> {
     let take = |claims: &Arc<Claims>| {
         let claimed = &mut *lock(&claims.0);
@@ -346,10 +347,8 @@ pub(super) async fn wait_for(bytes: usize) -> Option<Reservation> {
     Some(account.reserve(bytes).await)
 }
 
-/// Runs a request once, and lets it claim up to `bytes_max` without using the budget.
-///
-/// # Errors
-/// The number of bytes that it needs, if that is more.
+/// Runs a request once, and lets it claim up to `bytes_max` without using the budget. If it needs more, the error is
+/// the number of bytes needed.
 pub(super) async fn within<T>(bytes_max: usize, request: impl Future<Output = T>) -> Result<T, usize> {
     let claims = Claims::new(Source::Fixed(bytes_max));
     let result = CLAIMS.scope(Arc::clone(&claims), request).await;
@@ -377,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_read_runs_again_when_the_blocking_response_is_dropped() {
+    fn refused_read_is_retried_when_memory_is_freed() {
         let (outbound, buffers) = budget();
         let (stalled, reader) = (outbound.account(), outbound.account());
         let response = stalled.track(vec![0; 2 * LIMIT].into());
@@ -395,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_waits_only_if_its_response_is_large_and_nothing_has_changed() {
+    fn only_large_uncommitted_writes_wait() {
         let (outbound, _) = budget();
         let (held, writer) = (outbound.account().charge(LIMIT), outbound.account());
         assert!(writer.bounded(async || admit(FREE_BYTES - 1)).now_or_never().unwrap().0);
@@ -409,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_alternate_between_the_oldest_and_the_newest_waiter_and_skip_cancelled_ones() {
+    fn grants_alternate_between_oldest_and_newest_waiter() {
         let (outbound, _) = budget();
         let accounts = [(); 5].map(|()| outbound.account());
         let mut held = outbound.account().charge(LIMIT);
@@ -423,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_that_wait_while_holding_the_whole_budget_do_not_deadlock() {
+    fn waiters_holding_the_whole_budget_do_not_deadlock() {
         let (outbound, _) = budget();
         let (small, large) = (outbound.account(), outbound.account());
         let _held = (small.charge(LIMIT / 2), large.charge(LIMIT));

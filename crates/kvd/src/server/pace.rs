@@ -1,19 +1,19 @@
-//! The pace of long work that no client waits for. The thread rests between short steps, so requests find a free core and disk.
+//! Throttles background work. The thread sleeps between short steps, to leave CPU time and disk bandwidth for requests.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A rest is so many times as long as the work before it.
+/// The ratio of sleep time to work time.
 const REST: u32 = 4;
 
-/// Shorter steps are taken together.
+/// Shorter steps are accumulated before sleeping.
 const STEP_MIN: Duration = Duration::from_micros(500);
 
-/// A longer step has waited for something, and that was a rest already.
+/// The cap on the measured step time. A longer step was blocked on something, which already counts as a pause.
 const STEP_MAX: Duration = Duration::from_millis(10);
 
-/// For one thread at a time.
+/// A throttle for use by one thread at a time.
 pub(super) struct Pace {
     rested: Mutex<Instant>,
 }
@@ -23,7 +23,7 @@ impl Pace {
         Pace { rested: Mutex::new(Instant::now()) }
     }
 
-    /// Between two steps. Blocks the thread.
+    /// Sleeps in proportion to the work done since the last sleep.
     pub(super) fn rest(&self) {
         let mut rested = self.rested.lock().unwrap_or_else(PoisonError::into_inner);
         let step = rested.elapsed();
@@ -34,7 +34,7 @@ impl Pace {
     }
 }
 
-/// A lock that paced work may hold. That work must not rest while urgent work waits.
+/// A lock that throttled work may hold. The holder must not sleep while urgent work is waiting for the lock.
 #[derive(Default)]
 pub(super) struct Turn {
     lock: Mutex<()>,
@@ -43,13 +43,13 @@ pub(super) struct Turn {
 
 impl Turn {
     pub(super) fn take(&self, is_urgent: bool) -> MutexGuard<'_, ()> {
-        self.urgent.fetch_add(is_urgent.into(), Ordering::Relaxed); // no partner: a hint
+        self.urgent.fetch_add(is_urgent.into(), Ordering::Relaxed); // Relaxed: the count is only a hint.
         let taken = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
-        self.urgent.fetch_sub(is_urgent.into(), Ordering::Relaxed); // as above
+        self.urgent.fetch_sub(is_urgent.into(), Ordering::Relaxed);
         taken
     }
 
     pub(super) fn is_urgent(&self) -> bool {
-        self.urgent.load(Ordering::Relaxed) > 0 // no partner: a hint
+        self.urgent.load(Ordering::Relaxed) > 0 // Relaxed: the count is only a hint.
     }
 }

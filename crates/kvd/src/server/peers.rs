@@ -1,4 +1,4 @@
-//! Connections from other members of the cluster: with questions of theirs, or with clients that they hand on.
+//! Serves connections from other cluster members, which carry Raft messages, RPCs or proxied clients.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
@@ -19,13 +19,11 @@ use super::shared::Shared;
 use super::stream::{Accepted, Stream};
 use super::timeouts::ConnectionTimer;
 
-/// How long a member may be silent before the system asks whether it is there.
+/// The idle time before TCP keepalive probes start, and the interval between them.
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// Serves until either side ends it, or the server stops.
-///
-/// # Errors
-/// The other side is no member, or the connection has failed.
+/// Serves a member's connection until either side closes it or the server stops. Fails if the peer cannot authenticate
+/// as a member.
 pub(super) async fn serve(
     shared: Arc<Shared>,
     sessions: Rc<Sessions>,
@@ -33,15 +31,15 @@ pub(super) async fn serve(
     timer: Rc<ConnectionTimer>,
     mut stopping: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
-    // While the store is loading there is nothing to be asked: members ask again.
+    // Close the connection while the store is still loading. The other member will retry.
     let (Accepted::Tcp(socket), Some(member)) = (socket, shared.member()) else { return Ok(()) };
     SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE).with_interval(SILENCE))?;
     let (purpose, incoming) = member.links().accept(TcpStream::from_std(socket)?).await?;
     if let Purpose::Members | Purpose::Replicas(_) = purpose {
         timer.is_known();
-        // Between two requests any time may pass.
+        // Exempt the connection from the idle timeout.
         timer.request_begins();
-        // Dropping the set ends the task.
+        // Dropping the set aborts the task.
         let mut task = JoinSet::new();
         task.spawn_on(serve_raft(Arc::clone(&shared), purpose, incoming), member.runtime());
         return tokio::select! {

@@ -14,13 +14,13 @@ use tracing::warn;
 use super::member::Member;
 use crate::config::Config;
 
-/// Has the member's own address in its first line, and those of the other members in the following lines.
+/// The marker file. Its first line is this member's address, and the remaining lines are the other members' addresses.
 const MARKER: &str = "cluster.rejoin";
 
-/// The old data, of the last rejoin only.
+/// The directory for the old data. Only the most recent rejoin is kept.
 pub(super) const SET_ASIDE: &str = "set-aside";
 
-/// Exists until all old files have been moved into it.
+/// The staging directory, which exists until all old files have been moved into it.
 const STAGING: &str = "set-aside.new";
 
 /// Records that the next start must rejoin.
@@ -47,7 +47,7 @@ pub(super) fn resume(config: &Config) -> anyhow::Result<Option<Config>> {
         return Ok(None);
     }
     let marker = match fs::read_to_string(&path) {
-        // The store explains a directory that it cannot use.
+        // If the directory itself is unusable, opening the store reports that with a better message.
         Err(_) if !path.exists() => return Ok(None),
         marker => marker.with_context(|| format!("cannot read {}", path.display()))?,
     };

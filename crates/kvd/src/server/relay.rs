@@ -1,5 +1,5 @@
-//! The thread that hands commits on to watches, in a server that keeps nothing on disk: the place of the flusher's. It sleeps
-//! for as long as nobody has ever watched. Knows nothing of what it hands on.
+//! The thread that delivers commits to watches on an in-memory server, which has no flusher thread to do so. It sleeps
+//! until the first watch is created.
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -11,25 +11,20 @@ use kvd_engine::Engine;
 
 use super::shared::Shared;
 
-/// The longest it sleeps; it is woken when there is something to do.
+/// The maximum sleep. The thread is woken earlier when there are commits.
 const SLEEP: Duration = Duration::from_secs(60);
 
-/// Between two rounds: commits gather, and don't wake the thread one by one.
+/// The pause between deliveries, which batches commits instead of waking the thread for each one.
 const GATHER: Duration = Duration::from_millis(5);
 
-/// The thread. It ends when it is told to.
 pub(super) struct Relay {
     engine: Engine,
-    /// Dropped to end the thread.
+    /// Dropping this stops the thread.
     running: Sender<()>,
     thread: JoinHandle<()>,
 }
 
 impl Relay {
-    /// Starts the thread.
-    ///
-    /// # Errors
-    /// The system gives no thread.
     pub(super) fn start(shared: &Arc<Shared>) -> anyhow::Result<Relay> {
         let (running, told_to_end) = channel::<()>();
         let (engine, beside) = (shared.inside.opened().engine.clone(), Arc::clone(shared));
@@ -37,7 +32,7 @@ impl Relay {
             let (engine, clock) = (&beside.inside.opened().engine, &beside.inside.opened().clock);
             loop {
                 engine.sleep_until_commits(SLEEP);
-                engine.flush(clock.elapsed_ms()).expect("nothing fails without a disk");
+                engine.flush(clock.elapsed_ms()).expect("flushing an in-memory store cannot fail");
                 if told_to_end.recv_timeout(GATHER) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
@@ -47,13 +42,10 @@ impl Relay {
         Ok(Relay { engine, running, thread: thread.context("starting a thread")? })
     }
 
-    /// Ends the thread.
-    ///
-    /// # Errors
-    /// It panicked.
+    /// Stops the thread and waits for it to exit.
     pub(super) fn end(self) -> anyhow::Result<()> {
         drop(self.running);
         self.engine.wake_flusher();
-        self.thread.join().map_err(|_| anyhow!("the relay's thread panicked"))
+        self.thread.join().map_err(|_| anyhow!("the relay thread panicked"))
     }
 }

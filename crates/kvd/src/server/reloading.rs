@@ -1,5 +1,4 @@
-//! Who wants the configuration to be read again, by SIGHUP or by a request, one after the other; and the part of it that the
-//! server puts in force while it serves.
+//! Handles configuration reloads, triggered by SIGHUP or by a request, one at a time.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -14,10 +13,10 @@ use tracing::{error, info, warn};
 use super::shared::Shared;
 use crate::reload::Reload;
 
-/// Who asks is told which settings need a restart, or why nothing has changed.
+/// The channel for a reload's result: the settings that need a restart, or the error that prevented the reload.
 pub(super) type Asker = oneshot::Sender<Result<Vec<String>, String>>;
 
-/// Reads the configuration again whenever someone wants it.
+/// Reloads the configuration on every SIGHUP or reload request.
 pub(super) async fn serve(
     reload: &Reload,
     mut hangup: Signal,
@@ -37,21 +36,19 @@ pub(super) async fn serve(
         });
         let outcome = outcome.await.map_err(|error| format!("{error:#}"));
         match &outcome {
-            Ok(waiting) if waiting.is_empty() => info!("the configuration was read again"),
-            Ok(waiting) => warn!("the configuration was read again; needs a restart: {}", waiting.join(", ")),
-            Err(error) => error!("the configuration can't be used, and stays as it was: {error}"),
+            Ok(waiting) if waiting.is_empty() => info!("reloaded the configuration"),
+            Ok(waiting) => warn!("reloaded the configuration; needs a restart: {}", waiting.join(", ")),
+            Err(error) => error!("cannot reload the configuration, so the previous one stays in effect: {error}"),
         }
         if let Some(asker) = asker {
-            // Who asked may be gone; it is in the log.
+            // The client may have disconnected, but the result is also logged.
             drop(asker.send(outcome));
         }
     }
 }
 
-/// Has the configuration read again, and waits for what that comes to.
-///
-/// # Errors
-/// It can't be used, or the server is stopping.
+/// Requests a reload and returns the settings that need a restart. Fails if the configuration is invalid or the server
+/// is stopping.
 pub(super) async fn ask(askers: &UnboundedSender<Asker>) -> Result<Vec<String>, Problem> {
     let (asker, answer) = oneshot::channel();
     askers.send(asker).map_err(|_| Problem::stopping())?;

@@ -1,6 +1,5 @@
-//! What all threads share: what is behind the door, the limits, the state of the process, and the figures about it that /v1/stats
-//! and /v1/info report. Knows nothing of sockets. Each replica of a partition has its own, and shares what is behind an
-//! `Arc` with its node.
+//! The state shared by all threads: the store, limits, the process state, and the counters for /v1/stats and /v1/info.
+//! Each replica of a partition has its own instance, which shares the `Arc` fields with its node.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,70 +32,68 @@ use super::transactions::Transactions;
 use crate::config::{Address, Config, ReadsDefault, Script};
 use crate::daemon::CLUSTER;
 
-/// Shared by all threads of one server.
+/// The state shared by all threads of one server.
 pub(super) struct Shared {
-    /// What clients come to by `enter` alone.
+    /// The store and the server's controls. Client requests must access it through `enter`.
     pub(super) inside: Inside,
-    /// What becomes of the data, in a word.
+    /// The name of the durability policy.
     policy: &'static str,
-    /// Who is connected by RESP.
+    /// The connected RESP clients.
     pub(super) clients: Clients,
-    /// What they subscribe to.
+    /// The pub/sub subscriptions of RESP clients.
     pub(super) channels: Channels,
-    /// On a node: the transactions that were opened here, and the partition of each.
+    /// The transactions opened through this node, and the partition of each.
     pub(super) bindings: Bindings,
     /// The limits of scripts.
     pub(super) script: Script,
-    /// The scripts that clients have sent.
+    /// The script cache.
     pub(super) scripts: Arc<Scripts>,
-    /// Scripts and other jobs that take long.
+    /// The thread pool for scripts and other slow jobs.
     pub(super) threads: Arc<Threads>,
-    /// Priority for jobs that are often in conflict.
+    /// Gives priority to jobs that conflict repeatedly.
     pub(super) lanes: Lanes,
     /// The RESP listeners, with the ports that they are bound to.
     pub(super) resp: Vec<Address>,
-    /// What is allowed to come in.
+    /// The limits on requests.
     pub(super) limits: Limits,
-    /// The same for the Redis protocol, which allows more keys by default.
+    /// The limits for RESP requests, which allow more keys by default.
     pub(super) resp_limits: Limits,
     /// The memory limit and policy. A replica does not use them, because its node assigns it a share.
     memory: Mutex<MemorySettings>,
-    /// Who may come in.
     pub(super) gate: Arc<Current<Gate>>,
-    /// What a cluster's members know of tokens. Locked while the gate is changed.
+    /// The cluster's replicated token changes. The lock also serializes updates of `gate`.
     pub(super) agreed: Mutex<Agreed>,
-    /// Who could not.
+    /// Counts failed authentications.
     pub(super) failures: Failures,
-    /// None where no address has TLS.
+    /// `None` if no listener uses TLS.
     pub(super) tls: Current<Option<Tls>>,
-    /// Where REST is served, as hosts that a request may name.
+    /// The REST listen addresses, which are always valid in a Host header.
     own_hosts: Vec<String>,
-    /// Memory of bodies on their way in and out, which is inside the store's limit.
+    /// The memory used by request and response bodies. It counts towards the store's memory limit.
     pub(super) buffers: Buffers,
     /// Memory for request bodies.
     pub(super) inbound: Arc<Budget>,
     /// Memory for large responses.
     pub(super) outbound: Arc<Outbound>,
-    /// Memory in which values are compared (LCS), in bytes: who needs more than there is waits.
+    /// The memory budget for LCS comparisons, one permit per byte. A comparison waits if too little is free.
     pub(super) comparisons: Arc<Semaphore>,
-    /// Time to live of what is set without one, in milliseconds.
+    /// The TTL of keys that are set without one.
     pub(super) default_ttl_ms: Option<u64>,
-    /// How new reads must be that don't say it themselves.
+    /// The default consistency level of reads.
     pub(super) reads: Reads,
-    /// How long the key that waited longest had been due when the last sweep found it, in milliseconds.
+    /// The longest time for which a key had already expired when the last sweep removed it.
     expiry_lag_ms: AtomicU64,
-    /// Open connections of each worker: the listener counts up, the end of a connection down.
+    /// The number of open connections per worker.
     pub(super) connections: Box<[Connections]>,
-    /// For the uptime.
     pub(super) started: Instant,
     state: AtomicU8,
-    /// Of a replica.
+    /// Set if this state belongs to a replica.
     pub(super) partition: Option<Partition>,
-    /// Held while a snapshot is made: one at a time on a node.
+    /// Held during a snapshot, so that the replicas of a node take snapshots one at a time.
     pub(super) snapshot_turn: Arc<Turn>,
 }
 
-/// One worker's open connections, on a cache line of its own.
+/// One worker's connection count, on its own cache line.
 #[derive(Default)]
 #[repr(align(64))]
 pub(super) struct Connections(AtomicUsize);
@@ -105,7 +102,7 @@ const LOADING: u8 = 0;
 const READY: u8 = 1;
 const STOPPING: u8 = 2;
 
-/// What a readiness probe is told.
+/// The server's state as reported to readiness probes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     Loading,
@@ -114,10 +111,6 @@ pub(super) enum State {
 }
 
 impl Shared {
-    /// Before the store is open.
-    ///
-    /// # Errors
-    /// A host in the configuration is none, or the tokens or the certificate can't be read.
     pub(super) fn new(
         config: &Config,
         listen: &[Address],
@@ -167,7 +160,8 @@ impl Shared {
         })
     }
 
-    /// For a replica on this node, before its store is open. No client connects to it.
+    /// Creates the state for a replica on this node, before its store is opened. Clients never connect to a replica
+    /// directly.
     pub(super) fn for_replica(&self, config: &Config, partition: Partition) -> Shared {
         let buffers = Buffers::default();
         let share = config.memory.max.map(|max| max / usize::from(partition.of.count()));
@@ -206,10 +200,8 @@ impl Shared {
         }
     }
 
-    /// Goes by another configuration from now on, as far as that can change while the server serves.
-    ///
-    /// # Errors
-    /// A host in it is none, or the tokens or the certificate can't be read; nothing is changed.
+    /// Applies the settings of a reloaded configuration that can change at runtime. Changes nothing if a host, the
+    /// token file or the certificate is invalid.
     pub(super) fn adopt(&self, config: &Config) -> anyhow::Result<()> {
         let tls = Tls::new(config)?;
         if let (Some(new), Some(current)) = (&tls, &*self.tls.newest()) {
@@ -258,39 +250,39 @@ impl Shared {
         }
     }
 
-    /// What becomes of the data, in a word.
+    /// Returns the name of the durability policy.
     pub(super) fn policy(&self) -> &'static str {
         if self.member().is_some() { CLUSTER } else { self.policy }
     }
 
-    /// This server's part in a cluster; none while the store is loading, and on a server by itself.
+    /// Returns this server's cluster member, or `None` while loading and on a standalone server.
     #[inline]
     pub(super) fn member(&self) -> Option<&Member> {
         self.inside.member()
     }
 
-    /// This server's part in a store with partitions; none while it is loading, without partitions, and for a replica.
+    /// Returns this server's node, or `None` while loading, without partitions, and for a replica.
     #[inline]
     pub(super) fn node(&self) -> Option<&Arc<Node>> {
         self.inside.node()
     }
 
-    /// A sweep is done: how far it was behind.
+    /// Records how late the last sweep removed expired keys.
     pub(super) fn set_expiry_lag_ms(&self, lag_ms: u64) {
-        self.expiry_lag_ms.store(lag_ms, Ordering::Relaxed); // no partner: a figure that stands for nothing but itself
+        self.expiry_lag_ms.store(lag_ms, Ordering::Relaxed); // Relaxed: the metric publishes no other data.
     }
 
-    /// How far the last sweep was behind.
+    /// Returns how late the last sweep removed expired keys.
     pub(super) fn expiry_lag_ms(&self) -> u64 {
-        self.expiry_lag_ms.load(Ordering::Relaxed) // no partner, as above
+        self.expiry_lag_ms.load(Ordering::Relaxed) // Relaxed: the metric publishes no other data.
     }
 
-    /// The port where RESP is served; 0 where it is not.
+    /// Returns the RESP port, or 0 if there is none.
     pub(super) fn resp_port(&self) -> u16 {
         self.resp.iter().find_map(Address::tcp).map_or(0, |address| address.port())
     }
 
-    /// Tells one store from another, and one start of a server that keeps nothing from the next.
+    /// Returns the store's epoch, which differs between stores and between runs of an in-memory server.
     pub(super) fn epoch(&self) -> String {
         self.inside.loaded().map_or_else(|| "loading".to_owned(), |engine| engine.epoch().to_string())
     }
@@ -314,12 +306,12 @@ impl Shared {
         }
     }
 
-    /// Open connections of all workers.
+    /// Returns the number of open connections across all workers.
     pub(super) fn connections_open(&self) -> usize {
         self.connections.iter().map(Connections::open).sum()
     }
 
-    /// The worker with the fewest open connections.
+    /// Returns the index of the worker with the fewest open connections.
     pub(super) fn least_loaded(&self) -> usize {
         let loads = self.connections.iter().map(Connections::open).enumerate();
         loads.min_by_key(|(_, open)| *open).map_or(0, |(worker, _)| worker)
@@ -327,17 +319,16 @@ impl Shared {
 }
 
 impl Connections {
-    // Relaxed, all three: a count that stands for nothing but itself.
 
     pub(super) fn opened(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed); // no partner, see above
+        self.0.fetch_add(1, Ordering::Relaxed); // Relaxed: the count publishes no other data.
     }
 
     pub(super) fn closed(&self) {
-        self.0.fetch_sub(1, Ordering::Relaxed); // no partner, see above
+        self.0.fetch_sub(1, Ordering::Relaxed); // Relaxed: the count publishes no other data.
     }
 
     pub(super) fn open(&self) -> usize {
-        self.0.load(Ordering::Relaxed) // no partner, see above
+        self.0.load(Ordering::Relaxed) // Relaxed: the count publishes no other data.
     }
 }

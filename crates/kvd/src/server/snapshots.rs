@@ -1,5 +1,5 @@
-//! The thread that makes snapshots: when one is due, which the engine's schedule knows, and when someone asks. In slices, with
-//! other threads' turns between them. Owns who asks, and what they are told.
+//! The thread that takes snapshots, on the engine's schedule or on request. It works in slices and yields to other
+//! threads between them. This module also tracks snapshot requests and reports their results.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -16,22 +16,22 @@ use super::pace::Pace;
 use super::shared::Shared;
 use crate::config::Durability;
 
-/// How often it is looked whether one is due.
+/// The interval between checks for a due snapshot.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The same while the journal grows: it can fill a disk within seconds.
+/// The check interval while the journal is growing, because it can fill a disk within seconds.
 const PERIOD_IN_USE: Duration = Duration::from_millis(100);
 
-/// A snapshot is paced until the journal has grown by so much.
+/// A snapshot stops being throttled once the journal has grown by this much.
 const PACED_GROWTH_BYTES: u64 = 4 << 20;
 
-/// Why there is no snapshot when the server ends meanwhile.
+/// The error for a snapshot that was interrupted by shutdown.
 const STOPPED: &str = "the server is being stopped";
 
-/// What is wrong on disk after the system clock was set.
-const OUTDATED: &str = "the disk has times to live of before the system clock was set";
+/// The start of log messages about stale TTLs after a system clock jump.
+const OUTDATED: &str = "the TTLs on disk predate a change of the system clock";
 
-/// The thread. It ends when it is told to, if need be in the middle of a snapshot, which is gone then.
+/// A handle to the snapshot thread. Stopping the thread discards any snapshot in progress.
 pub(super) struct Snapshots {
     shared: Arc<Shared>,
     is_ending: Arc<AtomicBool>,
@@ -39,10 +39,6 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Starts the thread.
-    ///
-    /// # Errors
-    /// The system gives no thread.
     pub(super) fn start(shared: &Arc<Shared>, durability: Durability) -> anyhow::Result<Snapshots> {
         let is_ending = Arc::new(AtomicBool::new(false));
         let (beside, ending) = (Arc::clone(shared), Arc::clone(&is_ending));
@@ -52,14 +48,11 @@ impl Snapshots {
         Ok(Snapshots { shared: Arc::clone(shared), is_ending, thread: thread.context("starting a thread")? })
     }
 
-    /// Ends the thread.
-    ///
-    /// # Errors
-    /// It panicked, or the disk lacks what could not be put back.
+    /// Stops the thread. Fails if data files are missing and a final snapshot could not replace them.
     pub(super) fn end(self) -> anyhow::Result<()> {
         self.is_ending.store(true, Ordering::Release); // pairs with the load in `run`
         self.shared.inside.snapshots.ask();
-        self.thread.join().map_err(|_| anyhow!("the snapshots' thread panicked")).flatten()
+        self.thread.join().map_err(|_| anyhow!("the snapshot thread panicked")).flatten()
     }
 }
 
@@ -81,14 +74,14 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
         let is_last = is_ending();
         let mut has_lost = false;
         if is_last {
-            // What the disk has lost is only here, and soon nowhere.
+            // Data from a lost file now exists only in memory, so take a final snapshot before exiting.
             match engine.lost_file() {
                 Some((file, what)) => {
                     has_lost = true;
-                    warn!("{file}: {what}; the server ends when a snapshot has that");
+                    warn!("{file}: {what}; taking a snapshot before exiting to preserve the data");
                 }
                 None if engine.has_outdated_times() => {
-                    info!("{OUTDATED}; the server ends when a snapshot has them right")
+                    info!("{OUTDATED}; taking a snapshot before exiting to correct them")
                 }
                 None => return Ok(()),
             }
@@ -97,7 +90,7 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
         if !is_last && asked.is_none() && !is_outgrown && !schedule.is_due(engine, clock.elapsed_ms()) {
             continue;
         }
-        // The replicas of a node are due at about one time.
+        // Throttle the snapshots of replicas, because those on one node become due at about the same time.
         let is_paced =
             shared.partition.is_some() && asked.is_none_or(|ticket| shared.inside.snapshots.is_paced(ticket));
         let turn = shared.snapshot_turn.take(!is_paced || is_last || !has_time(engine, journal_bytes));
@@ -115,27 +108,28 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
             Ok(Some(made)) => {
                 let took_ms = begun.elapsed().as_millis() as u64;
                 let removed = made.purged.removed.len();
-                info!(revision = made.revision.0, took_ms, removed, "a snapshot is made");
+                info!(revision = made.revision.0, took_ms, removed, "took a snapshot");
                 if let Some(member) = shared.member() {
                     member.snapshot_made();
                 }
                 for (file, what) in made.purged.damaged {
-                    warn!("{file}: {what}; the store has it all, and two newer snapshots take its place");
+                    warn!("{file}: {what}; no data is lost, and two newer snapshots will replace the file");
                 }
             }
             Ok(None) => {}
             Err(_) if is_known && asked.is_none() => {}
-            // Of a member that no longer leads: the next one has it.
-            Err(Error::TakenBack) => info!("no snapshot: another member leads now"),
+            // This member lost leadership and discarded uncommitted changes that the snapshot included.
+            Err(Error::TakenBack) => info!("no snapshot: the leader has changed"),
             Err(error) => warn!("no snapshot: {error}"),
         }
         if last_failure.is_some() && engine.has_outdated_times() {
-            warn!("{OUTDATED}: until there is a snapshot, a start lets keys go too early or too late");
+            warn!("{OUTDATED}: until a snapshot succeeds, keys can expire too early or too late after a restart");
         }
         if is_last {
             return match last_failure {
                 Some(failure) if has_lost => {
-                    Err(anyhow!("the disk lacks files that a start needs, and can't take a snapshot: {failure}"))
+                    Err(anyhow!("files needed for the next start are missing, and the snapshot to replace them \
+                         failed, so data can be lost: {failure}"))
                 }
                 _ => Ok(()),
             };
@@ -143,48 +137,48 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
     }
 }
 
-/// Whether a snapshot may stay slow that became due when the journal had so many bytes.
+/// Returns whether a snapshot may remain throttled. `journal_bytes` is the journal's size when the snapshot became due.
 fn has_time(engine: &Engine, journal_bytes: u64) -> bool {
     engine.durability().is_some_and(|now| now.pause.is_none() && now.journal_bytes < journal_bytes + PACED_GROWTH_BYTES)
 }
 
-/// Whether a start could load what there is.
+/// Returns whether the current data fits within the memory limit, so that a restart could load it.
 fn fits(engine: &Engine) -> bool {
     engine.memory_limit().is_none_or(|(max, _)| engine.stats().totals.memory_bytes() <= max)
 }
 
-/// Who asks for a snapshot, and the newest one: between those who ask and the thread.
+/// Snapshot requests and the latest result, shared between requesters and the snapshot thread.
 pub(super) struct Asked {
-    /// The newest request, and the newest that the thread has taken up.
+    /// The latest request, and the latest request that the thread has started.
     tickets: Mutex<Tickets>,
     is_asked: Condvar,
     outcome: watch::Sender<Outcome>,
-    /// The limit on memory was lowered since the newest snapshot, which may have more than a start may load: another is due as
-    /// soon as the data fits.
+    /// Set if the memory limit was lowered after the latest snapshot, which may now be too large to load. A new
+    /// snapshot is due as soon as the data fits.
     is_outgrown: AtomicBool,
 }
 
-/// Requests for snapshots, numbered from 1.
+/// Sequence numbers of snapshot requests, starting at 1.
 #[derive(Default)]
 struct Tickets {
     asked: u64,
     begun: u64,
-    /// The newest one that is in no hurry.
+    /// The latest request for a throttled snapshot.
     paced: u64,
 }
 
-/// What became of the newest snapshot.
+/// The status of the latest snapshot.
 #[derive(Clone, Debug)]
 pub(super) struct Outcome {
-    /// All requests up to this one have got theirs.
+    /// All requests up to this number have completed.
     ticket: u64,
-    /// Whether one is being made now.
+    /// Whether a snapshot is in progress.
     is_under_way: bool,
-    /// The server is being stopped: nobody waits any more.
+    /// Set at shutdown to release all waiters.
     is_ending: bool,
-    /// When the last one that was made was, by the wall clock in ms since 1970; the start of the process before the first.
+    /// The time of the last successful snapshot, in milliseconds since 1970. Initially the start time of the process.
     pub(super) made_ms: u64,
-    /// Why the newest attempt made none.
+    /// The error of the latest attempt, if it failed.
     pub(super) failure: Option<String>,
 }
 
@@ -195,12 +189,12 @@ impl Asked {
         Asked { tickets: Mutex::default(), is_asked, outcome: watch::Sender::new(outcome), is_outgrown }
     }
 
-    /// Has one made that begins after now. Returns what to wait for.
+    /// Requests a snapshot that starts after this call. Returns the request number to wait for.
     pub(super) fn ask(&self) -> u64 {
         self.next_ticket(false)
     }
 
-    /// The same for one that is made slowly, beside clients.
+    /// Requests a throttled snapshot, which interferes less with clients.
     pub(super) fn ask_paced(&self) -> u64 {
         self.next_ticket(true)
     }
@@ -221,14 +215,16 @@ impl Asked {
         ticket
     }
 
-    /// A start may load less from now on.
+    /// Records that the memory limit was lowered, so the latest snapshot may be too large to load.
     pub(super) fn limit_is_lowered(&self) {
         self.is_outgrown.store(true, Ordering::Release); // pairs with the swap in `take_outgrown`
     }
 
-    /// Whether a snapshot is due for that. Said once: one that fails is tried again as late as any other.
+    /// Returns whether a snapshot is due because the memory limit was lowered. It returns `true` only once, so a failed
+    /// snapshot is retried on the normal schedule.
     fn take_outgrown(&self, engine: &Engine) -> bool {
-        // Before the look at the data: a limit that is lowered meanwhile counts again. Acquire: pairs with `limit_is_lowered`.
+        // Acquire: pairs with `limit_is_lowered`. Clear the flag before checking the data, so that a concurrent change
+        // is not missed.
         let is_outgrown = self.is_outgrown.swap(false, Ordering::Acquire);
         let fits = !is_outgrown || fits(engine);
         if !fits {
@@ -237,10 +233,7 @@ impl Asked {
         is_outgrown && fits
     }
 
-    /// Waits for the outcome of what was asked for.
-    ///
-    /// # Errors
-    /// Why there is none.
+    /// Waits for the result of a snapshot request.
     pub(super) async fn made(&self, ticket: u64) -> Result<(), String> {
         let mut outcomes = self.outcome.subscribe();
         let outcome = outcomes.wait_for(|outcome| outcome.ticket >= ticket || outcome.is_ending).await;
@@ -251,22 +244,21 @@ impl Asked {
         failure.map_or(Ok(()), Err)
     }
 
-    /// The server is being stopped: who waits is told so.
+    /// Fails all pending waits at shutdown.
     pub(super) fn end_waiting(&self) {
         self.outcome.send_modify(|outcome| outcome.is_ending = true);
     }
 
-    /// What became of the newest one.
+    /// Returns the status of the latest snapshot.
     pub(super) fn last(&self) -> Outcome {
         self.outcome.borrow().clone()
     }
 
-    /// Whether one is being made now.
     pub(super) fn is_under_way(&self) -> bool {
         self.outcome.borrow().is_under_way
     }
 
-    /// Waits until someone asks, for `timeout` at most. Returns the newest request.
+    /// Waits up to `timeout` for a new request, and returns the latest request number.
     fn wait(&self, timeout: Duration) -> Option<u64> {
         let waited =
             self.is_asked.wait_timeout_while(self.tickets(), timeout, |tickets| tickets.asked == tickets.begun);
@@ -276,7 +268,7 @@ impl Asked {
         is_new.then_some(tickets.begun)
     }
 
-    /// Tells what becomes of a snapshot, and to whom.
+    /// Runs `make`, and publishes its progress and result to waiters.
     fn while_made(
         &self,
         asked: Option<u64>,
@@ -296,13 +288,13 @@ impl Asked {
         made
     }
 
-    /// They are whole between any two statements.
+    /// Locks the counters. Poisoning is ignored because they are always consistent.
     fn tickets(&self) -> MutexGuard<'_, Tickets> {
         self.tickets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// For people: no order depends on it.
+/// Returns the system time in milliseconds since 1970. It is only displayed, never used for ordering.
 fn wall_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |wall| wall.as_millis() as u64)
 }
@@ -312,12 +304,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_waits_for_a_snapshot_is_told_when_the_server_stops() {
+    async fn shutdown_releases_snapshot_waiters() {
         let asked = Asked::new();
         let (before, after) = (asked.ask(), asked.ask());
         asked.while_made(Some(before), || Err(Error::Closed)).unwrap_err();
         asked.end_waiting();
-        assert_eq!(asked.made(before).await, Err(Error::Closed.to_string()), "what has become of it");
+        assert_eq!(asked.made(before).await, Err(Error::Closed.to_string()), "a completed request keeps its result");
         assert_eq!(asked.made(after).await, Err(STOPPED.to_owned()));
     }
 }

@@ -1,4 +1,4 @@
-//! What the server says of itself: the contents of /v1/stats and /v1/info, gathered from the engine and the process.
+//! Builds the responses of /v1/stats, /v1/info and the readiness probe.
 
 use std::borrow::Cow;
 use std::fs;
@@ -16,11 +16,11 @@ use super::member::Member;
 use super::shared::{Shared, State};
 use super::store::Opened;
 
-/// What keeps a server that serves from being ready, if anything.
+/// Returns the storage problem that makes a running server not ready, if any.
 fn complaint(engine: &Engine) -> Option<Problem> {
     let durability = engine.durability()?;
     match (durability.failure, durability.pause) {
-        // `kvd stop` leaves a server alone that says so.
+        // `kvd stop` does not stop a server that reports this problem.
         (Some(reason), _) | (None, Some(Pause::Unwritten(reason))) => Some(Problem::journal_failed(reason)),
         (None, Some(Pause::System(reason))) => Some(Problem::shortage(reason)),
         (None, Some(Pause::Space(reason))) => Some(Problem::no_room(Some(reason))),
@@ -34,10 +34,7 @@ fn own_problem(engine: &Engine, member: Option<&Member>) -> Option<Problem> {
     complaint(engine).or_else(|| Some(Problem::unhealthy(member?.cluster().own_alarm()?.detail)))
 }
 
-/// Whether the server serves what it is for, which any client may ask. Returns what people should know all the same.
-///
-/// # Errors
-/// It does not, or not yet.
+/// Checks whether the server is ready, which needs no authentication. A ready server may still return a warning.
 pub(super) fn readiness(shared: &Shared) -> Result<Option<String>, Problem> {
     match shared.state() {
         State::Ready => {
@@ -112,7 +109,7 @@ pub(super) fn stats(shared: &Shared, engine: &Engine) -> StatsAnswer {
     }
 }
 
-/// The databases that have keys.
+/// Returns the databases that have keys.
 pub(super) fn used_databases(engine: &Engine) -> Databases {
     let held = engine.stats().databases;
     Database::all().filter(|database| held[database.index()].keys > 0).collect()
@@ -136,7 +133,7 @@ fn durability(shared: &Shared, engine: &Engine) -> DurabilityStats {
     stats
 }
 
-/// As the configuration spells it.
+/// Returns the policy's name in the configuration file.
 fn policy_name(policy: MemoryPolicy) -> &'static str {
     match policy {
         MemoryPolicy::Reject => "reject",
@@ -164,14 +161,14 @@ pub(super) fn info(shared: &Shared, engine: &Engine) -> InfoAnswer {
     }
 }
 
-/// What this server can do, as it is configured.
+/// Returns the features enabled in this configuration.
 fn features(shared: &Shared, engine: &Engine) -> Vec<Cow<'static, str>> {
     let history = (engine.history_versions() > 0).then_some("history");
     let always = ["batch", "cbor", "conditions", "list", "range", "transactions", "ttl", "watch"];
     always.into_iter().chain(history).chain(shared.node().map(|_| "partitions")).map(Cow::Borrowed).collect()
 }
 
-/// The process's resident set, where the system tells it (Linux).
+/// Returns the process's resident set size. Only available on Linux.
 fn resident_bytes() -> Option<u64> {
     let statm = fs::read_to_string("/proc/self/statm").ok()?;
     let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;

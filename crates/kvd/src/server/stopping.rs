@@ -1,4 +1,4 @@
-//! How a connection learns that its worker stops, without taking a lock at each request.
+//! Lets a connection detect that its worker is stopping, without taking a lock on every request.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -7,10 +7,11 @@ use std::task::Poll;
 use tokio::sync::watch;
 use tokio::task::unconstrained;
 
-/// Waits until the worker stops. Only for one task: the waker of the first poll is the one that is woken.
+/// Waits until the worker is stopping. The future must stay on one task, because only the waker of its first poll is
+/// woken.
 pub(super) async fn told_to_stop(stopping: &watch::Receiver<bool>) {
     let mut waiting = stopping.clone();
-    // Unconstrained, or a first poll beyond the task's budget would register no waker.
+    // Opt out of cooperative scheduling, because a first poll with an exhausted budget would not register a waker.
     let mut told = pin!(unconstrained(waiting.wait_for(|is_stopping| *is_stopping)));
     let mut is_registered = false;
     poll_fn(|context| {

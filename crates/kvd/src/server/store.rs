@@ -1,5 +1,5 @@
-//! The store of a server: opened from its data directory or empty, with a word on the progress for whoever waits. Knows where
-//! data is kept and how its policy is spelt; what is in the files is the journal's.
+//! Opens the server's store, either in memory or by recovering it from the data directory, and reports the loading
+//! progress.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -20,46 +20,43 @@ use super::shared::Shared;
 use crate::config::{Config, Durability, Fsync};
 use crate::damage::explain;
 
-/// Bytes of a journal's segment where the disk has plenty: so many that a new one is rare.
+/// The size of a journal segment when disk space is plentiful. It is large so that new segments are rarely needed.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// The same for the nodes' own group, which holds no keys.
+/// The segment size for the node group, which has no keys.
 const NODES_SEGMENT_BYTES: u64 = 1 << 20;
 
-const NO_RANDOM: &str = "the system gives no random numbers";
+const NO_RANDOM: &str = "cannot get random numbers from the operating system";
 
-/// How often the progress is told.
+/// The minimum interval between progress reports.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(200);
 
-/// A store that is open, and what goes with it.
+/// An opened store, with its clock and its cluster role.
 pub(super) struct Opened {
     pub(super) engine: Engine,
     pub(super) clock: Clock,
-    /// None on a server by itself.
+    /// `None` on a standalone server.
     pub(super) member: Option<Member>,
-    /// Where the cluster has partitions. Then `engine` holds no keys.
+    /// Set if the store is partitioned. In that case `engine` has no keys.
     pub(super) node: Option<Arc<Node>>,
-    /// When the data was last written, in ms since 1970 by the system clock of then; 0 for new data.
+    /// The system time of the last write before this start, in milliseconds since 1970. It is 0 for a new store.
     pub(super) written_ms: u64,
     pub(super) loaded: Loaded,
-    /// What was wrong with the data, and how it was mended.
+    /// Warnings from loading, such as damage that recovery repaired.
     pub(super) mended: Vec<String>,
 }
 
-/// What was found on disk.
+/// The amount of data loaded from disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Loaded {
     pub(super) keys: u64,
-    /// Of keys and values.
+    /// The total size of keys and values.
     pub(super) bytes: u64,
 }
 
-/// Opens the store; takes as long as there is data. `show` is given a line on the progress now and then.
-///
-/// # Errors
-/// The directory can't be used; the error says why and what to do. The system gives no random numbers.
+/// Opens the store, which takes time proportional to its size. `show` periodically receives a progress message.
 pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Opened> {
-    // Before the data is loaded, which takes a while.
+    // Start the clock before the data is loaded, which can take a while.
     let clock = Clock::start();
     let engine_config = engine_config(config, &shared.buffers)?;
     let Some(durability) = config.durability else {
@@ -84,7 +81,7 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
     let member = |joins| {
         let shared = Arc::downgrade(shared);
         let on_tokens: OnTokens = Box::new(move |tokens| {
-            // Else it has ended.
+            // The upgrade fails only after the server has stopped.
             if let Some(shared) = shared.upgrade() {
                 shared.agree(tokens);
             }
@@ -109,7 +106,7 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
     let recovered = loop {
         match recover(history_loaded) {
             Err(error @ Error::MemoryFull { .. }) if history_loaded => {
-                warn!("{error}. Trying without older versions of keys: history begins with this start");
+                warn!("{error}. Retrying without older versions of keys, so the history starts empty");
                 history_loaded = false;
             }
             recovered => break recovered,
@@ -125,15 +122,15 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
     }
     if joins && !matches!(recovered, Err(Error::Damaged { .. } | Error::Missing { .. })) {
         let dir = config.data_dir.display();
-        ensure!(is_unused, "{dir} has data of its own, which joining would replace: name an empty --data-dir");
+        ensure!(is_unused, "{dir} contains data that joining would replace: use an empty --data-dir");
         drop(recovered);
-        remove_unused(&*disk).with_context(|| format!("can't empty {dir}"))?;
+        remove_unused(&*disk).with_context(|| format!("cannot empty {dir}"))?;
         return Ok(member(true)?.opened(clock, config));
     }
     ensure!(
         config.cluster.address.is_none() || recovered.is_err(),
-        "{} is of no member of a cluster: `kvd cluster init` makes it the first one, and --join has an empty directory join \
-         others. To start it by itself, leave out --cluster (cluster.address)",
+        "{} does not belong to a cluster member: run `kvd cluster init` to create a cluster from it, or use --join \
+         with an empty directory. To run a standalone server, omit --cluster (cluster.address)",
         config.data_dir.display()
     );
     let dir = config.data_dir.display();
@@ -147,12 +144,13 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
     let mut mended = tell(&report, loaded, &engine, begun.elapsed());
     if report.has_history && config.history.versions == 0 {
         let left_out =
-            "older versions of keys are left out, since history.versions is 0, and go with the next snapshots";
+            "older versions of keys were not loaded because history.versions is 0, and the next snapshots will \
+             delete them";
         warn!("{left_out}");
         mended.push(left_out.to_owned());
     }
     if let Some(pause) = engine.durability().and_then(|durability| durability.pause) {
-        let waiting = format!("writes wait for room: {}", pause.reason());
+        let waiting = format!("writes are waiting for free space: {}", pause.reason());
         warn!("{waiting}");
         mended.push(waiting);
     }
@@ -164,10 +162,7 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
     Ok(opened)
 }
 
-/// What the store goes by, of a configuration.
-///
-/// # Errors
-/// The system gives no random numbers.
+/// Derives the engine's configuration from the server's.
 pub(super) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Result<kvd_engine::Config> {
     Ok(kvd_engine::Config {
         epoch: Epoch(getrandom::u32().context(NO_RANDOM)?),
@@ -187,10 +182,7 @@ pub(super) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Resul
     })
 }
 
-/// What its journal goes by.
-///
-/// # Errors
-/// As above.
+/// Derives the journal's options from the server's configuration.
 pub(super) fn options(engine: &kvd_engine::Config, durability: Durability) -> anyhow::Result<Options> {
     Ok(Options { epoch: engine.epoch, entropy: random()?, segment_bytes: SEGMENT_BYTES, policy: policy(&durability) })
 }
@@ -200,40 +192,40 @@ fn random() -> anyhow::Result<u64> {
 }
 
 fn has_journal(disk: &dyn Disk) -> anyhow::Result<bool> {
-    let names = disk.list().with_context(|| format!("can't read {}", disk.location()))?;
+    let names = disk.list().with_context(|| format!("cannot read {}", disk.location()))?;
     Ok(names.iter().any(|name| name.ends_with(".journal")))
 }
 
-/// Removes a store in which nothing was ever written: a service begins one as soon as it is installed.
+/// Removes a store that was never written to. A system service creates such a store as soon as it is installed.
 fn remove_unused(disk: &dyn Disk) -> io::Result<()> {
     let is_data = |name: &String| name.ends_with(".journal") || name.ends_with(".snapshot");
     disk.list()?.iter().filter(|name| is_data(name)).try_for_each(|name| disk.remove(name))
 }
 
 impl Opened {
-    /// Tells the store what time it is.
+    /// Updates the store's time.
     pub(super) fn tick(&self) {
         self.clock.tick(&self.engine);
     }
 
-    /// The store's time, for an answer that tells of it.
+    /// Returns the store's current time, for responses that include expiry times.
     pub(super) fn now(&self) -> Now {
         let now = self.engine.now();
-        // It moves in steps, and where nothing expires they are long. Not for less than a step: the answer to a request that
-        // gives a time to live tells all of it.
+        // The store's time advances in steps and can be stale, so correct it. Ignore a lag of up to one step, so that
+        // the response to a write shows the full TTL that it set.
         let elapsed_ms =
             if self.engine.has_expiries() && !self.clock.is_shared() { self.clock.elapsed_ms() } else { 0 };
         if elapsed_ms > now.elapsed_ms + STEP_MS { Now { elapsed_ms, ..now } } else { now }
     }
 
-    /// What is wrong where the system clock stands before times that the data has; none where it is right, or wrong unseen.
+    /// Returns a warning if the system clock is well behind the time of the last stored write.
     pub(super) fn clock_behind(&self) -> Option<String> {
         let behind_ms = self.written_ms.saturating_sub(self.now().wall_ms());
         (behind_ms >= APART_MS).then(|| {
             let behind = roughly(behind_ms);
             format!(
-                "the system clock stands {behind} before the time when the data was last written: either was wrong. Keys go when \
-                 the system clock says so, so check it"
+                "the system clock is {behind} behind the time of the last write, so it is wrong now or was wrong \
+                 then. Check it, because keys expire by the system clock"
             )
         })
     }
@@ -247,36 +239,38 @@ fn policy(durability: &Durability) -> Policy {
     }
 }
 
-/// What a start found, for the log. Returns what whoever starts the server should know of it.
+/// Logs the result of recovery, and returns the warnings for the user who starts the server.
 fn tell(report: &Report, loaded: Loaded, engine: &Engine, took: Duration) -> Vec<String> {
     let took_ms = took.as_millis() as u64;
     let (keys, bytes, revision) = (loaded.keys, loaded.bytes, engine.revision().0);
     let (snapshot, batches) = (report.snapshot.map(|revision| revision.0), report.batches);
-    info!(keys, bytes, revision, snapshot, batches, took_ms, "the data is loaded");
+    info!(keys, bytes, revision, snapshot, batches, took_ms, "loaded the data");
     let mut mended = Vec::new();
     for (file, what) in &report.snapshots_damaged {
-        mended.push(format!("{file} is damaged, and nothing is lost"));
-        warn!("{file} is damaged ({what}); nothing is lost, an older snapshot and the journal since have it all");
+        mended.push(format!("{file} is damaged, but no data is lost"));
+        warn!("{file} is damaged ({what}); no data is lost, because it was recovered from an older snapshot and the \
+             journal");
     }
     if let Some(cut) = &report.cut {
         let (file, offset, bytes) = (&cut.file, cut.offset, cut.bytes);
-        mended.push(format!("the journal's last {bytes} bytes were not whole and are cut"));
+        mended.push(format!("the last {bytes} bytes of the journal were incomplete and were truncated"));
         warn!(
             file,
             offset,
             bytes,
-            "the journal's end is cut: it was not on disk when kvd ended (see storage.fsync), or was damaged since"
+            "truncated the end of the journal: it had not reached the disk when kvd stopped (see storage.fsync), or \
+             was damaged later"
         );
     } else if !report.clean {
-        info!("kvd did not end in order the last time; nothing of the journal had to be cut");
+        info!("kvd was not shut down cleanly, but the journal is intact");
     }
     mended
 }
 
-/// Tells how far a start has come: probes by the server's state, people by the process that started it.
+/// Reports loading progress to readiness probes and to the process that started the server.
 struct Progress<'s> {
     shared: &'s Shared,
-    /// When it was told last; threads that find it taken have nothing to tell.
+    /// The time of the last report. A thread that finds it locked skips its report.
     told: Mutex<Option<Instant>>,
     show: &'s (dyn Fn(&str) + Sync),
 }
@@ -301,7 +295,7 @@ impl<'s> Progress<'s> {
     }
 }
 
-/// One line, without an end.
+/// Formats the progress as one line, without a newline.
 fn text(loading: &Loading) -> String {
     let percent = |part: u64, all: u64| (u128::from(part) * 100).checked_div(u128::from(all)).unwrap_or(0);
     let Loading { entries, entries_total, batches, journal } = *loading;

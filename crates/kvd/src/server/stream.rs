@@ -1,5 +1,5 @@
-//! The stream of a connection, whatever it runs over: TCP, a Unix socket, or TLS. What was read is what the client has sent, and
-//! what was sent is on its way: that TLS has records of its own shows nowhere else.
+//! A connection's byte stream over TCP, a Unix socket or TLS. It hides TLS record buffering from the rest of the
+//! server.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice};
@@ -15,24 +15,24 @@ use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
-/// A connection that was accepted and belongs to no runtime yet.
+/// An accepted connection that is not registered with a runtime yet.
 pub(super) enum Accepted {
     Tcp(std::net::TcpStream),
-    /// Before its handshake.
+    /// A TLS connection before its handshake.
     Tls(std::net::TcpStream),
     Unix(std::os::unix::net::UnixStream),
 }
 
-/// A connection that is served.
+/// A connection that is registered with a worker's runtime.
 pub(super) enum Stream {
     Tcp(TcpStream),
     Unix(UnixStream),
-    /// Behind a pointer: it is large, and others are not.
+    /// Boxed because it is much larger than the other variants.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 impl Stream {
-    /// The client's address and ours; none of a Unix socket, which has a path.
+    /// Returns the peer and local addresses, or `None` for a Unix socket.
     pub(super) fn addresses(&self) -> io::Result<Option<(SocketAddr, SocketAddr)>> {
         let socket = match self {
             Stream::Tcp(socket) => socket,
@@ -42,7 +42,7 @@ impl Stream {
         Ok(Some((socket.peer_addr()?, socket.local_addr()?)))
     }
 
-    /// The certificate that the client has shown, and that was found to be good.
+    /// Returns the client's verified certificate, if it presented one.
     pub(super) fn certificate(&self) -> Option<&CertificateDer<'static>> {
         match self {
             Stream::Tls(stream) => stream.get_ref().1.peer_certificates()?.first(),
@@ -50,7 +50,7 @@ impl Stream {
         }
     }
 
-    /// Ready when there is something to be read, or the end.
+    /// Polls until data is available or the client has closed the connection.
     pub(super) fn poll_read_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Tcp(socket) => socket.poll_read_ready(context),
@@ -59,7 +59,7 @@ impl Stream {
         }
     }
 
-    /// Ready when more can be written, and all before it is on its way.
+    /// Polls until more data can be written and all buffered data has reached the socket.
     pub(super) fn poll_write_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Tcp(socket) => socket.poll_write_ready(context),
@@ -95,7 +95,7 @@ impl Stream {
         ready.is_some_and(|ready| ready.map_or(true, |ready| ready.is_read_closed()))
     }
 
-    /// Whether some of what was written waits here for the socket.
+    /// Returns whether written data is still buffered in the TLS layer.
     #[inline]
     pub(super) fn holds_back(&self) -> bool {
         match self {
@@ -118,7 +118,7 @@ impl Stream {
             Stream::Tcp(socket) => socket.try_write_vectored(pieces),
             Stream::Unix(socket) => socket.try_write_vectored(pieces),
             Stream::Tls(stream) => {
-                // Who is told to wait does so in `poll_write_ready`.
+                // A no-op waker is enough, because a caller that gets `WouldBlock` waits in `poll_write_ready`.
                 let context = &mut Context::from_waker(Waker::noop());
                 if Pin::new(&mut *stream).poll_flush(context)?.is_pending() {
                     return Err(ErrorKind::WouldBlock.into());
@@ -131,7 +131,7 @@ impl Stream {
         }
     }
 
-    /// How much could be read, up to a byte; 0 at the client's end. Takes nothing out.
+    /// Returns 1 if data is available and 0 at end of stream, without consuming anything.
     pub(super) fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let mut byte = [MaybeUninit::uninit()];
         loop {
@@ -154,8 +154,8 @@ impl Stream {
     }
 }
 
-/// How many bytes can be read at once of what was decrypted; 0 at the client's end, whether or not it has taken leave: both
-/// protocols tell by themselves where a request ends.
+/// Returns the number of decrypted bytes available, or 0 at end of stream. A missing TLS `close_notify` is not an
+/// error, because both HTTP and RESP delimit their own requests.
 fn poll_plain_text(stream: &mut TlsStream<TcpStream>, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
     match Pin::new(stream).poll_fill_buf(context).map_ok(<[u8]>::len) {
         Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
@@ -177,7 +177,7 @@ impl AsyncRead for Stream {
     }
 }
 
-/// The same call on whichever it is.
+/// Evaluates the same expression for every variant of `Stream`.
 macro_rules! on {
     ($stream:expr, $own:ident => $call:expr) => {
         match $stream {

@@ -1,4 +1,4 @@
-//! The threads of a store beside the workers: which of them it has, and the order in which they end.
+//! Starts a store's helper threads and stops them in the right order.
 
 use std::sync::Arc;
 
@@ -12,20 +12,20 @@ use super::shared::Shared;
 use super::snapshots::Snapshots;
 use crate::config::Durability;
 
-/// What goes on beside the workers.
+/// The threads that a store runs in addition to the workers.
 pub(super) struct Threads {
     background: Background,
-    /// None in a server that keeps nothing on disk, as `snapshots`,
+    /// `None` on an in-memory server and on a cluster member.
     flusher: Option<Flusher>,
     snapshots: Option<Snapshots>,
-    /// which has this instead.
+    /// Only present on an in-memory server.
     relay: Option<Relay>,
 }
 
 impl Threads {
     pub(super) fn start(shared: &Arc<Shared>, durability: Option<Durability>) -> anyhow::Result<Threads> {
         let background = Background::start(shared)?;
-        // A member's log is written as the cluster decides.
+        // A cluster member needs no flusher, because Raft writes its log.
         let flushed = durability.filter(|_| shared.member().is_none());
         let flusher = flushed.map(|durability| Flusher::start(shared, durability)).transpose()?;
         let snapshots = durability.map(|durability| Snapshots::start(shared, durability)).transpose()?;
@@ -33,8 +33,8 @@ impl Threads {
         Ok(Threads { background, flusher, snapshots, relay })
     }
 
-    /// Closes the store and ends all of them, whatever comes of one. Returns the first of what went wrong, `served` before
-    /// that; the others are logged.
+    /// Closes the store and stops all threads, even if one fails. Returns the first error, starting with `served`, and
+    /// logs the others.
     pub(super) fn end(self, shared: &Shared, served: anyhow::Result<()>) -> anyhow::Result<()> {
         let engine = &shared.inside.opened().engine;
         engine.close();
@@ -44,12 +44,13 @@ impl Threads {
                 replicas = shared.node().map_or(Ok(()), |node| node.end());
                 member.end();
             };
-            // It has threads of its own to wait for, which this one must not.
+            // Stopping the member blocks on its runtime, which is not allowed on this runtime thread.
             std::thread::scope(|scope| scope.spawn(end).join()).map_err(|_| anyhow!("the member panicked"))?;
         }
         let ends = [
             replicas,
-            // While the flusher still works: what was answered goes to the disk meanwhile.
+            // Stop the snapshot thread before the flusher, so that acknowledged writes keep reaching the disk in the
+            // meantime.
             self.snapshots.map_or(Ok(()), Snapshots::end),
             self.flusher.map_or(Ok(()), Flusher::end),
             self.relay.map_or(Ok(()), Relay::end),

@@ -1,6 +1,6 @@
-//! How long a connection may take. Each one is always in a phase with a limit of its own; a sweep on its worker, a few times
-//! a minute to a few times a second, ends those that have overstayed. So no request arms a timer or reads a clock.
-//! Knows nothing of what is spoken: the session says when a request begins and ends, the socket shows the rest.
+//! Connection timeouts. Each connection is in one phase at a time, and each phase has its own limit. A periodic sweep
+//! on the worker closes connections that exceed it, so requests never set a timer or read a clock. Sessions report when
+//! a request starts and ends, and socket activity drives the other transitions.
 
 use std::cell::{Cell, OnceCell};
 use std::collections::VecDeque;
@@ -16,58 +16,58 @@ use tracing::debug;
 
 use super::outbound::{Account, Outbound};
 
-/// How often long work looks whether its client is still there.
+/// How often slow work checks whether its client is still connected.
 pub(super) const LOOK_PERIOD: Duration = Duration::from_millis(500);
 
 /// How long a client may stop reading while its response holds memory that other clients need.
 const STALLED_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// How long a client may take to say who it is, where it has to.
+/// How long a client may take to authenticate, if authentication is required.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Of all connections, the part that clients may have together that have not said it yet.
+/// Unauthenticated clients may use at most the connection limit divided by this value.
 const STRANGERS_SHARE: usize = 4;
 
-/// But for so many there is room on each worker.
+/// Each worker allows at least this many unauthenticated connections.
 const STRANGERS_MIN: usize = 4;
 
-/// What a connection is waiting for.
+/// The event that a connection is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// The client's next request. Limit: `keep_alive_timeout`.
     Idle,
-    /// The rest of a request's head, of which something has come. Limit: `header_timeout`.
+    /// The rest of a partially received request header. Limit: `header_timeout`.
     Head,
-    /// Us; a body, which is timed by its reader; or the next request of a RESP client, which may take its time. No limit here.
+    /// The server's response, a request body (which its reader times), or a RESP client's next request. No limit.
     Request,
-    /// The client, to read what we have sent. Limit: `body_idle_timeout`.
+    /// The client reading the data sent to it. Limit: `body_idle_timeout`.
     Unread,
-    /// The rest of a RESP request, of which part has come. Limit: `body_idle_timeout`.
+    /// The rest of a partially received RESP request. Limit: `body_idle_timeout`.
     Rest,
-    /// What an answer without an end is to show next, while the client reads it. No limit.
+    /// The next part of a streaming response. No limit.
     Stream,
 }
 
-/// One connection's phase, shared by its socket, its session and the sweep; all on one thread.
+/// One connection's timeout state. Its socket, its session and the sweep share it on a single thread.
 pub(super) struct ConnectionTimer {
     phase: Cell<Phase>,
     since: Cell<Instant>,
     clock: Rc<Cell<Instant>>,
-    /// The answer has no end of its own: with nothing to read or to write the connection is not idle.
+    /// Whether a streaming response is in progress, in which case an inactive connection is not idle.
     is_streaming: Cell<bool>,
-    /// And nothing but the client ends it: who is gone must be noticed.
+    /// Whether only the client ends the stream, in which case a disconnect must be detected.
     is_endless: Cell<bool>,
-    /// To wake who writes it, when the client has read some.
+    /// Wakes the stream's writer when the client has read some data.
     unblocked: Cell<Option<Waker>>,
-    /// Ends the connection, from any thread. Set before that begins.
+    /// Aborts the connection's task from any thread. It is set before the task first runs.
     ending: OnceCell<AbortHandle>,
-    /// Since when the client could have said who it is; none for one that has, or need not.
+    /// The time since which the client has been unauthenticated. `None` if it has authenticated or does not need to.
     stranger_since: Cell<Option<Instant>>,
-    /// The memory that its responses hold. Created by the first request that may need some.
+    /// The memory that the connection's responses hold. Created by the first request that may need some.
     account: OnceCell<Arc<Account>>,
 }
 
-/// Held for as long as an answer without an end goes on.
+/// A guard that is held for the duration of a streaming response.
 pub(super) struct Streaming(Rc<ConnectionTimer>);
 
 impl ConnectionTimer {
@@ -88,7 +88,7 @@ impl ConnectionTimer {
         })
     }
 
-    /// For work without a socket: no sweep looks at it, and its time stands still.
+    /// Creates a timer for work without a socket. It never times out, and its clock does not advance.
     pub(super) fn unwatched() -> Rc<ConnectionTimer> {
         ConnectionTimer::new(Rc::new(Cell::new(Instant::now())))
     }
@@ -103,71 +103,70 @@ impl ConnectionTimer {
         self.since.set(self.clock.get());
     }
 
-    /// A whole head has come; the request is ours now.
+    /// Records that a complete request header has arrived.
     pub(super) fn request_begins(&self) {
         self.enter(Phase::Request);
     }
 
-    /// The answer is decided; what remains is to write it.
+    /// Records that the response is ready and only has to be written.
     pub(super) fn request_ends(&self) {
         self.enter(self.at_rest());
     }
 
-    /// The answer goes on for as long as it takes; an endless one until its client leaves.
+    /// Starts a streaming response, which has no time limit. An endless stream lasts until the client disconnects.
     pub(super) fn stream_begins(self: &Rc<Self>, is_endless: bool) -> Streaming {
         self.is_streaming.set(true);
         self.is_endless.set(is_endless);
         Streaming(Rc::clone(self))
     }
 
-    /// Whether an answer goes on without an end of its own.
     pub(super) fn is_streaming(&self) -> bool {
         self.is_streaming.get()
     }
 
-    /// Whether an answer goes on that only its client ends.
+    /// Returns whether a stream is in progress that only the client ends.
     pub(super) fn is_endless(&self) -> bool {
         self.is_endless.get()
     }
 
-    /// The phase with nothing to read or to write.
+    /// Returns the phase to use when there is nothing to read or write.
     fn at_rest(&self) -> Phase {
         if self.is_streaming.get() { Phase::Stream } else { Phase::Idle }
     }
 
-    /// Part of a request has come, and the client owes the rest.
+    /// Records that a request is partially received.
     pub(super) fn rest_is_due(&self) {
         self.enter(Phase::Rest);
     }
 
-    /// The client does not read what we have sent.
+    /// Records that the client has not read the data sent to it.
     pub(super) fn reading_is_due(&self) {
         self.enter(Phase::Unread);
     }
 
-    /// The client has said who it is.
+    /// Records that the client has authenticated.
     pub(super) fn is_known(&self) {
         self.stranger_since.set(None);
     }
 
-    /// How to end the connection.
+    /// Returns a handle that aborts the connection.
     pub(super) fn ending(&self) -> Option<AbortHandle> {
         self.ending.get().cloned()
     }
 
-    /// The time, as coarse as the sweep.
+    /// Returns the time of the last sweep.
     pub(super) fn now(&self) -> Instant {
         self.clock.get()
     }
 
-    /// The client has sent something, or its end.
+    /// Records that the client has sent data or closed its side.
     pub(super) fn has_read(&self) {
         if self.phase.get() == Phase::Idle {
             self.enter(Phase::Head);
         }
     }
 
-    /// The system has taken what was to be sent, or some of it.
+    /// Records that the socket has accepted some data.
     pub(super) fn has_written(&self) {
         if self.phase.get() == Phase::Unread {
             self.enter(self.at_rest());
@@ -177,7 +176,7 @@ impl ConnectionTimer {
         }
     }
 
-    /// The system takes no more until the client reads.
+    /// Records that the socket's send buffer is full.
     pub(super) fn cannot_write(&self) {
         if matches!(self.phase.get(), Phase::Idle | Phase::Head | Phase::Stream) {
             self.enter(Phase::Unread);
@@ -186,7 +185,7 @@ impl ConnectionTimer {
 }
 
 impl Streaming {
-    /// Whether what was written waits for the client to read. Then it wakes when some of it was read.
+    /// Returns whether output is waiting for the client to read. If so, the task is woken when the client does.
     pub(super) fn is_blocked(&self, context: &Context<'_>) -> bool {
         let is_blocked = self.0.phase.get() == Phase::Unread;
         if is_blocked {
@@ -195,7 +194,7 @@ impl Streaming {
         is_blocked
     }
 
-    /// The time, at most one sweep old.
+    /// Returns the time of the last sweep.
     pub(super) fn now(&self) -> Instant {
         self.0.clock.get()
     }
@@ -211,41 +210,42 @@ impl Drop for Streaming {
     }
 }
 
-/// The connections of one worker, and how long each phase may last.
+/// One worker's connections and the time limit of each phase.
 pub(super) struct Timeouts {
     idle: Duration,
     head: Duration,
     unread: Duration,
     ticks: Interval,
-    /// The time of the last tick: what `since` is measured by. At most one tick old.
+    /// The time of the last tick, used as a coarse clock for `since`.
     clock: Rc<Cell<Instant>>,
     connections: Vec<Weak<ConnectionTimer>>,
-    /// The newest connections of clients that have to say who they are, the oldest first.
+    /// The unauthenticated connections, oldest first.
     strangers: VecDeque<Weak<ConnectionTimer>>,
     strangers_max: usize,
 }
 
 impl Timeouts {
-    /// `workers` share the connections that there may be.
+    /// Creates the timeouts for one of `workers` workers, which share the connection limit.
     pub(super) fn new(limits: &Limits, workers: usize) -> Timeouts {
         let (idle, head, unread) = (limits.keep_alive_timeout, limits.header_timeout, limits.body_idle_timeout);
-        // Fine enough for the shortest limit, and never a busy loop.
+        // Tick often enough for the shortest limit, but never in a busy loop.
         let tick = (idle.min(head).min(unread) / 4).clamp(Duration::from_millis(10), Duration::from_secs(1));
         let mut ticks = interval(tick);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // `since` may be a tick too early, so each phase gets one more.
+        // `since` can be up to one tick early, so add one tick to each limit.
         let (idle, head, unread) = (idle + tick, head + tick, unread + tick);
         let (clock, connections, strangers) = (Rc::new(Cell::new(Instant::now())), Vec::new(), VecDeque::new());
         let strangers_max = (limits.connections_max / STRANGERS_SHARE / workers).max(STRANGERS_MIN);
         Timeouts { idle, head, unread, ticks, clock, connections, strangers, strangers_max }
     }
 
-    /// Begins to watch a connection.
+    /// Creates the timer for a new connection.
     pub(super) fn begin(&self) -> Rc<ConnectionTimer> {
         ConnectionTimer::new(Rc::clone(&self.clock))
     }
 
-    /// The client of a connection has to say who it is, in time. So that others find a place, only the newest may wait with it.
+    /// Starts a connection's authentication deadline. If too many connections are unauthenticated, closes the oldest so
+    /// that new clients can connect.
     pub(super) fn is_stranger(&mut self, timer: &Rc<ConnectionTimer>) {
         timer.stranger_since.set(Some(self.clock.get()));
         if self.strangers.len() >= self.strangers_max {
@@ -260,13 +260,13 @@ impl Timeouts {
         self.strangers.push_back(Rc::downgrade(timer));
     }
 
-    /// Says how to end it.
+    /// Registers a connection with the sweep, along with the handle that aborts it.
     pub(super) fn can_end(&mut self, timer: &Rc<ConnectionTimer>, connection: AbortHandle) {
         timer.ending.get_or_init(|| connection);
         self.connections.push(Rc::downgrade(timer));
     }
 
-    /// Waits for the next tick, then ends the connections that have overstayed. Returns the time.
+    /// Waits for the next tick, closes the connections that have timed out, and returns the tick's time.
     pub(super) async fn sweep(&mut self) -> Instant {
         let now = self.ticks.tick().await;
         self.clock.set(now);
@@ -275,7 +275,7 @@ impl Timeouts {
             let Some(timer) = timer.upgrade() else { return false };
             let is_late = |since| now.saturating_duration_since(since) > STRANGER_TIMEOUT;
             if timer.stranger_since.get().is_some_and(is_late) {
-                debug!("a client did not say who it is, and its connection was closed");
+                debug!("closed a connection that did not authenticate in time");
                 timer.ending.get().into_iter().for_each(AbortHandle::abort);
                 return false;
             }
@@ -290,7 +290,7 @@ impl Timeouts {
             };
             let overstayed = now.saturating_duration_since(timer.since.get()) > limit;
             if overstayed {
-                debug!(phase = ?timer.phase.get(), "a connection took too long and was closed");
+                debug!(phase = ?timer.phase.get(), "closed a connection that timed out");
                 timer.ending.get().into_iter().for_each(AbortHandle::abort);
             }
             !overstayed

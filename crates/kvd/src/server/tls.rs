@@ -1,5 +1,5 @@
-//! TLS: the certificate that clients are shown, those that clients have to show, and the handshake. What is said after it goes
-//! through `stream` as on any other connection.
+//! TLS configuration, client certificate verification and the handshake. After the handshake, `stream` handles the
+//! connection like any other.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -26,13 +26,13 @@ use super::timeouts::ConnectionTimer;
 use super::worker::Protocol;
 use crate::config::{Address, Config};
 
-/// The first byte of a handshake.
+/// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;
 
-/// What addresses with TLS serve by.
+/// The TLS configuration of the listeners.
 pub(super) struct Tls {
     acceptor: TlsAcceptor,
-    /// Names of the server in its certificate.
+    /// The server's names in its certificate.
     pub(super) names: Vec<String>,
     /// The earliest expiry in the chain, in seconds since 1970.
     pub(super) expires_s: u64,
@@ -45,10 +45,7 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// None where no address has TLS.
-    ///
-    /// # Errors
-    /// A file can't be read, or is not what it should be.
+    /// Loads the certificate and key. Returns `None` if no listener uses TLS.
     pub(super) fn new(config: &Config) -> anyhow::Result<Option<Tls>> {
         let has_tls = config.listen.iter().chain(&config.resp).any(|address| matches!(address, Address::Tls(_)));
         let (Some(cert), Some(key), true) = (&config.tls.cert, &config.tls.key, has_tls) else { return Ok(None) };
@@ -88,11 +85,8 @@ impl Tls {
         }))
     }
 
-    /// Checks that a reload may replace `current`. An unchanged chain always passes, so that its expiry does not prevent the
-    /// reload that revokes a token.
-    ///
-    /// # Errors
-    /// The new chain has expired.
+    /// Checks that a reload may replace `current`, and fails if the new chain has expired. An unchanged chain always
+    /// passes, so that its expiry does not prevent a reload that revokes a token.
     pub(super) fn check_replaces(&self, current: &Tls) -> anyhow::Result<()> {
         match &self.expired {
             Some(expired) if self.chain != current.chain => bail!("tls.cert: {expired}"),
@@ -107,21 +101,18 @@ impl Tls {
     }
 }
 
-/// The names in the certificate of a client; none for one without.
+/// Returns the DNS names in the client's certificate, if it presented one.
 pub(super) fn client_names(stream: &Stream) -> Vec<String> {
     stream.certificate().and_then(|certificate| names(certificate).ok()).unwrap_or_default()
 }
 
 fn names(certificate: &CertificateDer<'_>) -> anyhow::Result<Vec<String>> {
-    let certificate = EndEntityCert::try_from(certificate).context("the certificate can't be read")?;
+    let certificate = EndEntityCert::try_from(certificate).context("cannot parse the certificate")?;
     Ok(certificate.valid_dns_names().map(str::to_owned).collect())
 }
 
 impl Accepted {
-    /// Serves it from this thread on.
-    ///
-    /// # Errors
-    /// The system has no room for another event source, or the client does not come to terms.
+    /// Registers the connection with this thread's runtime, and performs the TLS handshake if there is one.
     pub(super) async fn open(
         self,
         shared: &Shared,
@@ -133,9 +124,9 @@ impl Accepted {
             Accepted::Tcp(socket) => TcpStream::from_std(socket).map(Stream::Tcp),
             Accepted::Unix(socket) => UnixStream::from_std(socket).map(Stream::Unix),
             Accepted::Tls(socket) => {
-                // It may take as long as the head of a request.
+                // The handshake has the same time limit as a request header.
                 timer.has_read();
-                // On its own, so that other connections need no room for it.
+                // Box the handshake future, so that it does not enlarge the task of every plaintext connection.
                 let tls = shared.tls.newest();
                 let shaken = Box::pin(shake_hands(TcpStream::from_std(socket)?, &tls, protocol));
                 let stream = tokio::select! {
@@ -154,20 +145,20 @@ impl Accepted {
 async fn shake_hands(mut socket: TcpStream, tls: &Option<Tls>, protocol: Protocol) -> io::Result<Stream> {
     let mut first = [0];
     if socket.peek(&mut first).await? == 1 && first != [HANDSHAKE] {
-        // What was sent and not read would take the answer with it.
+        // Drain the input first. Closing a socket with unread data resets it, and the client would lose the response.
         let mut read = [0; 4 << 10];
         while matches!(socket.try_read(&mut read), Ok(1..)) {}
         socket.write_all(&wrong_protocol(protocol)).await?;
-        return Err(io::Error::new(ErrorKind::InvalidData, "a client speaks without TLS where TLS is spoken"));
+        return Err(io::Error::new(ErrorKind::InvalidData, "a client sent plaintext to a TLS port"));
     }
     let tls = tls.as_ref().ok_or_else(|| io::Error::other("there is no certificate"))?;
     Ok(Stream::Tls(Box::new(tls.acceptor.accept(socket).await?)))
 }
 
-/// For a client that speaks without TLS.
+/// Returns the plaintext error response for a client that connects without TLS.
 fn wrong_protocol(protocol: Protocol) -> Vec<u8> {
     if protocol == Protocol::Resp {
-        return b"-ERR this port speaks TLS: connect with --tls, or by rediss://\r\n".to_vec();
+        return b"-ERR this port requires TLS: connect with --tls or a rediss:// URL\r\n".to_vec();
     }
     let response = Problem::tls_required().respond("without-tls");
     let mut answer =

@@ -1,5 +1,5 @@
-//! The tokens that clients come in by, as others ask for them and change them. Only those of a cluster are changed here: a server
-//! by itself goes by its file.
+//! Lists, creates and revokes tokens on request. Only a cluster's tokens can be changed this way. A standalone server
+//! uses its token file.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -61,46 +61,42 @@ pub(super) async fn check_file(sessions: Rc<Sessions>) {
     }
 }
 
-/// Lets those in that a text has, in the form of tokens.toml.
-///
-/// # Errors
-/// There is a mistake in it, or a name is taken; this server is in no cluster, or nobody leads.
+/// Adds the tokens in `text`, which has the format of tokens.toml. Fails if the text is invalid, a name is taken, the
+/// server is standalone, or there is no leader.
 pub(super) async fn create(shared: &Shared, router: &Rc<Router>, text: &[u8]) -> Result<(), Problem> {
     let member = member(shared)?;
     let text = decode_utf8(text).map_err(|error| Problem::bad_configuration(error.to_string()))?;
     let tokens = parse(&text).map_err(|error| Problem::bad_configuration(format!("{error:#}")))?;
     let gate = shared.gate.newest();
     if !gate.asks() {
-        let why = "this cluster asks for no tokens: have all members do so by security.tokens";
+        let why = "this cluster does not require tokens: set security.tokens on all members first";
         return Err(Problem::members_unchanged(why.to_owned()));
     }
     if let Some(token) = tokens.iter().find(|token| gate.has_name(token.name.as_bytes())) {
-        return Err(Problem::bad_configuration(format!("there is a token {} already", token.name)));
+        return Err(Problem::bad_configuration(format!("a token named {} already exists", token.name)));
     }
     change(shared, member, router, created(&tokens)).await
 }
 
-/// Lets one in no more.
-///
-/// # Errors
-/// There is none of this name, or no other; or as above.
+/// Revokes a token. Fails if it does not exist or is the last one.
 pub(super) async fn revoke(shared: &Shared, router: &Rc<Router>, name: &str) -> Result<(), Problem> {
     let member = member(shared)?;
     let gate = shared.gate.newest();
     let named = |token: &Token| token.name == name;
     let tokens = || gate.tokens().into_iter().flat_map(Tokens::all);
     if !tokens().any(named) {
-        return Err(Problem::bad_configuration(format!("there is no token {name}")));
+        return Err(Problem::bad_configuration(format!("there is no token named {name}")));
     }
     if tokens().all(named) {
         return Err(Problem::bad_configuration(format!(
-            "{name} is the only token, and without one nobody could come in"
+            "cannot revoke {name}: it is the only token, so no client could authenticate"
         )));
     }
     change(shared, member, router, revoked(name)).await
 }
 
-/// With partitions every node judges clients, and not only the leader.
+/// Replicates a token change. With partitions it also waits for the other nodes, because each of them authenticates
+/// clients.
 async fn change(shared: &Shared, member: &Member, router: &Rc<Router>, tokens: Agreed) -> Result<(), Problem> {
     member.change_tokens(tokens).await?;
     if shared.node().is_some() {
@@ -110,6 +106,6 @@ async fn change(shared: &Shared, member: &Member, router: &Rc<Router>, tokens: A
 }
 
 fn member(shared: &Shared) -> Result<&Member, Problem> {
-    let why = "this server is in no cluster: `kvd token` changes the file with its tokens";
+    let why = "this server is not a member of a cluster: use `kvd token` to change its token file";
     shared.member().ok_or_else(|| Problem::members_unchanged(why.to_owned()))
 }

@@ -1,12 +1,12 @@
-//! The transactions that clients hold open from request to request: their names, who is using one, when one ends by itself, and
-//! for a while what a commit came to. Locked only for requests that name a transaction, and only to look one up or put it back:
-//! while a request uses one, it belongs to that request. What happens in it is the engine's.
+//! The table of interactive transactions, which stay open across requests. It tracks their IDs, owners and timeouts,
+//! and briefly retains commit outcomes. The table is only locked to take a transaction out or put it back, and a
+//! request has exclusive use of it in between.
 //!
 //! ```text
 //!  begin --> idle --lease--> busy --commit--> ended: its outcome is kept for a minute
 //!             ^ |               |
 //!             | |<---put back---'
-//!             | '--> left alone or open for too long, rolled back: forgotten
+//!             | '--> timed out or rolled back: removed
 //! ```
 
 use std::collections::{HashMap, VecDeque};
@@ -24,33 +24,34 @@ use super::body::Counted;
 use super::door::Owner;
 use super::export::Exporter;
 
-/// How long a commit that is repeated gets the answer of the first.
+/// How long a repeated commit returns the outcome of the first.
 pub(super) const OUTCOME_KEPT: Duration = Duration::from_secs(60);
 
-/// Most bytes of outcomes that are kept; above it the oldest go sooner. A quarter of a million commits a minute fit.
+/// The memory limit for retained outcomes, beyond which the oldest are dropped early. It fits about 250,000 commits per
+/// minute.
 const OUTCOME_BYTES_MAX: usize = 64 << 20;
 
-/// Of the memory limit, the part that they may take at most.
+/// Retained outcomes may use at most the memory limit divided by this value.
 const OUTCOME_SHARE: usize = 16;
 
-/// What an entry of a table takes beside its keys, in bytes: for the bounds.
+/// The estimated overhead of a table entry, excluding its keys.
 const OVERHEAD_BYTES: usize = 256;
 
 /// All open transactions of a server.
 pub(super) struct Transactions {
     table: Mutex<Table>,
-    /// The last open one has ended.
+    /// Notified when the last open transaction ends.
     none_open: Notify,
     bytes_max: usize,
-    /// Follows the limit on memory.
+    /// Changes with the memory limit.
     outcome_bytes_max: AtomicUsize,
-    /// Where outcomes are counted. What open ones remember is counted by the engine.
+    /// Accounts for retained outcomes. The engine accounts for open transactions.
     buffers: Buffers,
     idle_timeout: Duration,
     age_max: Duration,
 }
 
-/// What a transaction is found by: to any other client than the one that has opened it, it is not there.
+/// The key of a transaction. It includes the owner, so that other clients cannot find the transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Name {
     pub(super) id: TransactionId,
@@ -60,10 +61,10 @@ pub(super) struct Name {
 #[derive(Default)]
 struct Table {
     open: HashMap<Name, Slot>,
-    /// What all open ones remember together.
+    /// The total memory used by open transactions.
     bytes: usize,
     outcomes: HashMap<Name, Kept>,
-    /// When each outcome came about, the oldest first.
+    /// The commit time of each retained outcome, oldest first.
     ended: VecDeque<(Instant, Name)>,
     outcome_bytes: usize,
 }
@@ -73,18 +74,19 @@ enum Slot {
         open: Open,
         since: Instant,
     },
-    /// A request has it.
+    /// A request is using the transaction.
     Busy,
 }
 
 struct Open {
     kind: Kind,
-    /// The only database that its requests may name; none for any.
+    /// The only database that the transaction may access. `None` allows all.
     database: Option<Database>,
     begun: Instant,
-    /// What it remembers, in bytes.
+    /// The transaction's memory usage.
     bytes: usize,
-    /// Of a partition's part in an export. That takes as long as its client reads, so it has no greatest age.
+    /// Set if the transaction exports a partition. An export lasts as long as its client reads, so the maximum age does
+    /// not apply.
     exporter: Option<Box<Exporter>>,
 }
 
@@ -93,42 +95,40 @@ enum Kind {
     ReadWrite(Update),
 }
 
-/// A transaction that was begun.
+/// A newly opened transaction.
 pub(super) struct Begun {
     pub(super) name: Name,
     pub(super) revision: Revision,
-    /// What the answer waits for.
+    /// The position that must be visible before the response is sent.
     pub(super) position: Position,
 }
 
-/// What a commit came to.
+/// The outcome of a commit.
 pub(super) struct Outcome {
     pub(super) result: Result<Revision, Error>,
-    /// What the answer waits for.
+    /// The position that must be visible before the response is sent.
     pub(super) position: Position,
 }
 
-/// An outcome, as long as it is kept.
 struct Kept {
     outcome: Arc<Outcome>,
     _counted: Counted,
 }
 
-/// A transaction that is to be committed.
+/// The state of a transaction that a client asks to commit.
 pub(super) enum Committing {
-    /// Not yet.
+    /// The transaction is still open.
     Leased(Box<Lease>),
-    /// It was, and the answer may not have arrived.
+    /// The transaction was already committed, but the client may have missed the response.
     Ended(Arc<Outcome>),
 }
 
-/// An open transaction, for one request alone. Put back when dropped.
+/// A request's exclusive use of an open transaction. Dropping the lease puts the transaction back.
 pub(super) struct Lease {
     transactions: Arc<Transactions>,
     name: Name,
-    /// None once it has ended.
     open: Option<Open>,
-    /// What it remembers, in bytes, with what the request may add.
+    /// The transaction's memory usage, including the reservation for this request.
     bytes: usize,
 }
 
@@ -137,7 +137,6 @@ fn outcome_bytes_max(memory_bytes_max: Option<usize>) -> usize {
 }
 
 impl Transactions {
-    /// `memory_bytes_max`: the store's limit, if it has one.
     pub(super) fn new(limits: &Limits, memory_bytes_max: Option<usize>, buffers: Buffers) -> Transactions {
         Transactions {
             table: Mutex::default(),
@@ -150,20 +149,17 @@ impl Transactions {
         }
     }
 
-    /// The store has another limit from now on.
+    /// Applies a new memory limit to the retained outcomes.
     pub(super) fn set_memory_bytes_max(&self, bytes: Option<usize>) {
-        self.outcome_bytes_max.store(outcome_bytes_max(bytes), Ordering::Relaxed); // no partner: it stands for itself alone
+        // Relaxed: the limit publishes no other data.
+        self.outcome_bytes_max.store(outcome_bytes_max(bytes), Ordering::Relaxed);
     }
 
-    /// How many are open.
     pub(super) fn open(&self) -> usize {
         self.table().open.len()
     }
 
-    /// Opens one.
-    ///
-    /// # Errors
-    /// As many are open as there may be; the store is closed.
+    /// Opens a transaction. Fails if too many are open or the store is closed.
     pub(super) fn begin(
         &self,
         engine: &Engine,
@@ -172,7 +168,7 @@ impl Transactions {
         owner: Owner,
     ) -> Result<Begun, Error> {
         let mut bytes = [0; 16];
-        getrandom::fill(&mut bytes).expect("the system gave random numbers when the server started");
+        getrandom::fill(&mut bytes).expect("the random source worked at startup");
         let name = Name { id: TransactionId(u128::from_be_bytes(bytes)), owner };
         let begin = || match mode {
             Mode::ReadOnly => engine.view().map(|view| (view.revision(), Position::NONE, Kind::ReadOnly(view))),
@@ -182,7 +178,7 @@ impl Transactions {
         };
         let begun = begin().or_else(|error| match error {
             Error::TooManyTransactions { .. } => {
-                // Some may have ended that nobody has looked at since.
+                // Some transactions may have timed out since the last sweep.
                 self.sweep(Instant::now());
                 begin()
             }
@@ -197,10 +193,10 @@ impl Transactions {
         Ok(Begun { name, revision, position })
     }
 
-    /// Takes one for a request, which may add `bytes` to what it remembers.
+    /// Leases a transaction to a request, and reserves `bytes` more memory for it.
     ///
-    /// # Errors
-    /// 410 when there is no such one, 409 when another request has it, 429 when all together remember too much.
+    /// Fails with 410 if the transaction does not exist, 409 if another request is using it, and 429 if open
+    /// transactions use too much memory.
     pub(super) fn lease(self: &Arc<Self>, name: Name, bytes: usize) -> Result<Lease, Problem> {
         self.lease_from(&mut self.table(), name, bytes)
     }
@@ -208,7 +204,7 @@ impl Transactions {
     fn lease_from(self: &Arc<Self>, table: &mut Table, name: Name, bytes: usize) -> Result<Lease, Problem> {
         let mut open = self.take(table, name)?;
         if matches!(open.kind, Kind::ReadWrite(_)) {
-            // What asks for nothing is always let through: a commit gives memory back.
+            // Always allow a request that needs no memory, because a commit frees memory.
             if bytes > 0 && table.bytes + bytes > self.bytes_max {
                 let actual = Some((table.bytes + bytes) as u64);
                 table.open.insert(name, Slot::Idle { open, since: Instant::now() });
@@ -222,10 +218,7 @@ impl Transactions {
         Ok(Lease { transactions: Arc::clone(self), name, open: Some(open), bytes })
     }
 
-    /// Takes one to be committed, or tells what its commit came to.
-    ///
-    /// # Errors
-    /// As `lease`.
+    /// Leases a transaction for committing, or returns the outcome of its earlier commit.
     pub(super) fn commit(self: &Arc<Self>, name: Name) -> Result<Committing, Problem> {
         let mut table = self.table();
         match table.outcomes.get(&name) {
@@ -234,29 +227,25 @@ impl Transactions {
         }
     }
 
-    /// Gives one up.
-    ///
-    /// # Errors
-    /// As `lease`.
     pub(super) fn roll_back(self: &Arc<Self>, name: Name) -> Result<(), Problem> {
         self.lease(name, 0).map(Lease::end)
     }
 
-    /// It is not left alone, although no request uses it.
+    /// Resets a transaction's idle timeout.
     pub(super) fn touch(&self, name: Name) {
         if let Some(Slot::Idle { since, .. }) = self.table().open.get_mut(&name) {
             *since = Instant::now();
         }
     }
 
-    /// Ends those that were left alone or open for too long, and forgets old outcomes.
+    /// Rolls back transactions that are idle or too old, and drops expired outcomes.
     pub(super) fn sweep(&self, now: Instant) {
         let mut table = self.table();
         let overdue = table.open.extract_if(|_, slot| match slot {
             Slot::Idle { open, since } => self.is_overdue(open, *since, now),
             Slot::Busy => false,
         });
-        // Dropped without the lock: each gives its read point up.
+        // Drop these after unlocking, because each one releases its read snapshot in the engine.
         let overdue: Vec<Slot> = overdue.map(|(_, slot)| slot).collect();
         table.bytes -= overdue.iter().map(Slot::bytes).sum::<usize>();
         while table.ended.front().is_some_and(|(ended, _)| now.duration_since(*ended) > OUTCOME_KEPT) {
@@ -267,7 +256,7 @@ impl Transactions {
         drop(overdue);
     }
 
-    /// Waits until none is open.
+    /// Waits until no transaction is open.
     pub(super) async fn are_ended(&self) {
         let none_open = self.none_open.notified();
         if self.open() > 0 {
@@ -281,7 +270,7 @@ impl Transactions {
         }
     }
 
-    /// Takes one out of the table for as long as a request needs it.
+    /// Takes a transaction out of the table and marks its slot as busy.
     fn take(&self, table: &mut Table, name: Name) -> Result<Open, Problem> {
         let slot = table.open.get_mut(&name).ok_or_else(Problem::transaction_ended)?;
         match std::mem::replace(slot, Slot::Busy) {
@@ -300,9 +289,10 @@ impl Transactions {
             || open.exporter.is_none() && now.duration_since(open.begun) > self.age_max
     }
 
-    /// Keeps an outcome for a client that asks again; the newest always.
+    /// Retains an outcome for a client that retries its commit. The newest outcome is kept even if it exceeds the
+    /// limit.
     fn remember(&self, name: Name, outcome: Arc<Outcome>) {
-        let bytes_max = self.outcome_bytes_max.load(Ordering::Relaxed); // no partner, as above
+        let bytes_max = self.outcome_bytes_max.load(Ordering::Relaxed); // Relaxed: the limit publishes no other data.
         let mut table = self.table();
         table.outcome_bytes += outcome.bytes();
         let counted = Counted::new(&self.buffers, outcome.bytes());
@@ -314,7 +304,7 @@ impl Transactions {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        // What is guarded is whole between any two statements.
+        // Poisoning is ignored because the table is consistent between any two statements.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -346,36 +336,31 @@ impl Outcome {
 }
 
 impl Lease {
-    /// What the transaction remembers, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The database that the transaction was opened for, if any.
     pub(super) fn database(&self) -> Option<Database> {
         self.open.as_ref().and_then(|open| open.database)
     }
 
-    /// The export that the transaction was opened for, if any.
     pub(super) fn exporter(&mut self) -> &mut Option<Box<Exporter>> {
-        &mut self.open.as_mut().expect("a lease that was not ended").exporter
+        &mut self.open.as_mut().expect("the lease is still active").exporter
     }
 
-    /// Carries out one command.
-    ///
-    /// # Errors
-    /// The engine's refusal; nothing of the command has happened, and the transaction goes on.
+    /// Executes one command. If it fails, it has no effect and the transaction stays open.
     pub(super) fn execute(
         &mut self,
         engine: &Engine,
         worker: &mut Worker,
         command: &Command<'_>,
     ) -> Result<Reply, Error> {
-        let open = self.open.as_mut().expect("a lease that was not ended");
+        let open = self.open.as_mut().expect("the lease is still active");
         let Command::Transaction(Transaction { commands, .. }) = command else {
             return open.kind.execute(engine, worker, command);
         };
-        // A write and the read that its answer shows: nobody comes between, and the read changes nothing.
+        // This is a write followed by a read for its response. The pair is atomic, because the lease is exclusive and
+        // the read changes nothing.
         let mut replies = Vec::with_capacity(commands.len());
         for (index, command) in commands.iter().enumerate() {
             let reply = open.kind.execute(engine, worker, command);
@@ -384,9 +369,9 @@ impl Lease {
         Ok(Reply::Transaction { revision: open.kind.revision(), failed_checks: Vec::new(), replies })
     }
 
-    /// Commits, and keeps the outcome for a client that asks again.
+    /// Commits the transaction, and retains the outcome for a client that retries.
     pub(super) fn commit(mut self, engine: &Engine, worker: &mut Worker) -> Arc<Outcome> {
-        let open = self.open.take().expect("a lease that was not ended");
+        let open = self.open.take().expect("the lease is still active");
         let (result, position) = match open.kind {
             Kind::ReadOnly(view) => (Ok(view.revision()), Position::NONE),
             Kind::ReadWrite(update) => {
@@ -395,25 +380,23 @@ impl Lease {
             }
         };
         let outcome = Arc::new(Outcome { result, position });
-        // Before the lease is dropped: who asks meanwhile finds the transaction busy, or this.
+        // Store the outcome before the lease is dropped, so that a concurrent retry finds either a busy transaction or
+        // the outcome.
         self.transactions.remember(self.name, Arc::clone(&outcome));
         outcome
     }
 
-    /// Ends it. Returns what its commit would check and write.
-    ///
-    /// # Errors
-    /// Its state is no longer kept.
+    /// Ends the transaction and returns the checks and writes of its commit. Fails if its snapshot was discarded.
     pub(super) fn into_parts(mut self) -> Result<(Vec<Check<'static>>, Vec<Command<'static>>), Error> {
-        match self.open.take().expect("a lease that was not ended").kind {
+        match self.open.take().expect("the lease is still active").kind {
             Kind::ReadOnly(_) => Ok(Default::default()),
             Kind::ReadWrite(update) => update.into_parts(),
         }
     }
 
-    /// Ends it; nothing of it happens.
+    /// Rolls the transaction back.
     pub(super) fn end(mut self) {
-        // Its read point is given up without the lock.
+        // Release the read snapshot without holding the table's lock.
         drop(self.open.take());
     }
 }
@@ -433,7 +416,7 @@ impl Kind {
         }
     }
 
-    /// What it remembers, in bytes.
+    /// Returns the transaction's memory usage.
     fn bytes(&self) -> usize {
         match self {
             Kind::ReadOnly(_) => OVERHEAD_BYTES,
@@ -447,7 +430,7 @@ impl Drop for Lease {
         let mut table = self.transactions.table();
         match self.open.take() {
             Some(open) => {
-                // What was made room for may be more or less than is remembered in the end.
+                // Replace the reservation with the actual usage, which may be larger or smaller.
                 let bytes = open.kind.bytes();
                 table.bytes = table.bytes - self.bytes + bytes;
                 table.open.insert(self.name, Slot::Idle { open: Open { bytes, ..open }, since: Instant::now() });
@@ -461,7 +444,7 @@ impl Drop for Lease {
     }
 }
 
-/// What a command may add to what its transaction remembers, in bytes: its keys, and the values it brings.
+/// Estimates the memory that a command adds to its transaction: its keys and the values that it writes.
 pub(super) fn remembered_bytes(command: &Command<'_>) -> usize {
     match command {
         Command::MultiGet { keys, .. } => keys.iter().map(|key| key.len() + OVERHEAD_BYTES).sum(),

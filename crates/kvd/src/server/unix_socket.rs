@@ -1,5 +1,5 @@
-//! A Unix socket that is listened on: nobody can connect before its mode is right, that of a killed server is taken over and that
-//! of a living one never, and it is gone when the server ends. Knows nothing of what is spoken on it.
+//! A listening Unix socket. Its permissions are set before any client can connect. A stale socket of a killed server is
+//! replaced, but a live one never is.
 
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -13,30 +13,30 @@ use tracing::warn;
 
 use crate::socket_path::SocketPath;
 
-/// A socket that is there as long as the value is.
+/// A listener that removes its socket file on drop.
 pub(super) struct Listener {
     listener: UnixListener,
     path: SocketPath,
-    /// Device and number of the file: another may have taken its name.
+    /// The device and inode of the socket file, to detect that another file has replaced it.
     file: (u64, u64),
 }
 
 impl Listener {
-    /// Listens at `path`, which has `mode` before anybody can connect.
-    ///
-    /// # Errors
-    /// A server listens there, the path is something else than a socket, or the system refuses.
+    /// Listens at `at`, setting `mode` before any client can connect. Fails if another server listens there or the path
+    /// is not a socket.
     pub(super) async fn bind(at: SocketPath, mode: u32, backlog: u32) -> anyhow::Result<Listener> {
         let path = at.get();
-        let dir = path.parent().context("the path names no file")?;
-        // Two servers that start at once must not both find the same dead socket and then remove each other's.
-        let dir = File::open(dir).with_context(|| format!("can't use the directory {}", dir.display()))?;
+        let dir = path.parent().context("the path has no file name")?;
+        // Lock the directory, so that two servers starting together cannot both find a stale socket and then remove
+        // each other's.
+        let dir = File::open(dir).with_context(|| format!("cannot use the directory {}", dir.display()))?;
         lock(&dir).await?;
         remove_dead(path).await?;
         let socket = UnixSocket::new_stream()?;
         socket.bind(path)?;
         let file = fs::symlink_metadata(path).map(|file| (file.dev(), file.ino()))?;
-        // It has whatever mode the umask leaves, and refuses everybody until it listens.
+        // Until now the mode came from the umask. That is safe, because the socket refuses connections until it
+        // listens.
         fs::set_permissions(path, Permissions::from_mode(mode))?;
         Ok(Listener { listener: socket.listen(backlog)?, path: at, file })
     }
@@ -45,7 +45,7 @@ impl Listener {
         self.path.get()
     }
 
-    /// The next connection, belonging to no runtime.
+    /// Accepts a connection and detaches it from this thread's runtime.
     pub(super) async fn accept(&self) -> io::Result<std::os::unix::net::UnixStream> {
         self.listener.accept().await?.0.into_std()
     }
@@ -53,7 +53,7 @@ impl Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        // It still answers, so nobody has taken it for dead.
+        // The socket is still listening, so no other server can have removed it as stale.
         let removed = match fs::symlink_metadata(self.path()) {
             Ok(file) if (file.dev(), file.ino()) == self.file => fs::remove_file(self.path()),
             Ok(_) => Ok(()),
@@ -61,14 +61,14 @@ impl Drop for Listener {
         };
         match removed {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                warn!(%error, "the socket {} can't be removed", self.path().display());
+                warn!(%error, "cannot remove the socket {}", self.path().display());
             }
             _ => {}
         }
     }
 }
 
-/// Waits for other servers that start, but not for ever: anybody who may read the directory can lock it.
+/// Locks the directory. The wait is limited to five seconds, because any user who can read the directory can lock it.
 async fn lock(dir: &File) -> anyhow::Result<()> {
     for _ in 0..50 {
         match dir.try_lock() {
@@ -77,25 +77,25 @@ async fn lock(dir: &File) -> anyhow::Result<()> {
             Err(TryLockError::Error(error)) => return Err(error.into()),
         }
     }
-    bail!("another program holds a lock on its directory; end that or choose another path")
+    bail!("another program holds a lock on its directory; stop that program or choose another path")
 }
 
-/// Removes the socket of a server that is gone.
+/// Removes a stale socket file left by a server that is no longer running.
 async fn remove_dead(path: &Path) -> anyhow::Result<()> {
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error.into()),
         Ok(file) if !file.file_type().is_socket() => {
-            bail!("there is a file that is no socket; remove it or name another path")
+            bail!("the path exists and is not a socket; remove it or choose another path")
         }
         Ok(_) => {}
     }
     match UnixStream::connect(path).await {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
-            fs::remove_file(path).context("can't remove the old socket")
+            fs::remove_file(path).context("cannot remove the old socket")
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error).context("can't tell whether a server listens there"),
+        Err(error) => Err(error).context("cannot determine whether a server is listening there"),
         Ok(_) => {
             Err(io::Error::new(ErrorKind::AddrInUse, "it is in use by another server; choose another path").into())
         }

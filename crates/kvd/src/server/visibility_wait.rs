@@ -1,6 +1,6 @@
-//! Answers of one thread that wait until readers see what they tell of. One of them waits for the engine, the others for that
-//! one: so the flusher wakes a thread once for each sync, and not each of its connections, which is a call to the system every
-//! time.
+//! Lets a thread's responses wait until their commits are visible. Only one response waits on the engine, and the
+//! others wait for that response. The flusher therefore makes one wake-up system call per thread and fsync, instead of
+//! one per connection.
 
 use std::cell::Cell;
 
@@ -8,22 +8,19 @@ use kvd_engine::{Engine, Position};
 use kvd_types::Error;
 use tokio::sync::Notify;
 
-/// Who waits on this thread.
+/// The responses waiting on one thread.
 #[derive(Default)]
 pub(super) struct Answers {
-    /// One waits for the engine.
+    /// Whether a response is currently waiting on the engine.
     has_first: Cell<bool>,
-    /// It has ended, come to its position or not.
+    /// Notified when that response finishes waiting or is cancelled.
     first_ended: Notify,
 }
 
 impl Answers {
-    /// Waits until an answer at `position` may leave. What the thread serves meanwhile does not wait.
-    ///
-    /// # Errors
-    /// [`Error::OutcomeUnknown`] when readers will never see its position.
+    /// Waits until `position` is visible to readers. Fails with [`Error::OutcomeUnknown`] if it never will be.
     pub(super) async fn reach(&self, engine: &Engine, position: Position) -> Result<(), Error> {
-        // Positions grow, so who comes first is rarely further on than who comes next.
+        // Positions increase, so the first waiter rarely needs a later position than those queued behind it.
         while !engine.shows(position) {
             if self.has_first.get() {
                 self.first_ended.notified().await;
@@ -37,7 +34,7 @@ impl Answers {
     }
 }
 
-/// Lets the others go on however it ends: its client may be gone before.
+/// A guard that wakes the other waiters, even if the first waiter is cancelled by a disconnect.
 struct First<'a>(&'a Answers);
 
 impl Drop for First<'_> {
@@ -67,11 +64,11 @@ mod tests {
 
     impl Wake for Woken {
         fn wake(self: Arc<Self>) {
-            self.0.fetch_add(1, Ordering::Relaxed); // one thread counts and looks
+            self.0.fetch_add(1, Ordering::Relaxed); // Relaxed: the test uses a single thread.
         }
     }
 
-    /// An answer that waits, and how often it was woken.
+    /// A waiting response and its wake-up count.
     struct Asked<'a>(Pin<Box<dyn Future<Output = Result<(), Error>> + 'a>>, Arc<Woken>);
 
     impl Asked<'_> {
@@ -80,7 +77,7 @@ mod tests {
         }
 
         fn woken(&self) -> usize {
-            self.1.0.load(Ordering::Relaxed) // as above
+            self.1.0.load(Ordering::Relaxed) // Relaxed: the test uses a single thread.
         }
     }
 
@@ -92,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_flusher_wakes_one_and_that_one_the_others() {
+    fn flusher_wakes_only_the_first_waiter() {
         let options = Options { epoch: Epoch(1), entropy: 1, segment_bytes: 1 << 16, policy: Policy::Always };
         let disk = SimDisk::new();
         let (engine, _) = Engine::recover(Config::default(), Arc::new(disk.clone()), options, 0, 1, &|_| {}).unwrap();
@@ -105,7 +102,7 @@ mod tests {
             assert_eq!(asked.poll(), Poll::Pending);
         }
         drop(gone);
-        assert_eq!((first.woken(), next.woken()), (1, 1), "someone else must wait for the engine");
+        assert_eq!((first.woken(), next.woken()), (1, 1), "another waiter must take over");
         assert_eq!((first.poll(), next.poll()), (Poll::Pending, Poll::Pending));
         engine.flush(1).unwrap();
         assert_eq!((first.woken(), next.woken()), (2, 1), "a sync wakes the thread once");

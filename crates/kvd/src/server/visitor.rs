@@ -1,5 +1,5 @@
-//! Who the client of an HTTP connection is: each request says it, and what the last one said is remembered, so that the next is
-//! compared with it and not looked up again.
+//! Identifies the client of an HTTP connection. Every request carries credentials, so the last result is cached and
+//! reused while they stay the same.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::net::SocketAddr;
@@ -17,26 +17,27 @@ use super::gate::Gate;
 use super::rest::Upstream;
 use crate::tokens::is_same;
 
-/// The client of one connection.
+/// The client state of one HTTP connection.
 pub(super) struct Visitor {
     caller: Caller,
-    /// Who it is where no token is asked for.
+    /// The principal used when authentication is off.
     anyone: Rc<Principal>,
-    /// Who it is without a token where one is: none but on the private socket.
+    /// The server's owner, who needs no token. Only set on the private socket.
     owner: Option<Rc<Principal>>,
     last: RefCell<Option<Remembered>>,
-    /// Of its plain GETs, and the changes of the gate that judged the last one.
+    /// The parser for plain GETs, and the version of the authentication settings that it was last used with.
     reader: RefCell<(u64, Reader)>,
     upstream: Upstream,
-    /// Its request has waited long enough for a member that leads.
+    /// Set if the current request has already timed out waiting for a leader.
     is_late: Cell<bool>,
 }
 
 struct Remembered {
-    /// The `Authorization` of its request. An empty one is wrong, and none may be right.
+    /// The request's `Authorization` header. An empty header differs from a missing one, which is valid with a client
+    /// certificate.
     said: Option<Vec<u8>>,
     principal: Rc<Principal>,
-    /// Of the gate that let it in.
+    /// The version of the authentication settings that accepted the credentials.
     changes: u64,
     until: Instant,
 }
@@ -54,52 +55,54 @@ impl Visitor {
         }
     }
 
-    /// Whether another member of the cluster hands on what it says.
+    /// Returns whether another cluster member proxies this connection.
     pub(super) fn is_forwarded(&self) -> bool {
         self.caller.is_forwarded
     }
 
-    /// Whether another member may answer it: the owner of this server is nobody there, and nobody is handed on twice.
+    /// Returns whether requests may be proxied to another member. The owner has no identity on other members, and a
+    /// request is never proxied twice.
     pub(super) fn may_be_handed_on(&self) -> bool {
         !self.is_forwarded() && !self.is_owner()
     }
 
-    /// Whether it is the server's owner, on the private socket.
+    /// Returns whether the client is the server's owner, on the private socket.
     pub(super) fn is_owner(&self) -> bool {
         self.owner.is_some()
     }
 
-    /// As another member is told of it.
+    /// Returns the description of this client that is sent to another member.
     pub(super) fn client(&self) -> Client {
         self.caller.client()
     }
 
-    /// Nobody has led for a while: its request waits no longer.
+    /// Records that the current request timed out waiting for a leader.
     pub(super) fn has_waited(&self) {
         self.is_late.set(true);
     }
 
-    /// Whether that was so of this request.
+    /// Returns and clears the flag set by `has_waited`.
     pub(super) fn take_late(&self) -> bool {
         self.is_late.take()
     }
 
-    /// Whether it has said a token that there was.
+    /// Returns whether the client has ever authenticated on this connection.
     pub(super) fn is_known(&self) -> bool {
         self.last.borrow().is_some()
     }
 
-    /// Its connection to the member that leads.
+    /// Returns this client's proxy connection to the leader.
     pub(super) fn upstream(&self) -> &Upstream {
         &self.upstream
     }
 
-    /// Any client of a server that asks for no token.
+    /// Returns the principal used when authentication is off.
     pub(super) fn anyone(&self) -> &Principal {
         &self.anyone
     }
 
-    /// Reads its plain GETs. What another gate let in is judged again.
+    /// Returns the parser for plain GETs. It is reset when the authentication settings change, so that cached
+    /// credentials are checked again.
     pub(super) fn reader(&self, changes: u64) -> RefMut<'_, Reader> {
         let mut reader = self.reader.borrow_mut();
         if reader.0 != changes {
@@ -112,10 +115,8 @@ impl Visitor {
         self.caller.address
     }
 
-    /// Who sends a request with this `Authorization`. `changes` are those of the gate so far.
-    ///
-    /// # Errors
-    /// 401: it says no token, or a wrong one.
+    /// Authenticates a request by its `Authorization` header. `changes` is the current version of the authentication
+    /// settings. Fails with 401 if the token is missing or wrong.
     #[inline]
     pub(super) fn identify(
         &self,

@@ -1,8 +1,9 @@
-//! Watches: commits from the store as server-sent events, no faster than the client reads. Owns when a watch says that it is
-//! alive, and when it ends; how an event is written is `kvd-wire`'s, which commits there are the engine's.
+//! Streams commits to watches as server-sent events, only as fast as the client reads. This module handles keep-alives
+//! and termination, and `kvd-wire` formats the events.
 //!
-//! A watch has no queue and no timer. It keeps its place, and what the socket has not taken yet of one frame; when that is gone
-//! it looks its commit up again. One that was overtaken ends with `lagged`, or without a word in the middle of an event.
+//! A watch has no queue or timer of its own. It holds only its position and the unsent part of one frame, and looks up
+//! its commit again for the next frame. A watch that falls too far behind ends with a `lagged` event, or is aborted if
+//! it is in the middle of an event.
 
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
@@ -22,37 +23,36 @@ use super::body::counted;
 use super::timeouts::Streaming;
 use super::watch_guard::{Guard, STOPPING};
 
-/// When nothing was shown for so long, a comment is.
+/// A keep-alive comment is sent after this long without output.
 pub(super) const QUIET_MAX: Duration = Duration::from_secs(15);
 
-/// Bytes from which on a frame is handed to the socket. With the piece of a value that exceeds them it is what a client that does
-/// not read costs.
+/// The target size of a frame. A client that stops reading holds this much memory, plus one piece of a value.
 const FRAME_BYTES: usize = 32 << 10;
 
-/// Commits taken at once.
+/// The number of commits fetched at a time.
 const COMMITS_AT_ONCE: usize = 64;
 
-/// Effects looked at before others have their turn: about a millisecond.
+/// The number of changes examined before yielding to other tasks, which takes about a millisecond.
 const EFFECTS_AT_ONCE: usize = 10_000;
 
-/// Of the bytes that are kept, the part that passes a watch by before its client is told the new place.
+/// A watch reports its position after skipping commits that amount to the retained size divided by this value.
 const PASSED_SHARE: u64 = 8;
 
-/// The watches of one worker, for the one sweep that looks which have been quiet for too long.
+/// The watches of one worker, which a single sweep checks for due keep-alives.
 #[derive(Default)]
 pub(super) struct Watches(RefCell<Vec<Weak<Quiet>>>);
 
-/// How long a watch has shown nothing.
+/// The keep-alive state of a watch.
 struct Quiet {
     since: Cell<Instant>,
-    /// Since long: a comment is to be shown.
+    /// Set when a keep-alive comment is due.
     is_long: Cell<bool>,
-    /// To wake it for that.
+    /// Wakes the watch to send the keep-alive.
     waker: Cell<Option<Waker>>,
 }
 
 impl Watches {
-    /// Has those say something that have been quiet for long.
+    /// Wakes the watches that are due for a keep-alive.
     pub(super) fn sweep(&self, now: Instant) {
         self.0.borrow_mut().retain(|quiet| {
             let Some(quiet) = quiet.upgrade() else { return false };
@@ -66,7 +66,7 @@ impl Watches {
         });
     }
 
-    /// Begins to show what `watch` sees.
+    /// Creates the response body that streams the commits of `watch`.
     pub(super) fn begin(
         &self,
         watch: kvd_engine::Watch,
@@ -83,65 +83,62 @@ impl Watches {
     }
 }
 
-/// What of the commits is shown, and how.
+/// The filter and output format of a watch.
 pub(super) struct Shown {
     pub(super) filter: Filter<'static>,
-    /// Values always in base64.
+    /// Whether values are always encoded as base64.
     pub(super) base64: bool,
-    /// The store's.
     pub(super) epoch: Epoch,
 }
 
-/// The body of an answer that shows commits.
+/// The response body of a watch.
 pub(super) struct Events {
     watch: kvd_engine::Watch,
     shown: Shown,
     guard: Rc<Guard>,
     state: State,
-    /// Bytes of commits that had nothing to show, since the client was last told its place.
+    /// The size of the commits that were filtered out since the client last received its position.
     passed_bytes: u64,
-    /// A frame was handed on: the socket has its turn before the next one.
+    /// Set after a frame, to yield so that the socket can send it before the next is built.
     gives_way: bool,
     quiet: Rc<Quiet>,
-    /// Where a frame is counted until the socket has taken it.
+    /// Accounts for each frame until the socket has accepted it.
     buffers: Buffers,
-    /// Keeps the connection from being taken for an idle one.
+    /// Prevents the connection from being closed as idle.
     streaming: Streaming,
 }
 
 enum State {
-    /// Nothing was written yet.
     Beginning,
     /// Between two commits.
     Waiting,
-    /// Within a commit, which is not shown as a whole yet.
+    /// In the middle of a commit.
     Writing(Writing),
-    /// Nothing follows.
     Over,
 }
 
 /// A commit that is being written.
 struct Writing {
     text: CommitText,
-    /// Before the effect that is being written.
+    /// The position just before the change that is being written.
     place: Place,
 }
 
-/// A watch was overtaken in the middle of an event, which can't be ended in order any more.
+/// The error returned when a watch falls too far behind in the middle of an event, which then cannot be completed.
 #[derive(Debug, thiserror::Error)]
-#[error("a watch was slower than the commits")]
+#[error("a watch fell too far behind")]
 pub(super) struct Overtaken;
 
-/// Why a frame is handed on, or none.
+/// The reason why filling a frame stopped.
 enum Pause {
-    /// There is nothing to show until commits come.
+    /// No more commits are available.
     Nothing,
-    /// The frame is full, or others have their turn.
+    /// The frame is full, or it is time to yield to other tasks.
     Turn,
 }
 
 impl Events {
-    /// Writes what there is, as far as it fits one frame.
+    /// Writes the available commits, up to the size of one frame.
     fn fill(&mut self, context: &mut Context<'_>, to: &mut Vec<u8>) -> Result<Pause, Overtaken> {
         let mut effects = 0;
         loop {
@@ -172,7 +169,7 @@ impl Events {
         }
     }
 
-    /// Writes one commit, or some more of it. Returns whether that was all.
+    /// Writes or continues one commit. Returns whether it is complete.
     fn show(&mut self, commit: &Change, to: &mut Vec<u8>) -> bool {
         let mut writing = match std::mem::replace(&mut self.state, State::Waiting) {
             State::Writing(writing) => writing,
@@ -189,18 +186,19 @@ impl Events {
                 continue;
             }
             let mut is_written = false;
-            // A full frame ends before an effect, not after the last one: then the event is whole.
+            // Check for a full frame before each change, so that the event is always closed after its last change.
             while !is_written && to.len() < FRAME_BYTES {
                 let before = to.len();
                 is_written = writing.text.write(&effect, to);
                 if to.len() == before {
-                    // It only looked at a value, long enough for others to have their turn.
+                    // The call only scanned a long value without writing. Yield to other tasks.
                     break;
                 }
             }
             if !is_written {
                 if begin > 0 && !has_begun {
-                    // It begins the next frame: a watch that is overtaken should be told so, which it can't be within an event.
+                    // Defer the event to the next frame. A `lagged` event can only be sent between events, so avoid
+                    // splitting one.
                     to.truncate(begin);
                 } else {
                     self.state = State::Writing(writing);
@@ -215,7 +213,8 @@ impl Events {
             self.passed_bytes = 0;
         } else {
             self.passed_bytes += commit.bytes();
-            // Who is shown little must not lose its place by that.
+            // Report the position, so that a client with a narrow filter can still resume after older commits are
+            // discarded.
             if self.passed_bytes >= self.watch.kept_bytes_min() / PASSED_SHARE {
                 self.write_place("nothing for this watch", to);
             }
@@ -258,7 +257,7 @@ impl Body for Events {
         if matches!(this.state, State::Over) {
             return Poll::Ready(None);
         }
-        // Else hyper would ask for frames until it has some 400 KiB of them, for each client that doesn't read.
+        // Yield after each frame. Otherwise hyper would buffer about 400 KiB for each client that stops reading.
         if std::mem::take(&mut this.gives_way) {
             context.waker().wake_by_ref();
             return Poll::Pending;

@@ -1,5 +1,5 @@
-//! The threads that serve: one per core, each with a single-threaded runtime of its own, so that a connection never leaves
-//! its thread. Owns their start, the handing over of sockets and their end; what is said on a connection is a session's.
+//! The worker threads, one per core. Each has its own single-threaded runtime, so a connection stays on one thread.
+//! This module starts and stops the workers and assigns connections to them.
 
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
@@ -21,72 +21,60 @@ use super::shared::Shared;
 use super::stream::Accepted;
 use super::timeouts::Timeouts;
 
-/// What a client and the server speak.
+/// The protocol of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     Rest,
-    /// REST, with the server's owner.
+    /// REST on the owner's private socket.
     Private,
     Resp,
-    /// Members of one cluster, with each other.
+    /// The internal protocol between cluster members.
     Peer,
 }
 
-/// A connection on its way to a worker.
+/// An accepted connection that is being passed to a worker.
 pub(super) struct Incoming {
-    /// Belongs to no runtime yet.
     pub(super) socket: Accepted,
-    /// What is spoken on it.
     pub(super) protocol: Protocol,
-    /// One of the connections that may be open; given back when this one ends.
+    /// A slot in the connection limit, released when the connection closes.
     pub(super) permit: OwnedSemaphorePermit,
 }
 
-/// All workers of a server.
 pub(super) struct Workers {
     shared: Arc<Shared>,
     workers: Vec<Handle>,
 }
 
-/// A worker, as the main thread sees it.
+/// The main thread's handle to a worker.
 struct Handle {
-    /// Not bounded itself: what is in it is bounded by the permits.
+    /// The channel is unbounded, because the connection permits limit its length.
     sockets: UnboundedSender<Incoming>,
-    /// Tells the worker to end within a time.
+    /// Asks the worker to stop within the given time.
     drain: oneshot::Sender<Duration>,
-    /// Number of connections that had to be cut; dropped without an answer if the worker panicked.
+    /// Receives the number of aborted connections. The sender is dropped if the worker panics.
     drained: oneshot::Receiver<usize>,
     thread: JoinHandle<()>,
 }
 
 impl Workers {
-    /// Starts `count` threads.
-    ///
-    /// # Errors
-    /// The system gives no thread or no event queue.
     pub(super) fn start(count: usize, shared: &Arc<Shared>) -> anyhow::Result<Workers> {
         let workers = (0..count).map(|index| Handle::start(index, shared)).collect::<anyhow::Result<_>>()?;
         Ok(Workers { shared: Arc::clone(shared), workers })
     }
 
-    /// Gives a connection to the worker that has the fewest.
-    ///
-    /// # Errors
-    /// The worker is gone.
+    /// Assigns a connection to the worker that has the fewest.
     pub(super) fn hand_over(&self, incoming: Incoming) -> anyhow::Result<()> {
         let index = self.shared.least_loaded();
         self.shared.connections[index].opened();
-        self.workers[index].sockets.send(incoming).map_err(|_| anyhow!("worker {index} is gone"))
+        self.workers[index].sockets.send(incoming).map_err(|_| anyhow!("worker {index} has stopped"))
     }
 
-    /// Lets requests under way finish for at most `timeout`, then cuts what is left, and ends the threads.
-    ///
-    /// # Errors
-    /// Connections had to be cut, or a worker panicked.
+    /// Waits up to `timeout` for requests in flight, then aborts the remaining connections and stops the threads. Fails
+    /// if connections were aborted or a worker panicked.
     pub(super) async fn drain(self, timeout: Duration) -> anyhow::Result<()> {
         let mut waiting = Vec::new();
         for worker in self.workers {
-            // A worker that is gone can't be told; it is noticed below.
+            // Sending fails if the worker has died, which is detected below.
             let _ = worker.drain.send(timeout);
             waiting.push((worker.drained, worker.thread));
         }
@@ -96,7 +84,7 @@ impl Workers {
             thread.join().map_err(|_| anyhow!("a worker panicked"))?;
         }
         if cut > 0 {
-            anyhow::bail!("{cut} connections were still busy after {timeout:?} and were cut");
+            anyhow::bail!("{cut} connections were still busy after {timeout:?} and were closed");
         }
         Ok(())
     }
@@ -110,14 +98,14 @@ impl Handle {
         let (begins, begun) = mpsc::channel();
         let shared = Arc::clone(shared);
         let work = move || {
-            // Made here, since it can't leave its thread. The main thread waits for either word.
+            // The runtime is not `Send`, so build it on this thread and report the result to the main thread.
             let runtime = match Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
                 Ok(runtime) => runtime,
                 Err(error) => return drop(begins.send(Err(error))),
             };
             drop(begins.send(Ok(())));
             let cut = runtime.block_on(serve(index, shared, incoming, told_to_drain));
-            // The main thread has given up waiting if it no longer listens.
+            // Sending fails only if the main thread has stopped waiting.
             let _ = has_drained.send(cut);
         };
         let name = format!("kvd-worker-{index}");
@@ -127,16 +115,16 @@ impl Handle {
     }
 }
 
-/// What one thread serves its connections with.
+/// The state with which one worker serves its connections.
 struct Services {
     index: usize,
     shared: Arc<Shared>,
     sessions: Rc<Sessions>,
-    /// Tells connections to end; each has a receiver as long as it is there.
+    /// Signals connections to stop. Each open connection holds a receiver.
     stopping: watch::Sender<bool>,
 }
 
-/// Serves connections until told to drain. Returns how many had to be cut.
+/// Serves connections until asked to drain. Returns the number of connections that had to be aborted.
 async fn serve(
     index: usize,
     shared: Arc<Shared>,
@@ -164,7 +152,7 @@ async fn serve(
     let (shared, rest) = (Arc::clone(&services.shared), Rc::clone(&services.sessions.rest));
     let open = || shared.connections[index].open();
     let Ok(timeout) = timeout else {
-        // The main thread is gone without a word, and the process with it.
+        // The main thread has exited without draining, so the process is ending.
         return open();
     };
     let sweeping = async {
@@ -180,7 +168,7 @@ async fn serve(
 }
 
 impl Services {
-    /// Begins to serve one connection on this thread.
+    /// Spawns the task that serves a connection on this thread.
     fn begin(&self, incoming: Incoming, timeouts: &mut Timeouts) {
         let Incoming { socket, protocol, permit } = incoming;
         let ended = Ended { shared: Arc::clone(&self.shared), index: self.index, _permit: permit };
@@ -223,7 +211,7 @@ impl Services {
                 tokio::task::spawn_local(async move {
                     let _ended = ended;
                     if let Err(error) = peers::serve(shared, sessions, socket, timer_here, stopping).await {
-                        debug!(%error, "a connection of another member ended early");
+                        debug!(%error, "a connection from another member ended early");
                     }
                 })
             }
@@ -231,14 +219,14 @@ impl Services {
         timeouts.can_end(&timer, task.abort_handle());
     }
 
-    /// Lets what is under way finish.
+    /// Signals all connections to stop, and waits for their requests to finish.
     async fn end(self) {
         self.stopping.send_replace(true);
         self.stopping.closed().await;
     }
 }
 
-/// Counts a connection as closed however it ends: also when it is cut, or its task panics.
+/// A guard that counts a connection as closed, even if its task is aborted or panics.
 struct Ended {
     shared: Arc<Shared>,
     index: usize,

@@ -1,4 +1,4 @@
-//! Gives the system what is to be sent, for both protocols. Knows nothing of how a connection waits when it takes no more.
+//! Non-blocking writes of buffered output to a socket, for both protocols.
 
 use std::io::{self, ErrorKind, IoSlice};
 
@@ -7,19 +7,17 @@ use kvd_wire::output::Output;
 
 use super::stream::Stream;
 
-/// Parts of an output given to the system at once.
+/// The maximum number of slices in one vectored write.
 const SLICES: usize = 32;
 
-/// Whether there is something to be written, or to be put on its way.
+/// Returns whether any output remains, in `output` or in the TLS layer.
 #[inline]
 pub(super) fn is_left(stream: &Stream, output: &Output) -> bool {
     output.has_remaining() || stream.holds_back()
 }
 
-/// Writes as much of an output as the system takes at once, and takes it out. Returns how many bytes; none while it is full.
-///
-/// # Errors
-/// The system's.
+/// Writes as much of `output` as the socket accepts, and consumes it. Returns the number of bytes written, or `None` if
+/// the socket is full.
 pub(super) fn write(stream: &mut Stream, output: &mut Output) -> io::Result<Option<usize>> {
     let written = match output.as_one() {
         Some(bytes) => stream.try_write(bytes),

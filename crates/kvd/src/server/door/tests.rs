@@ -1,5 +1,5 @@
-//! Every route and every Redis command: what its client enters for, and which clients may. One that is missing here fails, and so
-//! does one that comes to the data by another way: nothing is noted then.
+//! Checks which permission each REST route and Redis command requests, and which clients have it. The test fails if a
+//! route or command is missing from these tables, or if it accesses data without authorization.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use crate::logging;
 use crate::reload::Reload;
 use crate::tokens::of_secret;
 
-/// What clients have entered for since it was last looked at.
+/// The permissions requested since the last call to `entered`.
 static ENTERED: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
 
 pub(super) fn note(request: &Request<'_>) {
@@ -42,7 +42,7 @@ pub(super) fn note(request: &Request<'_>) {
     ENTERED.lock().unwrap_or_else(PoisonError::into_inner).push(name);
 }
 
-/// The first thing that was entered for; empty for nothing.
+/// Returns the first recorded permission, or an empty string, and clears the record.
 fn entered() -> &'static str {
     let mut entered = ENTERED.lock().unwrap_or_else(PoisonError::into_inner);
     let first = entered.first().copied().unwrap_or_default();
@@ -50,7 +50,7 @@ fn entered() -> &'static str {
     first
 }
 
-/// Clients by a letter, their secrets, and their rights. `-` is one without a token.
+/// Each test client's letter, secret and permissions. The client `-` has no token.
 const CLIENTS: [(char, &str, &str); 5] = [
     ('-', "", ""),
     ('n', "none", ""),
@@ -59,10 +59,11 @@ const CLIENTS: [(char, &str, &str); 5] = [
     ('w', "writer", "write = ['']"),
 ];
 
-/// Besides, there is one that may do everything.
+/// The secret of an additional client that has all permissions.
 const ADMIN: &str = "admin";
 
-/// What is entered for, the clients that may besides an admin, the request, its body, and the path as the document has it.
+/// Each row holds the expected permission, the non-admin clients that have it, the request, its body, and its OpenAPI
+/// path.
 const ROUTES: &[(&str, &str, &str, &str, &str)] = &[
     ("get", "rpw", "GET /v1/keys/a", "", "/v1/keys/{key}"),
     ("run", "pw", "PUT /v1/keys/a", "1", "/v1/keys/{key}"),
@@ -119,7 +120,8 @@ const ROUTES: &[(&str, &str, &str, &str, &str)] = &[
     ("", "-nrpw", "GET /openapi.json", "", "/openapi.json"),
 ];
 
-/// What is entered for, the clients that may, and commands: one after the other on a connection where `then` stands between them.
+/// Each row holds the expected permission, the non-admin clients that have it, and commands. Commands joined by `then`
+/// share a connection.
 const COMMANDS: &[(&str, &str, &str)] = &[
     ("get", "rpw", "get k"),
     ("get", "rw", "get b"),
@@ -187,7 +189,7 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("settings", "", "client|list type pubsub"),
     ("settings", "", "client|list, config|get port"),
     ("control", "", "bgsave, client|kill 127.0.0.1:1, config|set port 1, save"),
-    // About the connection itself, the protocol, or nothing that there is.
+    // These commands concern only the connection, the protocol, or features that kvd lacks.
     ("", "-nrpw", "auth p, quit, reset"),
     (
         "",
@@ -199,7 +201,7 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// A server in this process.
+/// The addresses of an in-process server.
 struct Served {
     rest: SocketAddr,
     resp: SocketAddr,
@@ -208,7 +210,7 @@ struct Served {
 impl Served {
     fn ask(&self, secret: &str, line: &str, body: &str) -> RawResponse {
         let mut connection = RawConnection::open(self.rest);
-        // A plain GET has no header of a body.
+        // A plain GET has no Content-Length header.
         let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
         let said = if secret.is_empty() { String::new() } else { format!("Authorization: Bearer {secret}\r\n") };
         connection.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\n{said}{length}\r\n{body}").as_bytes());
@@ -234,7 +236,7 @@ impl Served {
     }
 }
 
-/// Serves by the configuration of this file; `test` ends the server.
+/// Runs a server with the configuration in `file`. `test` must stop the server.
 fn serve(file: &Path, reload: &Arc<Reload>, test: impl FnOnce(&Served)) {
     let config = config::load(&CommandLine { file: Some(file), ..CommandLine::default() }).unwrap().config;
     let (started, ready) = channel();
@@ -250,7 +252,7 @@ fn serve(file: &Path, reload: &Arc<Reload>, test: impl FnOnce(&Served)) {
 }
 
 #[test]
-fn every_request_comes_through_the_door_and_each_client_to_what_it_may() {
+fn every_request_is_authorized() {
     let dir = tempfile::tempdir().unwrap();
     let (file, tokens) = (dir.path().join("kvd.toml"), dir.path().join("tokens.toml"));
     let settings = "storage.in_memory = true\nserver.listen = '127.0.0.1:0'\nresp.listen = '127.0.0.1:0'\n";
@@ -319,7 +321,8 @@ fn check_routes(server: &Served) {
 
 fn check_commands(server: &Served) {
     let mut listed: BTreeSet<_> = RECORDS.iter().map(|record| record.name).collect();
-    // It ends the server, further down. Containers are no commands.
+    // SHUTDOWN is tested separately because it stops the server. Container commands are tested through their
+    // subcommands.
     listed.remove("shutdown");
     listed.retain(|name| !RECORDS.iter().any(|record| record.container() == Some(*name)) || *name == "command");
     for (expected, _, lines) in COMMANDS {

@@ -36,7 +36,8 @@ pub(super) fn returned_bytes(engine: &Engine, worker: &mut Worker, command: &Com
     branch_bytes(transaction.branch(true)).max(branch_bytes(transaction.branch(false)))
 }
 
-/// Bytes of values that have to be written into a batch's answer. A single value is sent as it lies in the store.
+/// Returns the number of bytes to encode into a batch response. A single value counts as zero because it is sent
+/// without copying.
 pub(in crate::server) fn batch_bytes(reply: &Reply) -> usize {
     match reply {
         Reply::MultiGot { entries, .. } => entries.iter().flatten().map(|entry| entry.value.len()).sum(),
@@ -47,7 +48,7 @@ pub(in crate::server) fn batch_bytes(reply: &Reply) -> usize {
     }
 }
 
-/// Bytes of a value that a part of a transaction's answer shows.
+/// Returns the size of the value in one reply of a transaction.
 fn value_bytes(reply: &Reply) -> usize {
     match reply {
         Reply::Got { entry: Some(entry), .. } => entry.value.len(),

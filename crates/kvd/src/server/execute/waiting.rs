@@ -1,5 +1,5 @@
-//! What requests and answers wait for: that this server has what is to be read, that readers see what an answer tells of, and in
-//! a cluster that no other member may have changed it.
+//! Consistency barriers. A read waits until this server has the requested revision. A response waits until its commit
+//! is visible and, in a cluster, until leadership is confirmed.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use crate::server::member::{Member, NoLeader};
 const SYNC_RETRY: Duration = Duration::from_millis(100);
 
 impl Executor {
-    /// Tells one time in which this member decides from the next. Between them another may have changed what was read before.
+    /// Returns the current leadership ID, or `None` unless this server is a cluster's leader. If the ID changes,
+    /// another leader may have modified the data in between.
     pub(in crate::server) fn reign(&self) -> Option<u64> {
         self.shared.member().and_then(Member::reign)
     }
@@ -26,10 +27,8 @@ impl Executor {
         self.reads.get_or_init(|| member.reads_of(self.index))
     }
 
-    /// Waits until readers see here whatever any member has answered before. Returns false where no other one leads.
-    ///
-    /// # Errors
-    /// Nobody leads for a while.
+    /// Waits until this follower has applied every acknowledged write (Raft read index). Returns `false` if the read
+    /// must go to the leader, which may be this server. Fails if no leader is found in time.
     pub(in crate::server) async fn catches_up(&self) -> Result<bool, NoLeader> {
         match self.shared.member() {
             Some(member) => member.catches_up(self.reads_of(member)).await,
@@ -56,23 +55,20 @@ impl Executor {
         }
     }
 
-    /// Whether the store's time stands, as that of an idle cluster does.
+    /// Returns whether the cluster's clock is paused, as it is while the cluster is idle.
     #[inline]
     pub(in crate::server) fn lacks_time(&self) -> bool {
         self.shared.member().is_some_and(|member| member.cluster().lacks_time())
     }
 
-    /// Waits until it goes on: for a command that goes by the time.
+    /// Waits until the cluster's clock is running. Commands that set a TTL need this.
     pub(in crate::server) async fn has_time(&self) {
         if let Some(member) = self.shared.member().filter(|member| member.cluster().lacks_time()) {
             Box::pin(member.cluster().gets_time()).await;
         }
     }
 
-    /// Waits until this server has what a read asks for.
-    ///
-    /// # Errors
-    /// It does not come to that.
+    /// Waits until this server has the minimum revision that a local read asks for.
     pub(in crate::server) async fn has(&self, reads: Reads) -> Result<(), Problem> {
         let Reads::Local(revision) = reads else { return Ok(()) };
         let newest = self.shared.inside.engine()?.revision();
@@ -84,7 +80,7 @@ impl Executor {
         }
     }
 
-    /// Whether what was read since then was the newest. Only a member of a cluster has to ask others.
+    /// Confirms that everything read during leadership `since` was current. Always succeeds on a standalone server.
     #[inline]
     pub(in crate::server) async fn is_confirmed(&self, since: Option<u64>) -> bool {
         match self.shared.member() {
@@ -93,11 +89,8 @@ impl Executor {
         }
     }
 
-    /// Waits until an answer at `position` may leave, for which the store was looked at from the reign `since` on. What the
-    /// thread serves meanwhile does not wait.
-    ///
-    /// # Errors
-    /// Why it must not.
+    /// Waits until a response that reflects `position` can be sent. `since` is the leadership ID from before the store
+    /// was read.
     pub(in crate::server) async fn reached(
         &self,
         position: Position,
@@ -106,11 +99,11 @@ impl Executor {
     ) -> Result<(), Withheld> {
         let engine = &self.shared.inside.opened().engine;
         match self.shared.member() {
-            // What is decided from now on shows by itself that this member leads.
+            // A commit that is still pending needs no confirmation, because committing it proves leadership.
             Some(member) if engine.shows(position) => {
                 member.confirm(self.reads_of(member), reads, since).await.map_err(|NoLeader| match position {
                     Position::NONE => Withheld::NoLeader,
-                    // It has changed something, or tells of what this client has changed.
+                    // The request wrote something, or its response reflects this client's earlier writes.
                     _ => Withheld::OutcomeUnknown,
                 })
             }
@@ -118,10 +111,7 @@ impl Executor {
         }
     }
 
-    /// The same in HTTP's words.
-    ///
-    /// # Errors
-    /// As `reached`.
+    /// Calls `reached` and converts its error into an HTTP problem.
     pub(in crate::server) async fn reach(
         &self,
         position: Position,

@@ -1,4 +1,4 @@
-//! What an operator changes of a cluster: which member leads, and which one goes.
+//! Administrative cluster operations: transferring leadership and removing a member.
 
 use std::sync::Arc;
 
@@ -8,10 +8,7 @@ use kvd_wire::rest::problem::Problem;
 use super::{LEADER_TIMEOUT, Member};
 use crate::server::shared::Shared;
 
-/// Has a member lead, by its number.
-///
-/// # Errors
-/// There is no such one, or it has not begun to lead in time.
+/// Transfers leadership to member `id`. Fails if it does not exist or does not become the leader in time.
 pub(in crate::server) async fn lead(here: Option<&Member>, id: u64) -> Result<(), Problem> {
     let here = find(here, id)?;
     let cluster = Arc::clone(&here.cluster);
@@ -20,7 +17,8 @@ pub(in crate::server) async fn lead(here: Option<&Member>, id: u64) -> Result<()
     }
     let asked = here.handle.spawn(async move { cluster.transfer(id).await });
     if !matches!(asked.await, Ok(Ok(()))) {
-        return Err(Problem::members_unchanged(format!("member {id} does not lead: it is gone, or far behind")));
+        return Err(Problem::members_unchanged(format!("cannot transfer leadership to member {id}: it is unreachable \
+             or too far behind")));
     }
     let next = async {
         here.is_over(None).await;
@@ -29,14 +27,12 @@ pub(in crate::server) async fn lead(here: Option<&Member>, id: u64) -> Result<()
     let is_known = tokio::time::timeout(LEADER_TIMEOUT, next).await;
     match here.cluster.leader() {
         Some((leader, _)) if is_known == Ok(true) && leader == id => Ok(()),
-        _ => Err(Problem::members_unchanged(format!("member {id} has not begun to lead: try again"))),
+        _ => Err(Problem::members_unchanged(format!("member {id} has not become the leader: try again"))),
     }
 }
 
-/// Takes a member out, by its number. A node gives its replicas away first, after this has returned.
-///
-/// # Errors
-/// There is no such one; it leads; most others don't answer.
+/// Removes member `id`. A node first moves its replicas away, which continues after this call returns. Fails if the
+/// member does not exist or is the leader, or if there is no quorum.
 pub(in crate::server) async fn remove(shared: &Shared, id: u64) -> Result<(), Problem> {
     let here = find(shared.member(), id)?;
     if let Some(node) = shared.node() {
@@ -45,7 +41,8 @@ pub(in crate::server) async fn remove(shared: &Shared, id: u64) -> Result<(), Pr
     let cluster = Arc::clone(&here.cluster);
     if id == cluster.id() {
         let why =
-            format!("member {id} leads: have another one lead before, by POST /v1/admin/lead or `kvcli member lead`");
+            format!("member {id} is the leader: transfer leadership first with POST /v1/admin/lead or `kvcli member \
+                 lead`");
         return Err(Problem::members_unchanged(why));
     }
     let removed = here.handle.spawn(async move { cluster.remove(id).await });
@@ -57,7 +54,7 @@ pub(in crate::server) async fn remove(shared: &Shared, id: u64) -> Result<(), Pr
 }
 
 fn find(here: Option<&Member>, id: u64) -> Result<&Member, Problem> {
-    let Some(here) = here else { return Err(Problem::members_unchanged("this server is in no cluster".to_owned())) };
+    let Some(here) = here else { return Err(Problem::members_unchanged("this server is not a member of a cluster".to_owned())) };
     if here.cluster.members().iter().any(|member| member.id == id) {
         return Ok(here);
     }

@@ -1,7 +1,7 @@
-//! Calls to other nodes. One connection to each carries many at once, and answers come in any order. Calls that are ready
-//! together leave in one write. Knows nothing of what is asked.
+//! Multiplexed RPC between nodes. One connection per node carries many concurrent calls, and responses may arrive in
+//! any order. Calls that are ready at the same time are sent in one write.
 //!
-//! A frame is the length of its body in four bytes, the number of the call in eight, both little-endian, and the body.
+//! A frame consists of the body length (4 bytes), the call ID (8 bytes) and the body. Integers are little-endian.
 
 use std::collections::HashMap;
 use std::io;
@@ -19,25 +19,25 @@ use tracing::debug;
 /// How long a node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection ends when the other machine acknowledges nothing for so long.
+/// A connection is closed if the peer acknowledges no packet for this long.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// As much as one record of TLS holds.
+/// The capacity of one TLS record.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// The number of a call, and a question or an answer.
+/// A call ID and the body of a request or response.
 type Frame = (u64, Vec<u8>);
 
-/// The connections of one thread, or of one task.
+/// A connection pool, owned by one thread or task.
 pub(super) struct Calls {
     links: Links,
     by_address: Mutex<HashMap<String, Slot>>,
 }
 
-/// Locked while it connects, so that callers share one connection.
+/// A pool entry. It stays locked while connecting, so that concurrent callers share one connection.
 type Slot = Arc<AsyncMutex<Option<Arc<Line>>>>;
 
-/// An open connection. It ends when this is dropped.
+/// An open connection, closed on drop.
 pub(super) struct Line {
     frames: UnboundedSender<Frame>,
     waiting: Arc<Mutex<Waiting>>,
@@ -51,7 +51,7 @@ struct Waiting {
     has_ended: bool,
 }
 
-/// Tells the callers, however the connection's task ends.
+/// A guard that fails all pending calls when the connection's task ends for any reason.
 struct Ended(Arc<Mutex<Waiting>>);
 
 impl Drop for Ended {
@@ -65,10 +65,7 @@ impl Calls {
         Calls { links, by_address: Mutex::default() }
     }
 
-    /// The connection to a node, or a new one.
-    ///
-    /// # Errors
-    /// The node can't be reached.
+    /// Returns the connection to a node, connecting first if necessary.
     pub(super) async fn line(&self, address: &str) -> io::Result<Arc<Line>> {
         let slot = {
             let mut slots = locked(&self.by_address);
@@ -85,7 +82,7 @@ impl Calls {
         Ok(Arc::clone(slot.insert(Arc::new(Line::start(stream)))))
     }
 
-    /// The next call to this node takes a new connection.
+    /// Drops the pooled connection, so that the next call to this node reconnects.
     pub(super) fn forget(&self, address: &str) {
         locked(&self.by_address).remove(address);
     }
@@ -98,17 +95,18 @@ impl Line {
         let ended = Ended(Arc::clone(&waiting));
         let task = tokio::spawn(async move {
             let answered = |(number, answer): Frame| {
-                // A caller that has gone needs none.
+                // Discard the response if the caller has stopped waiting.
                 let _ = locked(&ended.0).answers.remove(&number).map(|caller| caller.send(answer));
             };
             if let Err(error) = exchange(stream, leaving, answered).await {
-                debug!(%error, "a connection to another node has ended");
+                debug!(%error, "a connection to another node was closed");
             }
         });
         Line { frames, waiting, task: task.abort_handle() }
     }
 
-    /// Sends a question, and returns where its answer comes. None if the connection has ended, and nothing was sent.
+    /// Sends a request and returns a receiver for its response. Returns `None`, without sending, if the connection is
+    /// closed.
     pub(super) fn call(&self, question: Vec<u8>) -> Option<oneshot::Receiver<Vec<u8>>> {
         let (answer, answered) = oneshot::channel();
         let mut waiting = locked(&self.waiting);
@@ -121,7 +119,7 @@ impl Line {
         self.frames.send((number, question)).ok().map(|()| answered)
     }
 
-    /// Ends it, with all calls that wait.
+    /// Closes the connection and fails all pending calls.
     pub(super) fn cut(&self) {
         locked(&self.waiting).has_ended = true;
         self.task.abort();
@@ -134,10 +132,8 @@ impl Drop for Line {
     }
 }
 
-/// Answers the calls of another node, each in a task of its own. After `stop` it takes no more, and ends with the last answer.
-///
-/// # Errors
-/// The connection has ended.
+/// Serves another node's calls, each in its own task. After `stop`, it accepts no more calls and returns once the last
+/// response is sent.
 pub(super) async fn serve<Answer: Future<Output: AsRef<[u8]> + 'static> + 'static>(
     stream: impl Duplex,
     answer: impl Fn(Vec<u8>) -> Answer,
@@ -147,7 +143,7 @@ pub(super) async fn serve<Answer: Future<Output: AsRef<[u8]> + 'static> + 'stati
     let (frames, leaving) = unbounded_channel();
     let asked = move |(number, question): Frame| {
         let (answering, frames) = (answer(question), frames.clone());
-        // The work goes on without its caller, as every write does.
+        // Like every write, the work continues if the caller disconnects.
         tokio::task::spawn_local(async move { drop(frames.send((number, answering.await))) });
     };
     let reading = async {
@@ -171,7 +167,7 @@ async fn read(from: impl AsyncRead + Unpin, arrived: impl Fn(Frame)) -> io::Resu
     let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
     loop {
         let (len, number) = (from.read_u32_le().await?, from.read_u64_le().await?);
-        // The other side has proved that it is a node.
+        // The length can be trusted, because the peer has authenticated as a node.
         let mut body = vec![0; len as usize];
         from.read_exact(&mut body).await?;
         arrived((number, body));
@@ -192,7 +188,7 @@ async fn write(to: impl AsyncWrite + Unpin, mut leaving: UnboundedReceiver<(u64,
     Ok(())
 }
 
-/// What is behind it is whole between any two statements.
+/// Locks a mutex and ignores poisoning. Use this only for data that is valid between any two statements.
 pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -207,7 +203,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_keep_their_bytes() {
+    async fn frame_format_is_stable() {
         let (near, mut far) = tokio::io::duplex(64);
         let line = Line::start(near);
         let response = line.call(b"ab".into()).unwrap();
@@ -221,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_call_keeps_no_other_waiting_and_is_answered_before_a_stop() {
+    async fn slow_call_blocks_no_other_call_and_finishes_before_stop() {
         let ((near, far), (stop, stopped)) = (tokio::io::duplex(64), oneshot::channel());
         let (line, go) = (Line::start(near), Rc::new(Notify::new()));
         let answer = |question: Vec<u8>| {

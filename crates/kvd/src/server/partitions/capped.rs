@@ -11,10 +11,7 @@ use minicbor::encode::Write;
 /// values cost a second request.
 pub(super) const FIRST_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 
-/// Encodes a response without allocating more than `bytes_max` for it.
-///
-/// # Errors
-/// The size of the response, if that is larger.
+/// Encodes a response without allocating more than `bytes_max` for it. If it is larger, the error is its size.
 pub(super) fn encode(response: &impl Encode<()>, bytes_max: usize) -> Result<Vec<u8>, usize> {
     let mut capped = Capped { bytes: Vec::new(), len: 0, bytes_max };
     minicbor::encode(response, &mut capped).expect("writing to memory cannot fail");

@@ -1,4 +1,5 @@
-//! The files of a node's replicas: `partitions/NUMBER` in the data directory, each as the directory of a cluster's member.
+//! Manages the directories of a node's replicas. Each is `partitions/NUMBER` in the data directory, with the same
+//! layout as a cluster member's directory.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -19,26 +20,23 @@ use crate::server::member::wall_ms;
 use crate::server::rejoin::SET_ASIDE;
 use crate::server::store::{engine_config, options};
 
-/// In a node's data directory.
 pub(crate) const PARTITIONS_DIR: &str = "partitions";
 
-/// A replica's part of what the node's settings allow is never less than this, in bytes.
+/// The minimum share of a node-wide size limit that one replica gets.
 const SHARE_BYTES_MIN: u64 = 1 << 20;
 
-/// A partition's epoch follows from the nodes' own, so that an ETag names its partition and a stray directory is noticed.
+/// Derives a partition's epoch from the epoch of the node group. An ETag thus identifies its partition, and a misplaced
+/// directory is detected.
 pub(crate) fn epoch(of_nodes: Epoch, partition: u16) -> Epoch {
     Epoch(of_nodes.0.wrapping_add(1 + u32::from(partition)))
 }
 
-/// One partition's part of so many bytes.
+/// Returns one partition's share of a node-wide size limit.
 pub(super) fn share(bytes: u64, partitions: Partitions) -> u64 {
     (bytes / u64::from(partitions.count())).max(SHARE_BYTES_MIN.min(bytes))
 }
 
-/// What the store and the journal of a replica go by.
-///
-/// # Errors
-/// The system gives no random numbers.
+/// Returns the engine and journal settings of a replica.
 pub(super) fn settings(
     config: &Config,
     partitions: Partitions,
@@ -49,7 +47,7 @@ pub(super) fn settings(
     let history_deleted_max = engine.history_deleted_max.div_ceil(partitions.count().into());
     let engine =
         kvd_engine::Config { epoch, watch_bytes: share(engine.watch_bytes, partitions), history_deleted_max, ..engine };
-    let options = options(&engine, config.durability.context("a member keeps its data on disk")?)?;
+    let options = options(&engine, config.durability.context("a cluster member requires on-disk storage")?)?;
     Ok((engine, Options { segment_bytes: share(options.segment_bytes, partitions), ..options }))
 }
 
@@ -57,10 +55,7 @@ pub(super) fn path(config: &Config, partition: u16) -> PathBuf {
     config.data_dir.join(PARTITIONS_DIR).join(partition.to_string())
 }
 
-/// Whether a replica is there. A copy that was interrupted has no snapshot.
-///
-/// # Errors
-/// The directory can't be read.
+/// Returns whether `path` holds a complete replica. An interrupted copy has no snapshot.
 pub(crate) fn is_whole(path: &Path) -> io::Result<bool> {
     let mut files = match fs::read_dir(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
@@ -71,19 +66,16 @@ pub(crate) fn is_whole(path: &Path) -> io::Result<bool> {
     })
 }
 
-/// An empty directory for a replica, in place of what is there.
-///
-/// # Errors
-/// The system's.
+/// Creates an empty replica directory, replacing any existing one.
 pub(super) fn create(path: &Path) -> anyhow::Result<Arc<dyn Disk>> {
     let made = remove(path).and_then(|()| path.parent().into_iter().chain([path]).try_for_each(make));
-    made.with_context(|| format!("can't make {}", path.display()))?;
+    made.with_context(|| format!("cannot create {}", path.display()))?;
     Ok(Arc::new(RealDisk::open(path)?))
 }
 
-/// Makes a directory that a power cut leaves. One that root makes belongs to the owner of the data.
+/// Creates a directory durably. When run as root, it gives the directory the owner of its parent.
 fn make(path: &Path) -> io::Result<()> {
-    let parent = File::open(path.parent().expect("it is inside of the data directory"))?;
+    let parent = File::open(path.parent().expect("the path is inside the data directory"))?;
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
         Ok(()) if geteuid().is_root() => {
@@ -96,10 +88,7 @@ fn make(path: &Path) -> io::Result<()> {
     parent.sync_all()
 }
 
-/// Deletes a replica. It loses its name first: half of a replica must never start again.
-///
-/// # Errors
-/// The system's.
+/// Deletes a replica. The directory is renamed first, so that a partially deleted replica can never be started.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let unless_gone = |done: io::Result<()>| {
         done.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
@@ -107,34 +96,29 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     let dropped = path.with_extension("dropped");
     unless_gone(fs::remove_dir_all(&dropped))?;
     unless_gone(fs::rename(path, &dropped).and_then(|()| {
-        File::open(path.parent().expect("it is inside of the data directory"))?.sync_all()?;
+        File::open(path.parent().expect("the path is inside the data directory"))?.sync_all()?;
         fs::remove_dir_all(&dropped)
     }))
 }
 
-/// Renames a replica's directory, in place of the one that was set aside before, and returns the new path.
-///
-/// # Errors
-/// The system's.
+/// Moves a replica's directory aside, replacing any that was moved aside earlier, and returns the new path.
 pub(super) fn set_aside(path: &Path) -> io::Result<PathBuf> {
     let target = path.with_extension(SET_ASIDE);
     remove(&target)?;
     fs::rename(path, &target)?;
-    File::open(path.parent().expect("it is inside of the data directory"))?.sync_all()?;
+    File::open(path.parent().expect("the path is inside the data directory"))?.sync_all()?;
     Ok(target)
 }
 
-/// Makes an unused data directory that of the first node, which others reach at `address`.
-///
-/// # Errors
-/// The directory has data, or can't be used.
+/// Initializes an unused data directory as the first node, with the cluster address `address`. Fails if the directory
+/// has data.
 pub(crate) fn found(config: &Config, address: &str, partitions: Partitions) -> anyhow::Result<()> {
     let (dir, buffers, peer) = (config.data_dir.display(), Buffers::default(), Peer { address: address.to_owned() });
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
     let own = engine_config(config, &buffers)?;
     let (own, options) = settings(config, partitions, own.epoch, &buffers)?;
     let engine = match Engine::recover(own.clone(), Arc::clone(&disk), options, wall_ms(), 1, &|_| {}) {
-        Err(Error::Replicated { .. }) => bail!("{dir} is of a member of a cluster already: `kvd start` starts it"),
+        Err(Error::Replicated { .. }) => bail!("{dir} already belongs to a cluster member: start it with `kvd start`"),
         recovered => recovered.with_context(|| format!("the data in {dir}"))?.0,
     };
     let (of_nodes, is_unused) = (engine.epoch(), engine.revision() == Revision(0));
@@ -143,13 +127,13 @@ pub(crate) fn found(config: &Config, address: &str, partitions: Partitions) -> a
     drop(engine);
     ensure!(
         is_unused,
-        "{dir} has data, and a store with partitions begins empty. Name another --data-dir, and bring the data along by \
-         `kvcli export --db all` and `kvcli import`"
+        "{dir} contains data, but a partitioned store must start empty. Use another --data-dir, and copy the data \
+         with `kvcli export --db all` and `kvcli import`"
     );
     for partition in 0..partitions.count() {
         let (engine, options) = settings(config, partitions, epoch(of_nodes, partition), &buffers)?;
         kvd_cluster::found(&create(&path(config, partition))?, engine, options, peer.clone(), wall_ms())?;
     }
-    // Last, so that an interrupted command can be repeated.
+    // Create the node group last, so that an interrupted command can be repeated.
     Ok(kvd_cluster::found_nodes(partitions, &disk, own, options, peer, wall_ms())?)
 }

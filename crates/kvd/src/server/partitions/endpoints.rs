@@ -102,7 +102,7 @@ mod tests {
         report
     }
 
-    /// What a client that is connected to this listener of `HERE` is told about a node.
+    /// Returns the address announced for `node` to a client connected to this listener of `HERE`.
     fn announced(listener: &str, node: &str, report: &Report) -> String {
         let (is_tls, listener) = (listener.starts_with("tls:"), listener.parse::<Address>().unwrap().tcp());
         let viewpoint = Viewpoint { node: HERE, is_tls, is_local: listener.unwrap().ip().is_loopback(), listener };

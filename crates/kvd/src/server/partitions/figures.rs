@@ -1,4 +1,4 @@
-//! What a node tells of the whole store: its stats, summed over all replicas, and where the replicas are.
+//! Store-wide statistics of a partitioned store: totals over all replicas, and replica placement.
 
 use std::rc::Rc;
 
@@ -12,8 +12,8 @@ use crate::server::shared::Shared;
 use crate::server::status;
 
 impl Router {
-    /// Sizes are those of the newest replica of each partition. Counters are those of all replicas on the nodes that answer. What
-    /// is about a process is about this one.
+    /// Returns statistics for the whole store. Sizes come from each partition's newest replica. Counters are summed
+    /// over all replicas on reachable nodes. Process metrics describe this node only.
     pub(in crate::server) async fn stats(self: &Rc<Self>, shared: &Shared) -> StatsAnswer {
         let mut whole = status::stats(shared, self.node().cluster.engine());
         let mut newest: Vec<Option<StatsAnswer>> = vec![None; self.node().partitions.count().into()];
@@ -21,7 +21,7 @@ impl Router {
             for Figured { partition, stats } in figured {
                 let Ok(stats) = StatsAnswer::decode(Format::Cbor, &stats) else { continue };
                 let newest = newest.get_mut(usize::from(partition));
-                // This node's own counters are there already.
+                // This node's own counters are already included.
                 if newest.is_some() || address != self.node().address {
                     add_counters(&mut whole, &stats);
                 }
@@ -36,17 +36,18 @@ impl Router {
         let missing = newest.iter().filter(|stats| stats.is_none()).count();
         if missing > 0 {
             whole.durability.error =
-                Some(format!("no replica of {missing} partitions answers: their keys are not counted"));
+                Some(format!("{missing} partitions have no reachable replica, so their keys are not counted"));
         }
         whole
     }
 
-    /// Waits until each node that answers goes by what the nodes have agreed on. The log names the others.
+    /// Waits until every reachable node has applied the latest token and setting changes. Logs the nodes that did not
+    /// respond.
     pub(in crate::server) async fn let_nodes_catch_up(self: &Rc<Self>) {
         let reached = self.ask_nodes(&CatchUp).await;
         for missed in self.node().addresses().into_values().filter(|node| reached.iter().all(|(one, ())| one != node)) {
             warn!(
-                "the node at {missed} does not answer: it learns of this change of tokens or settings when it is back"
+                "the node at {missed} is unreachable: it will apply this token or setting change when it returns"
             );
         }
     }
@@ -57,7 +58,7 @@ impl Node {
         self.replicas().iter().map(|replica| status::stats(&replica.shared, replica.engine())).collect()
     }
 
-    /// The stats of this node alone: of all its replicas.
+    /// Returns the statistics of this node, summed over its replicas.
     pub(in crate::server) fn stats(&self, shared: &Shared) -> StatsAnswer {
         let mut sum = status::stats(shared, self.cluster.engine());
         for stats in self.own_stats() {
@@ -68,13 +69,13 @@ impl Node {
         sum
     }
 
-    /// The highest revision of any partition, by the reports.
+    /// Returns the highest reported revision of any partition.
     pub(in crate::server) fn revision(&self) -> u64 {
         let map = self.map.newest();
         map.heard().flat_map(|(_, report)| report.replicas.values()).map(|held| held.revision).max().unwrap_or(0)
     }
 
-    /// Where the replicas are and where they belong, by the reports.
+    /// Returns the reported and the desired placement of all replicas.
     pub(in crate::server) fn places(&self) -> PartitionsAnswer {
         let (map, layout, addresses) = (self.map.newest(), self.layout(), self.addresses());
         let id_at = |address: &str| addresses.iter().find(|(_, other)| *other == address).map(|(id, _)| *id);
@@ -119,7 +120,7 @@ impl Node {
     }
 }
 
-/// What a replica has counted since it was opened.
+/// Adds the operations that a replica has counted since it was opened.
 fn add_counters(sum: &mut StatsAnswer, one: &StatsAnswer) {
     sum.ops.get += one.ops.get;
     sum.ops.set += one.ops.set;
@@ -150,7 +151,7 @@ fn add_sizes(sum: &mut StatsAnswer, one: &StatsAnswer) {
     }
 }
 
-/// What a replica takes of its node's memory and disk.
+/// Adds a replica's memory and disk usage.
 fn add_memory(sum: &mut StatsAnswer, one: &StatsAnswer) {
     sum.memory.used += one.memory.used;
     sum.memory.index += one.memory.index;

@@ -1,7 +1,8 @@
-//! Fixes the bytes of the calls between nodes, because a rolling upgrade depends on them. `golden.txt` lists the messages.
+//! Golden tests for the wire format of calls between nodes, which rolling upgrades depend on. `golden.txt` lists the
+//! messages.
 //!
-//! Each message must decode to the listed value and encode to the same bytes again. Comparing the value detects two fields or
-//! variants that have exchanged their numbers. It uses `Debug`, so the fields can stay private.
+//! Each message must decode to the listed value and encode to the same bytes again. Comparing the value detects two
+//! fields or variants that have exchanged their numbers. It uses `Debug`, so the fields can stay private.
 
 use std::any::type_name;
 use std::collections::BTreeMap;
@@ -102,7 +103,7 @@ fn check<T: Encode<()> + for<'b> Decode<'b, ()> + Debug>(case: &Case) -> Result<
 }
 
 #[test]
-fn every_message_keeps_its_bytes_and_its_meaning() {
+fn message_encoding_is_stable() {
     let mut checks = BTreeMap::from([
         ("Group".to_owned(), check::<Group> as Check),
         ("Outcome".to_owned(), check::<Outcome<u64>> as Check),
@@ -143,12 +144,12 @@ async fn every_kind_is_dispatched_to_the_type_that_sends_it() {
 }
 
 #[test]
-fn a_request_follows_its_kind_and_its_group() {
+fn request_starts_with_kind_and_group() {
     assert_eq!(question(Group::Partition(9), &questions::IsMember(7)), from_hex("82 01 82018109 8107"));
 }
 
 #[test]
-fn a_node_that_does_not_know_health_reads_a_lead_that_has_it() {
+fn older_node_ignores_the_health_field() {
     #[derive(Decode)]
     struct OlderLead(#[n(0)] u64, #[n(1)] Vec<Listed>);
 

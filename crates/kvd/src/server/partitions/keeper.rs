@@ -1,5 +1,5 @@
-//! The task of one partition on a node: it reports the replica, and takes the steps that `kvd_cluster::own_step` and
-//! `leader_step` name. A step that fails is taken again.
+//! The reconciliation loop for one partition on a node. It reports the replica's state, and executes the steps chosen
+//! by `kvd_cluster::own_step` and `leader_step`. Failed steps are retried.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -22,24 +22,25 @@ use crate::server::member::wall_ms;
 use crate::server::pace::Pace;
 use crate::server::shared::Shared;
 
-/// How long the first try of a hand-over holds new work back. Each further try takes twice as long, up to the second of these.
+/// The initial and maximum time for which a leadership transfer may block new requests. The time doubles after each
+/// failed attempt.
 const PATIENCE: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(3_200)];
 
-/// After a hand-over that has failed, none is tried for so many times as long as it was given.
+/// The backoff after a leadership transfer, as a multiple of its timeout.
 const REST: u32 = 10;
 
 struct Keeper {
     node: Arc<Node>,
     shared: Arc<Shared>,
     partition: u16,
-    /// For the next hand-over, and when that may begin.
+    /// The timeout of the next leadership transfer.
     patience: Duration,
     rests_until: Instant,
-    /// The revision that the next leader must report first.
+    /// The revision that the next leader must reach before leadership is transferred.
     awaited: Option<u64>,
 }
 
-/// Ends with its task.
+/// Reconciles one partition until the task is aborted.
 pub(super) async fn run(node: Arc<Node>, shared: Arc<Shared>, partition: u16) {
     let mut keeper = Keeper {
         node: Arc::clone(&node),
@@ -63,7 +64,8 @@ pub(super) async fn run(node: Arc<Node>, shared: Arc<Shared>, partition: u16) {
     tokio::join!(stepping, report(&node, partition)).0
 }
 
-/// Beside the steps, some of which take long.
+/// Publishes the replica's state periodically and on leader changes. It runs concurrently with the reconciliation
+/// steps, because some of them are slow.
 async fn report(node: &Node, partition: u16) {
     loop {
         let mut leaders = node.replica(partition).map(|replica| replica.member().cluster().leaders());
@@ -99,7 +101,7 @@ impl Keeper {
         }
         match &replica {
             Some(replica) if replica.member().is_replaced().now_or_never().is_some() => {
-                info!("starting again with the data that another node has sent");
+                info!("restarting the replica with a snapshot from another node");
                 return self.close().await;
             }
             None if directory::is_whole(&path)? => return self.open().await,
@@ -111,7 +113,7 @@ impl Keeper {
             layout.places[usize::from(partition)].iter().filter_map(|id| Some(&**addresses.get(id)?)).collect();
         let is_wanted = layout.places[usize::from(partition)].contains(&node.cluster.id());
         if let Some(replica) = replica.as_ref().filter(|replica| replica.member().cluster().leads()) {
-            // Without the node of a place, the layout is about to change.
+            // If an assigned node is no longer a member, wait for the layout to change.
             let is_whole = wanted.len() == layout.places[usize::from(partition)].len();
             return if is_whole { self.lead(replica, &wanted, &map).await } else { Ok(()) };
         }
@@ -159,9 +161,10 @@ impl Keeper {
         let (cluster, is_ready) =
             (replica.member().cluster(), |address: &str| map.report(address).is_some_and(|node| node.is_ready));
         match leader_step(&cluster.members(), wanted, is_ready) {
-            Some(LeaderStep::Remove(id)) => cluster.remove(id).await.context("a replica stays that is not needed")?,
+            Some(LeaderStep::Remove(id)) => cluster.remove(id).await.context("cannot remove a surplus replica")?,
             Some(LeaderStep::HandOver(id)) if Instant::now() >= self.rests_until => {
-                // A new replica has the log long before it has applied it, and would serve nobody until then.
+                // A new replica receives the log long before it has applied it, and could not serve requests as the
+                // leader until then.
                 let awaited = *self.awaited.get_or_insert(replica.engine().revision().0);
                 let next = map.report(wanted[0]).and_then(|report| report.replicas.get(&self.partition));
                 if next.is_none_or(|next| next.revision < awaited) {
@@ -177,7 +180,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// By the newest layout. A node that was removed while it was down has an old one, and must not get a vote by that.
+    /// Returns whether the latest layout assigns this partition to this node. A node that was removed while it was down
+    /// has a stale layout, and must not become a voter because of it.
     async fn is_wanted_now(&self) -> bool {
         let cluster = &self.node.cluster;
         let newest = if cluster.leads() { cluster.reads().confirm().await } else { cluster.reads().catch_up().await };
@@ -187,17 +191,17 @@ impl Keeper {
     async fn copy(&self) -> anyhow::Result<()> {
         let (node, partition) = (&self.node, self.partition);
         let _turn = node.copying.acquire().await?;
-        // Both may have changed while it has waited.
+        // The layout and the leader may have changed while waiting for the permit.
         let is_wanted = self.is_wanted_now().await;
         let Some(leader) = node.map.newest().leader(partition).filter(|_| is_wanted).map(str::to_owned) else {
             return Ok(());
         };
         let renewed = call(node, &node.calls, &leader, Group::Partition(partition), &NewSnapshot).await;
         if let Ok(Outcome::Done(Err(why))) = renewed {
-            warn!("an older snapshot is copied, since the leader can't make a new one: {why}");
+            warn!("copying an older snapshot, because the leader cannot take a new one: {why}");
         }
         let copying = leader.clone();
-        // It writes to the disk between its questions, which would hold up the other members in this runtime.
+        // The copy does blocking disk writes between requests, which would stall the other Raft groups on this runtime.
         self.blocking(move |node, _| {
             let (_, options) =
                 directory::settings(&node.config, node.partitions, node.epoch_of(partition), &Buffers::default())?;
@@ -207,8 +211,8 @@ impl Keeper {
             let joining = kvd_cluster::join(carrier, &members, &disk, options, wall_ms(), || pace.rest());
             node.runtime.block_on(async {
                 tokio::select! {
-                    joined = joining => joined.context("no copy is made"),
-                    () = node.stops() => bail!("the node stops"),
+                    joined = joining => joined.context("cannot copy the replica"),
+                    () = node.stops() => bail!("the node is stopping"),
                 }
             })
         })
@@ -225,10 +229,10 @@ impl Keeper {
             (replica.member(), Peer { address: self.node.address.clone() }, [leader.to_owned()]);
         tokio::select! {
             entered = member.cluster().enter(peer, &leader) => entered.context("the replica is not a member yet")?,
-            // The leader's log no longer reaches back to the copy.
+            // The leader has purged the log entries that follow the copy, and has sent a snapshot instead.
             () = member.is_replaced() => return Ok(()),
         }
-        info!("this node holds a replica now");
+        info!("this node now has a replica");
         Ok(())
     }
 
@@ -240,14 +244,14 @@ impl Keeper {
                 Ok(Outcome::Done(false))
             )
         };
-        // The report may be older than the replica's vote.
+        // Confirm with the leader, because the report may predate the replica becoming a voter.
         if !is_out().await {
             return Ok(());
         }
         self.close().await?;
         if is_out().await {
             self.blocking(move |node, _| Ok(directory::remove(&directory::path(&node.config, partition))?)).await?;
-            info!("other nodes hold the replicas now, and this one is deleted");
+            info!("deleted the local replica, because the partition has moved to other nodes");
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! What the nodes report to each other, and the map that a node makes of it. Each node waits at each other one for its next
-//! report. A map only says where to ask: a group itself decides who leads it.
+//! Node status reports, and the routing map that each node builds from them. Every node long-polls every other node for
+//! its next report. The map is only a routing hint: each Raft group determines its own leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,28 +15,28 @@ use super::node::Node;
 use super::questions::NextReport;
 use super::router::{Group, Outcome, question};
 
-/// A node reports so often, and at once when a role changes.
+/// The interval between reports. A role change is reported immediately.
 pub(super) const REPORT_PERIOD: Duration = Duration::from_millis(500);
 
-/// A node is lost when it has not reported for so long.
+/// A node is considered unreachable after this long without a report.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Between two questions to one node, at least.
+/// The minimum interval between two polls of the same node.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What a node says of itself.
+/// A node's status report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::server) struct Report {
-    /// Rises with each change that others should know at once.
+    /// Incremented by each change that other nodes must learn of immediately.
     #[n(0)]
     pub(super) version: u64,
-    /// It serves clients, and is not stopping.
+    /// Whether the node serves clients and is not stopping.
     #[n(1)]
     pub(in crate::server) is_ready: bool,
     /// The host and port of the first of `endpoints`. Older nodes know only this field.
     #[n(2)]
     pub(super) resp: Option<(String, u16)>,
-    /// By partition.
+    /// The node's replicas, by partition number.
     #[n(3)]
     pub(in crate::server) replicas: BTreeMap<u16, Holding>,
     /// Where Redis clients reach the node. `None` in the report of an older node.
@@ -44,25 +44,25 @@ pub(in crate::server) struct Report {
     pub(super) endpoints: Option<Vec<Endpoint>>,
 }
 
-/// What a node says of one replica.
+/// The reported state of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::server) struct Holding {
-    /// None unless it leads.
+    /// `None` unless the replica is the leader.
     #[n(0)]
     pub(in crate::server) lead: Option<Lead>,
     #[n(1)]
     pub(in crate::server) revision: u64,
     #[n(2)]
     pub(in crate::server) keys: u64,
-    /// Of keys and values.
+    /// The total size of keys and values.
     #[n(3)]
     pub(in crate::server) bytes: u64,
 }
 
-/// What only a leader knows.
+/// The state that only a partition's leader reports.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(in crate::server) struct Lead {
-    /// Of two members that say that they lead, the one with the higher term does.
+    /// The Raft term. If two replicas claim leadership, the one with the higher term wins.
     #[n(0)]
     pub(super) term: u64,
     #[n(1)]
@@ -72,7 +72,7 @@ pub(in crate::server) struct Lead {
     pub(super) health: Option<Health>,
 }
 
-/// A member of a partition's group.
+/// A member of a partition's Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(in crate::server) struct Listed {
     #[n(0)]
@@ -83,17 +83,17 @@ pub(in crate::server) struct Listed {
     pub(in crate::server) votes: bool,
 }
 
-/// What a node knows of all nodes, itself too. A node is named by the address at which the others reach it.
+/// A node's view of all nodes, including itself. Nodes are identified by their cluster address.
 #[derive(Clone, Default)]
 pub(in crate::server) struct Map {
-    /// The newest report of each; none of a node that is lost.
+    /// The latest report of each node, or `None` if it is unreachable.
     reports: BTreeMap<Arc<str>, Option<Arc<Report>>>,
-    /// By partition.
+    /// The address of each partition's leader.
     leaders: BTreeMap<u16, Arc<str>>,
 }
 
 impl Map {
-    /// The same with a node's new report, or with that node lost.
+    /// Returns a copy of the map with a node's new report. `None` marks the node as unreachable.
     pub(super) fn with(&self, address: &str, report: Option<Report>) -> Map {
         let mut reports = self.reports.clone();
         reports.insert(address.into(), report.map(Arc::new));
@@ -107,12 +107,12 @@ impl Map {
         Map { reports, leaders: leads.into_iter().map(|(_, partition, address)| (partition, address)).collect() }
     }
 
-    /// Whether work goes the same ways by both.
+    /// Returns whether both maps have the same leaders and agree on whether `address` is reachable.
     pub(super) fn routes_as(&self, other: &Map, address: &str) -> bool {
         self.leaders == other.leaders && self.is_lost(address) == other.is_lost(address)
     }
 
-    /// The nodes that report, in the order of their addresses.
+    /// Returns the reachable nodes and their reports, ordered by address.
     pub(in crate::server) fn heard(&self) -> impl Iterator<Item = (&str, &Report)> + Clone {
         self.reports.iter().filter_map(|(address, report)| Some((&**address, report.as_deref()?)))
     }
@@ -121,24 +121,24 @@ impl Map {
         self.reports.get(address)?.as_deref()
     }
 
-    /// Whether a node was asked, and has not reported in time.
+    /// Returns whether a node was polled and failed to report in time.
     pub(super) fn is_lost(&self, address: &str) -> bool {
         self.reports.get(address).is_some_and(Option::is_none)
     }
 
-    /// The node that leads a partition.
+    /// Returns the address of a partition's leader.
     pub(in crate::server) fn leader(&self, partition: u16) -> Option<&str> {
         self.leaders.get(&partition).map(|address| &**address)
     }
 
-    /// What that node says of it.
+    /// Returns the leader's report for a partition.
     pub(in crate::server) fn led(&self, partition: u16) -> Option<(&Holding, &Lead)> {
         let holding = self.report(self.leader(partition)?)?.replicas.get(&partition)?;
         Some((holding, holding.lead.as_ref()?))
     }
 }
 
-/// Keeps the map up with another node's reports, until its task is ended.
+/// Polls another node for reports and updates the map, until the task is aborted.
 pub(super) async fn listen(node: Arc<Node>, address: String) {
     let (calls, mut turns) = (Calls::new(node.links.clone()), interval(PAUSE));
     let (mut seen, mut until) = (None, Instant::now() + SILENCE);

@@ -1,19 +1,19 @@
-//! A store with partitions. Each node is a member of the nodes' own group, which agrees on tokens and on the layout and holds no
-//! keys. Beside that it holds replicas: each is a store and a member of its partition's group, as a whole server is without
-//! partitions. A client's request becomes *work*, which a router brings to the partition's leader.
+//! Partitioned stores. Every node belongs to the node group, a Raft group that replicates tokens and the layout but has
+//! no keys. A node also hosts replicas, each with its own store and its own membership in the partition's Raft group. A
+//! client's request becomes an RPC, which a router delivers to the partition's leader.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `node` | what all threads of a node share, its start and its end |
-//! | `directory`, `replica` | the files of the replicas; one open replica |
-//! | `keeper`, `planner` | the steps of moves, for one partition; the layout |
-//! | `map` | what the nodes report to each other, and who leads each partition |
-//! | `endpoints` | which address of a node is announced to a Redis client |
-//! | `router`, `work` | where work runs; what work is |
-//! | `across` | requests whose keys are in several partitions |
-//! | `calls` | questions to other nodes, many on one connection |
-//! | `questions`, `figures` | work that is about nodes; what the nodes tell of the whole store |
-//! | `health` | the redundancy and the alarms of each partition |
+//! | `node` | State shared by a node's threads, startup and shutdown |
+//! | `directory`, `replica` | Replica directories; one open replica |
+//! | `keeper`, `planner` | Moving one partition's replicas; maintaining the layout |
+//! | `map` | Node status reports and the routing map |
+//! | `endpoints` | The addresses announced to Redis clients |
+//! | `router`, `work` | RPC routing; RPC types |
+//! | `across` | Cross-partition requests |
+//! | `calls` | Multiplexed connections between nodes |
+//! | `questions`, `figures` | Internal RPCs; store-wide statistics |
+//! | `health` | The redundancy and alarms of each partition |
 
 mod across;
 mod calls;

@@ -1,4 +1,5 @@
-//! A node: its replicas, its map, and the tasks that keep both. Owns the order in which they begin and end.
+//! A node of a partitioned store: its replicas, its routing map, and the tasks that maintain them. This module
+//! determines their startup and shutdown order.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -25,62 +26,61 @@ use crate::server::member::Member;
 use crate::server::pace::Pace;
 use crate::server::shared::Shared;
 
-/// How long a node that stops waits for work under way, before it hands a lead over all the same.
+/// How long a stopping node waits for requests in flight before it transfers leadership anyway.
 const STOP_PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long a node that starts waits for the leaders.
+/// How long a starting node waits for all partitions to have a leader.
 const START_PATIENCE: Duration = Duration::from_secs(3);
 
-/// What all threads of a node share.
+/// The state shared by all threads of a node.
 pub(in crate::server) struct Node {
     pub(in crate::server) partitions: Partitions,
-    /// Where the other nodes reach this one.
+    /// This node's cluster address.
     pub(in crate::server) address: String,
-    /// As at the start.
+    /// The configuration at startup. Reloads do not change it.
     pub(in crate::server) config: Config,
-    /// Of the nodes' own group.
+    /// The epoch of the node group.
     pub(super) epoch: Epoch,
-    /// This node's member in that group.
+    /// This node's Raft member in the node group.
     pub(super) cluster: Arc<Cluster>,
     pub(super) links: Links,
-    /// Of requests across partitions.
+    /// The Lamport clock that orders competing cross-partition transactions.
     pub(super) ages: Arc<Ages>,
-    /// Of the members of all groups.
+    /// The runtime shared by all Raft groups on this node.
     pub(super) runtime: Handle,
-    /// For the tasks in that runtime.
+    /// The RPC connections used by tasks on `runtime`.
     pub(super) calls: Calls,
-    /// What this node says of itself.
+    /// This node's current status report.
     pub(super) report: watch::Sender<Report>,
     pub(super) map: Current<Map>,
-    /// Locked while the map is changed. Tells when work goes other ways.
+    /// Serializes updates of `map`, and notifies subscribers when routing changes.
     routes: watch::Sender<()>,
-    /// By partition; each has its own lock.
+    /// The local replicas, indexed by partition number.
     replicas: Box<[Mutex<Option<Arc<Replica>>>]>,
-    /// One copy at a time, so that the node goes on serving.
+    /// Limits the node to copying one replica at a time, so that it can keep serving clients.
     pub(super) copying: Semaphore,
     tasks: Mutex<JoinSet<()>>,
-    /// Held shared while a replica is opened or closed, which can't be interrupted. True once the node has ended.
+    /// Set once the node has shut down. Opening or closing a replica cannot be interrupted, so it holds the read lock.
     has_ended: RwLock<bool>,
     is_stopping: watch::Sender<bool>,
 }
 
-/// Each of the replicas' many threads would take a huge page for the little that it allocates.
+/// Turns transparent huge pages off or on. With them, each of the replicas' many threads would take a huge page for a
+/// few small allocations.
 pub(in crate::server) fn avoid_huge_pages(avoids: bool) {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(avoids) {
-        warn!(%error, "the use of huge pages can't be changed: with them, each replica takes some 3 MB more memory");
+        warn!(%error, "cannot change the transparent huge page setting: with huge pages, each replica uses about 3 \
+             MB more memory");
     }
 }
 
 impl Node {
-    /// None if the member's cluster has no partitions. No replica is open yet.
-    ///
-    /// # Errors
-    /// The node's address is not known.
+    /// Creates the node without opening any replica. Returns `None` if the cluster is not partitioned.
     pub(in crate::server) fn new(config: &Config, member: &Member) -> anyhow::Result<Option<Arc<Node>>> {
         let cluster = Arc::clone(member.cluster());
         let Some(layout) = cluster.layout() else { return Ok(None) };
         let partitions = u16::try_from(layout.places.len()).ok().and_then(Partitions::new);
-        let partitions = partitions.context("the store has more partitions than this version of kvd knows")?;
+        let partitions = partitions.context("the store has more partitions than this version of kvd supports")?;
         Ok(Some(Arc::new(Node {
             partitions,
             address: member.address(config)?,
@@ -102,23 +102,20 @@ impl Node {
         })))
     }
 
-    /// Opens the replicas that are on disk. `show` is given a line on the progress. Not on a thread of a runtime.
-    ///
-    /// # Errors
-    /// A replica can't be used.
+    /// Opens the replicas on disk and reports progress to `show`. This blocks, so do not call it on a runtime thread.
     pub(in crate::server) fn open(&self, shared: &Shared, show: &dyn Fn(&str)) -> anyhow::Result<()> {
         for partition in 0..self.partitions.count() {
             let path = directory::path(&self.config, partition);
-            if !directory::is_whole(&path).with_context(|| format!("can't read {}", path.display()))? {
-                directory::remove(&path).with_context(|| format!("can't remove {}", path.display()))?;
+            if !directory::is_whole(&path).with_context(|| format!("cannot read {}", path.display()))? {
+                directory::remove(&path).with_context(|| format!("cannot remove {}", path.display()))?;
                 continue;
             }
             let progress = format!("loading: partition {partition} of {}", self.partitions.count());
             show(&progress);
             shared.inside.set_progress(progress);
             self.open_replica(shared, partition, None).with_context(|| {
-                let advice = "If other nodes have it, move its directory away, and it is copied again";
-                format!("partition {partition} can't start. {advice}")
+                let advice = "If other nodes have a replica, move its directory away and it will be copied again";
+                format!("cannot start partition {partition}. {advice}")
             })?;
         }
         Ok(())
@@ -140,7 +137,7 @@ impl Node {
         replica.map_or(Ok(()), |replica| replica.close())
     }
 
-    /// Begins to report, and to move replicas.
+    /// Starts the tasks that report status and move replicas.
     pub(in crate::server) fn start(self: &Arc<Self>, shared: &Arc<Shared>) {
         self.change_report(|report| report.set_endpoints(&self.address, &shared.resp, &self.config.advertise));
         let mut tasks = locked(&self.tasks);
@@ -150,7 +147,8 @@ impl Node {
         }
     }
 
-    /// Waits until every partition has a leader, but not for long: other nodes may be gone. Then this node takes leads too.
+    /// Waits briefly for every partition to have a leader, then marks this node as ready to lead. The wait is bounded
+    /// because other nodes may be down.
     pub(in crate::server) async fn become_ready(&self) {
         let is_led = |partition| self.map.newest().leader(partition).is_some();
         let mut routes = self.routes.subscribe();
@@ -158,16 +156,14 @@ impl Node {
         self.change_report(|report| report.is_ready = true);
     }
 
-    /// The node stops: other nodes lead its partitions.
+    /// Transfers the leadership of all partitions to other nodes before shutdown.
     pub(in crate::server) async fn hand_over(&self) {
         self.change_report(|report| report.is_ready = false);
         join_all(self.replicas().iter().map(|replica| replica.hand_over(None, STOP_PATIENCE))).await;
     }
 
-    /// Ends its tasks, and closes all replicas. Not on a thread of a runtime.
-    ///
-    /// # Errors
-    /// The first replica that has not ended in order.
+    /// Stops the node's tasks and closes all replicas, returning the first error. This blocks, so do not call it on a
+    /// runtime thread.
     pub(in crate::server) fn end(&self) -> anyhow::Result<()> {
         self.is_stopping.send_replace(true);
         let mut tasks = std::mem::take(&mut *locked(&self.tasks));
@@ -176,26 +172,25 @@ impl Node {
         std::thread::scope(|scope| {
             let closing: Vec<_> =
                 (0..self.partitions.count()).map(|one| scope.spawn(move || self.close_replica(one))).collect();
-            closing.into_iter().map(|closed| closed.join().expect("a replica closes")).fold(Ok(()), Result::and)
+            closing.into_iter().map(|closed| closed.join().expect("closing a replica does not panic")).fold(Ok(()), Result::and)
         })
     }
 
-    /// This node's replica of a partition, if it has one.
+    /// Returns this node's replica of a partition, if it has one.
     pub(in crate::server) fn replica(&self, partition: u16) -> Option<Arc<Replica>> {
         locked(self.replicas.get(usize::from(partition))?).clone()
     }
 
-    /// All of them.
     pub(in crate::server) fn replicas(&self) -> Vec<Arc<Replica>> {
         (0..self.partitions.count()).filter_map(|partition| self.replica(partition)).collect()
     }
 
-    /// Whether all nodes run a kvd that can hold keys for a request across partitions.
+    /// Returns whether all nodes run a version that supports prepared locks for cross-partition requests.
     pub(in crate::server) fn has_holds(&self) -> bool {
         self.cluster.takes_marks()
     }
 
-    /// The epoch in the ETags of a partition.
+    /// Returns the epoch used in a partition's ETags.
     pub(in crate::server) fn epoch_of(&self, partition: u16) -> Epoch {
         directory::epoch(self.epoch, partition)
     }
@@ -204,19 +199,21 @@ impl Node {
         self.cluster.layout().expect("a node has a layout")
     }
 
-    /// The addresses of the nodes, by their numbers. Of two at one address, the older one is gone.
+    /// Returns the address of each node by ID. If two IDs share an address, the older one has been replaced and is
+    /// omitted.
     pub(in crate::server) fn addresses(&self) -> BTreeMap<u64, String> {
         let by_address: BTreeMap<_, _> =
             self.cluster.members().into_iter().map(|About { id, address, .. }| (address, id)).collect();
         by_address.into_iter().map(|(address, id)| (id, address)).collect()
     }
 
-    /// `memory.max` as it is now; all ones without one.
+    /// Returns the current `memory.max`, or `u64::MAX` if there is no limit.
     pub(super) fn memory_bytes_max(&self) -> u64 {
         self.cluster.engine().memory_limit().map_or(u64::MAX, |(max, _)| max)
     }
 
-    /// What this node reports of a partition. Other nodes learn at once of a new role, and of sizes with the next report.
+    /// Updates a partition's entry in this node's report. A role change is sent immediately, and sizes with the next
+    /// periodic report.
     pub(super) fn set_holding(&self, partition: u16, holding: Option<Holding>) {
         let is_new = self.report.send_if_modified(|report| {
             let is_new = report.replicas.get(&partition).map(|old| &old.lead) != holding.as_ref().map(|new| &new.lead);
@@ -240,12 +237,12 @@ impl Node {
         self.note_own();
     }
 
-    /// Puts this node's own report on its map.
+    /// Copies this node's own report into its map.
     pub(super) fn note_own(&self) {
         self.change_map(&self.address, || Some(self.report.borrow().clone()));
     }
 
-    /// Another node has reported, or is lost.
+    /// Records another node's report. `None` marks the node as unreachable.
     pub(super) fn note(&self, address: &str, report: Option<Report>) {
         self.change_map(address, || report);
     }
@@ -260,9 +257,9 @@ impl Node {
         });
     }
 
-    /// Waits until another node leads a partition, or a node is lost or back.
+    /// Waits until a partition's leader or a node's reachability changes.
     pub(super) async fn map_changes(&self) {
-        // The sender is here.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.routes.subscribe().changed().await;
     }
 
@@ -270,13 +267,13 @@ impl Node {
         *self.is_stopping.borrow()
     }
 
-    /// Waits until the node ends.
+    /// Waits until the node starts to shut down.
     pub(super) async fn stops(&self) {
-        // The sender is here.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
     }
 
-    /// Waits until a node is lost.
+    /// Waits until the node at `address` is considered unreachable.
     pub(super) async fn is_lost(&self, address: &str) {
         let _ = self.routes.subscribe().wait_for(|()| self.map.newest().is_lost(address)).await;
     }

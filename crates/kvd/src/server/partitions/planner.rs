@@ -1,5 +1,5 @@
-//! The task of a node as a whole: it listens to the other nodes, and shares the memory out among the replicas. On the leader of
-//! the nodes' group it also keeps the layout even, and removes a leaving node once that holds nothing.
+//! The node-wide maintenance task. It polls the other nodes and divides memory among the replicas. On the leader of the
+//! node group, it also rebalances the layout and removes a leaving node once it has no replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tracing::{debug, info};
 use super::map::{self, REPORT_PERIOD};
 use super::node::Node;
 
-/// Ends with its task.
+/// Runs until the task is aborted.
 pub(super) async fn run(node: Arc<Node>) {
     let every = |period| {
         let mut turns = interval(period);
@@ -36,14 +36,14 @@ pub(super) async fn run(node: Arc<Node>) {
             if node.cluster.leads()
                 && let Err(error) = plan(&node).await
             {
-                debug!("the layout stays as it is for now: {error}");
+                debug!("cannot update the layout yet: {error}");
             }
         }
     };
     tokio::join!(listening, planning).0
 }
 
-/// Has one task listen to each other node.
+/// Keeps exactly one polling task running for each other node.
 fn listen(node: &Arc<Node>, tasks: &mut JoinSet<()>, listened: &mut BTreeMap<String, AbortHandle>) {
     let others: BTreeSet<String> = node.addresses().into_values().filter(|address| *address != node.address).collect();
     for (address, task) in listened.extract_if(.., |address, _| !others.contains(address)) {
@@ -56,7 +56,8 @@ fn listen(node: &Arc<Node>, tasks: &mut JoinSet<()>, listened: &mut BTreeMap<Str
     }
 }
 
-/// Each replica gets the same part of `memory.max`, so that it fits on the fullest node, also during moves.
+/// Gives every replica an equal share of `memory.max`, sized so that the replicas fit on the fullest node, even during
+/// moves.
 fn share_memory(node: &Node) {
     let mut placed = BTreeMap::<u64, usize>::new();
     node.layout().places.iter().flatten().for_each(|id| *placed.entry(*id).or_default() += 1);
@@ -75,7 +76,7 @@ fn share_memory(node: &Node) {
     }
 }
 
-/// The nodes that are to hold replicas.
+/// Returns the nodes that are eligible for replicas: voters that are not leaving.
 pub(super) fn staying(node: &Node) -> BTreeSet<u64> {
     let (layout, addresses) = (node.layout(), node.addresses());
     let voters = node.cluster.members().into_iter().filter(|member| member.votes).map(|member| member.id);
@@ -83,14 +84,14 @@ pub(super) fn staying(node: &Node) -> BTreeSet<u64> {
 }
 
 async fn plan(node: &Node) -> Result<(), Refused> {
-    // A learner may be about to inherit the places of the node that it replaces.
+    // A learner may be about to inherit the replicas of the node that it replaces.
     if node.cluster.members().iter().any(|member| !member.votes) {
         return Ok(());
     }
     let (layout, staying) = (node.layout(), staying(node));
     let places = layout.balanced(&staying);
     if places != layout.places {
-        info!(nodes = staying.len(), "replicas move to new places");
+        info!(nodes = staying.len(), "rebalancing replicas");
         return node.cluster.place(places).await;
     }
     let (map, addresses) = (node.map.newest(), node.addresses());
@@ -98,7 +99,7 @@ async fn plan(node: &Node) -> Result<(), Refused> {
         let is_without = |partition| {
             map.led(partition).is_some_and(|(_, lead)| lead.members.iter().all(|one| one.address != *address))
         };
-        // A node that runs deletes its replicas before it goes.
+        // A running node deletes its replicas before it is removed.
         (0..node.partitions.count()).all(is_without)
             && map.report(address).is_none_or(|report| report.replicas.is_empty())
     };
@@ -113,10 +114,8 @@ async fn plan(node: &Node) -> Result<(), Refused> {
 }
 
 impl Node {
-    /// Has a node give its replicas away, and leave then. For the leader of the nodes' group.
-    ///
-    /// # Errors
-    /// There is no other node; the nodes have not agreed.
+    /// Marks a node as leaving. It is removed once its replicas have moved. Call this on the leader of the node group.
+    /// Fails if no other node remains.
     pub(in crate::server) async fn let_leave(&self, id: u64) -> Result<(), Problem> {
         if staying(self).iter().all(|other| *other == id) {
             return Err(Problem::members_unchanged(format!(

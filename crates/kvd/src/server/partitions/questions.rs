@@ -1,4 +1,4 @@
-//! Work that nodes ask of each other for themselves, and not for a client.
+//! Internal RPCs between nodes, which are not made on behalf of a client.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use super::router::Sessions;
 use super::work::{Kind, Needs, Work};
 use crate::server::status;
 
-/// A node's report, once it has another version than this one or is due.
+/// Long-polls for a node's report. It returns when the report's version differs from this one, or after
+/// `REPORT_PERIOD`.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct NextReport(#[n(0)] pub(super) Option<u64>);
@@ -32,7 +33,7 @@ impl Work for NextReport {
     }
 }
 
-/// Whether a replica with this number is a member of its group.
+/// Asks whether the replica with this ID is a member of its Raft group.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct IsMember(#[n(0)] pub(super) u64);
@@ -46,17 +47,18 @@ impl Work for IsMember {
     }
 }
 
-/// Has a replica make a snapshot, if its newest is old. A copy is paced, and the log that follows it is not.
+/// Asks a replica to take a snapshot if its latest one is old. Copying a snapshot is throttled, but replicating the log
+/// after it is not.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct NewSnapshot;
 
-/// So many bytes of the log may follow a copy.
+/// The amount of log after the latest snapshot above which a new snapshot is taken for a copy.
 const LOG_BYTES_MAX: u64 = 4 << 20;
 
 impl Work for NewSnapshot {
     const KIND: Kind = Kind::NewSnapshot;
-    /// Why there is none.
+    /// The error says why no snapshot was taken.
     type Done = Result<(), String>;
 
     fn needs(&self) -> Needs {
@@ -72,7 +74,7 @@ impl Work for NewSnapshot {
     }
 }
 
-/// Answered when a node goes by all that the nodes have agreed on so far.
+/// Waits until the node has applied everything that the node group has committed so far.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct CatchUp;
@@ -93,21 +95,21 @@ impl Work for CatchUp {
     }
 }
 
-/// The stats of each replica on a node.
+/// Requests the statistics of each replica on a node.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct Figures;
 
-/// Stands for the node itself, which counts the operations of requests across partitions.
+/// The pseudo partition number for the node's own statistics, which count cross-partition operations.
 const OF_NODE: u16 = u16::MAX;
 
-/// Of one replica.
+/// The statistics of one replica.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct Figured {
     #[n(0)]
     pub(super) partition: u16,
-    /// As `/v1/stats` has them in CBOR.
+    /// The body of `/v1/stats`, encoded as CBOR.
     #[n(1)]
     pub(super) stats: ByteVec,
 }

@@ -1,5 +1,5 @@
-//! One open replica: a store, its member and its threads. Owns how it is opened and closed, and how it hands its lead over
-//! without failing a request.
+//! An open replica: its store, Raft member and threads. This module opens and closes it, and transfers its leadership
+//! without failing requests.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -27,28 +27,28 @@ use crate::server::snapshots::Asked;
 use crate::server::store::{Loaded, Opened};
 use crate::server::threads::Threads;
 
-/// How long the next leader may take to be elected.
+/// How long to wait for the next leader after a leadership transfer.
 const ELECTION: Duration = Duration::from_secs(2);
 
-/// How long work waits for held keys, before its router looks for the leader again.
+/// How long a request waits for locked keys before its router looks up the leader again.
 const HOLD_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Which partition a replica is of.
+/// A partition number and the store's partition count.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) struct Partition {
     pub(in crate::server) number: u16,
     pub(in crate::server) of: Partitions,
 }
 
-/// A replica on this node.
 pub(in crate::server) struct Replica {
     pub(in crate::server) number: u16,
     pub(in crate::server) shared: Arc<Shared>,
-    /// Work for the leader holds it shared, and a hand-over alone.
+    /// Requests that need the leader hold this lock shared. A leadership transfer holds it exclusively.
     admission: RwLock<()>,
-    /// The same for work that opens a transaction. Taken before `admission`.
+    /// Lets a leadership transfer block new transactions while the open ones finish. Lock order: `opening`, then
+    /// `admission`.
     opening: RwLock<()>,
-    /// Of the reign in which this member has led last.
+    /// The cross-partition transaction state of this replica's most recent leadership.
     ledger: Mutex<Option<Arc<Ledger>>>,
     ages: Arc<Ages>,
     /// None once it is closed.
@@ -56,22 +56,20 @@ pub(in crate::server) struct Replica {
     is_closed: watch::Sender<bool>,
 }
 
-/// Names a partition in the log.
+/// Returns a tracing span that adds the partition number to log lines.
 pub(super) fn span(number: u16) -> Span {
     info_span!("partition", number)
 }
 
 impl Replica {
-    /// Opens the replica that is on disk. Takes as long as there is data. A node that serves already gives a `pace`.
-    ///
-    /// # Errors
-    /// Its files can't be used, or are of another store.
+    /// Opens a replica from disk, which takes time proportional to its size. A node that is already serving passes
+    /// `pace` to throttle the loading.
     pub(super) fn open(node: &Node, of_node: &Shared, number: u16, pace: Option<Pace>) -> anyhow::Result<Replica> {
         let (config, partitions, _span) = (&node.config, node.partitions, span(number).entered());
         let shared = Arc::new(of_node.for_replica(config, Partition { number, of: partitions }));
         let (path, epoch) = (directory::path(config, number), directory::epoch(node.epoch, number));
         let (mut engine, options) = directory::settings(config, partitions, epoch, &shared.buffers)?;
-        // Its keeper lowers that to its share.
+        // Start with the node's limit. A background task lowers it to the replica's share.
         engine.memory_bytes_max = node.memory_bytes_max();
         let (disk, clock): (Arc<dyn Disk>, _) = (Arc::new(RealDisk::open(&path)?), Clock::start());
         let threads = if pace.is_some() { 1 } else { config.workers };
@@ -119,7 +117,7 @@ impl Replica {
         self.shared.member().expect("a replica is a member")
     }
 
-    /// What the node reports of it.
+    /// Returns this replica's entry for the node's status report.
     pub(super) fn holding(&self) -> Holding {
         let (stats, cluster) = (self.engine().stats(), self.member().cluster());
         let lead = cluster.health().filter(|_| self.member().leader() == Leader::Here).map(|health| {
@@ -131,7 +129,7 @@ impl Replica {
         Holding { lead, revision: stats.revision.0, keys: stats.totals.keys, bytes }
     }
 
-    /// What this member knows of writes across partitions. None unless it leads.
+    /// Returns the cross-partition transaction state, or `None` unless this replica is the leader.
     pub(super) fn ledger(&self) -> Option<Arc<Ledger>> {
         let (cluster, mut ledger) = (self.member().cluster(), locked(&self.ledger));
         let reign = cluster.reign();
@@ -139,34 +137,38 @@ impl Replica {
         if ledger.is_none() && reign.is_some() {
             let (reign, records) = cluster.records()?;
             let unreadable =
-                |why: &_| error!(self.number, "a hold or a decision is of a later kvd: install that here ({why})");
+                |why: &_| error!(self.number, "a cross-partition lock or decision was written by a newer version of \
+                     kvd: upgrade this node ({why})");
             *ledger = Ledger::new(self.number, reign, &self.ages, &records).inspect_err(unreadable).ok();
         }
         ledger.clone()
     }
 
-    /// Waits until no write across partitions holds these keys. None holds them until this is dropped.
+    /// Waits until no cross-partition write locks these keys, and keeps such writes out until the guard is dropped.
     pub(super) async fn turn(&self, footprint: Footprint) -> Option<(Pass, InReign)> {
         let ledger = self.ledger()?;
         let pass = timeout(HOLD_PATIENCE, ledger.pass(footprint)).await.ok()??;
         Some((pass, self.member().cluster().in_reign(ledger.reign())?))
     }
 
-    /// Waits for a hand-over that is under way. None begins until this is dropped.
+    /// Waits for any leadership transfer in progress, and blocks new transfers until the guard is dropped.
     pub(super) async fn admit(&self, needs: Needs) -> RwLockReadGuard<'_, ()> {
         let _opening = if needs == Needs::LeaderForLong { Some(self.opening.read().await) } else { None };
         self.admission.read().await
     }
 
-    /// Has the member `to` lead, or any other. New work waits meanwhile, so no write is under way when the lead changes. Returns
-    /// false if the lead stays: work has not ended within `patience`, a transaction is open, or the other member is behind.
+    /// Transfers leadership to member `to`, or to any member. New requests wait in the meantime, so that no write is in
+    /// flight when the leader changes.
+    ///
+    /// Returns `false` if this replica remains the leader, because requests did not finish within `patience`, a
+    /// transaction is open, or the target is behind.
     pub(super) async fn hand_over(&self, to: Option<u64>, patience: Duration) -> bool {
         let (member, transactions) = (self.member(), &self.shared.inside.transactions);
         if !member.cluster().leads() {
             return false;
         }
         let _opening = self.opening.write().await;
-        // A node that stops can't wait for them.
+        // A stopping node transfers leadership even if transactions are still open.
         if timeout(patience, transactions.are_ended()).await.is_err() && to.is_some() {
             return false;
         }
@@ -182,16 +184,13 @@ impl Replica {
         *self.is_closed.borrow()
     }
 
-    /// Waits until it is closed: then its files can be opened again once no task holds it.
+    /// Waits until the replica is closed. Its files can be reopened once no task holds a reference to it.
     pub(in crate::server) async fn closed(&self) {
-        // The sender is here.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;
     }
 
-    /// Ends it in order. Not on a thread of a runtime.
-    ///
-    /// # Errors
-    /// One of its threads has failed.
+    /// Closes the replica gracefully. This blocks, so do not call it on a runtime thread.
     pub(super) fn close(&self) -> anyhow::Result<()> {
         let _span = span(self.number).entered();
         self.is_closed.send_replace(true);

@@ -1,5 +1,5 @@
-//! Brings work to the member that can do it: on this node, or on another one. Follows the lead as it moves, and sends work again
-//! only if nothing was done or the work may be repeated. Each worker has its own router.
+//! Routes an RPC to the replica that can execute it, on this node or another, and follows leader changes. An RPC is
+//! retried only if it had no effect or is idempotent. Each worker has its own router.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
@@ -30,13 +30,13 @@ use crate::server::member::LEADER_TIMEOUT;
 use crate::server::shared::Shared;
 use crate::server::{blocking, outbound, resp, rest};
 
-/// Between two tries, unless another member leads sooner.
+/// The pause between retries. A routing change ends it early.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How long work waits at a member that knows no leader: it may be the next one.
+/// How long an RPC waits on a member that knows no leader, since that member may win the election.
 const ELECTION: Duration = Duration::from_millis(250);
 
-/// What one worker serves a replica with, or the server itself.
+/// One worker's executor and protocol sessions, for either a replica or the server itself.
 pub(in crate::server) struct Sessions {
     pub(in crate::server) shared: Arc<Shared>,
     pub(in crate::server) executor: Rc<Executor>,
@@ -45,32 +45,32 @@ pub(in crate::server) struct Sessions {
     pub(super) gate: Held<Gate>,
 }
 
-/// A group that has a leader.
+/// Identifies a Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(in crate::server) enum Group {
-    /// The nodes' own.
+    /// The node group, which replicates tokens and the layout.
     #[n(0)]
     Nodes,
     #[n(1)]
     Partition(#[n(0)] u16),
 }
 
-/// Why work has no answer.
+/// The reason why an RPC has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Failed {
-    /// No leader was reached in time, and nothing was done.
+    /// No leader was reached in time, and nothing was changed.
     NoLeader,
-    /// It was sent, and its answer was lost.
+    /// The request was sent, but its response was lost.
     OutcomeUnknown,
 }
 
-/// What a member makes of work.
+/// A member's response to an RPC.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(super) enum Outcome<Done> {
     #[n(0)]
     Done(#[n(0)] Done),
-    /// Nothing was done. The leader may be at this address.
+    /// Nothing was executed. The address is a hint to the leader.
     #[n(1)]
     Elsewhere(#[n(0)] Option<String>),
     /// Nothing was changed. The response needs this many bytes, which is more than the caller allowed.
@@ -78,19 +78,19 @@ pub(super) enum Outcome<Done> {
     TooLarge(#[n(0)] usize),
 }
 
-/// One worker's way to all groups.
+/// One worker's RPC client for all Raft groups.
 pub(in crate::server) struct Router {
     index: usize,
     shared: Arc<Shared>,
-    /// The worker has them.
+    /// The node's own sessions, which the worker owns.
     own: OnceCell<Weak<Sessions>>,
-    /// A task has each, until its replica is closed.
+    /// The sessions of each replica. A task keeps each entry alive until its replica is closed.
     replicas: RefCell<HashMap<u16, Weak<Served>>>,
-    /// From the first work on.
+    /// The connection pool and the cached routing map, created on first use.
     ways: OnceCell<(Calls, Held<Map>)>,
 }
 
-/// A replica, on one worker.
+/// A replica together with one worker's sessions for it.
 pub(super) struct Served {
     pub(super) replica: Arc<Replica>,
     pub(super) sessions: Sessions,
@@ -104,7 +104,7 @@ impl Sessions {
         Sessions { shared: Arc::clone(shared), executor, rest, resp, gate: shared.gate.hold() }
     }
 
-    /// Those of the server itself, for this worker.
+    /// Creates a worker's router and its sessions for the server itself.
     pub(in crate::server) fn of_worker(index: usize, shared: &Arc<Shared>) -> Rc<Sessions> {
         let (own, replicas, ways) = Default::default();
         let router = Rc::new(Router { index, shared: Arc::clone(shared), own, replicas, ways });
@@ -115,13 +115,12 @@ impl Sessions {
 }
 
 impl Router {
-    /// # Panics
-    /// The store has no partitions.
+    /// Returns the node. Panics if the store is not partitioned.
     pub(in crate::server) fn node(&self) -> &Arc<Node> {
-        self.shared.node().expect("only a store with partitions routes")
+        self.shared.node().expect("only a partitioned store routes requests")
     }
 
-    /// The sessions of the node itself, until the worker ends.
+    /// Returns the node's own sessions, or `None` once the worker has stopped.
     pub(super) fn own(&self) -> Option<Rc<Sessions>> {
         self.own.get()?.upgrade()
     }
@@ -130,15 +129,12 @@ impl Router {
         self.ways.get_or_init(|| (Calls::new(self.node().links.clone()), self.node().map.hold()))
     }
 
-    /// Shows what this node knows of the others.
+    /// Calls `see` with the current routing map.
     pub(in crate::server) fn map<R>(&self, see: impl FnOnce(&Map) -> R) -> R {
         self.node().map.read(&self.ways().1, |map, _| see(map))
     }
 
-    /// Has work done in a group.
-    ///
-    /// # Errors
-    /// [`Failed`].
+    /// Executes an RPC in a Raft group, retrying for up to `LEADER_TIMEOUT` while the leader is unknown.
     pub(in crate::server) async fn ask<W: Work>(self: &Rc<Self>, group: Group, work: &W) -> Result<W::Done, Failed> {
         let until = Instant::now() + LEADER_TIMEOUT;
         loop {
@@ -150,7 +146,7 @@ impl Router {
                 // The request runs again when there is memory for its response.
                 Outcome::Elsewhere(_) | Outcome::TooLarge(_) => return Err(Failed::NoLeader),
             };
-            // The member that has just handed over knows the next one before any report does.
+            // Follow one redirect, because a former leader knows its successor before any report shows it.
             for _ in 0..2 {
                 let Some(address) = leader.take().filter(|address| *address != self.node().address) else { break };
                 match call(self.node(), &self.ways().0, &address, group, work).await {
@@ -168,17 +164,15 @@ impl Router {
         }
     }
 
-    /// Has work that needs no leader done by each node that answers, with the node's own sessions. Returns address and answer.
+    /// Executes an RPC that needs no leader on every reachable node. Returns the address and response of each node that
+    /// responded.
     pub(in crate::server) async fn ask_nodes<W: Work>(self: &Rc<Self>, work: &W) -> Vec<(String, W::Done)> {
         let addresses: Vec<String> = self.map(|map| map.heard().map(|(address, _)| address.to_owned()).collect());
         let ask = async |address: String| self.ask_node(&address, work).await.ok().map(|done| (address, done));
         join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
-    /// The same by one node.
-    ///
-    /// # Errors
-    /// [`Failed`].
+    /// Executes an RPC that needs no leader on one node.
     pub(in crate::server) async fn ask_node<W: Work>(
         self: &Rc<Self>,
         address: &str,
@@ -194,7 +188,8 @@ impl Router {
         }
     }
 
-    /// The address of a group's leader, by the reports. Without one, that of another node which has a replica, if that will do.
+    /// Returns the reported leader of a partition. If there is none and any replica will do, returns another node that
+    /// has a replica.
     fn next_node(&self, group: Group, needs: Needs) -> Option<String> {
         let Group::Partition(partition) = group else { return None };
         self.map(|map| {
@@ -204,7 +199,7 @@ impl Router {
         })
     }
 
-    /// Does work on this node, if it can.
+    /// Executes an RPC on this node, or returns a redirect.
     async fn here<W: Work>(self: &Rc<Self>, group: Group, work: &W) -> Outcome<W::Done> {
         match group {
             Group::Nodes => match self.own() {
@@ -231,16 +226,13 @@ impl Router {
         Some(served)
     }
 
-    /// Answers the calls of another node, until `stop`.
-    ///
-    /// # Errors
-    /// The connection has ended.
+    /// Serves another node's calls until `stop` completes.
     pub(in crate::server) async fn serve(self: &Rc<Self>, stream: impl Duplex, stop: impl Future) -> io::Result<()> {
         let answer = |question: Vec<u8>| {
             let router = Rc::clone(self);
             async move {
                 let response = router.answer(&question).await.unwrap_or_else(|error| {
-                    warn!("another node asks what this version of kvd does not know: {error}");
+                    warn!("another node sent a request that this version of kvd does not understand: {error}");
                     encode(&Outcome::<()>::Elsewhere(None))
                 });
                 // The calling node has reserved this memory in its own response budget, so it is only counted here.
@@ -270,7 +262,7 @@ struct Arrived<'a> {
 impl Then for Arrived<'_> {
     async fn with<W: Work>(mut self) -> io::Result<Vec<u8>> {
         let work: W = self.rest.decode().map_err(io::Error::other)?;
-        // Otherwise each call would take the memory of the largest kind.
+        // Box the future, or every call would use as much memory as the largest RPC type.
         let running = Box::pin(self.router.here(self.group, &work));
         if self.rest.position() == self.rest.input().len() {
             return Ok(encode(&running.await));
@@ -286,7 +278,7 @@ impl Then for Arrived<'_> {
 
 async fn run<W: Work>(sessions: &Sessions, replica: Option<&Replica>, work: &W) -> Outcome<W::Done> {
     let Some(member) = sessions.shared.member() else { return Outcome::Elsewhere(None) };
-    // A new replica is as old as its snapshot until it votes.
+    // Until a new replica is a voter, its data may be as old as its snapshot.
     if replica.is_some() && work.needs() == Needs::Any && !member.cluster().votes() {
         return Outcome::Elsewhere(None);
     }
@@ -297,7 +289,8 @@ async fn run<W: Work>(sessions: &Sessions, replica: Option<&Replica>, work: &W) 
         }
         let mut is_admitted = true;
         if let Some(replica) = replica.filter(|_| needs != Needs::Reign) {
-            // Before the admission: a release must be admitted while this waits for it.
+            // Take the latch before the admission lock. Releasing a prepared lock needs admission, and must not be
+            // blocked while this request waits for it.
             let footprint = if needs == Needs::LeaderAfterHolds { Footprint::Whole } else { work.footprint() };
             if footprint != Footprint::NONE {
                 turn = replica.turn(footprint).await;
@@ -317,11 +310,8 @@ async fn run<W: Work>(sessions: &Sessions, replica: Option<&Replica>, work: &W) 
         .map_or(Outcome::Elsewhere(None), Outcome::Done)
 }
 
-/// Has a node execute work, and waits for the response as long as that node reports. Returns [`Outcome::TooLarge`] only if the
-/// response budget has refused the memory, and nothing was changed.
-///
-/// # Errors
-/// [`Failed`].
+/// Sends an RPC to a node, and waits for the response for as long as that node keeps reporting. Returns
+/// [`Outcome::TooLarge`] only if the response budget refused the memory and nothing was changed.
 pub(super) async fn call<W: Work>(
     node: &Node,
     calls: &Calls,
@@ -371,13 +361,13 @@ async fn exchange(node: &Node, calls: &Calls, address: &str, request: Vec<u8>) -
     }
 }
 
-/// Work as another node reads it.
+/// Encodes an RPC request for another node.
 pub(super) fn question<W: Work>(group: Group, work: &W) -> Vec<u8> {
     let mut question = encode(&(W::KIND, group));
-    minicbor::encode(work, &mut question).expect("memory takes it");
+    minicbor::encode(work, &mut question).expect("writing to memory cannot fail");
     question
 }
 
 fn encode(value: &impl Encode<()>) -> Vec<u8> {
-    minicbor::to_vec(value).expect("memory takes it")
+    minicbor::to_vec(value).expect("writing to memory cannot fail")
 }

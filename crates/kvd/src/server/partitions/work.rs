@@ -1,5 +1,5 @@
-//! Work: what a node has done in a group or on another node, and its answer. On the same node it is a call; to another one it
-//! goes as CBOR. Owns the list of its kinds.
+//! The RPC types of a partitioned store. On the same node an RPC is a function call, and between nodes it is encoded as
+//! CBOR.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::server::rest::routed;
 use crate::server::shared::Shared;
 use crate::tokens::Hash;
 
-/// Tells the types of work apart. A number is never used for another one.
+/// The wire tag of an RPC type. Never reuse a number for a different type.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 #[cbor(index_only)]
 pub(in crate::server) enum Kind {
@@ -64,7 +64,7 @@ pub(in crate::server) enum Kind {
 }
 
 impl Kind {
-    /// Does what `then` does with the type of this kind.
+    /// Calls `then` with the RPC type that this tag identifies.
     pub(super) async fn dispatch(self, then: impl Then) -> io::Result<Vec<u8>> {
         match self {
             Kind::Report => then.with::<questions::NextReport>().await,
@@ -91,63 +91,66 @@ impl Kind {
     }
 }
 
-/// What is done with work that has arrived, once its type is known.
+/// A handler that is generic over the type of an incoming RPC.
 pub(super) trait Then {
     async fn with<W: Work>(self) -> io::Result<Vec<u8>>;
 }
 
-/// What work needs of the member that does it.
+/// The role that a member must have to execute an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Needs {
-    /// The leader. It does not hand its lead over meanwhile.
+    /// The leader. Leadership is not transferred while the RPC runs.
     Leader,
-    /// The same to open a transaction. That waits while a hand-over waits for the open ones to end.
+    /// The leader, for an RPC that opens a transaction. It waits while a leadership transfer is draining the open
+    /// transactions.
     LeaderForLong,
-    /// The same for a walk over keys. It begins when the writes across partitions that are there have ended.
+    /// The leader, for a key scan. It starts once the cross-partition writes in progress have finished.
     LeaderAfterHolds,
-    /// The leader, which may hand its lead over meanwhile: the work is admitted for each commit.
+    /// The leader, but leadership may be transferred while the RPC runs. Each commit is admitted separately.
     Reign,
-    /// Any member: this node's own, else the leader.
+    /// Any member. The local replica is preferred, then the leader.
     Any,
 }
 
-/// A type of work.
+/// A request that can be executed locally or on another node.
 pub(in crate::server) trait Work: Encode<()> + for<'b> Decode<'b, ()> + 'static {
     const KIND: Kind;
 
-    /// Its answer.
+    /// The response type.
     type Done: Encode<()> + for<'b> Decode<'b, ()>;
 
     fn needs(&self) -> Needs {
         Needs::Leader
     }
 
-    /// The keys that no write across partitions may hold while it runs at a leader.
+    /// Returns the keys that must be free of cross-partition locks while the RPC runs on the leader.
     fn footprint(&self) -> Footprint {
         Footprint::NONE
     }
 
-    /// Whether it may be sent again when its answer was lost.
+    /// Returns whether the RPC may be resent if its response was lost.
     fn is_repeatable(&self) -> bool {
         true
     }
 
-    /// Whether it changes nothing and may have a large response. It then runs again if there is no memory for that response.
+    /// Returns whether the RPC changes nothing and may have a large response. Such an RPC runs again if there is no
+    /// memory for its response.
     fn is_read(&self) -> bool {
         false
     }
 
-    /// Whether it is a write that asks for the memory of its response first, and changes nothing if that is refused.
+    /// Returns whether the RPC is a write that first reserves memory for its response, and changes nothing if that
+    /// fails.
     fn asks_for_admission(&self) -> bool {
         false
     }
 
-    /// Does it with the sessions of a replica, or of the node itself. None if this member has lost the lead and nothing was done:
-    /// then the next leader is asked.
+    /// Executes the RPC with the sessions of a replica or of the node. Returns `None` if this member lost leadership
+    /// before doing anything, and the router then retries on the next leader.
     async fn run(&self, sessions: &Sessions) -> Option<Self::Done>;
 }
 
-/// The client that work is done for. The node that does it looks the token up again.
+/// The identity of the client on whose behalf an RPC runs. The executing node looks up the token again.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(in crate::server) enum Who {
     #[n(0)]
@@ -170,7 +173,7 @@ impl Who {
         }
     }
 
-    /// The client with the rights that it has on this node: a stranger if its token is not known here.
+    /// Resolves the identity against this node's tokens. An unknown token yields an unauthenticated client.
     pub(in crate::server) fn principal(&self, sessions: &Sessions) -> Principal {
         let shared: &Shared = &sessions.shared;
         shared.gate.read(&sessions.gate, |gate, _| match self {
@@ -184,10 +187,8 @@ impl Who {
         })
     }
 
-    /// For a part of a request whose rights another node has judged. That node may have missed that the token was revoked.
-    ///
-    /// # Errors
-    /// This node does not know the token.
+    /// Checks that the token is still valid on this node. The node that authorized the request may have missed its
+    /// revocation.
     pub(in crate::server) fn check(&self, sessions: &Sessions) -> Result<(), Problem> {
         if matches!(self.principal(sessions), Principal::Stranger) { Err(Problem::wrong_token()) } else { Ok(()) }
     }

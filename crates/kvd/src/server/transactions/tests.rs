@@ -1,15 +1,15 @@
-//! What commits came to must not fill the memory.
+//! Tests that retained commit outcomes use bounded memory.
 
 use kvd_engine::Config;
 
 use super::*;
 
-/// Commits so many transactions, one after the other.
+/// Opens and commits `count` transactions in sequence.
 fn commit(transactions: &Arc<Transactions>, engine: &Engine, count: usize) -> Vec<Name> {
     let mut worker = engine.worker();
     let mut commit = || {
         let name = transactions.begin(engine, Mode::ReadWrite, None, Owner::default()).unwrap().name;
-        let Ok(Committing::Leased(lease)) = transactions.commit(name) else { panic!("it was not committed yet") };
+        let Ok(Committing::Leased(lease)) = transactions.commit(name) else { panic!("expected an open transaction") };
         lease.commit(engine, &mut worker);
         name
     };
@@ -17,7 +17,7 @@ fn commit(transactions: &Arc<Transactions>, engine: &Engine, count: usize) -> Ve
 }
 
 #[test]
-fn what_commits_came_to_is_counted_bounded_and_forgotten() {
+fn commit_outcomes_are_counted_bounded_and_expired() {
     const MEMORY_BYTES: usize = 1 << 20;
     let (engine, buffers) = (Engine::open(Config::default()), Buffers::default());
     let transactions = Arc::new(Transactions::new(&Limits::DEFAULT, Some(MEMORY_BYTES), buffers.clone()));
@@ -25,7 +25,7 @@ fn what_commits_came_to_is_counted_bounded_and_forgotten() {
     assert_eq!(buffers.bytes(), 10 * OVERHEAD_BYTES as u64);
 
     let ids = commit(&transactions, &engine, 1_000);
-    assert_eq!(buffers.bytes(), (MEMORY_BYTES / OUTCOME_SHARE) as u64, "no more than their share");
+    assert_eq!(buffers.bytes(), (MEMORY_BYTES / OUTCOME_SHARE) as u64, "outcomes stay within their share");
     assert!(matches!(transactions.commit(ids[999]), Ok(Committing::Ended(_))), "the newest are kept");
     assert!(transactions.commit(ids[0]).is_err());
 

@@ -1,4 +1,5 @@
-//! One command of the store on keys of several partitions. It runs on the node's own store, which lends its limits and its epoch.
+//! Runs one engine command whose keys span several partitions. It executes against the node's own engine, which
+//! supplies the limits and the epoch.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,16 +12,16 @@ use super::{Access, Ran, Wanted};
 use crate::server::blocking;
 use crate::server::partitions::{Node, Router, Who};
 
-/// What a command has come to. The outer error is a defect of the server.
+/// A command's result. The outer error means that a blocking task panicked.
 type Outcome = Result<Result<Reply, Error>, blocking::Failed>;
 
-/// A command whose ETags are those of the node's own store.
+/// A command whose ETags have been translated to the epoch of the node's own store.
 pub(in crate::server) struct Runnable {
     pub(in crate::server) command: Arc<Command<'static>>,
     engine: Engine,
 }
 
-/// Shows each key of a command, and whether the command looks at the bytes of its value.
+/// Calls `see` with each key of a command, and with whether the command needs that key's value.
 pub(in crate::server) fn each_need(command: &Command<'_>, see: &mut impl FnMut(&Key<'_>, bool)) {
     let compares = |condition: &Condition| matches!(condition, Condition::Value(_));
     match command {
@@ -37,7 +38,7 @@ pub(in crate::server) fn each_need(command: &Command<'_>, see: &mut impl FnMut(&
     }
 }
 
-/// An ETag counts only for a key of the partition that it names.
+/// Translates ETags to the node's epoch, dropping any that name a different partition than their key's.
 fn adopt_tags(node: &Node, command: &mut Command<'_>) {
     let adopt = |key: &Key<'_>, condition: &mut Condition| {
         if let Condition::AnyOf(tags) | Condition::NoneOf(tags) = condition {
@@ -61,7 +62,7 @@ fn adopt_tags(node: &Node, command: &mut Command<'_>) {
 }
 
 impl Runnable {
-    /// Of a command whose rights and limits were judged. Returns its keys too.
+    /// Prepares a command that has passed the permission and limit checks, and returns the keys that it needs.
     pub(in crate::server) fn new(node: &Node, mut command: Command<'static>) -> (Runnable, Wanted) {
         let mut wanted = Wanted::new(node.partitions);
         each_need(&command, &mut |key, needs_value| wanted.add(key, needs_value));
@@ -69,7 +70,7 @@ impl Runnable {
         (Runnable { command: Arc::new(command), engine: node.cluster.engine().clone() }, wanted)
     }
 
-    /// A command that is refused has no draft.
+    /// Runs the command on the given keys. A rejected command has no write set.
     pub(in crate::server) async fn run(&self, given: Arc<Given>) -> (Outcome, Option<Draft>) {
         let (engine, command) = (self.engine.clone(), Arc::clone(&self.command));
         let run = move |scope| {
@@ -85,15 +86,12 @@ impl Runnable {
         match ran {
             Ok(Ok((reply, draft))) => (Ok(Ok(reply)), Some(draft)),
             Ok(Err(Abort::Refused(error))) => (Ok(Err(error)), None),
-            Ok(Err(abort)) => unreachable!("a long attempt on given keys has no conflict: {abort:?}"),
+            Ok(Err(abort)) => unreachable!("a long transaction on fixed keys cannot conflict: {abort:?}"),
             Err(failed) => (Err(failed), None),
         }
     }
 
-    /// Carries it out in all its partitions at one moment.
-    ///
-    /// # Errors
-    /// [`Failure`].
+    /// Executes the command atomically across its partitions.
     pub(in crate::server) async fn across(
         &self,
         router: &Rc<Router>,

@@ -1,7 +1,8 @@
-//! From what partitions have found to the keys of an attempt, and from its draft to their changes.
+//! Builds an optimistic transaction's input from the partitions' read results, and splits its write set into changes
+//! per partition.
 //!
-//! Each partition has its own time. The attempt goes by the earliest, so every key that was found is alive there. A new time to
-//! live counts from the time of its own partition.
+//! Each partition has its own clock. The transaction uses the earliest time, so no key that was read appears expired. A
+//! new TTL counts from the time of the key's own partition.
 
 use std::sync::Arc;
 
@@ -21,11 +22,11 @@ pub(in crate::server) struct Wanted {
     pub(in crate::server) parts: Parts<Want>,
 }
 
-/// What an attempt stands on.
+/// The data that a cross-partition transaction has read.
 pub(in crate::server) struct Ground {
     pub(in crate::server) given: Arc<Given>,
     partitions: Partitions,
-    /// How far the time of each partition is ahead of the attempt's, in ms.
+    /// How far each partition's clock is ahead of the transaction's time.
     ahead_ms: Parts<u64>,
     read: Revisions,
 }
@@ -35,14 +36,14 @@ impl Wanted {
         Wanted { partitions, parts: Parts::new() }
     }
 
-    /// A key may be added again.
+    /// Adds a key. Adding it again is allowed.
     pub(in crate::server) fn add(&mut self, key: &Key<'_>, needs_value: bool) {
         let want = self.parts.entry(self.partitions.of(key.as_bytes())).or_default();
         *want.keys.entry(SentKey(key.borrow().into_owned())).or_default() |= needs_value;
     }
 }
 
-/// As it goes to another node. Its expiry is by the time `now`.
+/// Converts an entry for sending to another node, with its expiry as an absolute time based on `now`.
 pub(in crate::server) fn to_value(entry: Entry, now: Now) -> Value {
     Value {
         bytes: entry.value,
@@ -51,13 +52,13 @@ pub(in crate::server) fn to_value(entry: Entry, now: Now) -> Value {
     }
 }
 
-/// The same with its revision.
+/// Converts an entry and its revision for sending to another node.
 pub(in crate::server) fn to_version(entry: Entry, now: Now) -> Version {
     let revision = entry.revision.0;
     Version(to_value(entry, now), revision)
 }
 
-/// The type of a value that has come from another node.
+/// Returns the content type of a value received from another node.
 pub(in crate::server) fn content_type(value: &Value) -> Option<ContentType> {
     value
         .content_type
@@ -97,7 +98,7 @@ impl Ground {
         changes.into_iter().map(|(partition, keys)| (partition, Change::Keys(keys))).collect()
     }
 
-    /// Before any commit.
+    /// Returns the result of a transaction that has not written anything yet.
     pub(in crate::server) fn ran<T>(self, outcome: T) -> Ran<T> {
         Ran { outcome, now: self.given.now, read: self.read, written: Revisions::default() }
     }

@@ -1,12 +1,12 @@
-//! Requests whose keys are in several partitions. `kvd-atomic` has the protocol. The client's node gets what the keys hold, runs
-//! the request on an attempt as a single store would, and has the partitions commit its draft.
+//! Cross-partition requests. The client's node reads the keys, runs the request as a local optimistic transaction, and
+//! has the partitions commit the write set. The atomic commit protocol is in `kvd-atomic`.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `ground` | from what partitions have found to an attempt, and from its draft to their changes |
-//! | `command` | a command of the store on such an attempt |
-//! | `steps` | the protocol's messages as work, and the task that tends the leaders |
-//! | `part` | a replica as the protocol's store |
+//! | `ground` | Converts read results into transaction input, and the write set into changes |
+//! | `command` | Runs an engine command in such a transaction |
+//! | `steps` | Sends protocol messages as RPCs, and runs the recovery task |
+//! | `part` | Implements the protocol's store interface for a replica |
 
 mod command;
 mod ground;
@@ -31,33 +31,31 @@ use super::router::Router;
 use super::work::Who;
 use crate::server::outbound;
 
-/// What a request may do with its keys.
+/// How a request accesses its keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::server) enum Access {
-    /// It reads any replica of each partition.
+    /// A read that any replica of each partition may serve.
     LocalRead,
     Read,
     Write,
-    /// Its answer tells the revisions of its writes, which takes one more round of the logs.
+    /// A write whose response includes the new revisions, which costs one more Raft round trip.
     WriteWithRevisions,
 }
 
-/// What a request has come to.
+/// The result of a cross-partition request.
 pub(in crate::server) struct Ran<T> {
     pub(in crate::server) outcome: T,
-    /// By which it was judged.
+    /// The time at which the request was evaluated.
     pub(in crate::server) now: Now,
-    /// At which each partition was read.
+    /// The revision at which each partition was read.
     pub(in crate::server) read: Revisions,
-    /// The commits that are known.
+    /// The commit revisions, for the partitions where they are known.
     pub(in crate::server) written: Revisions,
 }
 
 impl Router {
-    /// Has `run` work on these keys at one moment, and commits its draft. `run` may be called again; its last call counts.
-    ///
-    /// # Errors
-    /// [`Failure`].
+    /// Calls `run` with a consistent view of the keys and commits its write set atomically. `run` may be called several
+    /// times, and only the last call takes effect.
     pub(in crate::server) async fn across<T>(
         self: &Rc<Self>,
         who: Who,
@@ -112,10 +110,7 @@ impl Router {
         Ok(ran)
     }
 
-    /// Holds all keys of these partitions while `run` works. Then each of them makes the change, if there is one.
-    ///
-    /// # Errors
-    /// [`Failure`].
+    /// Locks all keys of these partitions while `run` executes, then applies `change`, if any, to each partition.
     pub(in crate::server) async fn with_all_held<T>(
         self: &Rc<Self>,
         who: Who,
@@ -130,7 +125,8 @@ impl Router {
         kvd_atomic::write(&way, &self.node().ages, plan, async |_| (run().await, changes())).await
     }
 
-    /// Home is a partition without a leader if there is one: there the request waits, and holds nothing.
+    /// Plans a request. A leaderless partition is preferred as the primary, so that the request waits for the election
+    /// before it holds any locks.
     fn plan(&self, parts: Parts<Want>) -> Plan {
         let node = self.node();
         let rank = |leader: Option<&str>| leader.map(|leader| leader != node.address);
@@ -141,7 +137,7 @@ impl Router {
 }
 
 impl<T> Ran<T> {
-    /// Of each partition the revision of its commit, or else the one that was read.
+    /// Returns each partition's commit revision, or the revision that was read if it has no known commit.
     pub(in crate::server) fn revisions(&self) -> Revisions {
         Revisions(self.read.0.iter().chain(&self.written.0).map(|(partition, at)| (*partition, *at)).collect())
     }

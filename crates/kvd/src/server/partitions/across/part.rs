@@ -1,4 +1,5 @@
-//! A replica as the store of the protocol: what it reads for a coordinator, and how it commits a change with its marks.
+//! Implements the atomic commit protocol's store interface for a replica: reading keys for a coordinator, and
+//! committing a change together with its protocol records.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -20,19 +21,20 @@ use crate::server::delete_prefix::delete_prefix;
 use crate::server::partitions::Needs;
 use crate::server::partitions::router::Served;
 
-/// Work on more keys would hold up the worker's connections.
+/// Work on more keys than this runs on a blocking thread, so that it does not stall the worker's connections.
 const BRIEF_KEYS_MAX: usize = 512;
 
-/// Of the commits between two readings, so many bytes are searched for keys that were absent. More count as a change.
+/// The amount of commit data searched to validate that absent keys stayed absent. Beyond this, the keys are assumed to
+/// have changed.
 const SEARCHED_BYTES_MAX: u64 = 1 << 20;
 
-/// Watches get a commit just after readers do.
+/// How long to wait for a commit to reach the watch feed, which happens just after it becomes visible.
 const FEED_PATIENCE: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(super) struct Part {
     served: Rc<Served>,
-    /// None for a local read.
+    /// The leadership ID, or `None` for a local read.
     reign: Option<u64>,
 }
 
@@ -58,7 +60,7 @@ impl Part {
         self.served.replica.engine()
     }
 
-    /// Does work on so many keys: here, or on a thread that serves no connections.
+    /// Runs `work` inline, or on a blocking thread if it involves many keys.
     async fn work<T: Send + 'static>(
         &self,
         keys: usize,
@@ -72,7 +74,7 @@ impl Part {
         blocking::run(move |_| work(&engine, &mut engine.worker())).await.map_err(|failed| of_problem(&failed.into()))
     }
 
-    /// Whether no commit after `from`, up to `to`, has written one of these keys.
+    /// Returns whether none of these keys was written after `from`, up to and including `to`.
     async fn are_untouched(&self, keys: &[&[u8]], from: Revision, to: Revision) -> Option<bool> {
         let (mut watch, mut bytes) = (self.engine().watch(Some(Revision(from.0 + 1))).ok()?, 0);
         while watch.place() < to {
@@ -99,12 +101,12 @@ impl Store for Part {
         }
         let (want, has_time) = (want.clone(), !executor.lacks_time() || self.engine().has_expiries());
         let reading = self.work(want.keys.len(), move |engine, worker| {
-            // First: it may evict.
+            // Reserve capacity before reading, because reserving may evict keys.
             let room = if is_held { engine.make_room(worker, want.room)? } else { 0 };
             let overdraft = if is_held { engine.overdraft(worker) } else { None };
             let keeps_history = engine.history_versions() > 0;
             let mut credit = overdraft.map(|overdraft| Credit { value_lens: Vec::new(), keeps_history, overdraft });
-            // Before the keys: all that are found are alive then.
+            // Read the time before the keys, so that no key found has expired at that time.
             let (revision, now) =
                 if is_held { (engine.last(), engine.now()) } else { (engine.revision(), engine.readers_now()) };
             let (mut versions, mut bytes) = (Vec::with_capacity(want.keys.len()), 0);
@@ -171,12 +173,13 @@ impl Store for Part {
                 let deleting =
                     self.work(usize::MAX, move |engine, _| delete_prefix(engine, &prefix, &Answer::default()));
                 let deletion = deleting.await.map_err(NotCommitted::Refused)?;
-                // The hold stays, so no client sees the part that is done. Home sends the release again.
+                // The prepared lock remains, so no client sees the partial deletion. The primary partition resends the
+                // release.
                 deletion.failure.map_or(Ok(()), |problem| Err(NotCommitted::Refused(of_problem(&problem))))?;
                 deleted = deletion.deleted;
             }
         }
-        let mark = (!marks.is_empty()).then(|| minicbor::to_vec(&marks).expect("memory takes it"));
+        let mark = (!marks.is_empty()).then(|| minicbor::to_vec(&marks).expect("writing to memory cannot fail"));
         let committing = self.work(effects.len(), move |engine, worker| {
             engine.commit_marked(worker, &effects, mark).map(|cleared| (cleared, worker.position()))
         });
@@ -185,7 +188,7 @@ impl Store for Part {
                 self.engine().reached(position).await.map_err(|_| NotCommitted::Unknown)?;
                 Ok(Applied { revision: position.revision().0, deleted: deleted + cleared })
             }
-            // The store follows another one by now, and has taken no commit.
+            // This replica has become a follower, and nothing was committed.
             Err(Error::OutcomeUnknown | Error::Closed) => Err(NotCommitted::Deposed),
             Err(error) => Err(NotCommitted::Refused(of_error(error))),
         }

@@ -1,4 +1,4 @@
-//! The protocol's messages as work, and the task that takes up what failures have left.
+//! Carries the atomic commit protocol's messages as RPCs, and runs the task that recovers interrupted transactions.
 
 use std::rc::Rc;
 
@@ -10,11 +10,11 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::part::{Part, refusal};
 use crate::server::partitions::{Failed, Group, Kind, Needs, Router, Sessions, Who, Work};
 
-/// One message.
+/// An RPC that carries one protocol message.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server::partitions) struct Step {
-    /// None between leaders.
+    /// The client's identity. `None` for messages between partition leaders.
     #[n(0)]
     who: Option<Who>,
     #[n(1)]
@@ -23,7 +23,7 @@ pub(in crate::server::partitions) struct Step {
     message: Message,
 }
 
-/// From one worker to all leaders, for one client or for none.
+/// Sends protocol messages from one worker to partition leaders, optionally on behalf of a client.
 #[derive(Clone)]
 pub(super) struct Way {
     router: Rc<Router>,
@@ -39,7 +39,8 @@ impl Way {
 
 impl Network for Way {
     async fn call(&self, partition: u16, message: Message) -> Result<Answer, Unanswered> {
-        // What has begun must come to its end, whatever becomes of the token.
+        // Authenticate only the first message to a partition. A started transaction must finish even if its token is
+        // revoked.
         let is_first = matches!(message, Message::Begin(..) | Message::Hold(..) | Message::Look(_));
         let step = Step { who: self.who.clone().filter(|_| is_first), is_local: self.is_local, message };
         Box::pin(self.router.ask(Group::Partition(partition), &step)).await.map_err(|failed| match failed {
@@ -81,14 +82,15 @@ impl Work for Step {
 }
 
 impl Router {
-    /// None unless this node leads the partition.
+    /// Returns the protocol handler for a partition, or `None` unless this node leads it.
     fn leader(self: &Rc<Self>, partition: u16) -> Option<Leader<Part, Way>> {
         let served = self.served(partition)?;
         let ledger = served.replica.ledger()?;
         Some(Leader { store: Part::new(served, Some(ledger.reign())), ledger, network: Way::new(self, None, false) })
     }
 
-    /// For one worker of a server. Ends at once where the store has no partitions.
+    /// Periodically recovers interrupted transactions on the partitions that this node leads. One worker runs this
+    /// task. It returns immediately if the store is not partitioned.
     pub(in crate::server) async fn tend(self: Rc<Self>) {
         let mut times = interval(TEND_PERIOD);
         times.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -96,7 +98,7 @@ impl Router {
             times.tick().await;
         }
         while let Some(node) = self.own().and_then(|own| own.shared.node().cloned()) {
-            // An idle one needs no sessions, which take memory.
+            // Skip idle replicas, to avoid allocating session state for them.
             let busy =
                 node.replicas().into_iter().filter(|replica| replica.ledger().is_some_and(|ledger| !ledger.is_idle()));
             busy.filter_map(|replica| self.leader(replica.number)).for_each(|leader| leader.tend());
