@@ -1,341 +1,337 @@
-//! What a client asks. Protocols translate bytes into these; the engine executes them; nothing else stands between.
-//! A command says nothing of how it arrived or how its reply is written.
+//! Protocol-independent commands. The protocol layers parse requests into these types, and the engine executes them.
 
 use bytes::Bytes;
 
 use crate::{ContentType, Database, Databases, Epoch, Etag, Key, Revision};
 
-/// One request to the store. `'a` is the buffer the keys are borrowed from.
+/// A request to the store. Keys are borrowed from a buffer with lifetime `'a`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command<'a> {
-    /// The value of one key.
+    /// Reads the value of one key.
     Get {
         /// The key.
         key: Key<'a>,
     },
-    /// The values of many keys, all of one revision.
+    /// Reads several keys at a single revision.
     MultiGet {
-        /// Answered in this order; a key may occur more than once.
+        /// The keys to read, in reply order. Duplicates are allowed.
         keys: Vec<Key<'a>>,
         /// Whether one missing key makes the whole command fail.
         require_all: bool,
     },
-    /// Gives one key a value.
+    /// Sets the value of one key.
     Set(Set<'a>),
-    /// Gives many keys a value, all or none. No key may occur twice.
+    /// Sets several keys atomically. Duplicate keys are rejected.
     MultiSet {
-        /// At least one.
+        /// The writes to apply. Must not be empty.
         sets: Vec<Set<'a>>,
     },
     /// Removes one key.
     Delete(Delete<'a>),
-    /// Removes many keys, all or none. A key that occurs twice is deleted once, then missing.
+    /// Removes several keys atomically. A repeated key is deleted once and then counted as missing.
     MultiDelete {
-        /// At least one.
+        /// The deletes to apply. Must not be empty.
         deletes: Vec<Delete<'a>>,
         /// Whether one missing key makes the whole command fail.
         require_all: bool,
     },
-    /// As a get, but counted as nothing, and no use of the key for eviction: for clients that ask for the expiry, the type, or
-    /// whether anything changed.
+    /// Reads a key without updating statistics or the access frequency used for eviction.
     Peek {
         /// The key.
         key: Key<'a>,
     },
-    /// Changes one key by a rule that looks at what it holds.
+    /// Atomically updates a key based on its current value or expiry.
     Modify(Modify<'a>),
-    /// Gives one key what another holds.
+    /// Copies or renames a key.
     Transfer(Transfer<'a>),
-    /// Many commands as one commit, all or none.
+    /// Executes several commands atomically in one commit.
     Transaction(Transaction<'a>),
-    /// One page of a walk over the keys.
+    /// Lists one page of keys in index order.
     List(List<'a>),
-    /// One page of the keys in the order of their bytes.
+    /// Lists one page of keys in byte order.
     ListSorted(ListSorted<'a>),
     /// Removes all keys of database 0.
     Clear,
     /// Removes all keys of these databases, in one commit.
     ClearDatabases(Databases),
-    /// The value that one key had at a revision.
+    /// Reads the value that a key had at a past revision.
     GetAt {
         /// The key.
         key: Key<'a>,
-        /// Counted are the commits up to this one.
+        /// The revision to read at, inclusive.
         revision: Revision,
     },
-    /// The versions that are kept of one key.
+    /// Lists the retained versions of a key.
     History {
         /// The key.
         key: Key<'a>,
     },
-    /// Gives one key an old value of its own.
+    /// Restores an earlier value of a key.
     Rollback(Rollback<'a>),
 }
 
-/// A key and the value it is to have. The value's old content type does not survive.
+/// A write of one key. It also replaces the key's content type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Set<'a> {
     /// The key.
     pub key: Key<'a>,
-    /// Its new value.
+    /// The new value.
     pub value: Bytes,
-    /// Stored with it; none stands for [`ContentType::DEFAULT`].
+    /// The content type to store. `None` means [`ContentType::DEFAULT`].
     pub content_type: Option<ContentType>,
-    /// When the value goes by itself. The key's old expiry survives only by [`Ttl::Keep`].
+    /// When the value expires. Only [`Ttl::Keep`] preserves the key's previous expiry.
     pub ttl: Ttl,
-    /// Judged in the same critical section as the write.
+    /// The precondition, checked atomically with the write.
     pub condition: Condition,
 }
 
 impl<'a> Set<'a> {
-    /// Gives `key` the value `value`, with no content type, the expiry that the store is configured with, and under no condition.
+    /// Creates an unconditional write with no content type and the store's default TTL.
     pub fn new(key: Key<'a>, value: impl Into<Bytes>) -> Self {
         Set { key, value: value.into(), content_type: None, ttl: Ttl::Default, condition: Condition::Always }
     }
 }
 
-/// When a value goes by itself.
-///
-/// # Units
-/// Milliseconds; absolute times since 1970, by the store's own time (see the engine's `tick`).
+/// When a value expires. Times are in milliseconds and use the store's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ttl {
-    /// As the store is configured: after its default time to live, or never.
+    /// Uses the store's default TTL. If none is configured, the value never expires.
     #[default]
     Default,
-    /// Never.
+    /// The value never expires.
     None,
-    /// When the value it replaces would have gone; by default, if there is none.
+    /// Keeps the expiry of the replaced value. A new key gets the default TTL.
     Keep,
-    /// This long after the commit's time.
+    /// Expires this many milliseconds after the commit.
     Ms(u64),
-    /// At this time. One that has passed already makes the key absent at once.
+    /// Expires at this Unix time in milliseconds. A time in the past expires the key immediately.
     At(u64),
 }
 
-/// A key that is to go.
+/// A deletion of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delete<'a> {
     /// The key.
     pub key: Key<'a>,
-    /// Judged in the same critical section as the write.
+    /// The precondition, checked atomically with the delete.
     pub condition: Condition,
 }
 
 impl<'a> Delete<'a> {
-    /// Removes `key`, under no condition.
+    /// Creates an unconditional delete of `key`.
     pub fn new(key: Key<'a>) -> Self {
         Delete { key, condition: Condition::Always }
     }
 }
 
-/// A key that is to have again what it had: value and content type, without an expiry.
+/// A request to restore a key's earlier value and content type. The restored value has no expiry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rollback<'a> {
     /// The key.
     pub key: Key<'a>,
-    /// What it had at this revision.
+    /// The revision whose value is restored.
     pub to: Revision,
-    /// Judged in the same critical section as the write.
+    /// The precondition, checked atomically with the write.
     pub condition: Condition,
 }
 
-/// What must be true of a key for its write to happen.
+/// A precondition that a key must meet for a write to be applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
-    /// Nothing.
+    /// No precondition.
     #[default]
     Always,
     /// The key has no value.
     Absent,
     /// The key has a value.
     Exists,
-    /// The key's current version is of this revision.
+    /// The key was last written at this revision.
     Revision(Revision),
-    /// The key's current version is one of these. Tags of other stores never match.
+    /// The key's current ETag is in this list. ETags from other stores never match.
     AnyOf(Vec<Etag>),
-    /// The key is absent, or its current version is none of these.
+    /// The key is absent, or its current ETag is not in this list.
     NoneOf(Vec<Etag>),
     /// The key's current value has exactly these bytes.
     Value(Bytes),
 }
 
-/// A key, and how its new value or expiry follows from what it holds. A key that is absent counts as an empty value, or as 0.
+/// An atomic read-modify-write of one key. A missing key is treated as an empty value or as 0.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Modify<'a> {
     /// The key.
     pub key: Key<'a>,
-    /// What follows from what.
+    /// The operation to apply.
     pub rule: Rule,
-    /// Judged in the same critical section as the write.
+    /// The precondition, checked atomically with the write.
     pub condition: Condition,
 }
 
-/// How a key changes. What it doesn't mention stays: the content type, and the expiry but for `Expire`. A key that comes into
-/// being by it has no content type, and the expiry that the store is configured with.
+/// A read-modify-write operation. It preserves the content type and, except for `Expire`, the expiry. A key that it
+/// creates has no content type and the store's default TTL.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Rule {
-    /// Adds to a value that is a decimal integer of 64 bits, written without a plus sign or leading zeros.
+    /// Increments a 64-bit decimal integer. The stored value must have no plus sign or leading zeros.
     Increment {
-        /// What is added.
+        /// The amount to add.
         by: i64,
     },
-    /// Adds to a value that is a decimal number, with or without a fraction and an exponent.
+    /// Increments a decimal number, which may have a fraction and an exponent.
     IncrementFloat {
-        /// What is added; finite.
+        /// The amount to add. Must be finite.
         by: f64,
     },
-    /// The same with a number that no float may hold.
+    /// Increments a decimal number by an amount that an `f64` may not represent exactly.
     IncrementDecimal {
-        /// What is added, as text: a finite number, with or without a fraction and an exponent.
+        /// The amount to add, as the text of a finite number with an optional fraction and exponent.
         by: Box<str>,
     },
-    /// Adds bytes at the end. No bytes make an empty value of an absent key.
+    /// Appends bytes to the value. A missing key is created even if `bytes` is empty.
     Append {
-        /// What is added.
+        /// The bytes to append.
         bytes: Bytes,
     },
-    /// Overwrites bytes from an offset on; zeros fill what was missing before it. No bytes change nothing.
+    /// Overwrites part of the value, padding it with zeros up to the offset. Does nothing if `bytes` is empty.
     SetRange {
-        /// Where the first goes, counted from 0.
+        /// The zero-based offset of the first byte to write.
         offset: usize,
-        /// What is written.
+        /// The bytes to write.
         bytes: Bytes,
     },
-    /// Gives the key another expiry, or takes it away. Of a key that is absent it changes nothing.
+    /// Sets or removes the key's expiry. Does nothing if the key is missing.
     Expire {
-        /// When it is to go; `Keep` changes nothing. A time that has passed deletes the key.
+        /// The new expiry. `Keep` changes nothing, and a time in the past deletes the key.
         ttl: Ttl,
-        /// What must be true of the expiry it has.
+        /// The condition that the current expiry must meet.
         only: ExpiryCondition,
     },
 }
 
-/// What must be true of a key's expiry for another to replace it. No expiry counts as one that is later than all.
+/// A precondition for changing a key's expiry. In comparisons, a key without an expiry has an infinite TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExpiryCondition {
-    /// Nothing.
+    /// No precondition.
     #[default]
     Always,
-    /// It has none.
+    /// The key has no expiry.
     Absent,
-    /// It has one.
+    /// The key has an expiry.
     Present,
-    /// The new one is later.
+    /// The new expiry is later than the current expiry.
     Later,
-    /// The new one is earlier.
+    /// The new expiry is earlier than the current expiry.
     Earlier,
-    /// It has one, and the new one is earlier.
+    /// The key has an expiry, and the new expiry is earlier.
     PresentAndEarlier,
 }
 
-/// Gives `to` the value, content type and expiry of `from`.
+/// A copy or rename: `to` receives the value, content type and expiry of `from`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transfer<'a> {
-    /// Whose.
+    /// The source key.
     pub from: Key<'a>,
-    /// To whom.
+    /// The destination key.
     pub to: Key<'a>,
-    /// Whether `to` may have a value already.
+    /// Whether an existing destination key may be overwritten.
     pub replace: bool,
-    /// Whether `from` keeps it.
+    /// Whether the source key is kept (a copy) or deleted (a rename).
     pub keep: bool,
 }
 
-/// Commands that take effect at one revision, or not at all. Each sees what those before it did.
+/// Commands that commit atomically at one revision. Each command sees the writes of the earlier commands.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Transaction<'a> {
-    /// What must be true for `commands` to be carried out.
+    /// The preconditions that must all hold for `commands` to run.
     pub checks: Vec<Check<'a>>,
-    /// Commands on keys that they name: no lists, no clear, no transactions.
+    /// The commands to run. Lists, clears, history commands and nested transactions are not allowed.
     pub commands: Vec<Command<'a>>,
-    /// Carried out instead when a check fails; without it a failed check refuses the transaction.
+    /// The commands to run instead if a check fails. If `None`, a failed check rejects the transaction.
     pub otherwise: Option<Vec<Command<'a>>>,
-    /// What a command that fails means for the others.
+    /// How the transaction handles a failed command.
     pub on_failure: OnFailure,
 }
 
-/// A key and what must be true of it.
+/// A transaction's precondition on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check<'a> {
     /// The key.
     pub key: Key<'a>,
-    /// What must be true.
+    /// The condition that the key must meet.
     pub condition: Condition,
 }
 
-/// What a command that fails inside a transaction means for the others.
+/// How a transaction handles a failed command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnFailure {
-    /// Nothing of the transaction happens.
+    /// Aborts the transaction without changing anything.
     #[default]
     Abort,
-    /// The others are carried out; its own answer says what was wrong.
+    /// Runs the remaining commands. The failed command's reply contains the error.
     Continue,
 }
 
-/// One page of a walk over all keys that begin with a prefix, in the order of the index.
+/// A request for one page of the keys with a given prefix, in index order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct List<'a> {
-    /// Only keys that begin with these bytes.
+    /// The prefix that listed keys must start with.
     pub prefix: Key<'a>,
-    /// Most items wanted on this page; the page may be shorter, also when more follow.
+    /// The maximum number of items. A page can be shorter even when more pages follow.
     pub limit: usize,
-    /// Where the page before ended; none for the first.
+    /// The cursor returned with the previous page, or `None` for the first page.
     pub cursor: Option<Cursor>,
-    /// How much of each item is wanted.
+    /// How much detail to return for each key.
     pub values: ListValues,
 }
 
-/// One page of all keys that begin with a prefix, in the order of their bytes. The index has no such order: a walk over every key
-/// there is finds the names that come next, those of the following pages too.
+/// A request for one page of the keys with a given prefix, in byte order. The index is unordered, so the store scans
+/// all keys and caches the names for the following pages.
 ///
-/// # Shape
-/// With a delimiter, keys that have one behind the prefix are not items: they stand together as what they begin with, up to
-/// the delimiter and with it, which comes once. Items and such prefixes are in one order and count alike.
+/// Keys that contain the delimiter after the prefix are grouped into one common prefix, which ends with the delimiter.
+/// Items and common prefixes are sorted together, and both count toward the limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListSorted<'a> {
-    /// Only keys that begin with these bytes.
+    /// The prefix that listed keys must start with.
     pub prefix: Key<'a>,
-    /// Ends what keys are put together by; not empty.
+    /// The separator used to group keys into common prefixes. Must not be empty.
     pub delimiter: Option<Key<'a>>,
-    /// Most items and prefixes wanted on this page; the page may be shorter, also when more follow.
+    /// The maximum number of items and common prefixes. A page can be shorter even when more pages follow.
     pub limit: usize,
-    /// The item or prefix that the page before ended with; none for the first page.
+    /// The last item or common prefix of the previous page, or `None` for the first page.
     pub after: Option<Key<'a>>,
-    /// The page before had this as its `rest`. Without it, or when that is not kept any more, a new walk finds the names.
+    /// The `rest` of the previous page, which identifies its cached names. If it is `None` or the names were dropped,
+    /// the store scans again.
     pub rest: Option<u64>,
-    /// How much of each item is wanted.
+    /// How much detail to return for each key.
     pub values: ListValues,
 }
 
-/// How much a list tells of each key.
+/// How much detail a listing returns for each key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ListValues {
-    /// The key alone.
+    /// Only the key.
     None,
     /// Revision, size and content type.
     #[default]
     Meta,
-    /// The value too.
+    /// The metadata and the value.
     Full,
 }
 
-/// Where a walk goes on: a position in one store's order of hashes. Opaque to clients.
+/// The position at which a scan resumes, in the store's hash order. Opaque to clients.
 ///
-/// A walk in this order is undisturbed by growth: a key that is present all the time comes exactly once.
+/// Index growth does not affect this order, so a key that exists throughout a scan is returned exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
-    /// The store and the run whose hashes these are; a cursor of another is refused.
+    /// Identifies the store and the server run that issued the cursor. A cursor from any other is rejected.
     pub epoch: Epoch,
-    /// Keys with this hash or a higher one are still to come.
+    /// The lowest hash that has not been scanned yet.
     pub next_hash: u64,
-    /// Whether it is a keyed hash: a store turns to that when keys were chosen to collide, and then walks begin again.
+    /// Whether `next_hash` is a keyed hash. A store switches to keyed hashing when it detects hash flooding, and scans
+    /// must then restart.
     pub is_keyed: bool,
 }
 
 impl Command<'_> {
-    /// The key of a command that names one alone.
+    /// Returns the key of a single-key command.
     pub fn single_key(&self) -> Option<&Key<'_>> {
         match self {
             Command::Get { key } | Command::Peek { key } => Some(key),
@@ -348,7 +344,7 @@ impl Command<'_> {
         }
     }
 
-    /// Makes it a command on this database.
+    /// Makes the command operate on `database`.
     pub fn select(&mut self, database: Database) {
         let select = |key: &mut Key<'_>| key.select(database);
         match self {
@@ -375,7 +371,7 @@ impl Command<'_> {
         }
     }
 
-    /// The same command, owning its keys: it outlives the buffer they were borrowed from.
+    /// Copies any borrowed keys so that the command can outlive the request buffer.
     pub fn into_owned(self) -> Command<'static> {
         match self {
             Command::Get { key } => Command::Get { key: key.into_owned() },
@@ -411,14 +407,14 @@ impl Command<'_> {
 }
 
 impl Set<'_> {
-    /// The same, owning its key.
+    /// Copies the key if it is borrowed.
     pub fn into_owned(self) -> Set<'static> {
         Set { key: self.key.into_owned(), ..self }
     }
 }
 
 impl<'a> Transaction<'a> {
-    /// The commands that are carried out, unless a failed check refuses it.
+    /// Returns `otherwise` if it exists and a check failed, or else `commands`.
     pub fn branch(&self, checks_hold: bool) -> &[Command<'a>] {
         self.otherwise.as_ref().filter(|_| !checks_hold).unwrap_or(&self.commands)
     }

@@ -1,4 +1,4 @@
-//! The sixteen key spaces of a store, and sets of them. Knows nothing of how a store keeps them apart.
+//! The 16 databases (key spaces) of a store, and sets of databases.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use std::str::FromStr;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Database(u8);
 
-/// The text is not the number of a database.
+/// The error returned when parsing an invalid database number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a database is a number from 0 to {}", Database::COUNT - 1)]
 pub struct UnknownDatabase;
@@ -16,25 +16,25 @@ impl Database {
     /// Database 0.
     pub const ZERO: Database = Database(0);
 
-    /// How many databases a store has.
+    /// The number of databases in a store.
     pub const COUNT: usize = 16;
 
-    /// The database with this number, if there is one.
+    /// Returns the database with this number, or `None` if the number is out of range.
     pub const fn new(number: u8) -> Option<Database> {
         if (number as usize) < Database::COUNT { Some(Database(number)) } else { None }
     }
 
-    /// Its number.
+    /// Returns the database number.
     pub const fn number(self) -> u8 {
         self.0
     }
 
-    /// Its place in an array of [`Database::COUNT`] items.
+    /// Returns the database number as an index into an array of [`Database::COUNT`] items.
     pub const fn index(self) -> usize {
         self.0 as usize
     }
 
-    /// All databases, in order.
+    /// Returns all databases in ascending order.
     pub fn all() -> impl Iterator<Item = Database> + Clone {
         (0..Database::COUNT as u8).map(Database)
     }
@@ -59,24 +59,24 @@ impl FromStr for Database {
 pub struct Databases(u16);
 
 impl Databases {
-    /// No database.
+    /// The empty set.
     pub const NONE: Databases = Databases(0);
 
-    /// Every database.
+    /// The set of all databases.
     pub const ALL: Databases = Databases(u16::MAX);
 
-    /// These and one more.
+    /// Returns this set with `database` added.
     #[must_use]
     pub const fn with(self, database: Database) -> Databases {
         Databases(self.0 | 1 << database.0)
     }
 
-    /// Whether the set has this database.
+    /// Returns whether the set contains `database`.
     pub const fn contains(self, database: Database) -> bool {
         self.0 >> database.0 & 1 == 1
     }
 
-    /// Its databases, in order.
+    /// Returns the databases of the set in ascending order.
     pub fn iter(self) -> impl Iterator<Item = Database> + Clone {
         Database::all().filter(move |database| self.contains(*database))
     }

@@ -1,50 +1,51 @@
-//! What the store decided: the one form of a change that the live write path applies, and that journal, recovery and
-//! replication will carry.
+//! The representation of a committed change, shared by the write path, the journal, recovery and replication.
 
 use bytes::Bytes;
 
 use crate::{ContentType, Database, Key};
 
-/// A change of one key, or of all. Deterministic (an increment is recorded as its result, a time to live as an absolute time)
-/// and idempotent (applying it again, at the same revision, changes nothing). Its revision is that of the commit it belongs to.
+/// A change to one key or to a whole database.
+///
+/// Effects are deterministic: an increment is recorded as its result, and a TTL as an absolute time. They are also
+/// idempotent: applying an effect again at its commit's revision changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<'a> {
-    /// The key has this value from now on.
+    /// Sets the value of a key.
     Put {
         /// The key.
         key: Key<'a>,
-        /// The whole new value.
+        /// The complete new value.
         value: Bytes,
-        /// Stored with it.
+        /// The content type stored with the value.
         content_type: Option<ContentType>,
-        /// When it goes by itself, in milliseconds since 1970; none for never.
+        /// The expiry as a Unix time in milliseconds, or `None` if the value never expires.
         expires_at_ms: Option<u64>,
     },
-    /// The key has no value from now on.
+    /// Removes a key.
     Delete {
         /// The key.
         key: Key<'a>,
-        /// Why it went.
+        /// Why the key was removed.
         reason: Reason,
     },
-    /// No key of this database has a value from now on. Its commit has no other kind of effect.
+    /// Removes all keys of a database. A commit that contains a clear contains only clears.
     Clear(Database),
 }
 
-/// Why a key went.
+/// Why a key was removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reason {
-    /// A client said so.
+    /// A client deleted the key.
     #[default]
     Asked,
-    /// Its time had come.
+    /// The key expired.
     Expired,
-    /// Its memory was needed.
+    /// The key was evicted to free memory.
     Evicted,
 }
 
 impl Effect<'_> {
-    /// The same effect, owning its key.
+    /// Copies the key if it is borrowed.
     pub fn into_owned(self) -> Effect<'static> {
         match self {
             Effect::Put { key, value, content_type, expires_at_ms } => {

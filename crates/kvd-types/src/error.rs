@@ -1,171 +1,175 @@
-//! Why a command was not carried out. An error is a cause with a stable code and properties; how a protocol words its
-//! answer, and with which status, is the wire's business.
+//! Command errors and their stable codes. The protocol layers map them to responses and status codes.
 
 use crate::{Etag, Key, LimitExceeded, Revision};
 
-/// A command that was refused: nothing of it has happened. But for one, [`OutcomeUnknown`](Error::OutcomeUnknown).
+/// The reason a command failed. A failed command has no effect, except possibly with
+/// [`OutcomeUnknown`](Error::OutcomeUnknown).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Every key was required and some are missing.
+    /// The command required all keys to exist, and some are missing.
     #[error("{} of {total} keys are missing", missing.len())]
     Missing {
         /// Positions of the missing keys in the command.
         missing: Vec<usize>,
-        /// Keys in the command.
+        /// The number of keys in the command.
         total: usize,
     },
     /// A condition did not hold.
     #[error("{} of {total} items failed their condition; nothing was changed", failures.len())]
     PreconditionFailed {
-        /// Which, and what was found instead.
+        /// The items whose condition failed, with their current versions.
         failures: Vec<ItemFailure>,
-        /// Items in the command.
+        /// The number of items in the command.
         total: usize,
     },
-    /// One key was given two values at once.
+    /// A batch sets the same key twice.
     #[error("items {first} and {second} name the same key; nothing was changed")]
     DuplicateKey {
         /// Position of the first item with the key.
         first: usize,
-        /// Position of the second.
+        /// Position of the second item with the key.
         second: usize,
     },
     /// A batch without items.
     #[error("a batch needs at least one item")]
     EmptyBatch,
-    /// Something is larger than the configured limit.
+    /// The request exceeds a configured limit.
     #[error(transparent)]
     LimitExceeded(#[from] LimitExceeded),
-    /// The cursor is of another store, of this one before it was restarted, or of before its keys were put into another order.
-    #[error("the cursor is of another store, or of another order of its keys; begin the walk again without a cursor")]
+    /// The cursor comes from another store, or was issued before a restart or a rehash.
+    #[error("the cursor belongs to another store or is out of date; restart the listing without a cursor")]
     StaleCursor,
-    /// The state that a transaction, a list or an export was reading is no longer kept: it grew too old, or memory ran short.
-    #[error("the state of revision {revision} is no longer kept; begin again at the newest")]
+    /// The revision that a transaction, listing or export was reading has been discarded because of its age or memory
+    /// pressure.
+    #[error("the state of revision {revision} is no longer kept; start again at the latest revision")]
     SnapshotTooOld {
         /// The revision that was read.
         revision: Revision,
     },
-    /// Old versions are asked for, and none are kept.
+    /// The command needs key history, which is disabled.
     #[error(
-        "this store keeps no older versions; start it with --history N, or history.versions in its configuration, to keep N of \
-         each key from then on"
+        "key history is disabled; start the server with --history N, or set history.versions, to keep N older \
+         versions of each key from then on"
     )]
     HistoryOff,
-    /// What the key had at a revision is no longer known.
-    #[error("what the key had at revision {revision} is no longer kept; its history tells which versions are")]
+    /// The key's version at the requested revision has been discarded.
+    #[error("the key's version at revision {revision} is no longer kept; the key's history lists the available \
+         versions")]
     VersionDropped {
-        /// The revision that was asked for.
+        /// The requested revision.
         revision: Revision,
     },
     /// A rollback to a revision at which the key had no value.
     #[error("the key had no value at revision {revision}; nothing was changed")]
     NoVersion {
-        /// The revision that was asked for.
+        /// The requested revision.
         revision: Revision,
     },
-    /// A revision that no commit has yet.
-    #[error("revision {revision} has not been given yet; the newest is {newest}")]
+    /// The requested revision is newer than the latest commit.
+    #[error("revision {revision} does not exist yet; the latest revision is {newest}")]
     FutureRevision {
-        /// The revision that was asked for.
+        /// The requested revision.
         revision: Revision,
-        /// The newest one.
+        /// The latest revision.
         newest: Revision,
     },
-    /// A key that a transaction has read was changed by another commit. Nothing of the transaction has happened.
-    #[error("{} of the keys this transaction read have changed since; nothing was changed, begin it again", keys.len())]
+    /// Another commit changed a key that the transaction read. The transaction had no effect.
+    #[error("{} of the keys that this transaction read have changed; nothing was changed, retry the transaction", keys.len())]
     Conflict {
-        /// Which keys.
+        /// The keys that changed.
         keys: Vec<Key<'static>>,
     },
-    /// A command that a transaction of this mode can't carry out.
+    /// The command is not allowed in this kind of transaction.
     #[error("{what}")]
     NotInTransaction {
-        /// What it was and what to do instead.
+        /// A message that describes the problem and how to avoid it.
         what: &'static str,
     },
-    /// A value that was to be added to is no decimal integer of 64 bits.
-    #[error("the value is not a decimal integer of 64 bits; nothing was changed")]
+    /// The value to increment is not a 64-bit decimal integer.
+    #[error("the value is not a 64-bit decimal integer; nothing was changed")]
     NotAnInteger,
-    /// A value that was to be added to is no decimal number.
+    /// The value to increment is not a decimal number.
     #[error("the value is not a decimal number; nothing was changed")]
     NotANumber,
-    /// A sum does not fit.
+    /// The result of an increment is out of range.
     #[error("the sum is out of range; nothing was changed")]
     Overflow,
-    /// A command of a transaction failed, and so nothing of the transaction has happened.
+    /// A command failed and aborted its transaction.
     #[error("operation {index}: {error}")]
     OperationFailed {
-        /// Position of the command; `otherwise` counts on after `commands`.
+        /// Position of the failed command. Commands in `otherwise` are numbered after those in `commands`.
         index: usize,
-        /// What was wrong with it.
+        /// The command's error.
         error: Box<Error>,
     },
-    /// All places for open transactions are taken.
-    #[error("{max} transactions are open, which is the most there may be; end one, or wait")]
+    /// The limit on open transactions has been reached.
+    #[error("the limit of {max} open transactions has been reached; commit or abort a transaction, or try again \
+         later")]
     TooManyTransactions {
         /// The limit.
         max: usize,
     },
-    /// There is no room for what was to be written. Deletes still work.
+    /// The write would exceed the memory limit. Deletes still work.
     #[error(
-        "memory is full: {needed} bytes needed, {used} of {max} in use; nothing was changed. Delete keys, raise the limit \
-         (memory.max), or let keys of little use make room (memory.policy = \"evict\")"
+        "memory is full: {needed} bytes needed, {used} of {max} in use; nothing was changed. Delete keys, raise the \
+         limit (memory.max), or enable eviction (memory.policy = \"evict\")"
     )]
     MemoryFull {
-        /// What the write would have taken, in bytes.
+        /// The memory that the write needs, in bytes.
         needed: u64,
-        /// What is in use, in bytes.
+        /// The memory in use, in bytes.
         used: u64,
         /// The limit, in bytes.
         max: u64,
     },
-    /// What was to be written needs more memory than the limit would leave to an empty store.
+    /// The write would exceed the memory limit even if the store were empty.
     #[error(
-        "this needs {needed} bytes of memory, {} more than memory.max leaves to one write, whatever is deleted; nothing was \
-         changed. Write so much less at once, or raise memory.max",
+        "this write needs {needed} bytes of memory, {} more than memory.max allows even in an empty store; nothing \
+         was changed. Write less data at once, or raise memory.max",
         .needed - .most
     )]
     NeverFits {
-        /// What the write would have taken, in bytes.
+        /// The memory that the write needs, in bytes.
         needed: u64,
-        /// What it may take, in bytes.
+        /// The most memory that one write may use, in bytes.
         most: u64,
     },
-    /// There is no room on the disk. Deletes still work as long as some is left for them.
+    /// The disk is full. Deletes still work until the space reserved for them runs out.
     #[error(
-        "the disk is full: no {needed} bytes beside what the next snapshot needs; nothing was changed. Free space on it, or \
-         delete keys"
+        "the disk is full: this write needs {needed} bytes in addition to the space reserved for the next snapshot; \
+         nothing was changed. Free disk space, or delete keys"
     )]
     DiskFull {
-        /// What the write would have taken, in bytes.
+        /// The disk space that the write needs, in bytes.
         needed: u64,
     },
-    /// The system has no open file or no memory left for the journal's next part.
+    /// The operating system has run out of file descriptors or memory for the next journal segment.
     #[error(
-        "the system has no open file or no memory left for the journal; nothing was changed. Try again; /readyz and kvcli stats \
-         say what is missing"
+        "the system is out of file descriptors or memory for the journal; nothing was changed. Try again; /readyz \
+         and kvcli stats show the cause"
     )]
     Shortage,
-    /// A write to the disk has failed: until a restart no write is taken, and reads go on.
-    #[error("the journal has failed and takes no writes until the server is restarted; nothing was changed")]
+    /// A journal write failed. Reads still work, but writes are rejected until a restart.
+    #[error("the journal has failed, and writes are rejected until the server is restarted; nothing was changed")]
     JournalFailed,
-    /// A write to the disk has failed while the command waited for it.
+    /// The journal failed or the leader changed while the command was in flight. The command may or may not have taken
+    /// effect.
     #[error(
-        "this was under way when the journal failed, or another member of the cluster began to lead: it may or may not have \
-         happened; look before you try again"
+        "the journal failed or the cluster leader changed while this request was in flight: it may or may not have \
+         taken effect; check before you retry"
     )]
     OutcomeUnknown,
-    /// A write to another database than 0, in a cluster of which some member may know no other.
+    /// The write targets a database other than 0, and some cluster member may support only database 0.
     #[error(
-        "databases 1 to 15 take writes only once every member of the cluster runs a kvd that has them; nothing was changed. \
-         Upgrade and start all members, or remove those that are gone"
+        "databases 1 to 15 accept writes only once every member of the cluster runs a version that supports them; \
+         nothing was changed. Upgrade and start all members, or remove members that no longer exist"
     )]
     OlderMember,
     /// The store is stopping.
     #[error("the store is closed")]
     Closed,
-    /// A walk over all keys was broken off, since nobody waited for its result any more. So nobody is told.
-    #[error("the client is gone, so its list was broken off")]
+    /// A scan was canceled because its client disconnected, so no client receives this error.
+    #[error("the listing was canceled because the client disconnected")]
     Abandoned,
 }
 
@@ -174,12 +178,12 @@ pub enum Error {
 pub struct ItemFailure {
     /// Position of the item in the command.
     pub index: usize,
-    /// The key's current version; none when it is absent.
+    /// The key's current version, or `None` if the key is missing.
     pub have: Option<Etag>,
 }
 
 impl Error {
-    /// A stable name for scripts to compare.
+    /// Returns a stable, machine-readable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Error::Missing { .. } => "not-found",
@@ -210,7 +214,7 @@ impl Error {
         }
     }
 
-    /// Whether the same command can succeed later without being changed.
+    /// Returns whether the same command can succeed if it is retried later.
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,

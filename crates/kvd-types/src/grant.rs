@@ -1,79 +1,79 @@
-//! What a client may do with keys, told by how the keys begin. Knows nothing of how a client says who it is.
+//! Authorization of commands by key prefix and database.
 
 use crate::{Check, Command, Database, Databases, Key};
 
-/// The rights of a client. The default has none.
+/// A client's permissions. The default allows nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grant {
-    /// Keys that begin with one of these may be read.
+    /// The key prefixes that the client may read.
     pub reads: Vec<Vec<u8>>,
-    /// Keys that begin with one of these may be read and written.
+    /// The key prefixes that the client may read and write.
     pub writes: Vec<Vec<u8>>,
-    /// Everything is allowed, control of the server too.
+    /// Whether the client may do everything, including server administration.
     pub is_admin: bool,
-    /// The databases in which `reads` and `writes` apply; none for all.
+    /// The databases in which `reads` and `writes` apply, or `None` for all databases.
     pub databases: Option<Databases>,
 }
 
-/// A part of a command that a grant does not cover.
+/// A part of a command that the client is not permitted to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forbidden {
-    /// Whether it is a write.
+    /// Whether the denied access is a write.
     pub is_write: bool,
-    /// Where in the command it is.
+    /// The part of the command that was denied.
     pub part: Part,
 }
 
 /// A part of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// The command itself, or its one key.
+    /// The whole command, or its only key.
     Whole,
-    /// The item at this position. Of a transaction `otherwise` counts on after `commands`.
+    /// The item at this position. In a transaction, commands in `otherwise` are numbered after those in `commands`.
     Item(usize),
     /// The check at this position.
     Check(usize),
 }
 
 impl Grant {
-    /// Every right.
+    /// Returns a grant with all permissions.
     pub fn all() -> Grant {
         Grant { is_admin: true, ..Grant::default() }
     }
 
-    /// Whether the rights by prefix apply in this database.
+    /// Returns whether the prefix permissions apply in `database`.
     pub fn covers(&self, database: Database) -> bool {
         self.is_admin || self.databases.is_none_or(|databases| databases.contains(database))
     }
 
-    /// Whether the key may be read in a covered database; or, of a prefix, every key that begins with it.
+    /// Returns whether every key that starts with `prefix` may be read in a covered database.
     pub fn reads(&self, prefix: &[u8]) -> bool {
         self.writes(prefix) || self.reads.iter().any(|granted| prefix.starts_with(granted))
     }
 
-    /// The same for writing.
+    /// Returns whether every key that starts with `prefix` may be written in a covered database.
     pub fn writes(&self, prefix: &[u8]) -> bool {
         self.is_admin || self.writes.iter().any(|granted| prefix.starts_with(granted))
     }
 
-    /// Whether there are keys that may be read.
+    /// Returns whether the client may read at least some keys.
     pub fn reads_any(&self) -> bool {
         self.is_admin || !self.reads.is_empty() || !self.writes.is_empty()
     }
 
-    /// Whether there are keys that may be written.
+    /// Returns whether the client may write at least some keys.
     pub fn writes_any(&self) -> bool {
         self.is_admin || !self.writes.is_empty()
     }
 
-    /// Whether all of a command is covered.
+    /// Checks that the whole command is permitted.
     ///
     /// # Errors
-    /// The first part that is not.
+    /// Returns the first part of the command that is denied.
     pub fn allows(&self, command: &Command<'_>) -> Result<(), Forbidden> {
         let read = |key: &Key<'_>| self.judge(false, key);
         let write = |key: &Key<'_>| self.judge(true, key);
-        // Without a wildcard: a new command does not compile before it has an arm here.
+        // No wildcard arm, so that a new command fails to compile until it has a permission check.
         match command {
             Command::Get { key } | Command::Peek { key } | Command::GetAt { key, .. } | Command::History { key } => {
                 read(key)
@@ -111,7 +111,7 @@ impl Grant {
     }
 }
 
-/// Judges items in order, and names the first that is not covered by its position.
+/// Checks the items in order, and reports the position of the first denied item.
 fn each<T>(items: impl IntoIterator<Item = T>, judge: impl Fn(T) -> Result<(), Forbidden>) -> Result<(), Forbidden> {
     items.into_iter().enumerate().try_for_each(|(index, item)| {
         judge(item).map_err(|forbidden| Forbidden { part: Part::Item(index), ..forbidden })
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn rights_are_told_by_how_a_key_begins() {
+    fn permissions_match_key_prefixes() {
         let grant = grant();
         assert!(grant.reads(b"config/a") && grant.reads(b"config/") && grant.reads(b"jobs/1"));
         assert!(!grant.reads(b"config") && !grant.reads(b"") && !grant.reads(b"Config/a"));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_outside_of_the_grant_refuses_a_whole_command() {
+    fn one_forbidden_key_rejects_the_whole_command() {
         let get = |name| Command::Get { key: key(name) };
         let set = |name| Command::Set(Set::new(key(name), "1"));
         let transfer =

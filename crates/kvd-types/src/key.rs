@@ -1,5 +1,5 @@
-//! A key: any string of bytes up to [`KEY_BYTES_CEILING`], in one database. Never normalised, never case-folded.
-//! Knows nothing of how a key is written in a URL, a JSON body or a command line.
+//! Keys: arbitrary byte strings of up to [`KEY_BYTES_CEILING`] bytes within a database. Keys are never normalized or
+//! case-folded.
 
 use std::borrow::{Borrow, Cow};
 use std::fmt;
@@ -7,29 +7,29 @@ use std::hash::{Hash, Hasher};
 
 use crate::{Database, KEY_BYTES_CEILING};
 
-/// A key, borrowed from the request that named it or owned.
+/// A key, either owned or borrowed from a request.
 ///
-/// A get borrows its key from the connection's buffer, so that looking a key up allocates nothing.
+/// Borrowing from the connection's buffer lets a lookup run without allocating.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key<'a> {
-    /// First, so that keys are ordered by it first.
+    /// Declared first so that the derived ordering compares databases first.
     database: Database,
     bytes: Cow<'a, [u8]>,
 }
 
-/// The bytes offered as a key are more than [`KEY_BYTES_CEILING`].
+/// The error returned for a key longer than [`KEY_BYTES_CEILING`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a key has at most {KEY_BYTES_CEILING} bytes, this one has {actual}")]
+#[error("a key may have at most {KEY_BYTES_CEILING} bytes, found {actual}")]
 pub struct KeyTooLong {
-    /// Length of what was offered, in bytes.
+    /// The length of the rejected key, in bytes.
     pub actual: usize,
 }
 
 impl<'a> Key<'a> {
-    /// Takes `bytes` as a key of database 0; the empty string is a key like any other.
+    /// Creates a key in database 0. The empty string is a valid key.
     ///
     /// # Errors
-    /// [`KeyTooLong`] above [`KEY_BYTES_CEILING`].
+    /// Returns [`KeyTooLong`] if `bytes` is longer than [`KEY_BYTES_CEILING`].
     pub fn new(bytes: impl Into<Cow<'a, [u8]>>) -> Result<Self, KeyTooLong> {
         let bytes = bytes.into();
         if bytes.len() > KEY_BYTES_CEILING {
@@ -38,12 +38,12 @@ impl<'a> Key<'a> {
         Ok(Key { database: Database::ZERO, bytes })
     }
 
-    /// The empty key.
+    /// Returns the empty key.
     pub const fn empty() -> Self {
         Key { database: Database::ZERO, bytes: Cow::Borrowed(&[]) }
     }
 
-    /// The key with the same bytes in this database.
+    /// Returns the key with the same bytes in `database`.
     #[must_use]
     pub fn in_database(mut self, database: Database) -> Self {
         self.select(database);
@@ -54,37 +54,37 @@ impl<'a> Key<'a> {
         self.database = database;
     }
 
-    /// The database that it is in.
+    /// Returns the key's database.
     pub fn database(&self) -> Database {
         self.database
     }
 
-    /// The key's bytes.
+    /// Returns the key's bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// The key as text, if it is UTF-8.
+    /// Returns the key as text if it is valid UTF-8.
     pub fn as_text(&self) -> Option<&str> {
         std::str::from_utf8(&self.bytes).ok()
     }
 
-    /// Length in bytes.
+    /// Returns the key's length in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether this is the empty key.
+    /// Returns whether this is the empty key.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// The same key, borrowed from this one.
+    /// Returns a key that borrows this key's bytes.
     pub fn borrow(&self) -> Key<'_> {
         Key { database: self.database, bytes: Cow::Borrowed(&self.bytes) }
     }
 
-    /// The same key, owning its bytes.
+    /// Copies the bytes if they are borrowed.
     pub fn into_owned(self) -> Key<'static> {
         Key { database: self.database, bytes: Cow::Owned(self.bytes.into_owned()) }
     }
@@ -103,7 +103,8 @@ impl Hash for Key<'_> {
     }
 }
 
-/// In a map whose keys are all of one database, a key is found by its bytes: they are ordered and hashed alike.
+/// Allows map lookups by bytes. This is valid only if all keys in the map belong to one database, because only then are
+/// keys ordered like their bytes.
 impl Borrow<[u8]> for Key<'_> {
     fn borrow(&self) -> &[u8] {
         &self.bytes
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ceiling_is_inclusive() {
+    fn maximum_key_length_is_inclusive() {
         assert_eq!(Key::new(vec![b'k'; KEY_BYTES_CEILING]).unwrap().len(), KEY_BYTES_CEILING);
         assert_eq!(Key::new(vec![b'k'; KEY_BYTES_CEILING + 1]), Err(KeyTooLong { actual: KEY_BYTES_CEILING + 1 }));
     }

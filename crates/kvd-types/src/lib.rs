@@ -1,12 +1,10 @@
-//! The vocabulary of kvd, shared by the engine, the wire and the client.
+//! Core types shared by kvd's engine, protocol layers and client.
 //!
-//! Three words run through every layer, and each has one home here:
-//!
-//! | word | what it is | file |
+//! | type | meaning | module |
 //! |---|---|---|
-//! | [`Command`] | what a client asks | `command` |
-//! | [`Effect`] | what the store decided, deterministic and idempotent | `effect` |
-//! | [`Reply`] | what the client is told | `reply` |
+//! | [`Command`] | a client's request | `command` |
+//! | [`Effect`] | a committed change, deterministic and idempotent | `effect` |
+//! | [`Reply`] | the result of a successful command | `reply` |
 //!
 //! Nothing in this crate does I/O, starts a thread, or reads a clock.
 

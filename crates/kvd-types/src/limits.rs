@@ -1,6 +1,7 @@
-//! Every bound on what comes from outside, in one place, with their relations checked at compile time.
-//! Knows the numbers; who enforces them is said with each. They bound what a client sends, not what is stored: data of a time
-//! with higher limits can be read, exported, imported, moved and deleted.
+//! Limits on client input. The relations between the defaults are checked at compile time.
+//!
+//! The limits apply to requests, not to stored data. Data written under higher limits can still be read, exported,
+//! imported, moved and deleted.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,54 +11,56 @@ use crate::{Command, Key, Rule, Transaction};
 /// Longest key that any configuration allows, in bytes. Enforced by [`Key::new`].
 pub const KEY_BYTES_CEILING: usize = 65_536;
 
-/// Longest URL, in bytes. Enforced by the HTTP parser; longer keys travel in batch bodies.
+/// Maximum URL length in bytes, enforced by the HTTP parser. Longer keys must be sent in a header or a batch body.
 pub const URL_BYTES_MAX: usize = 65_534;
 
-/// What of a request's head can be keys', in bytes: in the URL, or in base64url in a header of its own. A page of a list names
-/// two: the prefix, and where the page before has ended. Granted by the HTTP parser beside the other headers.
+/// Extra bytes that the HTTP parser allows in a request head for keys, either in the URL or in base64url headers. A
+/// list request carries two keys: the prefix and the last key of the previous page.
 pub const KEY_HEAD_BYTES_MAX: usize = 2 * ((KEY_BYTES_CEILING * 4).div_ceil(3) + 16);
 
-/// Items on a page when the client names no number.
+/// The default number of items on a page.
 pub const LIST_ITEMS_DEFAULT: usize = 1_000;
 
-/// Most items on a page.
+/// The maximum number of items on a page.
 pub const LIST_ITEMS_MAX: usize = 10_000;
 
-/// What a stored key takes beside key, value and content type, at most, in bytes: for estimates.
+/// An upper estimate of the memory overhead per key in bytes, excluding the key, value and content type.
 pub const RECORD_OVERHEAD_BYTES: u64 = 64;
 
-/// The configurable limits; [`Default`] gives what README and /v1/info document.
+/// The configurable limits. [`Default`] returns the documented defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Longest key that a client gives a value, in bytes. Checked by [`Limits::check`].
+    /// Maximum length of a key that a client writes, in bytes. Checked by [`Limits::check`].
     pub key_bytes_max: usize,
-    /// Longest value that a client sends or makes, in bytes. Checked by [`Limits::check`], and before a body is read.
+    /// Maximum length of a value that a client writes, in bytes. Checked by [`Limits::check`], and before a body is
+    /// read.
     pub value_bytes_max: usize,
-    /// Most items in one batch. Checked by [`Limits::check`], and while a batch is parsed.
+    /// Maximum number of items in a batch. Checked by [`Limits::check`], and while a batch is parsed.
     pub batch_items_max: usize,
-    /// Most checks and commands in one transaction, both branches together; a command of many keys counts each. Checked by
-    /// [`Limits::check`].
+    /// Maximum number of checks and commands in both branches of a transaction. A multi-key command counts once per
+    /// key. Checked by [`Limits::check`].
     pub transaction_ops_max: usize,
-    /// Longest batch body, in bytes, and most bytes of several values in one answer. Checked while a body is read, and before
-    /// an answer is built.
+    /// Maximum size in bytes of a batch body, and of all values in a multi-value response. Checked while a body is read
+    /// and before a response is built.
     pub batch_bytes_max: usize,
-    /// All request bodies in memory together, in bytes. Kept by the server's inbound budget.
+    /// Maximum total size of the request bodies in memory, in bytes. Enforced by the server.
     pub inbound_bytes_max: usize,
-    /// Headers together, in bytes. Enforced by the HTTP parser, which grants a key [`KEY_HEAD_BYTES_MAX`] beside it.
+    /// Maximum total size of a request's headers, in bytes. The HTTP parser allows another [`KEY_HEAD_BYTES_MAX`] for
+    /// keys.
     pub header_bytes_max: usize,
-    /// Open connections. Kept by the listener.
+    /// Maximum number of open connections. Enforced by the listener.
     pub connections_max: usize,
-    /// Open transactions. Kept by the server's table of them, and by the engine.
+    /// Maximum number of open transactions. Enforced by the server and the engine.
     pub transactions_max: usize,
-    /// What all open transactions remember together, in bytes. Kept by the server's table of them.
+    /// Maximum total size of the keys and values held by open transactions, in bytes.
     pub transactions_bytes_max: usize,
     /// How long a transaction may stay open between two requests.
     pub transaction_idle_timeout: Duration,
-    /// How long a transaction may stay open at all: what it reads is kept for it.
+    /// Maximum lifetime of a transaction. The store retains old versions while a transaction is open.
     pub transaction_age_max: Duration,
     /// How long a client may take to send a request's headers.
     pub header_timeout: Duration,
-    /// How long a client may pause inside a body, and leave an answer unread.
+    /// How long a client may stall while sending a request body or reading a response.
     pub body_idle_timeout: Duration,
     /// How long a connection may stay open between requests.
     pub keep_alive_timeout: Duration,
@@ -83,10 +86,10 @@ impl Limits {
         keep_alive_timeout: Duration::from_secs(300),
     };
 
-    /// Whether `command` keeps to the limits on keys, values and items.
+    /// Checks `command` against the limits on keys, values and items.
     ///
     /// # Errors
-    /// [`LimitExceeded`] names the first limit that is broken, and the item that broke it.
+    /// [`LimitExceeded`] identifies the first exceeded limit and the offending item.
     #[inline]
     pub fn check(&self, command: &Command<'_>) -> Result<(), LimitExceeded> {
         match command {
@@ -95,7 +98,7 @@ impl Limits {
         }
     }
 
-    /// A function of its own, so that a get has next to none.
+    /// Kept out of line so that `check` costs almost nothing for a get.
     #[inline(never)]
     fn check_other(&self, command: &Command<'_>) -> Result<(), LimitExceeded> {
         match command {
@@ -117,7 +120,7 @@ impl Limits {
                 Rule::Increment { .. } | Rule::IncrementFloat { .. } | Rule::IncrementDecimal { .. } => {
                     self.check_key(&modify.key, None)
                 }
-                // How long the value becomes shows when the rule is applied.
+                // The length of the resulting value is checked when the rule is applied.
                 Rule::Append { bytes } | Rule::SetRange { bytes, .. } => {
                     self.check_key(&modify.key, None)?;
                     self.check_value(bytes.len(), None)
@@ -149,35 +152,35 @@ impl Limits {
         commands.iter().chain(otherwise).enumerate().try_for_each(at_item)
     }
 
-    /// Whether a value of `before` bytes may become one of `actual`: one that does not grow may stay longer than the limit.
+    /// Checks that a value may change its length from `before` to `actual` bytes.
     ///
     /// # Errors
-    /// [`LimitExceeded`] otherwise.
+    /// Fails if the value grows and exceeds `value_bytes_max`.
     pub fn check_value_bytes(&self, actual: usize, before: usize) -> Result<(), LimitExceeded> {
         if actual <= before { Ok(()) } else { self.check_value(actual, None) }
     }
 
-    /// Whether an answer may have so many values of `bytes` together. One alone may be of any length: it can't be asked for in
-    /// parts.
+    /// Checks the total size of the values in a response. A single value is always allowed, because the request cannot
+    /// be split.
     ///
     /// # Errors
-    /// [`LimitExceeded`] otherwise.
+    /// Fails if several values together exceed `batch_bytes_max`.
     pub fn check_answer(&self, values: usize, bytes: usize) -> Result<(), LimitExceeded> {
         if values <= 1 { Ok(()) } else { self.check_batch_bytes(bytes) }
     }
 
-    /// Whether a batch of `actual` bytes, asked for or sent, keeps to the limit.
+    /// Checks the size of a batch request or response.
     ///
     /// # Errors
-    /// [`LimitExceeded`] otherwise.
+    /// Fails if `actual` exceeds `batch_bytes_max`.
     pub fn check_batch_bytes(&self, actual: usize) -> Result<(), LimitExceeded> {
         at_most(Limit::BatchBytes, self.batch_bytes_max, actual, None)
     }
 
-    /// Whether a batch or a transaction of `actual` items keeps to the limit.
+    /// Checks the number of items in a batch or transaction.
     ///
     /// # Errors
-    /// [`LimitExceeded`] otherwise.
+    /// Fails if `actual` exceeds `batch_items_max`.
     pub fn check_batch_items(&self, actual: usize) -> Result<(), LimitExceeded> {
         self.check_items(actual)
     }
@@ -209,10 +212,10 @@ const _: () = {
     assert!(limits.batch_bytes_max <= limits.inbound_bytes_max, "one batch must fit the budget");
     assert!(limits.batch_bytes_max <= limits.transactions_bytes_max, "one transaction must fit the budget");
     assert!(LIST_ITEMS_DEFAULT <= LIST_ITEMS_MAX);
-    assert!(URL_BYTES_MAX <= KEY_HEAD_BYTES_MAX, "a head has room for a URL");
+    assert!(URL_BYTES_MAX <= KEY_HEAD_BYTES_MAX, "a URL must fit in a request head");
 };
 
-/// What a command counts for in a transaction.
+/// Returns how many operations a command counts as in a transaction.
 fn keys_named(command: &Command<'_>) -> usize {
     match command {
         Command::MultiGet { keys, .. } => keys.len(),
@@ -232,7 +235,7 @@ fn at_most(limit: Limit, max: usize, actual: usize, item: Option<usize>) -> Resu
     }
 }
 
-/// A limit by the name it has in the configuration and in /v1/info.
+/// Identifies a limit by its name in the configuration and in `/v1/info`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
     /// `key_bytes_max`
@@ -252,7 +255,7 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// The name users know it by.
+    /// Returns the limit's name as shown to users.
     pub fn name(self) -> &'static str {
         match self {
             Limit::KeyBytes => "key_bytes_max",
@@ -266,16 +269,17 @@ impl Limit {
     }
 }
 
-/// Something from outside is larger than it may be.
+/// The error returned when a request exceeds a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitExceeded {
-    /// Which limit.
+    /// The limit that was exceeded.
     pub limit: Limit,
-    /// What it allows.
+    /// The maximum allowed.
     pub max: u64,
-    /// What was sent; none when it was refused before its size was known.
+    /// The actual size or count, or `None` if the request was rejected before it was known.
     pub actual: Option<u64>,
-    /// Position in the batch of the item that is too large; in a transaction, `otherwise` counts on after `commands`.
+    /// Position of the oversized item in the batch. In a transaction, commands in `otherwise` are numbered after those
+    /// in `commands`.
     pub item: Option<usize>,
 }
 
@@ -285,7 +289,7 @@ impl fmt::Display for LimitExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} is {}", self.limit.name(), self.max)?;
         if let Some(actual) = self.actual {
-            write!(f, ", this request comes to {actual}")?;
+            write!(f, ", but this request has {actual}")?;
         }
         if let Some(item) = self.item {
             write!(f, " in item {item}")?;
@@ -309,12 +313,12 @@ mod tests {
     }
 
     #[test]
-    fn the_item_over_the_limit_is_named() {
+    fn error_identifies_the_oversized_item() {
         let limits = Limits { key_bytes_max: 2, value_bytes_max: 3, batch_items_max: 2, ..Limits::DEFAULT };
         let check = |sets| limits.check(&Command::MultiSet { sets });
         assert_eq!(check(vec![set(b"ab", b"123"), set(b"", b"")]), Ok(()));
         let error = check(vec![set(b"ab", b"123"), set(b"abc", b"")]).unwrap_err();
-        assert_eq!(error.to_string(), "key_bytes_max is 2, this request comes to 3 in item 1");
+        assert_eq!(error.to_string(), "key_bytes_max is 2, but this request has 3 in item 1");
         let error = check(vec![set(b"ab", b"1234")]).unwrap_err();
         assert_eq!((error.limit, error.item), (Limit::ValueBytes, Some(0)));
         let error = check(vec![set(b"a", b""), set(b"b", b""), set(b"c", b"")]).unwrap_err();
@@ -322,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_can_be_longer_than_what_may_be_sent() {
+    fn stored_data_may_exceed_request_limits() {
         let limits = Limits { key_bytes_max: 2, value_bytes_max: 3, batch_bytes_max: 4, ..Limits::DEFAULT };
         let (long, short) = (|| Key::new(&b"abc"[..]).unwrap(), || Key::new(&b"a"[..]).unwrap());
         let modify = |rule| Command::Modify(Modify { key: long(), rule, condition: Condition::Always });

@@ -1,20 +1,18 @@
-//! Which partition holds a key. Slots are those of Redis Cluster, so its clients compute the same.
-//!
-//! # Source
-//! The Redis Cluster specification, "Key distribution model" and "Hash tags".
+//! Maps keys to hash slots and slots to partitions. Slots match Redis Cluster's, so its clients compute the same slot
+//! for a key. See "Key distribution model" and "Hash tags" in the Redis Cluster specification.
 
 use std::ops::RangeInclusive;
 
 use crate::{Command, Key, Transaction, Transfer};
 
-/// Slots of a store.
+/// The number of hash slots.
 pub const SLOTS: u16 = 16_384;
 
-/// How many partitions a store has. Each holds a range of slots, and they are numbered from 0.
+/// The number of partitions in a store. Partitions are numbered from 0, and each holds a contiguous range of slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Partitions(u16);
 
-/// CRC-16/XMODEM of each byte.
+/// The lookup table for CRC-16/XMODEM.
 const CRC: [u16; 256] = {
     let (mut table, mut byte) = ([0; 256], 0);
     while byte < table.len() {
@@ -29,43 +27,44 @@ const CRC: [u16; 256] = {
     table
 };
 
-/// The slot of a key, in any database. If the key has a `{tag}`, only the tag counts.
+/// Returns a key's hash slot, which is the same in every database. If the key contains a `{tag}`, only the tag is
+/// hashed.
 pub fn slot(key: &[u8]) -> u16 {
     let add = |crc: u16, byte: &u8| (crc << 8) ^ CRC[usize::from((crc >> 8) as u8 ^ byte)];
     tag(key).unwrap_or(key).iter().fold(0, add) % SLOTS
 }
 
-/// What stands between the first `{` and the next `}`, unless that is empty.
+/// Returns a key's hash tag: the bytes between the first `{` and the next `}`, unless they are empty.
 pub fn tag(key: &[u8]) -> Option<&[u8]> {
     let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
     Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]).filter(|tag| !tag.is_empty())
 }
 
 impl Partitions {
-    /// The most that a store may have. Each costs a node four threads and some open files.
+    /// The maximum number of partitions. Each partition uses four threads and several file descriptors on a node.
     pub const MAX: u16 = 256;
 
-    /// None unless `count` is 2 to [`MAX`](Partitions::MAX).
+    /// Returns `None` unless `count` is between 2 and [`MAX`](Partitions::MAX).
     pub fn new(count: u16) -> Option<Partitions> {
         (2..=Partitions::MAX).contains(&count).then_some(Partitions(count))
     }
 
-    /// How many there are.
+    /// Returns the number of partitions.
     pub fn count(self) -> u16 {
         self.0
     }
 
-    /// The partition of a key.
+    /// Returns the partition that holds `key`.
     pub fn of(self, key: &[u8]) -> u16 {
         self.of_slot(slot(key))
     }
 
-    /// The partition of a slot.
+    /// Returns the partition that holds `slot`.
     pub fn of_slot(self, slot: u16) -> u16 {
         (u32::from(slot) * u32::from(self.0) / u32::from(SLOTS)) as u16
     }
 
-    /// The slots of a partition.
+    /// Returns the slot range of `partition`.
     pub fn slots(self, partition: u16) -> RangeInclusive<u16> {
         let first = |partition: u16| (u32::from(partition) * u32::from(SLOTS)).div_ceil(self.0.into()) as u16;
         first(partition)..=first(partition + 1) - 1
@@ -73,7 +72,7 @@ impl Partitions {
 }
 
 impl<'a> Command<'a> {
-    /// Shows each key that the command names. A list and a clear name none.
+    /// Calls `see` for each key that the command names. Lists and clears name no keys.
     pub fn each_key<'c>(&'c self, see: &mut impl FnMut(&'c Key<'a>)) {
         match self {
             Command::Get { key } | Command::Peek { key } | Command::GetAt { key, .. } | Command::History { key } => {
@@ -101,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_those_of_redis_cluster() {
+    fn slots_match_redis_cluster() {
         assert_eq!(
             [&b"123456789"[..], b"foo", b"", b"{foo}bar", b"a{foo}{b}"].map(slot),
             [0x31c3, 12_182, 0, 12_182, 12_182]
@@ -110,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn each_slot_is_in_the_range_of_its_partition_and_in_no_other() {
+    fn each_slot_belongs_to_exactly_one_partition() {
         for partitions in [2, 3, 12, 64, 255].map(|count| Partitions::new(count).unwrap()) {
             let ranges = (0..partitions.count()).flat_map(|one| partitions.slots(one).map(move |slot| (slot, one)));
             assert!(ranges.eq((0..SLOTS).map(|slot| (slot, partitions.of_slot(slot)))));

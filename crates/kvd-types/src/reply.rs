@@ -1,177 +1,176 @@
-//! What the client is told when a command was carried out. Refusals are [`Error`]s.
+//! The results of successful commands. Failures are reported as [`Error`]s.
 
 use bytes::Bytes;
 
 use crate::{ContentType, Cursor, Error, Expiry, ItemFailure, Key, Reason, Revision};
 
-/// The answer to a [`Command`](crate::Command).
+/// The result of a successful [`Command`](crate::Command).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// To a get, of now or of a revision, or to a peek.
+    /// The reply to `Get`, `GetAt` or `Peek`.
     Got {
-        /// What the key holds, if anything.
+        /// The key's entry, or `None` if the key is missing.
         entry: Option<Entry>,
-        /// The key's own revision on a hit; on a miss a revision at which it was missing.
+        /// The key's revision on a hit, or a revision at which the key was missing.
         revision: Revision,
     },
-    /// To a multi-get.
+    /// The reply to `MultiGet`.
     MultiGot {
-        /// The one revision all of it was read at.
+        /// The revision at which all keys were read.
         revision: Revision,
-        /// In the order of the command's keys.
+        /// The entries, in the order of the command's keys.
         entries: Vec<Option<Entry>>,
     },
-    /// To a set.
+    /// The reply to `Set`.
     Set {
-        /// The commit's.
+        /// The revision of the commit.
         revision: Revision,
         /// Whether the key had no value before.
         created: bool,
     },
-    /// To a multi-set. Every item has the commit's revision.
+    /// The reply to `MultiSet`.
     MultiSet {
-        /// The commit's.
+        /// The revision of the commit, shared by all written keys.
         revision: Revision,
-        /// Keys that had no value before.
+        /// The number of keys created.
         created: usize,
-        /// Keys that had one.
+        /// The number of keys overwritten.
         replaced: usize,
     },
-    /// To a delete.
+    /// The reply to `Delete`.
     Deleted {
-        /// The commit's; where nothing was deleted, the one at which the key was missing.
+        /// The revision of the commit or, if nothing was deleted, a revision at which the key was missing.
         revision: Revision,
         /// Whether the key had a value.
         found: bool,
     },
-    /// To a multi-delete.
+    /// The reply to `MultiDelete`.
     MultiDeleted {
-        /// The commit's; where nothing was deleted, the one at which all keys were missing.
+        /// The revision of the commit or, if nothing was deleted, a revision at which all keys were missing.
         revision: Revision,
-        /// Keys that had a value.
+        /// The number of keys deleted.
         deleted: usize,
-        /// Keys that had none (a key named twice is missing the second time).
+        /// The number of keys that were missing. A repeated key counts as missing the second time.
         missing: usize,
     },
-    /// To a modify.
+    /// The reply to `Modify`.
     Modified {
-        /// The commit's; where nothing was changed, the newest one looked at.
+        /// The revision of the commit or, if nothing changed, the revision that was read.
         revision: Revision,
-        /// What the key holds now, if anything.
+        /// The key's entry after the command, or `None` if the key is missing.
         entry: Option<Entry>,
-        /// Whether it was changed.
+        /// Whether the key changed.
         changed: bool,
     },
-    /// To a transfer.
+    /// The reply to `Transfer`.
     Transferred {
-        /// The commit's; where nothing was changed, the newest one looked at.
+        /// The revision of the commit or, if nothing changed, the revision that was read.
         revision: Revision,
-        /// What happened.
+        /// The result of the copy or rename.
         outcome: Transferred,
     },
-    /// To a transaction.
+    /// The reply to `Transaction`.
     Transaction {
-        /// The commit's; where nothing was changed, the one that was read.
+        /// The revision of the commit or, if nothing changed, the revision that was read.
         revision: Revision,
-        /// Checks that did not hold, by their position: the answers are those to `otherwise` if there are any, else those to
-        /// `commands`.
+        /// The checks that failed. If there are any, `replies` belongs to the `otherwise` branch.
         failed_checks: Vec<ItemFailure>,
-        /// One for each command, in order. An error only where others were to go on.
+        /// One result per command, in order. Errors appear only with `OnFailure::Continue`.
         replies: Vec<Result<Reply, Error>>,
     },
-    /// To a list.
+    /// The reply to `List`.
     Page(Page),
-    /// To a sorted list.
+    /// The reply to `ListSorted`.
     SortedPage(SortedPage),
-    /// To a clear.
+    /// The reply to `Clear` or `ClearDatabases`.
     Cleared {
-        /// The commit's.
+        /// The revision of the commit.
         revision: Revision,
-        /// Keys that went, those included whose time had come.
+        /// The number of keys removed, including keys that had already expired.
         deleted: u64,
     },
-    /// To a history.
+    /// The reply to `History`.
     History {
-        /// The one revision all of it was read at.
+        /// The revision at which the history was read.
         revision: Revision,
-        /// Newest first. Empty where none is kept.
+        /// The retained versions, newest first.
         versions: Vec<HistoryItem>,
     },
-    /// To a rollback.
+    /// The reply to `Rollback`.
     RolledBack {
-        /// The commit's.
+        /// The revision of the commit.
         revision: Revision,
     },
 }
 
-/// One of the versions that are kept of a key.
+/// A retained version of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryItem {
-    /// The commit it comes from.
+    /// The revision that created this version.
     pub revision: Revision,
-    /// Why the key has had no value from then on; none where it has had one.
+    /// Why the key was removed, or `None` if this version has a value.
     pub gone: Option<Reason>,
-    /// The value's length in bytes; 0 without one.
+    /// The value's length in bytes, or 0 for a removal.
     pub size: u64,
-    /// When that was, in milliseconds since 1970 of the store's time; none of what was written while no history was kept.
+    /// The Unix time of the commit in milliseconds, or `None` if history was disabled at that time.
     pub time_ms: Option<u64>,
 }
 
-/// What became of a transfer.
+/// The result of a copy or rename.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transferred {
-    /// The target has what the source had.
+    /// The destination now has the source's value.
     Done,
-    /// The source holds nothing.
+    /// The source key does not exist.
     NoSource,
-    /// The target has a value and was not to be replaced.
+    /// The destination exists, and `replace` was not set.
     TargetExists,
 }
 
-/// One version of a key: what it holds.
+/// One version of a key: its value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The value, shared with the store.
     pub value: Bytes,
-    /// None stands for [`ContentType::DEFAULT`].
+    /// The content type. `None` means [`ContentType::DEFAULT`].
     pub content_type: Option<ContentType>,
-    /// When it goes by itself; none for never.
+    /// When the value expires, or `None` if it never does.
     pub expiry: Option<Expiry>,
-    /// The commit that wrote it.
+    /// The revision that wrote this version.
     pub revision: Revision,
 }
 
-/// Part of a walk over the keys, all of one revision.
+/// One page of an unordered listing, read at a single revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// The one revision all of it was read at.
+    /// The revision at which the page was read.
     pub revision: Revision,
-    /// In index order, which is no order of keys. May be empty although more follow.
+    /// The items, in hash order. May be empty even when more pages follow.
     pub items: Vec<PageItem>,
-    /// Where to go on; none when the walk has ended.
+    /// The cursor for the next page, or `None` on the last page.
     pub cursor: Option<Cursor>,
 }
 
-/// Part of the keys in the order of their bytes, all of one revision.
+/// One page of a listing in byte order, read at a single revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SortedPage {
-    /// The one revision all of it was read at.
+    /// The revision at which the page was read.
     pub revision: Revision,
-    /// In the order of their bytes.
+    /// The items, in byte order of their keys.
     pub items: Vec<PageItem>,
-    /// What keys beside the items begin with, up to the delimiter and with it, in the order of their bytes.
+    /// The common prefixes of grouped keys, including the delimiter, in byte order.
     pub prefixes: Vec<Key<'static>>,
-    /// What to go on after; none when nothing follows.
+    /// The key after which the next page starts, or `None` on the last page.
     pub after: Option<Key<'static>>,
-    /// Number of the names that the store keeps for the next page; none where it keeps none.
+    /// The ID of the names that the store cached for the next page, if any.
     pub rest: Option<u64>,
 }
 
-/// One key of a page.
+/// A key and its entry in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageItem {
     /// The key.
     pub key: Key<'static>,
-    /// What it holds.
+    /// The key's value and metadata.
     pub entry: Entry,
 }

@@ -1,12 +1,11 @@
-//! The order of commits: revisions, the epoch of the store that gave them, and the entity tag made of both.
+//! Revisions, which order commits; epochs, which identify stores; and ETags, which combine the two.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// The number of a commit. Every commit gets the next one, whatever keys it changes; 0 is the empty store.
+/// The sequence number of a commit, across all keys. An empty store is at revision 0.
 ///
-/// # Units
-/// Commits since the store began. Fits 53 bits, so that JSON readers keep it exact.
+/// Revisions fit in 53 bits, so JSON parsers represent them exactly.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Revision(pub u64);
 
@@ -16,8 +15,7 @@ impl fmt::Display for Revision {
     }
 }
 
-/// Which store gave a revision: random, drawn once when a store is created. Two stores with the same revision of the same key
-/// are told apart by it.
+/// A random ID chosen when a store is created. It distinguishes equal revisions from different stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Epoch(pub u32);
 
@@ -27,16 +25,15 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// A strong entity tag: the version of one key in one store.
+/// A strong entity tag that identifies one version of a key in one store.
 ///
-/// # Shape
-/// `e1b2c3d4-42`: the epoch as eight lower-case hex digits, a dash, the revision in decimal. HTTP wraps it in double quotes;
-/// bodies carry it bare.
+/// The format is `e1b2c3d4-42`: the epoch as eight lowercase hex digits, a dash, and the revision in decimal. It is
+/// quoted in HTTP headers and unquoted in bodies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Etag {
-    /// The store.
+    /// The ID of the store.
     pub epoch: Epoch,
-    /// The key's revision in it.
+    /// The key's revision in that store.
     pub revision: Revision,
 }
 
@@ -49,7 +46,8 @@ impl fmt::Display for Etag {
 impl FromStr for Etag {
     type Err = ();
 
-    /// Reads exactly what [`Display`](fmt::Display) writes. Anything else is no tag of ours, and so matches nothing.
+    /// Accepts only the exact format that [`Display`](fmt::Display) writes. Any other text is a foreign tag that
+    /// matches nothing.
     fn from_str(text: &str) -> Result<Self, ()> {
         let (epoch, revision) = text.split_once('-').ok_or(())?;
         let tag = Etag {
@@ -65,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_etag_has_one_spelling() {
+    fn etag_parsing_accepts_only_the_canonical_form() {
         let tag = Etag { epoch: Epoch(0x0b2c3d4), revision: Revision(42) };
         assert_eq!(tag.to_string(), "00b2c3d4-42");
         assert_eq!("00b2c3d4-42".parse(), Ok(tag));

@@ -1,35 +1,35 @@
-//! The two clocks of a store: elapsed time, which nobody can set, and the system clock, which somebody may. Owns how an expiry is
-//! judged by them; reads neither.
+//! Evaluates expiries against a store's two clocks: monotonic elapsed time and the adjustable system clock.
 //!
-//! | what a client gives | is kept as | setting the system clock |
+//! | the client specifies | stored as | effect of changing the system clock |
 //! |---|---|---|
-//! | a duration: "in an hour" | [`Expiry::Elapsed`] | changes nothing |
-//! | a moment: "at noon" | [`Expiry::Wall`] | brings it nearer, or moves it away |
+//! | a duration ("in an hour") | [`Expiry::Elapsed`] | none |
+//! | an absolute time ("at noon") | [`Expiry::Wall`] | the key expires sooner or later |
 //!
-//! Disks and clients are told every expiry by the system clock, as it stands then.
+//! Expiries are converted to the current system clock when they are written to disk or returned to clients.
 
-/// What both clocks say at one moment.
+/// A simultaneous reading of the monotonic clock and the system clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// Elapsed time, in milliseconds. It goes on while the machine sleeps. It begins as the system clock stood when the store was
-    /// opened.
+    /// Monotonic time in milliseconds. It starts at the system time when the store is opened, and keeps running while
+    /// the machine is suspended.
     pub elapsed_ms: u64,
-    /// How far the system clock was set ahead since then, in milliseconds; negative where it was set back.
+    /// The net adjustment of the system clock since the store was opened, in milliseconds. Negative if the clock was
+    /// set back.
     pub offset_ms: i64,
 }
 
 impl Now {
-    /// Both clocks say the same.
+    /// Returns a reading in which both clocks show `ms`.
     pub const fn at(ms: u64) -> Now {
         Now { elapsed_ms: ms, offset_ms: 0 }
     }
 
-    /// The system clock, in milliseconds since 1970.
+    /// Returns the system time as Unix milliseconds.
     pub fn wall_ms(self) -> u64 {
         self.elapsed_ms.saturating_add_signed(self.offset_ms)
     }
 
-    /// Whether what goes at `expiry` is gone.
+    /// Returns whether `expiry` has been reached.
     pub fn is_past(self, expiry: Expiry) -> bool {
         match expiry {
             Expiry::Elapsed(at_ms) => at_ms <= self.elapsed_ms,
@@ -37,7 +37,7 @@ impl Now {
         }
     }
 
-    /// How long it is until then, in milliseconds.
+    /// Returns the milliseconds remaining until `expiry`.
     pub fn left_ms(self, expiry: Expiry) -> u64 {
         match expiry {
             Expiry::Elapsed(at_ms) => at_ms.saturating_sub(self.elapsed_ms),
@@ -45,7 +45,7 @@ impl Now {
         }
     }
 
-    /// What the system clock says then if nobody sets it any more, in milliseconds since 1970.
+    /// Converts `expiry` to Unix milliseconds, assuming that the system clock is not adjusted again.
     pub fn wall_ms_at(self, expiry: Expiry) -> u64 {
         match expiry {
             Expiry::Elapsed(at_ms) => at_ms.saturating_add_signed(self.offset_ms),
@@ -54,12 +54,12 @@ impl Now {
     }
 }
 
-/// When a value goes by itself.
+/// The time at which a value expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// When elapsed time has come so far, in milliseconds.
+    /// A deadline on the monotonic clock, in milliseconds.
     Elapsed(u64),
-    /// When the system clock says this, in milliseconds since 1970.
+    /// A deadline on the system clock, in Unix milliseconds.
     Wall(u64),
 }
 
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn setting_the_system_clock_moves_moments_and_no_durations() {
+    fn clock_changes_affect_only_absolute_expiries() {
         let hour = 3_600_000;
         for (offset_ms, left_ms) in
             [(0, hour), (hour as i64 / 2, hour / 2), (2 * hour as i64, 0), (-(hour as i64), 2 * hour)]

@@ -1,5 +1,4 @@
-//! What a key holds besides its bytes: the content type stored with a value.
-//! The value itself is `bytes::Bytes`: it is shared with the sockets that send it, never copied for them.
+//! The content type stored with a value. Values themselves are `bytes::Bytes`, so they can be sent without copying.
 
 use std::fmt;
 
@@ -8,27 +7,27 @@ use bytes::Bytes;
 /// Longest content type that is stored, in bytes.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 255;
 
-/// The media type a client stored with a value; given back as it came, never interpreted.
+/// The media type that a client stored with a value. It is returned unchanged and never interpreted.
 ///
-/// # Shape
-/// 1 to [`CONTENT_TYPE_BYTES_MAX`] bytes, each a visible ASCII character or a space between two of them: what a header can
-/// carry without quoting.
+/// It consists of 1 to [`CONTENT_TYPE_BYTES_MAX`] printable ASCII characters with no leading or trailing space, so it
+/// fits in an HTTP header without quoting.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ContentType(Bytes);
 
-/// The bytes offered as a content type can't be sent back in a header.
+/// The error returned for a content type that cannot be sent in an HTTP header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a content type is 1 to {CONTENT_TYPE_BYTES_MAX} visible ASCII characters, spaces only between them")]
+#[error("a content type must be 1 to {CONTENT_TYPE_BYTES_MAX} visible ASCII characters, with spaces only between \
+     them")]
 pub struct InvalidContentType;
 
 impl ContentType {
-    /// What a value has when the client said nothing; it costs no byte in the store.
+    /// The content type of a value stored without one. It uses no memory in the store.
     pub const DEFAULT: &'static str = "application/octet-stream";
 
-    /// Takes `text` as a content type.
+    /// Validates `text` as a content type.
     ///
     /// # Errors
-    /// [`InvalidContentType`] when it is empty, too long, or could not be sent back.
+    /// Returns [`InvalidContentType`] if `text` is empty, too long, or not valid in an HTTP header.
     pub fn new(text: &[u8]) -> Result<Self, InvalidContentType> {
         let sendable = text.iter().all(|byte| (b' '..=b'~').contains(byte));
         let trimmed = text.first() != Some(&b' ') && text.last() != Some(&b' ');
@@ -38,12 +37,12 @@ impl ContentType {
         Ok(ContentType(Bytes::copy_from_slice(text)))
     }
 
-    /// The content type as it was given.
+    /// Returns the content type as text.
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).expect("checked to be ASCII by new")
+        std::str::from_utf8(&self.0).expect("`new` accepts only ASCII")
     }
 
-    /// Its bytes, shared.
+    /// Returns the content type as shared bytes.
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
     }
@@ -60,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_header_can_carry() {
+    fn content_type_must_be_valid_in_a_header() {
         for good in ["text/plain", "text/plain; charset=utf-8", "x"] {
             assert_eq!(ContentType::new(good.as_bytes()).unwrap().as_str(), good);
         }

@@ -1,5 +1,4 @@
-//! Emptying databases: one commit on the roots of their indexes, the same few stores for ten keys or ten million. Knows nothing
-//! of what a root is.
+//! Clears databases with one commit that replaces their index roots, so the cost does not depend on the number of keys.
 
 use kvd_journal::{BatchSize, Encoded, Purpose};
 use kvd_types::{Databases, Effect, Error, Reply, Revision};
@@ -13,10 +12,10 @@ use crate::memory::version_gc;
 use crate::planted::{self, Bug};
 use crate::store::{Store, Worker};
 
-/// All keys of these databases go, at one revision. A reader of an earlier revision goes on seeing them.
+/// Removes all keys of `databases` at one revision. Readers at earlier revisions still see the keys.
 pub(crate) fn clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result<Reply, Error> {
     if worker.is_applying {
-        // The commit must have the same effects here as in the store that decided it.
+        // A replicated commit must have the same effects here as on the leader.
         databases.iter().for_each(|database| store.in_use.add(database));
     }
     let (revision, deleted) = loop {
@@ -24,7 +23,7 @@ pub(crate) fn clear(store: &Store, worker: &mut Worker, databases: Databases) ->
             Ok(cleared) => break cleared,
             Err(Stop::Again) => {}
             Err(Stop::Refused(error)) => return Err(error),
-            Err(Stop::Short(_)) => unreachable!("a clear takes no memory"),
+            Err(Stop::Short(_)) => unreachable!("a clear needs no memory"),
         }
     };
     worker.counters.deletes(usize::try_from(deleted).unwrap_or(usize::MAX), 0);
@@ -33,14 +32,16 @@ pub(crate) fn clear(store: &Store, worker: &mut Worker, databases: Databases) ->
     Ok(Reply::Cleared { revision, deleted })
 }
 
-/// Clears those of the databases that are in use; without any there is no commit. Returns how many keys went, too.
+/// Clears the selected databases that are in use, and returns the revision and the number of keys removed. Does not
+/// commit if none is in use.
 fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result<(Revision, u64), Stop> {
     let in_use = || store.indexes().filter(|index| databases.contains(index.database));
     let indexes: Vec<&Index> = in_use().collect();
     let effects: Vec<Effect<'_>> = indexes.iter().map(|index| Effect::Clear(index.database)).collect();
     let size = effects.iter().fold(BatchSize::EMPTY, |size, _| size.clear());
     let reservation = flusher::reserve(store, worker, size, Purpose::Delete)?;
-    // Made in any case: whether it is queued is known only inside SEQ, where there is no memory to be had.
+    // Always build the batch. Only the sequencer knows whether it is queued, and allocating under the sequencer lock is
+    // not allowed.
     let mut batch =
         Some(Batch::new(Encoded::new(&effects).expect("a clear is small"), reservation).marked(&worker.mark));
     store.sequence.make_place();
@@ -50,7 +51,7 @@ fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result
         let mut seq = store.sequence.enter();
         store.check_writable()?;
         seq.check_own(worker.is_applying)?;
-        // Another database has got its first key meanwhile.
+        // Another database received its first key in the meantime.
         if in_use().count() != indexes.len() && !planted::is(Bug::NewDatabaseNotCleared) {
             return Err(Stop::Again);
         }

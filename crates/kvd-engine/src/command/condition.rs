@@ -1,10 +1,10 @@
-//! Conditions: what must be true of a key for its write to happen. Knows nothing of locks or of what follows from the answer.
+//! Evaluates write preconditions against a key's current version.
 
 use kvd_types::{Condition, Entry, Epoch, Error, Etag, ItemFailure, Revision};
 
 use crate::index::Version;
 
-/// What a condition is judged by.
+/// A version of a key that a condition can be evaluated against.
 pub(crate) trait Held: Copy {
     fn revision(self) -> Revision;
     fn has_value(self, value: &[u8]) -> bool;
@@ -30,7 +30,7 @@ impl Held for &Entry {
     }
 }
 
-/// Whether `condition` is true of what a key holds.
+/// Returns whether `condition` holds for the key's current version.
 pub(crate) fn holds(condition: &Condition, current: Option<impl Held>, epoch: Epoch) -> bool {
     match condition {
         Condition::Always => true,
@@ -43,7 +43,7 @@ pub(crate) fn holds(condition: &Condition, current: Option<impl Held>, epoch: Ep
     }
 }
 
-/// No commit has revision 0: it stands for a version that has none yet.
+/// Revision 0 marks a transaction's uncommitted write. No commit uses it.
 fn is_committed(held: impl Held) -> bool {
     held.revision() != Revision(0)
 }
@@ -52,10 +52,7 @@ fn is_one_of(tags: &[Etag], held: impl Held, epoch: Epoch) -> bool {
     is_committed(held) && tags.contains(&etag(epoch, held))
 }
 
-/// The same for the only key of a command.
-///
-/// # Errors
-/// [`Error::PreconditionFailed`].
+/// Checks the condition of a single-key command, and returns [`Error::PreconditionFailed`] if it does not hold.
 pub(crate) fn one(condition: &Condition, current: Option<impl Held>, epoch: Epoch) -> Result<(), Error> {
     if holds(condition, current, epoch) {
         return Ok(());
@@ -64,10 +61,7 @@ pub(crate) fn one(condition: &Condition, current: Option<impl Held>, epoch: Epoc
     Err(Error::PreconditionFailed { failures: vec![failure], total: 1 })
 }
 
-/// The same for many keys: all must hold.
-///
-/// # Errors
-/// [`Error::PreconditionFailed`] names those that don't.
+/// Checks the conditions of a batch. [`Error::PreconditionFailed`] lists every condition that does not hold.
 pub(crate) fn all<'c, V: Held>(
     conditions: impl ExactSizeIterator<Item = &'c Condition>,
     current: impl Iterator<Item = Option<V>>,
@@ -78,7 +72,7 @@ pub(crate) fn all<'c, V: Held>(
     if failures.is_empty() { Ok(()) } else { Err(Error::PreconditionFailed { failures, total }) }
 }
 
-/// Those of the conditions that don't hold.
+/// Returns the position and current ETag of each item whose condition does not hold.
 pub(crate) fn failures<'c, V: Held>(
     conditions: impl Iterator<Item = &'c Condition>,
     current: impl Iterator<Item = Option<V>>,
@@ -92,7 +86,6 @@ pub(crate) fn failures<'c, V: Held>(
     conditions.zip(current).enumerate().filter(failed).map(failure).collect()
 }
 
-/// The entity tag of a version.
 fn etag(epoch: Epoch, held: impl Held) -> Etag {
     Etag { epoch, revision: held.revision() }
 }

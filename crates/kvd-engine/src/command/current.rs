@@ -1,4 +1,4 @@
-//! What a key holds before a commit, under the lock of its home. Knows nothing of what is to be decided by it.
+//! Looks up a key's state before a commit, while its home bucket is locked.
 
 use kvd_types::{Expiry, Now, Revision};
 
@@ -12,16 +12,16 @@ use crate::store::Store;
 /// A key's state before a commit.
 pub(crate) struct Current<'g> {
     pub(crate) target: Option<Target<'g>>,
-    /// What is stored, expired or not.
+    /// The newest stored version, even if it has expired.
     pub(crate) newest: Option<Version<'g>>,
-    /// What readers would find.
+    /// The newest stored version, unless it has expired.
     pub(crate) alive: Option<Version<'g>>,
-    /// Where it was looked for.
+    /// The index root in which the key was looked up.
     root: &'g Root,
     guard: &'g Guard<'g>,
 }
 
-/// When the first of some keys goes by itself, in milliseconds of each clock.
+/// The earliest expiry of a set of keys, in milliseconds on each of the two clocks.
 #[derive(Clone, Copy)]
 pub(crate) struct Ends {
     elapsed_ms: u64,
@@ -31,7 +31,7 @@ pub(crate) struct Ends {
 impl Ends {
     pub(crate) const NEVER: Ends = Ends { elapsed_ms: u64::MAX, wall_ms: u64::MAX };
 
-    /// With one key more.
+    /// Returns the earliest expiries after including `expiry`.
     pub(crate) fn or(self, expiry: Option<Expiry>) -> Ends {
         match expiry {
             None => self,
@@ -52,31 +52,33 @@ impl<'g> Current<'g> {
         Current { target, newest, alive, root: home.root(), guard }
     }
 
-    /// What is kept of the key's past, newest commits included, and the newest clear.
+    /// Returns the key's retained history, including commits that are not visible yet, and the revision of the latest
+    /// clear.
     pub(crate) fn past(&self, depth: Depth) -> (Past<'g>, Revision) {
         let empty = Past { depth, ..Past::default() };
         (self.target.map_or(empty, |target| target.past(depth, self.guard)), self.root.since())
     }
 
-    /// What goes with the next version; none where it stays as history.
+    /// Returns the version that the next write frees, or `None` if history retains it.
     pub(crate) fn gone(&self, store: &Store) -> Option<Version<'g>> {
         self.alive.filter(|_| !store.keeps_history())
     }
 
-    /// When what was judged alive goes by itself.
+    /// Returns the expiry of the live version.
     pub(crate) fn expiry(&self) -> Option<Expiry> {
         self.alive?.record.expiry()
     }
 
-    /// An overwrite is a use of its key. A new key was asked for before, if someone uses it, and is not counted twice.
+    /// Records an overwrite as an access for eviction. Creating a key is not recorded, because the preceding cache miss
+    /// already was.
     pub(crate) fn note_use(&self, change: &Change, key: Hashed<'_>, uses: &mut AccessLog) {
         if self.alive.is_some() && matches!(change, Change::Put(_)) {
             uses.note(key.fast());
         }
     }
 
-    /// What `change` does to the sizes here. By what is stored, not by what the reply says: an expired key counts until it is
-    /// removed or overwritten.
+    /// Adds the size difference caused by `change` to `delta`. An expired key counts until it is removed or
+    /// overwritten, even though replies treat it as missing.
     pub(crate) fn count(&self, change: &Change, delta: &mut DatabaseDelta) {
         let gone = if planted::is(Bug::CountedByReply) { self.alive } else { self.newest };
         delta.replace(gone.map(|version| version.record), change);

@@ -1,6 +1,5 @@
-//! Sets and deletes, one or many: whether they happen, and to which keys, once it is known what these hold. The one home of
-//! that, for commands that are a commit of their own (`write`) and for those in a transaction (`overlay`). Knows nothing of how
-//! keys are looked up or written.
+//! Decides the outcome of sets and deletes from the current state of their keys. Shared by individual commands
+//! (`write`) and transactions (`overlay`).
 
 use std::collections::BTreeSet;
 
@@ -9,33 +8,25 @@ use rapidhash::v3::rapidhash_v3;
 
 use crate::command::condition::{self, Held};
 
-/// Whether a key is new that is to be set.
-///
-/// # Errors
-/// [`Error::PreconditionFailed`].
+/// Checks the condition of a set, and returns whether the set creates the key.
 pub(crate) fn set(set: &Set<'_>, before: Option<impl Held>, epoch: Epoch) -> Result<bool, Error> {
     condition::one(&set.condition, before, epoch)?;
     Ok(before.is_none())
 }
 
-/// Whether there is something to delete.
-///
-/// # Errors
-/// [`Error::PreconditionFailed`].
+/// Checks the condition of a delete, and returns whether the key exists.
 pub(crate) fn delete(delete: &Delete<'_>, before: Option<impl Held>, epoch: Epoch) -> Result<bool, Error> {
     condition::one(&delete.condition, before, epoch)?;
     Ok(before.is_some())
 }
 
-/// A batch of sets.
 pub(crate) struct Sets<'c, 'k> {
     sets: &'c [Set<'k>],
     pub(crate) keys: Vec<&'c Key<'k>>,
 }
 
 impl<'c, 'k> Sets<'c, 'k> {
-    /// # Errors
-    /// [`Error::EmptyBatch`]; [`Error::DuplicateKey`], since only one of two values could stay.
+    /// Rejects an empty batch, and a batch with duplicate keys because only one of the values could be stored.
     pub(crate) fn new(sets: &'c [Set<'k>]) -> Result<Self, Error> {
         if sets.is_empty() {
             return Err(Error::EmptyBatch);
@@ -45,10 +36,7 @@ impl<'c, 'k> Sets<'c, 'k> {
         Ok(Sets { sets, keys })
     }
 
-    /// How many of the keys have a value that is replaced. All are set.
-    ///
-    /// # Errors
-    /// [`Error::PreconditionFailed`].
+    /// Checks all conditions, and returns the number of existing keys that the batch overwrites.
     pub(crate) fn replaced<V: Held>(
         &self,
         before: impl Iterator<Item = Option<V>> + Clone,
@@ -59,18 +47,15 @@ impl<'c, 'k> Sets<'c, 'k> {
     }
 }
 
-/// A batch of deletes.
 pub(crate) struct Deletes<'c, 'k> {
     deletes: &'c [Delete<'k>],
     pub(crate) keys: Vec<&'c Key<'k>>,
-    /// Whether one before it names the same key: then that one deletes it.
+    /// For each item, whether an earlier item already deletes the same key.
     is_repeated: Vec<bool>,
     require_all: bool,
 }
 
 impl<'c, 'k> Deletes<'c, 'k> {
-    /// # Errors
-    /// [`Error::EmptyBatch`].
     pub(crate) fn new(deletes: &'c [Delete<'k>], require_all: bool) -> Result<Self, Error> {
         if deletes.is_empty() {
             return Err(Error::EmptyBatch);
@@ -81,10 +66,8 @@ impl<'c, 'k> Deletes<'c, 'k> {
         Ok(Deletes { deletes, keys, is_repeated, require_all })
     }
 
-    /// The positions of those that delete something.
-    ///
-    /// # Errors
-    /// [`Error::PreconditionFailed`]; [`Error::Missing`] where all are required.
+    /// Checks all conditions, and returns the positions of the items that delete a key. Fails with [`Error::Missing`]
+    /// if `require_all` is set and a key is missing.
     pub(crate) fn found<V: Held>(
         &self,
         before: impl Iterator<Item = Option<V>> + Clone,
@@ -103,10 +86,10 @@ impl<'c, 'k> Deletes<'c, 'k> {
     }
 }
 
-/// # Errors
-/// [`Error::DuplicateKey`] names the lowest pair of items that name one key.
+/// Returns [`Error::DuplicateKey`] for the first pair of items with the same key.
 fn refuse_duplicates(keys: &[&Key<'_>]) -> Result<(), Error> {
-    // Numbers sort several times faster than keys. Hashes that collide only lead to the sort below.
+    // Sorting hashes is several times faster than sorting keys. A hash collision only falls through to the exact check
+    // below.
     let mut hashes: Vec<u64> = keys.iter().map(|key| rapidhash_v3(key.as_bytes())).collect();
     hashes.sort_unstable();
     if hashes.windows(2).all(|pair| pair[0] != pair[1]) {

@@ -1,4 +1,4 @@
-//! From a command to the file that carries it out. Owns which file that is, and how many commands of one client are carried out.
+//! The engine's entry points for executing single commands and pipelines.
 
 use kvd_types::{Command, Database, Error, Reply};
 
@@ -9,10 +9,7 @@ use crate::store::{Engine, Store, Worker};
 use crate::txn::batch_transaction;
 
 impl Engine {
-    /// Carries out one command.
-    ///
-    /// # Errors
-    /// A refusal: nothing of the command has happened.
+    /// Executes one command. A command that fails has no effect.
     pub fn execute(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         let store = self.store(worker);
         worker.position = Position::NONE;
@@ -24,10 +21,7 @@ impl Engine {
         result
     }
 
-    /// Carries out a command that the server has made of stored data: the limits on requests of clients don't apply.
-    ///
-    /// # Errors
-    /// As `execute`.
+    /// Executes a command that the server built from stored data. The limits on client requests do not apply.
     pub fn execute_own(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         let store = self.store(worker);
         worker.position = Position::NONE;
@@ -39,11 +33,12 @@ impl Engine {
         result
     }
 
-    /// Carries out many commands of one client in order, each by itself, and hands each answer out with its position when it is
-    /// there. What they need of memory is asked for ahead, which makes short ones faster than one by one.
+    /// Executes a client's pipelined commands in order, each independently, and passes each result and its position to
+    /// `answer`. Prefetching makes this faster than executing short commands one by one.
     ///
-    /// `unanswered` is the position of this client's earlier answers that have not left. A client sees its own writes: a
-    /// get, a peek or a multi-get behind one that readers don't see yet looks at the newest commit. A list does not.
+    /// `unanswered` is the position of the client's earlier responses that have not been sent yet. While that position
+    /// is not visible, gets, peeks and multi-gets read the newest commit, so the client reads its own writes. Listings
+    /// do not.
     pub fn execute_batch(
         &self,
         worker: &mut Worker,
@@ -75,7 +70,7 @@ fn run(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Result<Repl
     }
 }
 
-/// A function of its own, so that a get's has no locked instruction: `tests/assembly.rs` looks at it.
+/// Kept out of line so that the machine code for a get contains no locked instruction. `tests/assembly.rs` checks this.
 #[inline(never)]
 fn run_other(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
     match command {

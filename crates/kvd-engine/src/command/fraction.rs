@@ -1,26 +1,27 @@
-//! Sums of decimal fractions, to 17 decimals. Knows nothing of keys.
+//! Decimal addition with 17 decimal places.
 //!
-//! A decimal fraction is seldom a number that bits hold: to a float, 0.1 + 0.2 is 0.30000000000000004. So what is written with
-//! up to 17 decimals is added in units of the last of them, exactly. What has more must be rounded, and is rounded as Redis does:
-//! added with the 80 bits of its `long double`, then to 17 decimals.
+//! Binary floats cannot represent most decimal fractions (0.1 + 0.2 is 0.30000000000000004), so numbers with up to 17
+//! decimals are added exactly in fixed point. Other numbers are added as in Redis: as 80-bit `long double` values, then
+//! rounded to 17 decimals.
 //!
-//! Beyond [`WHOLE_FROM`] those 80 bits have no fraction, and beyond [`FLOAT_FROM`] 64 bits are as good.
+//! Above [`WHOLE_FROM`], an 80-bit float has no fractional part. Above [`FLOAT_FROM`], an `f64` is used.
 
 use rustc_apfloat::Float;
 use rustc_apfloat::ieee::X87DoubleExtended;
 
 const DECIMALS: usize = 17;
 
-/// What a number of units is a whole.
+/// The number 1 in fixed-point units.
 const ONE: i128 = 10_i128.pow(DECIMALS as u32);
 
-/// 2^63.
+/// The magnitude (2^63) above which a sum has no fractional part.
 const WHOLE_FROM: f64 = (1_u64 << 63) as f64;
 
-/// 2^120.
+/// The magnitude (2^120) from which a sum is computed as an `f64`.
 const FLOAT_FROM: f64 = (1_u128 << 120) as f64;
 
-/// The sum of two decimal numbers; none when the first is no number. It may be infinite, and is written then as floats are.
+/// Adds two decimal numbers. Returns `None` if `number` is not a finite number. The sum may be an infinite
+/// `Sum::Float`.
 pub(crate) fn sum(number: &str, by: &str) -> Option<Sum> {
     let about = number.parse::<f64>().ok().filter(|number| number.is_finite())? + by.parse::<f64>().ok()?;
     if about.is_nan() || about.abs() >= FLOAT_FROM {
@@ -33,18 +34,17 @@ pub(crate) fn sum(number: &str, by: &str) -> Option<Sum> {
     exact().or_else(|| rounded(number, by)).map(Sum::Units)
 }
 
-/// What a sum comes to.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Sum {
-    /// In units of the last decimal.
+    /// A fixed-point number in units of 10^-17.
     Units(i128),
-    /// Too large for a fraction.
+    /// A number too large to have a fractional part.
     Whole(i128),
-    /// Too large for either, or for any number.
+    /// A number too large for `i128` arithmetic, possibly infinite.
     Float(f64),
 }
 
-/// A decimal number in units, if it has no more decimals than they.
+/// Parses a decimal number into units of 10^-17. Returns `None` if it has more decimals or overflows.
 fn units(text: &str) -> Option<i128> {
     let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -55,16 +55,16 @@ fn units(text: &str) -> Option<i128> {
     digits.checked_mul(10_i128.checked_pow(u32::try_from(zeros).ok()?)?)
 }
 
-/// The sum as Redis has it.
+/// Adds two numbers as 80-bit floats, as Redis does.
 fn of_redis(number: &str, by: &str) -> Option<X87DoubleExtended> {
     let read = |text: &str| text.parse::<X87DoubleExtended>().ok();
     Some((read(number)? + read(by)?).value)
 }
 
-/// The same in units: to the nearest, of two the even one.
+/// Adds two numbers as 80-bit floats and rounds the sum to units of 10^-17, with ties to even.
 fn rounded(number: &str, by: &str) -> Option<i128> {
     let bits = of_redis(number, by)?.to_bits();
-    // A sign, 15 bits of exponent and 64 of which the first is the whole.
+    // The x87 format has a sign bit, a 15-bit exponent and a 64-bit mantissa with an explicit integer bit.
     let (is_negative, exponent, mantissa) = (bits >> 79 & 1 == 1, (bits >> 64) as u32 & 0x7fff, bits as u64);
     let product = u128::from(mantissa) * ONE as u128;
     let places = (16_383 + 63_u32).checked_sub(exponent).filter(|places| *places > 0)?;

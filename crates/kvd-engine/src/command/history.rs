@@ -1,15 +1,18 @@
-//! The past of keys: the value at a revision, and the versions that are kept. Which versions stay is `index`'s.
+//! Reads key history: the value at a past revision, and the list of retained versions. `index` decides which versions
+//! are retained.
 //!
-//! | what | how long it is known |
+//! | data | retained |
 //! |---|---|
-//! | a key's newest version, and `history` older ones | until newer ones push them out |
-//! | the same of a deleted key | until so many keys were deleted after it, or memory is short |
-//! | anything before a clear of its database, or before history was kept | not |
+//! | a key's newest version and `history` older versions | until newer versions displace them |
+//! | the history of a deleted key | until a set number of later deletions, or until memory runs low |
+//! | anything before a clear of the database, or before history was enabled | no |
 //!
-//! So there is one revision for each database, the *begin*, and before it a key without a version may have had one: who asks is
-//! told that it is not known. From the begin on a key without a version had none. A key whose older versions were pushed out has
-//! a mark behind the oldest. All of this is a matter of commits, not of time: what was answered for a revision is answered again,
-//! or not known any more; an expired key is there until the commit that removes it.
+//! Each database has a *history start* revision. From that revision on, a key without a retained version did not exist.
+//! Before it, the key's state is unknown and reads fail. A key whose older versions were displaced is marked as
+//! truncated.
+//!
+//! History depends only on commits, not on time. A read at a given revision always returns the same result or fails,
+//! and an expired key exists until the commit that removes it.
 
 use kvd_types::{Entry, Error, HistoryItem, Key, Reply, Revision};
 
@@ -17,18 +20,18 @@ use crate::index::{Content, Depth, Kept, Past};
 use crate::store::{Store, Worker};
 
 impl Store {
-    /// From which revision on keys without a version are known to have had none.
+    /// Returns the history start: the revision from which a key without a retained version is known not to have
+    /// existed.
     pub(crate) fn history_begin(&self, depth: Depth, cleared: Revision) -> Revision {
         self.history.begin().max(Revision(depth.forgotten)).max(cleared)
     }
 
-    /// # Errors
-    /// Nothing is known of what a key with this past had then.
+    /// Fails if `revision` is in the future, or lies in a range of skipped revisions where the key's state is unknown.
     pub(crate) fn check_known(&self, revision: Revision, newest: Revision, past: &Past<'_>) -> Result<(), Error> {
         if revision > newest {
             return Err(Error::FutureRevision { revision, newest });
         }
-        // What a commit has was given, and is left.
+        // If the key has a version with exactly this revision, the revision was assigned and survived.
         let is_there = past.at(revision).is_some_and(|version| version.revision == revision);
         if !is_there && self.history.jumps().iter().any(|jump| jump.is_over(revision)) {
             return Err(Error::VersionDropped { revision });
@@ -37,23 +40,23 @@ impl Store {
     }
 }
 
-/// What a key had at a revision that readers see.
+/// Returns the value that a key had at a visible revision.
 pub(crate) fn get_at(store: &Store, worker: &mut Worker, key: &Key<'_>, revision: Revision) -> Result<Reply, Error> {
     let entry = entry_at(store, worker, key, revision, || store.sequence.visible())?;
-    // What was left of its time to live then is nothing of now.
+    // The expiry of a past version is meaningless now.
     let entry = entry.map(|entry| Entry { expiry: None, ..entry });
     worker.counters.get(entry.is_some());
     let revision = entry.as_ref().map_or(revision, |entry| entry.revision);
     Ok(Reply::Got { entry, revision })
 }
 
-/// What histories have whose newest commit is `newest`: a deletion that is not seen yet is not forgotten either.
+/// Returns the history depth as of revision `newest`. Deletions after that revision are not treated as forgotten.
 pub(crate) fn depth_at(store: &Store, newest: Revision) -> (Revision, Depth) {
     let Depth { older, forgotten } = store.depth();
     (newest, Depth { older, forgotten: forgotten.min(newest.0) })
 }
 
-/// What it had; `newest` is up to where commits are looked at.
+/// Returns a key's entry at `revision`, considering only commits up to `newest`.
 pub(crate) fn entry_at(
     store: &Store,
     worker: &mut Worker,
@@ -78,7 +81,7 @@ pub(crate) fn entry_at(
     }
 }
 
-/// The versions of a key that are kept and that readers see.
+/// Returns the retained, visible versions of a key.
 pub(crate) fn history(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Result<Reply, Error> {
     if !store.keeps_history() {
         return Err(Error::HistoryOff);

@@ -1,4 +1,4 @@
-//! Rules: how a value or an expiry follows from what a key holds. Knows nothing of keys, of locks or of commits.
+//! Computes the new value or expiry of a read-modify-write operation.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kvd_types::{Entry, Error, Expiry, ExpiryCondition, Limits, Rule, Ttl};
@@ -7,13 +7,13 @@ use crate::command::fraction::{self, Sum};
 use crate::command::moment::Moment;
 use crate::index::Version;
 
-/// Digits of an `i64`, with its sign.
+/// The maximum length of an `i64` in decimal, including the sign.
 const INTEGER_BYTES_MAX: usize = 20;
 
-/// Characters of the longest sum of fractions: a sign and the 309 digits of the largest `f64`.
+/// The maximum length of a decimal sum: a sign and the 309 digits of the largest `f64`.
 const FLOAT_BYTES_MAX: usize = 310;
 
-/// What a key holds.
+/// A key's current value and expiry.
 #[derive(Clone, Copy)]
 pub(crate) struct Held<'v> {
     pub(crate) value: &'v [u8],
@@ -32,28 +32,24 @@ impl<'v> From<&'v Entry> for Held<'v> {
     }
 }
 
-/// What a rule comes to.
+/// The change that results from applying a rule to a key.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Nothing changes.
     Unchanged,
-    /// Another value. The rest stays.
+    /// Replace the value, and keep the content type and expiry.
     Value(Bytes),
-    /// Another expiry, or none. The rest stays.
+    /// Set or remove the expiry, and keep the value and content type.
     Expiry(Option<Expiry>),
-    /// The key goes.
     Delete,
 }
 
-/// What `rule` comes to for a key that holds this, or nothing.
-///
-/// # Errors
-/// The value is no number, the sum is out of range, or the result exceeds a limit.
+/// Applies `rule` to a key's current state. Fails if the value is not a number, the sum overflows, or the result
+/// exceeds a limit.
 pub(crate) fn apply(rule: &Rule, held: Option<Held<'_>>, moment: Moment, limits: &Limits) -> Result<Outcome, Error> {
     let value = held.map(|held| held.value);
     match rule {
         Rule::Increment { by } => increment(value, *by).map(|sum| changed(value, sum)),
-        // The shortest decimal that is read as this float is the one that was meant.
+        // Assume that the client meant the shortest decimal that parses to this float.
         Rule::IncrementFloat { by } => increment_decimal(value, &by.to_string()).map(|sum| changed(value, sum)),
         Rule::IncrementDecimal { by } => increment_decimal(value, by).map(|sum| changed(value, sum)),
         Rule::Append { bytes } => {
@@ -66,7 +62,8 @@ pub(crate) fn apply(rule: &Rule, held: Option<Held<'_>>, moment: Moment, limits:
     }
 }
 
-/// Most bytes of the value that `rule` makes of one of `value_len` bytes; it is asked for if that matters.
+/// Returns an upper bound on the length of the value that `rule` produces. Calls `value_len` only if the current length
+/// matters.
 pub(crate) fn result_bytes_max(rule: &Rule, value_len: impl FnOnce() -> usize, limits: &Limits) -> usize {
     let (before, end) = match rule {
         Rule::Increment { .. } => return INTEGER_BYTES_MAX,
@@ -79,7 +76,7 @@ pub(crate) fn result_bytes_max(rule: &Rule, value_len: impl FnOnce() -> usize, l
         Rule::SetRange { offset, bytes } => (value_len(), offset.saturating_add(bytes.len())),
     };
     let len = before.max(end);
-    // What will be refused is to have no room made for it.
+    // Do not free memory for a write that will be rejected as too large.
     if limits.check_value_bytes(len, before).is_ok() { len } else { 0 }
 }
 
@@ -92,7 +89,7 @@ fn increment(value: Option<&[u8]>, by: i64) -> Result<String, Error> {
     number.checked_add(by).map(|sum| sum.to_string()).ok_or(Error::Overflow)
 }
 
-/// An integer in its one spelling.
+/// Parses an integer in canonical form, without a plus sign or leading zeros.
 fn integer(text: &[u8]) -> Result<i64, Error> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let has_one_spelling = text == b"0" || matches!(digits.first(), Some(b'1'..=b'9'));
@@ -108,7 +105,7 @@ fn increment_decimal(value: Option<&[u8]>, by: &str) -> Result<String, Error> {
     }
 }
 
-/// `bytes` from `offset` on, and zeros where there was nothing before it.
+/// Writes `bytes` at `offset`, padding the value with zeros if it is shorter than the offset.
 fn overwrite(value: Option<&[u8]>, offset: usize, bytes: &[u8], limits: &Limits) -> Result<Outcome, Error> {
     let old = value.unwrap_or_default();
     let end = offset.saturating_add(bytes.len());
@@ -143,7 +140,7 @@ fn expire(held: Held<'_>, ttl: Ttl, only: ExpiryCondition, moment: Moment) -> Ou
     match new {
         _ if !holds => Outcome::Unchanged,
         None if old.is_none() => Outcome::Unchanged,
-        // To give the expiry that it has already is a change: who asked is told the same whatever the clock's steps are.
+        // Setting the same expiry again counts as a change, so the reply does not depend on the clock's resolution.
         new if moment.is_before(new) => Outcome::Expiry(new),
         _ => Outcome::Delete,
     }

@@ -1,22 +1,22 @@
-//! The store's time as one command sees it, and what a time to live comes to then. Knows nothing of keys.
+//! Converts TTLs to expiries, using the store's time as seen by one command.
 
 use kvd_types::{Expiry, Now, Ttl};
 
 use crate::index::EXPIRES_AT_MS_MAX;
 
-/// A time, and what is given to values that come without a time to live.
+/// The current time and the default TTL: the inputs for computing an expiry.
 #[derive(Clone, Copy)]
 pub(crate) struct Moment {
     pub(crate) now: Now,
     default_ttl_ms: Option<u64>,
 }
 
-/// When a value that is to be written goes.
+/// The expiry of a pending write, resolved at commit time.
 #[derive(Clone, Copy)]
 pub(crate) enum End {
-    /// As a command says it.
+    /// The TTL that the command specified.
     Said(Ttl),
-    /// When another one does, that it is a copy of.
+    /// The expiry of the key that the value was copied from.
     Copied(Option<Expiry>),
 }
 
@@ -25,12 +25,13 @@ impl Moment {
         Moment { now, default_ttl_ms }
     }
 
-    /// When a value goes that comes with `ttl`. `before` is the expiry of the value that it replaces, if there is one.
+    /// Returns the expiry of a value written with `ttl`. `before` is the expiry of the replaced value, if the key
+    /// exists.
     pub(crate) fn expiry(self, ttl: Ttl, before: Option<Option<Expiry>>) -> Option<Expiry> {
         let in_ms = |ms: u64| Expiry::Elapsed(self.now.elapsed_ms.saturating_add(ms).min(EXPIRES_AT_MS_MAX));
         match (ttl, before) {
             (Ttl::Keep, Some(before)) => before,
-            // What is to be kept where nothing is: the same as for a key that is new.
+            // `Keep` on a missing key falls back to the default TTL.
             (Ttl::Keep | Ttl::Default, _) => self.default_ttl_ms.map(in_ms),
             (Ttl::None, _) => None,
             (Ttl::Ms(ms), _) => Some(in_ms(ms)),
@@ -38,14 +39,14 @@ impl Moment {
         }
     }
 
-    /// Whether what goes at `expiry` is still there.
+    /// Returns whether a value with this expiry is still live.
     pub(crate) fn is_before(self, expiry: Option<Expiry>) -> bool {
         expiry.is_none_or(|expiry| !self.now.is_past(expiry))
     }
 }
 
 impl End {
-    /// As [`Moment::expiry`].
+    /// Resolves the expiry like [`Moment::expiry`].
     pub(crate) fn expiry(self, moment: Moment, before: Option<Option<Expiry>>) -> Option<Expiry> {
         match self {
             End::Said(ttl) => moment.expiry(ttl, before),
@@ -53,7 +54,7 @@ impl End {
         }
     }
 
-    /// Whether it is that of the value that is replaced.
+    /// Returns whether the write keeps the expiry of the value that it replaces.
     pub(crate) fn is_kept(self) -> bool {
         matches!(self, End::Said(Ttl::Keep))
     }

@@ -1,8 +1,7 @@
-//! Names in the order of their bytes, found by a walk over all keys that keeps those which come first after a place. Owns that
-//! choice and how many of them a walk keeps; what they are used for is `sorted`'s, how keys are walked `index`'s.
+//! Finds the next names of a sorted listing by scanning all keys and keeping the smallest names after a given position.
 //!
-//! A walk costs the same however few names it keeps, so each keeps eight times as many as the walk before it in the same list. So
-//! a list of any length takes a few walks, and who wants one page pays for little more than that.
+//! A scan costs the same however many names it keeps, so each scan of a listing gets eight times the memory of the
+//! previous scan. A long listing needs only a few scans, and a single page needs little memory.
 
 use std::collections::BTreeMap;
 
@@ -15,22 +14,22 @@ use crate::rehash;
 use crate::store::{Store, Worker};
 use crate::txn::pinned::Pinned;
 
-/// Bytes of keys and values that a page holds; one item may exceed them alone.
+/// The maximum bytes of keys and values on a page. A single item may exceed it.
 pub(crate) const PAGE_BYTES_MAX: usize = 64 << 20;
 
-/// Memory for the names of a list's first walk: some 5,000 of them.
+/// The memory budget of a listing's first scan in bytes, enough for about 5,000 names.
 const ROOM_MIN: u64 = 512 << 10;
 
-/// How many times as much the next one may have.
+/// The factor by which the memory budget grows with each scan.
 const GROWTH: u64 = 8;
 
-/// Buckets between two looks at whether the walk is to go on.
+/// The number of buckets scanned between checks for cancellation.
 const CHECK_BUCKETS: usize = 4_096;
 
-/// The names that come next after `after`, at least as many as a page has. `before` are those that this list has used up.
+/// Returns at least one page of the names that follow `after`. `before` is the exhausted result of the listing's
+/// previous scan.
 ///
-/// # Errors
-/// The state that is read is not kept any more; nobody waits for the list.
+/// Fails if the pinned revision was discarded or the client disconnected.
 pub(crate) fn find(
     store: &Store,
     worker: &mut Worker,
@@ -40,18 +39,19 @@ pub(crate) fn find(
     before: Option<Names>,
 ) -> Result<Names, Error> {
     let room = before.as_ref().map_or(ROOM_MIN, |before| before.room.saturating_mul(GROWTH));
-    // Given back first: what follows may need it.
+    // Release the previous reservation first, because the new one may need the memory.
     drop(before);
     let mut held = store.remainders.reserve(room, store.sequence.used_bytes(), store.memory_max.get());
     loop {
-        // A walk needs all keys in one order.
+        // A scan needs all keys in one hash order, so finish any rehash first.
         rehash::move_all_at(store, worker, list.prefix.database(), At(pinned.revision));
         let mut nearest = Nearest { list, after, names: BTreeMap::new(), bytes: 0, room: held.bytes(), is_whole: true };
-        // Where keys have moved to another order meanwhile, it begins again.
+        // Restart the scan if the index was rehashed in the meantime.
         if walk(store, worker, &mut nearest, pinned)?.is_ok() {
             let Nearest { names: found, bytes, is_whole, .. } = nearest;
             held.set(bytes as u64);
-            // Where others have taken most of the memory, the next walk asks for as much again.
+            // Record the requested budget, even if other listings left less memory, so that the next scan does not ask
+            // for less.
             return Ok(Names { found, bytes, is_whole, room, held });
         }
     }
@@ -70,7 +70,7 @@ fn walk(
     let mut looked_at = 0;
     for bucket in 1_usize.. {
         let Some(at) = from else { break };
-        // Unpinned between buckets: a long walk keeps no memory from being freed.
+        // Unpin between buckets so that a long scan does not block memory reclamation.
         let guard = worker.reader.pin();
         let mut found = Vec::new();
         from = match index.walk(at, is_keyed, horizon, &mut found, &guard) {
@@ -92,22 +92,22 @@ fn walk(
     Ok(Ok(()))
 }
 
-/// The first names after a place, of those that were offered.
+/// Collects the smallest names after a given position, within a memory budget.
 struct Nearest<'l> {
     list: &'l ListSorted<'l>,
     after: Option<&'l [u8]>,
-    /// As in `Names`.
+    /// Maps each name to a sample key if it is a folder, as in `Names`.
     names: BTreeMap<Box<[u8]>, Option<Box<[u8]>>>,
-    /// Bytes of what was found.
+    /// The memory used by `names`, in bytes.
     bytes: usize,
-    /// So many are kept, and always a page.
+    /// The memory budget in bytes. One page of names is kept even if it exceeds the budget.
     room: u64,
-    /// Nothing was left out.
+    /// Whether no name has been dropped to stay within the budget.
     is_whole: bool,
 }
 
 impl Nearest<'_> {
-    /// What a key is called in the list: by itself, or as the folder that it lies in.
+    /// Returns the name under which a key is listed (the key itself or its folder), and whether that name is a folder.
     fn name<'k>(&self, key: &'k [u8]) -> Option<(&'k [u8], bool)> {
         let prefix = self.list.prefix.as_bytes();
         let rest = key.strip_prefix(prefix)?;
@@ -124,7 +124,7 @@ impl Nearest<'_> {
         if self.after.is_some_and(|after| name <= after) {
             return;
         }
-        // What was left out is behind all that is kept.
+        // Once a name has been dropped, accepting a larger name would leave a gap in the listing.
         if !self.is_whole && self.names.last_key_value().is_some_and(|(last, _)| name > &**last) {
             return;
         }
@@ -143,7 +143,7 @@ impl Nearest<'_> {
 
     fn is_too_much(&self) -> bool {
         let (count, bytes) = (self.names.len(), self.bytes as u64);
-        // One more than the page has: that tells whether another follows.
+        // Keep one name more than a page, to know whether another page follows.
         bytes > self.room && (count > self.list.limit.max(1) + 1 || count > 1 && self.bytes > PAGE_BYTES_MAX)
     }
 }

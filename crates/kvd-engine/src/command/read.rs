@@ -1,5 +1,4 @@
-//! Commands that change nothing: get, many gets at once, multi-get, list. A GET reads straight down here; what a version chain
-//! shows is `index`'s, which revision a transaction reads is `transaction`'s.
+//! Read-only commands: get, pipelined gets, multi-get and list.
 
 use std::sync::Arc;
 
@@ -13,58 +12,57 @@ use crate::rehash;
 use crate::store::{Store, Worker};
 use crate::txn::pinned::Pinned;
 
-/// Keys of a multi-get that are read twice, until nothing has changed in between. More are read at a pinned revision.
+/// The maximum number of keys for an optimistic multi-get, which reads all keys twice and compares. Larger multi-gets
+/// pin a revision.
 const COLLECT_KEYS_MAX: usize = 128;
 
-/// Tries before a multi-get pins a revision.
+/// The number of optimistic attempts before a multi-get pins a revision.
 const COLLECT_ROUNDS: usize = 3;
 
-/// Keys of a batch whose memory is asked for ahead.
+/// The number of keys that are prefetched together.
 pub(crate) const BATCH_KEYS: usize = 16;
 
-/// What a bucket counts for, beside the records found in it, when a page is bounded: what it usually holds.
+/// The cost of visiting a bucket, charged to a page's record budget in addition to the records found. Equals a bucket's
+/// typical occupancy.
 const RECORDS_PER_BUCKET: usize = 4;
 
-/// Records looked at for one page, so that a prefix that few keys have makes a page short instead of slow.
+/// The maximum number of records examined for one page, so that a rare prefix yields a short page instead of a slow
+/// one.
 const LIST_RECORDS_EXAMINED_MAX: usize = 32_768;
 
-/// Bytes of keys and values on one page; one item may exceed them alone.
+/// The maximum bytes of keys and values on a page. A single item may exceed it.
 const LIST_BYTES_MAX: usize = 16 << 20;
 
-/// What a key holds, as it lies in the store: valid inside the call that hands it out.
+/// A zero-copy view of a stored entry, valid only inside the callback that receives it.
 #[derive(Clone, Copy)]
 pub struct Found<'g>(Version<'g>);
 
 impl<'g> Found<'g> {
-    /// The value's bytes.
     #[inline]
     pub fn value(&self) -> &'g [u8] {
         self.0.record.value()
     }
 
-    /// The same, to be kept, of a value that the store shares instead of copying it.
+    /// Returns the value as a cheaply cloneable buffer, if it is large enough to be stored that way.
     #[inline]
     pub fn shared_value(&self) -> Option<&'g Bytes> {
         self.0.record.shared_value()
     }
 
-    /// The commit that wrote it.
     pub fn revision(&self) -> Revision {
         self.0.revision
     }
 
-    /// The text of the content type stored with it.
     #[inline]
     pub fn content_type(&self) -> Option<&'g [u8]> {
         self.0.record.content_type_text()
     }
 
-    /// When it goes by itself.
     pub fn expiry(&self) -> Option<Expiry> {
         self.0.record.expiry()
     }
 
-    /// A copy that outlives the call; a large value is shared.
+    /// Returns an owned entry. A large value is shared instead of copied.
     pub fn entry(&self) -> Entry {
         self.0.record.entry(self.0.revision)
     }
@@ -74,7 +72,7 @@ pub(crate) fn alive(version: Version<'_>, now: Now) -> bool {
     !version.record.is_expired(now)
 }
 
-/// One key, as readers see it. `now` was loaded before.
+/// Looks up the visible, unexpired version of a key. The caller must load `now` first.
 #[inline(always)]
 fn find<'g>(store: &Store, index: &Index, key: Hashed<'_>, now: Now, guard: &'g Guard<'_>) -> Option<Found<'g>> {
     let version = index.get(key, Visible(&store.sequence), guard)?;
@@ -89,7 +87,7 @@ pub(crate) fn get_with<R>(
     take: impl FnOnce(Option<Found<'_>>) -> R,
 ) -> R {
     let guard = worker.reader.pin();
-    // First of all: a key that is alive at an earlier time was alive when the get began.
+    // Load the time before the lookup, so that the expiry check never uses a time later than the version that is read.
     let now = store.sequence.clocks.readers();
     let index = store.index_of(Database::ZERO);
     let key = index.hash(key);
@@ -99,7 +97,7 @@ pub(crate) fn get_with<R>(
     take(found)
 }
 
-/// Many gets, each by itself: what they need of memory is asked for ahead, buckets first, then records.
+/// Executes independent gets, prefetching their buckets and then their records.
 pub(crate) fn get_many(
     store: &Store,
     worker: &mut Worker,
@@ -116,7 +114,7 @@ pub(crate) fn get_many(
         hashed.iter_mut().zip(keys).for_each(|(hashed, key)| *hashed = index.hash(key));
         index.prefetch(hashed, &guard);
         for (at, key) in hashed.iter().enumerate() {
-            // Afresh for each: a later get of the batch must not be of an earlier time than what it sees.
+            // Reload the time for each key. A later get must not use a time earlier than the version that it sees.
             let now = store.sequence.clocks.readers();
             let found = find(store, index, *key, now, &guard);
             hits += usize::from(found.is_some());
@@ -127,7 +125,7 @@ pub(crate) fn get_many(
     worker.counters.gets(hits, keys.len() - hits);
 }
 
-/// Asks for the memory of at most [`BATCH_KEYS`] keys, which are about to be used.
+/// Prefetches the index entries of up to [`BATCH_KEYS`] keys.
 pub(crate) fn prefetch<'k>(store: &Store, worker: &mut Worker, keys: impl Iterator<Item = &'k Key<'k>>) {
     let mut hashed = [Hashed::NONE; BATCH_KEYS];
     let mut databases = [Database::ZERO; BATCH_KEYS];
@@ -148,7 +146,7 @@ pub(crate) fn peek(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Reply {
     look(store, worker, key, false)
 }
 
-/// Inlined: a get is short enough for the copy of its answer to show.
+/// Inlined because a get is so short that copying its reply is measurable.
 #[inline(always)]
 fn look(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) -> Reply {
     let index = store.index_of(key.database());
@@ -157,7 +155,8 @@ fn look(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) -> Repl
     let mut found = find(store, index, key, store.sequence.clocks.readers(), &guard);
     let mut missing_at = Revision(0);
     if found.is_none() {
-        // A miss is told with a revision: that of before a second look. Later ones may have brought the key.
+        // A miss must report a revision at which the key was absent. Load the revision and then look again, because a
+        // later commit may have created the key.
         missing_at = store.sequence.visible();
         found = find(store, index, key, store.sequence.clocks.readers(), &guard);
     }
@@ -171,13 +170,13 @@ fn look(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) -> Repl
     Reply::Got { entry, revision }
 }
 
-/// What a key holds, for mistakes to be planted: as of before anything is locked.
+/// Reads a key without locking it. Used only by injected bugs.
 pub(crate) fn too_early(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Option<Entry> {
     let guard = worker.reader.pin();
     get_at(store, key, Visible(&store.sequence), store.sequence.clocks.readers(), &guard).map(|found| found.entry())
 }
 
-/// How long the value of a key is, for an estimate.
+/// Returns the length of a key's newest value, for estimating memory needs.
 pub(crate) fn value_len(store: &Store, worker: &mut Worker, key: &Key<'_>) -> usize {
     let guard = worker.reader.pin();
     let newest = store.index_of(key.database()).get(store.hash(key), Newest, &guard);
@@ -204,7 +203,6 @@ pub(crate) fn multi_get(
     multi_get_at(store, worker, keys, require_all, ReadPoint::new(store).pinned())
 }
 
-/// Keys of any databases, and their hashes.
 pub(crate) struct HashedKeys<'k> {
     keys: &'k [Key<'k>],
     hashed: Vec<Hashed<'k>>,
@@ -220,7 +218,7 @@ impl<'k> HashedKeys<'k> {
     }
 }
 
-/// The keys of a multi-get, which are uses of them.
+/// Hashes the keys of a multi-get, and records the accesses for eviction.
 pub(crate) fn hash_all<'k>(store: &Store, worker: &mut Worker, keys: &'k [Key<'_>]) -> HashedKeys<'k> {
     let hashed: Vec<_> = keys.iter().map(|key| store.hash(key)).collect();
     hashed.iter().for_each(|key| worker.uses.note(key.fast()));
@@ -238,12 +236,12 @@ pub(crate) fn multi_get_at(
     let found: Vec<_> = read_at(store, keys, pinned, &guard);
     let entries = copy(store, &found);
     drop(guard);
-    // After the read: a version that had to go meanwhile must not look like a key that is missing.
+    // Check after the read, so that a version discarded in the meantime is not reported as a missing key.
     pinned.check()?;
     answer(worker, pinned.revision, entries?, require_all)
 }
 
-/// All keys as of the revision and time of `pinned`.
+/// Reads all keys at the revision and time of `pinned`.
 fn read_at<'g>(store: &Store, keys: &HashedKeys<'_>, pinned: &Pinned, guard: &'g Guard<'_>) -> Vec<Option<Found<'g>>> {
     keys.prefetch(store, guard);
     let read = |(database, key)| {
@@ -253,7 +251,8 @@ fn read_at<'g>(store: &Store, keys: &HashedKeys<'_>, pinned: &Pinned, guard: &'g
     keys.iter().map(read).collect()
 }
 
-/// All keys twice. If both passes found the same, that is the state at the highest revision seen, and at one time.
+/// Reads all keys twice (double collect). If both passes agree, the result is a consistent snapshot at the highest
+/// revision seen. Otherwise returns `None`.
 fn collect<'g>(
     store: &Store,
     keys: &HashedKeys<'_>,
@@ -268,11 +267,12 @@ fn collect<'g>(
     if !keys.iter().zip(&first).all(|(key, first)| first.is_same(&look(key).recount())) {
         return None;
     }
-    // Where versions become visible without a change to their bucket, an absence has only VISIBLE to be dated by.
+    // If versions can become visible without changing their bucket, only an unchanged visible revision proves that a
+    // key stayed absent.
     if store.sequence.keeps_versions() && store.sequence.visible() != visible_before {
         return None;
     }
-    // A time that moved could have ended a key before a commit that was seen.
+    // If the clock advanced, a key may have expired before one of the commits that were seen.
     if store.sequence.clocks.readers() != now {
         return None;
     }
@@ -282,7 +282,7 @@ fn collect<'g>(
     Some((revision, found))
 }
 
-/// The answer is built in memory: 10,000 keys of the largest values would be 640 GB.
+/// Copies the entries after checking their total size. Without the check, 10,000 maximum-size values would need 640 GB.
 fn copy(store: &Store, found: &[Option<Found<'_>>]) -> Result<Vec<Option<Entry>>, Error> {
     let bytes: usize = found.iter().flatten().map(|found| found.0.record.value_len()).sum();
     store.limits.check_answer(found.iter().flatten().count(), bytes)?;
@@ -303,7 +303,7 @@ fn answer(
     Ok(Reply::MultiGot { revision, entries })
 }
 
-/// A page in order of hash, as of one revision.
+/// Returns one page in hash order, read at a single revision.
 pub(crate) fn list(store: &Store, worker: &mut Worker, list: &List<'_>) -> Result<Reply, Error> {
     let read_point = ReadPoint::new(store);
     list_at(store, worker, list, read_point.pinned()).map(Reply::Page)
@@ -315,14 +315,14 @@ pub(crate) fn list_at(store: &Store, worker: &mut Worker, list: &List<'_>, pinne
         return Err(Error::StaleCursor);
     }
     loop {
-        // A walk needs all keys in one order.
+        // A scan needs all keys in one hash order, so finish any rehash first.
         rehash::move_all_at(store, worker, database, At(pinned.revision));
         match page(store, worker, list, pinned) {
             Ok(page) => {
                 pinned.check()?;
                 return Ok(page);
             }
-            // The first page begins again, a later one can't.
+            // After a rehash the first page can be retried, but an existing cursor is invalid.
             Err(Reordered) if list.cursor.is_none() => {}
             Err(Reordered) => return Err(Error::StaleCursor),
         }
@@ -341,12 +341,12 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
     let mut budget = Budget { items: list.limit.max(1), records: LIST_RECORDS_EXAMINED_MAX, bytes: LIST_BYTES_MAX };
     let mut last_hash = None;
     loop {
-        // Unpinned between buckets: a long page keeps no memory from being freed.
+        // Unpin between buckets so that a long scan does not block memory reclamation.
         let guard = worker.reader.pin();
         let mut found = Vec::new();
         let next = index.walk(from, is_keyed, horizon, &mut found, &guard)?;
         for (hash, version) in found {
-            // Never between equal hashes: a cursor can't tell them apart.
+            // Never end a page between equal hashes, because a cursor cannot distinguish them.
             if budget.is_spent() && last_hash != Some(hash) {
                 page.cursor = Some(Cursor { epoch, next_hash: hash, is_keyed });
                 return Ok(page);
@@ -357,12 +357,12 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
             if alive(version, pinned.now) && record.key().starts_with(list.prefix.as_bytes()) {
                 budget.items = budget.items.saturating_sub(1);
                 budget.bytes = budget.bytes.saturating_sub(record.key().len() + record.value_len());
-                let key = Key::new(record.key().to_vec()).expect("was a key when it was stored").in_database(database);
+                let key = Key::new(record.key().to_vec()).expect("stored keys are valid").in_database(database);
                 page.items.push(PageItem { key, entry: record.entry(version.revision) });
             }
         }
         drop(guard);
-        // What was looked at and not found counts too.
+        // Charge for the bucket itself, so that scanning empty buckets also ends the page.
         budget.records = budget.records.saturating_sub(RECORDS_PER_BUCKET);
         let Some(next) = next else { return Ok(page) };
         if budget.is_spent() {
@@ -373,7 +373,7 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
     }
 }
 
-/// What is left of a page.
+/// The remaining limits of the page being filled.
 struct Budget {
     items: usize,
     records: usize,
@@ -386,7 +386,7 @@ impl Budget {
     }
 }
 
-/// A read point that is given up when it is dropped.
+/// A guard that pins a revision until it is dropped.
 pub(crate) struct ReadPoint<'s> {
     store: &'s Store,
     pinned: Arc<Pinned>,
@@ -408,7 +408,7 @@ impl Drop for ReadPoint<'_> {
     }
 }
 
-/// One key as of a read point, for transactions.
+/// Looks up a key as of `horizon` and `now`, for transactions.
 pub(crate) fn get_at<'g>(
     store: &Store,
     key: &Key<'_>,
@@ -419,7 +419,7 @@ pub(crate) fn get_at<'g>(
     get_in(store.index_of(key.database()), key.as_bytes(), horizon, now, guard)
 }
 
-/// The same by the key's bytes.
+/// Looks up a key's bytes in `index` as of `horizon` and `now`.
 pub(crate) fn get_in<'g>(
     index: &Index,
     key: &[u8],

@@ -1,6 +1,6 @@
-//! Reads behind a client's own writes, where readers don't see these yet: by a transaction of one, which looks at the newest
-//! commit, and whose answer waits as the write's does. So a pipeline sees what it wrote, and no answer tells of what a power cut
-//! can take back.
+//! Read-your-writes for pipelines. If a client's earlier write is not visible yet, its read runs as a one-command
+//! transaction on the newest commit. The response then waits like a write's response, so it never exposes data that a
+//! power failure could lose.
 
 use kvd_types::{Command, Error, OnFailure, Reply, Transaction};
 
@@ -8,7 +8,7 @@ use crate::commit::position::Position;
 use crate::planted::{self, Bug};
 use crate::store::Engine;
 
-/// Whether what readers see is not enough for a client that has answers up to `unanswered` to come.
+/// Returns whether `command` is a read that must see the client's not yet visible writes up to `unanswered`.
 #[inline]
 pub(crate) fn needed(engine: &Engine, unanswered: Position, command: &Command<'_>) -> bool {
     !engine.shows(unanswered)
@@ -16,7 +16,7 @@ pub(crate) fn needed(engine: &Engine, unanswered: Position, command: &Command<'_
         && !planted::is_at_disk(Bug::OwnWritesNotSeen)
 }
 
-/// Carries out a read as a transaction by `execute`.
+/// Wraps a read in a transaction, runs it with `execute`, and unwraps the reply.
 pub(crate) fn read(
     command: &Command<'_>,
     execute: impl FnOnce(&Command<'_>) -> Result<Reply, Error>,
@@ -28,7 +28,7 @@ pub(crate) fn read(
         on_failure: OnFailure::Continue,
     };
     match execute(&Command::Transaction(transaction))? {
-        Reply::Transaction { mut replies, .. } => replies.pop().expect("a transaction has a reply to its command"),
-        _ => unreachable!("a transaction is answered as one"),
+        Reply::Transaction { mut replies, .. } => replies.pop().expect("a transaction returns one reply per command"),
+        _ => unreachable!("a transaction returns a transaction reply"),
     }
 }

@@ -1,5 +1,5 @@
-//! Names that sorted lists have found and not shown yet: they stay in the store until the next page asks for them. Owns how much
-//! memory they take and how long they stay; without them a page is the same, and costs a walk over all keys.
+//! Caches the names that a sorted listing has found for its later pages, and bounds their memory and lifetime. A cache
+//! miss costs another scan of all keys.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,27 +10,27 @@ use crate::memory::buffers::Buffers;
 use crate::sync::{Mutex, lock};
 use crate::txn::pinned::Pinned;
 
-/// Memory for the names of all lists together, where the store is small.
+/// The base memory budget for the cached names of all listings, in bytes.
 const BYTES_MIN: u64 = 64 << 20;
 
-/// Of the store, the part that they may take where that is more: so a list takes a few walks however many keys there are.
+/// The budget grows to the store's size divided by this number, so a listing needs only a few scans at any size.
 const STORE_SHARE: u64 = 16;
 
-/// Of the memory limit, the part that they may take at most.
+/// The budget never exceeds the memory limit divided by this number.
 const LIMIT_SHARE: u64 = 16;
 
-/// What a remainder takes in memory beside its names and texts.
+/// The fixed memory overhead of a cached listing, in bytes.
 const REMAINDER_OVERHEAD_BYTES: usize = 256;
 
-/// What a name takes in memory beside its bytes.
+/// The fixed memory overhead of a cached name, in bytes.
 const NAME_OVERHEAD_BYTES: usize = 64;
 
-/// Which state a list shows.
+/// The state of the store that a listing reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
-    /// With each page the newest.
+    /// Each page reads the latest visible revision.
     Newest,
-    /// That of a view.
+    /// All pages read the revision and time of a read-only transaction.
     Of { revision: Revision, now: Now },
 }
 
@@ -40,58 +40,57 @@ impl State {
     }
 }
 
-/// A name, and of a folder a key that lies in it.
+/// A listed name and, if it is a folder, a sample key from that folder.
 pub(crate) type Name = (Box<[u8]>, Option<Box<[u8]>>);
 
-/// Names that follow a place, each with the key that it stands for.
+/// The next names of a sorted listing, as found by one scan.
 pub(crate) struct Names {
-    /// Of a folder the key is one that lies in it: as long as that is there, the folder is. An item is its own.
+    /// Maps each name to a sample key if it is a folder. The folder exists at least as long as that key does.
     pub(crate) found: BTreeMap<Box<[u8]>, Option<Box<[u8]>>>,
-    /// Bytes of them.
+    /// The memory used by `found`, in bytes.
     pub(crate) bytes: usize,
-    /// Nothing follows the last of them.
+    /// Whether `found` reaches the end of the listing.
     pub(crate) is_whole: bool,
-    /// What the walk might have held.
+    /// The memory budget that the scan requested, in bytes.
     pub(crate) room: u64,
     pub(crate) held: Held,
 }
 
 impl Names {
-    /// Whether none is left, and others follow.
+    /// Returns whether all names are consumed and another scan is needed.
     pub(crate) fn are_used_up(&self) -> bool {
         self.found.is_empty() && !self.is_whole
     }
 
-    /// Whether none is left, and none follows.
+    /// Returns whether all names are consumed and the listing is complete.
     pub(crate) fn are_last(&self) -> bool {
         self.found.is_empty() && self.is_whole
     }
 
-    /// The first name, the key to look for, and whether that only lies in a folder of this name.
+    /// Returns the first name, the key to look up for it, and whether the name is a folder.
     pub(crate) fn first(&self) -> Option<(&[u8], &[u8], bool)> {
         let (name, within) = self.found.first_key_value()?;
         Some((name, within.as_ref().unwrap_or(name), within.is_some()))
     }
 
-    /// The keys that the next names stand for.
+    /// Returns the key to look up for each remaining name.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.found.iter().map(|(name, within)| &**within.as_ref().unwrap_or(name))
     }
 
-    /// Takes the first name out, as a key of this database.
+    /// Removes the first name and returns it as a key in `database`.
     pub(crate) fn take_first(&mut self, database: Database) -> Option<Key<'static>> {
         let (name, within) = self.found.pop_first()?;
         self.bytes -= cost(&name, within.as_deref());
-        Some(Key::new(name.into_vec()).expect("the begin of a key is one").in_database(database))
+        Some(Key::new(name.into_vec()).expect("a prefix of a valid key is a valid key").in_database(database))
     }
 
-    /// Puts names back that were taken out.
     pub(crate) fn put_back(&mut self, taken: Vec<Name>) {
         self.bytes += taken.iter().map(|(name, within)| cost(name, within.as_deref())).sum::<usize>();
         self.found.extend(taken);
     }
 
-    /// Leaves those that come after `place`.
+    /// Drops all names up to and including `place`.
     fn pass(&mut self, place: &[u8]) {
         while let Some(first) = self.found.first_entry().filter(|first| **first.key() <= *place) {
             let (name, within) = first.remove_entry();
@@ -99,18 +98,18 @@ impl Names {
         }
     }
 
-    /// They are of no use any more: what follows is to be found anew.
+    /// Drops all names, which forces a new scan.
     pub(crate) fn forget(&mut self) {
         self.found.clear();
         (self.bytes, self.is_whole) = (0, false);
     }
 
-    /// Counts what is left of them, and `beside` what goes with them.
+    /// Resizes the memory reservation to the remaining names plus `beside` bytes of overhead.
     pub(crate) fn count(&mut self, beside: usize) {
         self.held.set((self.bytes + beside) as u64);
     }
 
-    /// Counts them no more: they are about to be dropped.
+    /// Releases the memory reservation before the names are dropped.
     pub(crate) fn uncount(&mut self) {
         self.held.set(0);
     }
@@ -120,7 +119,7 @@ pub(crate) fn cost(name: &[u8], within: Option<&[u8]>) -> usize {
     name.len() + within.map_or(0, <[u8]>::len) + NAME_OVERHEAD_BYTES
 }
 
-/// Memory that names take, counted until it is dropped.
+/// A memory reservation for cached names, released on drop.
 pub(crate) struct Held {
     all: Buffers,
     buffers: Buffers,
@@ -132,7 +131,6 @@ impl Held {
         self.bytes
     }
 
-    /// It is so much now.
     pub(crate) fn set(&mut self, bytes: u64) {
         for counter in [&self.all, &self.buffers] {
             counter.add(bytes);
@@ -148,38 +146,38 @@ impl Drop for Held {
     }
 }
 
-/// What is left of all lists.
+/// The cached names of all sorted listings.
 pub(crate) struct Remainders {
     kept: Mutex<Kept>,
-    /// Memory that names take, or may take in walks under way.
+    /// The memory used by cached names or reserved by running scans.
     bytes: Buffers,
-    /// The same among all that surrounds the store.
+    /// The store-wide buffer counter, which also includes `bytes`.
     buffers: Buffers,
-    /// Keys that walks have looked at.
+    /// The total number of keys examined by scans.
     looked_at: AtomicU64,
 }
 
 #[derive(Default)]
 struct Kept {
-    /// By number: the oldest first.
+    /// The cached listings by ID, oldest first.
     lists: BTreeMap<u64, Remainder>,
     next_number: u64,
 }
 
-/// What is left of one list.
+/// The cached names of one listing.
 struct Remainder {
     prefix: Key<'static>,
     delimiter: Option<Box<[u8]>>,
-    /// The place that they begin behind.
+    /// The position after which the cached names start.
     after: Box<[u8]>,
     state: State,
     names: Names,
-    /// Nobody has asked for them since somebody last looked.
+    /// Whether the entry has gone unused since the last call to `forget_idle`.
     is_idle: bool,
 }
 
 impl Remainder {
-    /// Whether this is what `list` goes on with: at its place, or with `may_pass` anywhere behind that.
+    /// Returns whether `list` continues this listing at its saved position or, with `may_pass`, at any later position.
     fn is_of(&self, list: &ListSorted<'_>, state: State, may_pass: bool) -> bool {
         let fits = |after: &[u8]| *self.after == *after || may_pass && *self.after < *after;
         self.state == state
@@ -195,8 +193,8 @@ impl Remainders {
         Remainders { kept, bytes: Buffers::default(), buffers, looked_at }
     }
 
-    /// The names that a list goes on with, if they are still there. Whoever asks for the same page again finds none, and so is
-    /// shown what came meanwhile.
+    /// Removes and returns the cached names that continue `list`. A repeated request for the same page misses the
+    /// cache, and so sees keys created in the meantime.
     pub(crate) fn take(&self, list: &ListSorted<'_>, state: State, may_pass: bool) -> Option<Names> {
         let number = list.rest?;
         let mut kept = lock(&self.kept);
@@ -207,7 +205,7 @@ impl Remainders {
         Some(names)
     }
 
-    /// Keeps names for the page that comes `after` this place. Returns their number.
+    /// Caches `names` for the page that follows `after`, and returns the ID of the cache entry.
     pub(crate) fn keep(&self, list: &ListSorted<'_>, after: &[u8], state: State, mut names: Names) -> u64 {
         let (prefix, after): (_, Box<[u8]>) = (list.prefix.borrow().into_owned(), after.into());
         let delimiter: Option<Box<[u8]>> = list.delimiter.as_ref().map(|delimiter| delimiter.as_bytes().into());
@@ -220,8 +218,7 @@ impl Remainders {
         number
     }
 
-    /// Memory for the names of a walk, as much of `wanted` as there may be in a store of this size and limit. The oldest lists
-    /// give way.
+    /// Reserves up to `wanted` bytes for a scan, evicting the oldest cached listings if the budget is exhausted.
     pub(crate) fn reserve(&self, wanted: u64, used_bytes: u64, limit: u64) -> Held {
         let bytes_max = BYTES_MIN.max(used_bytes / STORE_SHARE).min(limit / LIMIT_SHARE);
         let wanted = wanted.min(bytes_max);
@@ -235,12 +232,12 @@ impl Remainders {
         let mut held = Held { all: self.bytes.clone(), buffers: self.buffers.clone(), bytes: 0 };
         held.set(wanted.min(bytes_max.saturating_sub(self.bytes.bytes())));
         drop(kept);
-        // Freed without the lock.
+        // Free the memory outside the lock.
         drop(gone);
         held
     }
 
-    /// Memory is short: nothing is kept. Returns whether something was.
+    /// Drops all cached names to free memory. Returns whether there were any.
     pub(crate) fn forget(&self) -> bool {
         let gone = std::mem::take(&mut lock(&self.kept).lists);
         !gone.is_empty()
@@ -251,17 +248,15 @@ impl Remainders {
         let idle: Vec<_> =
             kept.lists.extract_if(.., |_, remainder| std::mem::replace(&mut remainder.is_idle, true)).collect();
         drop(kept);
-        // Freed without the lock.
+        // Free the memory outside the lock.
         drop(idle);
     }
 
-    /// A walk has looked at so many keys more.
     pub(crate) fn count_looks(&self, keys: usize) {
-        self.looked_at.fetch_add(keys as u64, Ordering::Relaxed); // a figure that stands for nothing else
+        self.looked_at.fetch_add(keys as u64, Ordering::Relaxed); // no partner: statistics only
     }
 
-    /// Keys that walks have looked at.
     pub(crate) fn looks(&self) -> u64 {
-        self.looked_at.load(Ordering::Relaxed) // as above
+        self.looked_at.load(Ordering::Relaxed) // no partner: statistics only
     }
 }

@@ -1,4 +1,4 @@
-//! Giving a key the value that it had at a revision, by a commit of its own. How long that is known is told in `history`.
+//! Restores the value that a key had at an earlier revision. See `history` for how long versions are retained.
 
 use kvd_types::{Entry, Error, Reply, Revision, Rollback};
 
@@ -11,7 +11,7 @@ use crate::index::{Content, Kept};
 use crate::memory::admit;
 use crate::store::{Store, Worker};
 
-/// A commit that gives a key what it had at a revision: a new version, with a copy of the old one's record.
+/// Commits a new version of the key that copies its value at the requested revision.
 pub(crate) fn rollback(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> Result<Reply, Error> {
     if !store.keeps_history() {
         return Err(Error::HistoryOff);
@@ -27,7 +27,7 @@ pub(crate) fn rollback(store: &Store, worker: &mut Worker, rollback: &Rollback<'
     Ok(Reply::RolledBack { revision: committed.revision })
 }
 
-/// Room for what a look promises; under the lock it may turn out to be more.
+/// Estimates the capacity needed from an unlocked read. The actual need is checked again under the lock.
 fn demand(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> Demand {
     let seen = entry_at(store, worker, &rollback.key, rollback.to, || store.sequence.last());
     match seen {
@@ -36,7 +36,8 @@ fn demand(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> Demand
     }
 }
 
-/// What a key had at a revision, under the lock of its home: value and content type, without an expiry.
+/// Returns a write of the key's value and content type at revision `to`, without an expiry. The key's home bucket must
+/// be locked.
 fn restored(store: &Store, current: &Current<'_>, to: Revision) -> Result<Mutation<'static>, Error> {
     let (newest, depth) = depth_at(store, store.sequence.last());
     let (past, cleared) = current.past(depth);

@@ -1,12 +1,12 @@
-//! Lists in the order of the keys' bytes, which the index does not have: a walk over all keys finds the names that come next
-//! (`names`), and those that a page has no room for stay for the pages after it (`remainders`). Owns what a page has.
+//! Lists keys in byte order. The index is unordered, so a full scan finds the next names (`names`), and names that do
+//! not fit on the page are cached for later pages (`remainders`).
 //!
 //! ```text
-//!  after < [ the page, at most `limit` and `PAGE_BYTES_MAX` ] < [ names for the next pages ] < what the next walk finds
+//!  after < [ the page, at most `limit` and `PAGE_BYTES_MAX` ] < [ cached names ] < names for the next scan
 //! ```
 //!
-//! A name only says where to look: each page reads its keys as of its own revision, and passes over those that have gone. A key
-//! that was created after the walk may be missing from the pages that the walk serves. One that is there all the time never is.
+//! Only names are cached. Each page reads its keys at its own revision and skips deleted keys. A key created after the
+//! scan may be missed, but a key that exists throughout the listing is always returned.
 
 use kvd_types::{Error, Key, ListSorted, ListValues, PageItem, Reply, SortedPage};
 
@@ -17,13 +17,13 @@ use crate::index::{At, Hashed, Index, SHARED_BYTES};
 use crate::store::{Engine, Store, Worker};
 use crate::txn::pinned::Pinned;
 
-/// The page that comes next, as of one revision.
+/// Returns the next page, read at the latest visible revision.
 pub(crate) fn list(store: &Store, worker: &mut Worker, list: &ListSorted<'_>) -> Result<Reply, Error> {
     let read_point = ReadPoint::new(store);
     page(store, worker, list, read_point.pinned(), State::Newest).map(Reply::SortedPage)
 }
 
-/// The page that comes next, as of the revision and time of a view.
+/// Returns the next page, read at the revision and time of a read-only transaction.
 pub(crate) fn list_at(
     store: &Store,
     worker: &mut Worker,
@@ -50,7 +50,7 @@ fn page(
             used_up => names::find(store, worker, list, filling.place(), pinned, used_up)?,
         };
         let is_full = filling.fill(store, worker, &mut next, pinned);
-        // After the read: a version that had to go meanwhile must not look like a key that is missing.
+        // Check after the read, so that a version discarded in the meantime is not reported as a missing key.
         pinned.check()?;
         if let Some(shown) = filling.shown.take_if(|_| is_full || next.are_last()) {
             next.put_back(shown);
@@ -70,7 +70,7 @@ fn page(
     }
 }
 
-/// The last item or folder of a page.
+/// Returns the last item or folder of a page.
 fn last(page: &SortedPage) -> Option<&Key<'static>> {
     page.items.last().map(|item| &item.key).max(page.prefixes.last())
 }
@@ -79,21 +79,21 @@ fn last(page: &SortedPage) -> Option<&Key<'static>> {
 struct Filling<'l> {
     list: &'l ListSorted<'l>,
     page: SortedPage,
-    /// Bytes of what it has.
+    /// The size of the page so far, in bytes.
     bytes: usize,
-    /// The last name whose key has gone.
+    /// The last name that was skipped because its key no longer exists.
     gone: Option<Key<'static>>,
-    /// The names of the page, where they are kept too.
+    /// The names on this page, collected only if they must stay cached too.
     shown: Option<Vec<Name>>,
 }
 
 impl Filling<'_> {
-    /// Up to where everything was looked at.
+    /// Returns the last name that has been processed.
     fn place(&self) -> Option<&[u8]> {
         last(&self.page).max(self.gone.as_ref()).or(self.list.after.as_ref()).map(Key::as_bytes)
     }
 
-    /// Takes what `names` lead to. Returns whether some of it has no room on this page.
+    /// Moves entries from `names` onto the page. Returns whether the page is full and more entries follow.
     fn fill(&mut self, store: &Store, worker: &mut Worker, names: &mut Names, pinned: &Pinned) -> bool {
         let index = store.index_of(self.list.prefix.database());
         for turn in 0_usize.. {
@@ -104,7 +104,7 @@ impl Filling<'_> {
             let guard = worker.reader.pin();
             let Some(found) = get_in(index, key, At(pinned.revision), pinned.now, &guard) else {
                 if is_folder {
-                    // Other keys may lie in it, which only a walk finds.
+                    // The folder's sample key is gone, so a new scan must check whether the folder has other keys.
                     names.forget();
                     break;
                 }
@@ -130,14 +130,15 @@ impl Filling<'_> {
         false
     }
 
-    /// What an item takes: a value that is not asked for is dropped with the page, and a large one is not copied.
+    /// Returns the bytes that an item adds to the page. A large value counts only if it was requested, because it is
+    /// shared rather than copied.
     fn cost(&self, name: &[u8], value: usize, is_folder: bool) -> usize {
         let is_copied = !is_folder && (self.list.values == ListValues::Full || value < SHARED_BYTES);
         name.len() + if is_copied { value } else { 0 }
     }
 }
 
-/// Asks for the memory of the keys that are looked up next.
+/// Prefetches the index entries of the next keys.
 fn prefetch(index: &Index, worker: &mut Worker, names: &Names) {
     let mut hashed = [Hashed::NONE; BATCH_KEYS];
     let mut count = 0;
@@ -149,8 +150,8 @@ fn prefetch(index: &Index, worker: &mut Worker, names: &Names) {
 }
 
 impl Engine {
-    /// What sorted lists have left for their next pages goes, unless it was left since this was called last. To be called now and
-    /// then: a client that does not come back says nothing.
+    /// Drops the cached names of sorted listings that have not been used since the previous call. Call it periodically,
+    /// because clients abandon listings without notice.
     pub fn forget_idle_lists(&self) {
         self.parts().remainders.forget_idle();
     }

@@ -1,5 +1,4 @@
-//! A walk over all keys of a database, bucket by bucket, beside whatever changes them. Owns where it has come; who walks says
-//! what is done with a key.
+//! A resumable bucket-by-bucket scan of a database that runs concurrently with writes.
 
 use kvd_types::Database;
 
@@ -7,35 +6,33 @@ use crate::index::{Depth, Newest, Past, Reordered, Version};
 use crate::rehash;
 use crate::store::{Store, Worker};
 
-/// Where a walk has come.
+/// The position of a scan.
 pub(crate) struct Walk {
     pub(crate) database: Database,
-    /// The hash to go on with; none at the end.
+    /// The next hash to visit, or `None` when the scan is complete.
     from: Option<u64>,
-    /// Of which hash that is.
+    /// Whether `from` is a keyed hash.
     is_keyed: bool,
 }
 
 impl Walk {
-    /// At the begin.
     pub(crate) fn new(store: &Store, worker: &mut Worker, database: Database) -> Walk {
-        // A walk needs all keys in one order.
+        // A scan needs all keys in one hash order, so finish any rehash first.
         rehash::move_all_at(store, worker, database, Newest);
         Walk { database, from: Some(0), is_keyed: store.index_of(database).is_keyed(Newest, &worker.reader.pin()) }
     }
 
-    /// Goes on at the begin of the next database in use. Returns whether there is one.
+    /// Moves to the start of the next database in use. Returns `false` if there is none.
     pub(crate) fn next_database(&mut self, store: &Store, worker: &mut Worker) -> bool {
         let Some(next) = store.in_use.after(self.database) else { return false };
         *self = Walk::new(store, worker, next);
         true
     }
 
-    /// Shows the newest version of each key of some bucket; a key that is there all the time comes once. Returns whether more
-    /// follow.
+    /// Visits the newest version of each key in the next bucket, and returns whether more buckets follow. A key that
+    /// exists throughout the scan is visited exactly once.
     ///
-    /// # Errors
-    /// The keys move to another order: begin again.
+    /// Fails if the index is being rehashed. The caller must then restart the scan.
     pub(crate) fn bucket(
         &mut self,
         store: &Store,
@@ -51,10 +48,7 @@ impl Walk {
         Ok(next.is_some())
     }
 
-    /// The same with the history of each key, and with keys that have nothing else.
-    ///
-    /// # Errors
-    /// As `bucket`.
+    /// Works like `bucket`, but visits each key's history, including the histories of deleted keys.
     pub(crate) fn histories(
         &mut self,
         store: &Store,

@@ -1,5 +1,4 @@
-//! Commands that change keys, one or many by a commit of their own, and what they answer. Owns neither the steps of a commit
-//! (`commit`) nor what is decided on the way (`decide`, `modify`).
+//! Executes write commands outside transactions. Each command makes at most one commit.
 
 use kvd_types::{Delete, Entry, Error, Key, Modify, Reason, Reply, Revision, Rule, Set, Ttl};
 
@@ -65,7 +64,7 @@ pub(crate) fn multi_delete(
     Ok(Reply::MultiDeleted { revision: committed.revision, deleted, missing })
 }
 
-/// Keys whose time has come are removed; those that were given a later one meanwhile stay. Returns how many went.
+/// Removes those of `keys` that are still expired, and returns their number.
 pub(crate) fn expire(store: &Store, worker: &mut Worker, keys: &[&Key<'_>]) -> Result<usize, Error> {
     let demand = keys.iter().fold(Demand::NONE, |demand, key| demand.delete(key));
     let committed = admit::many(store, worker, keys, demand, |current, _, _| {
@@ -76,9 +75,9 @@ pub(crate) fn expire(store: &Store, worker: &mut Worker, keys: &[&Key<'_>]) -> R
     Ok(committed.changed)
 }
 
-/// The rule is applied under the lock of the key's home, to the newest commit: it is never in conflict with another.
+/// Applies a rule to the key's newest version under its bucket lock, so the update never conflicts with another write.
 pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) -> Result<Reply, Error> {
-    // Room for what a look at the key promises; under the lock it may turn out to be more.
+    // Estimate the capacity needed from an unlocked read. The actual need is checked again under the lock.
     let value_len = || read::value_len(store, worker, &modify.key);
     let demand = Demand::NONE.modify(modify, value_len, &store.limits);
     let seen = planted::is(Bug::RuleBeforeLock).then(|| read::too_early(store, worker, &modify.key));
@@ -109,7 +108,7 @@ pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) ->
     Ok(Reply::Modified { revision: committed.revision, entry, changed })
 }
 
-/// What the key holds then; the commit gives it its revision.
+/// Returns the key's entry after `outcome`. The caller fills in the commit's revision.
 fn after(outcome: Outcome, alive: Option<Version<'_>>, moment: Moment) -> Option<Entry> {
     let revision = Revision(0);
     match outcome {

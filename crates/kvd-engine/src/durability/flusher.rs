@@ -1,22 +1,22 @@
-//! The store's side of its journal: room before a commit, and the rounds that bring what was committed to the disk. Knows both
-//! the order of commits and the journal's writer; knows nothing of keys, of clocks, or of the thread that calls it.
+//! Reserves journal space for commits and flushes them to disk in groups (group commit).
 //!
-//! | a round | |
-//! |---|---|
-//! | seal | takes what is queued; SEALED = LAST |
-//! | append, sync if the policy asks | a failure is final: see below |
-//! | VISIBLE = what is on disk | where readers wait for that; never LAST, which may have moved since |
-//! | hand on to watches | after VISIBLE: no event is ahead of what readers see |
-//! | wake who waits, make room for what comes | without room the next writes are refused, and it is tried again each round |
+//! Each flush performs these steps:
 //!
-//! A committer that finds no room runs a round itself, before it has locked anything, or waits for the thread that runs one.
+//! 1. Seal the queue, taking every commit up to the latest (SEALED = LAST).
+//! 2. Append the commits, and fsync if the policy requires it.
+//! 3. If readers wait for durability, advance the visible revision to the durable one. Never use LAST, which may have
+//!    moved on.
+//! 4. Publish the commits to watches. This follows step 3 so that no event is ahead of what readers see.
+//! 5. Wake waiters and preallocate space. If that fails, writes are rejected and the next flush retries.
 //!
-//! **Positions.** A command that looked at more than readers see leaves in its worker what its answer must wait for:
-//! a commit its own, whatever was refused by a condition, or found nothing to do, LAST after its last look. So no answer tells of
-//! anything that a power cut can take back. Reads look at VISIBLE and leave none.
+//! A writer that finds no journal space runs a flush itself before taking any lock, or waits for the running flush.
 //!
-//! **Failure.** After a failed write or sync nobody knows what is on the disk: VISIBLE stays, reads go on at it, new writes are
-//! refused, and answers that wait are told that their outcome is unknown.
+//! **Positions.** A command that saw commits that are not visible yet records in its worker the position that its
+//! response must wait for. That is its own commit, or LAST if it changed nothing. So no response exposes data that a
+//! power failure could lose. Plain reads use the visible revision and record no position.
+//!
+//! **Failure.** After a failed write or fsync, the disk's contents are unknown. The visible revision stops advancing,
+//! reads continue at it, new writes are rejected, and waiting requests fail with an unknown outcome.
 
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ use crate::planted::{self, Bug};
 use crate::store::{Engine, Store, Worker};
 use crate::sync::{MutexGuard, Ordering, lock};
 
-/// The writer in use. Whoever panics with it leaves commits that will never be written, and others who wait for them: a failure
-/// like any other.
+/// Exclusive access to the journal writer. A panic while it is held fails the journal, because waiters would otherwise
+/// block forever on commits that are never written.
 struct Alone<'a> {
     journal: &'a Journal,
     store: &'a Store,
@@ -45,40 +45,39 @@ impl Drop for Alone<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             *self.end = None;
-            self.journal.fail(self.store, "a mistake in kvd has ended who writes the journal: see the log".to_owned());
+            self.journal.fail(self.store, "the journal writer panicked because of a bug in kvd; see the log".to_owned());
         }
     }
 }
 
-/// What a round has come to.
+/// The result of one flush.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flushed {
-    /// Commits that it found.
+    /// The number of commits taken from the queue.
     pub commits: usize,
-    /// When there has to be another, whether there are commits or not: until then the policy lets the last ones wait for the
-    /// disk.
+    /// The time at which the next flush must run even without new commits, to meet the fsync policy.
     pub due_ms: Option<u64>,
 }
 
-/// How a store and its disk are doing.
+/// The durability status of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Durability {
     /// The newest revision on disk.
     pub durable: Revision,
-    /// The newest snapshot; none in the beginning.
+    /// The revision of the newest snapshot, if there is one.
     pub snapshot: Option<Revision>,
-    /// Bytes of commits since then, as a start would read them.
+    /// The journal bytes after the newest snapshot, which recovery would replay.
     pub journal_bytes: u64,
-    /// There is no room for further segments: writes are refused once the room in this one is used up.
+    /// Whether the disk has no space for another segment. Writes are rejected once the current segment is full.
     pub is_full: bool,
-    /// What it waits for, as far as the last round has seen that.
+    /// Why the journal is paused, as of the last flush.
     pub pause: Option<Pause>,
-    /// Why no write is taken until restart.
+    /// The failure that blocks all writes until a restart, if any.
     pub failure: Option<String>,
 }
 
 impl Journal {
-    /// One round, by whoever comes; `must_sync` whatever the policy says.
+    /// Runs one flush on the calling thread. `must_sync` forces an fsync regardless of the policy.
     fn round(&self, store: &Store, now_ms: u64, must_sync: bool) -> Result<Flushed, JournalError> {
         if let Some(log) = self.log() {
             log.make_room();
@@ -87,7 +86,7 @@ impl Journal {
         self.write(store, |end| self.round_of(store, end, now_ms, must_sync))
     }
 
-    /// Does what a writer is needed for, alone.
+    /// Runs `work` with exclusive access to the writer. An error fails the journal.
     fn write<T>(
         &self,
         store: &Store,
@@ -103,7 +102,7 @@ impl Journal {
         let commits = batches.len();
         if commits > 0 || end.writer.has_unwritten() {
             let bytes: u64 = batches.iter().map(|batch| batch.encoded.size().bytes() as u64).sum();
-            self.bytes.fetch_add(bytes, Ordering::Relaxed); // a figure that stands for nothing else
+            self.bytes.fetch_add(bytes, Ordering::Relaxed); // no partner: statistics only
             end.is_marked = false;
             end.unwritten_bytes += batches.iter().map(Batch::memory_bytes).sum::<u64>();
             let result = end.writer.append(batches.into_iter().map(into_journal).collect(), store.wall_ms(now_ms));
@@ -123,7 +122,7 @@ impl Journal {
         self.publish(store, end);
         let pause = match end.writer.make_room(|| store.snapshot_bytes()) {
             Ok(has_begun) => {
-                // A new segment begins after the old one was synced.
+                // Starting a new segment fsyncs the old one, which may have made more commits durable.
                 if has_begun {
                     self.publish(store, end);
                 }
@@ -135,14 +134,15 @@ impl Journal {
         Ok(Flushed { commits, due_ms: end.writer.sync_due_ms() })
     }
 
-    /// Readers see what is on disk, then watches do, and who waited for it is woken.
+    /// Makes durable commits visible to readers, wakes their waiters, and publishes them to watches.
     fn publish(&self, store: &Store, end: &mut End) {
-        // A start would not find it, until a snapshot has what somebody has removed; or keys would go at a wrong time.
+        // Hold commits back until the next snapshot if a journal file was removed (recovery would not find them) or the
+        // system clock was changed (keys would expire at the wrong time).
         let is_held = end.writer.lost() > self.newest_snapshot() || store.sequence.clocks.hold_syncs();
         if !is_held {
             self.make_visible(store, &end.writer);
         }
-        // Of a group that the disk had no room for as a whole, readers see nothing yet.
+        // A group that did not fit on the disk completely is not visible yet.
         let is_seen = !is_held && store.sequence.visible() >= end.writer.durable();
         if is_seen || store.sequence.shows_at_once() {
             store.changes.add(std::mem::take(&mut end.unshown));
@@ -151,7 +151,7 @@ impl Journal {
 
     fn make_visible(&self, store: &Store, writer: &Writer) {
         let durable = writer.durable();
-        self.durable.store(durable.0, Ordering::Relaxed); // a figure; what readers see is VISIBLE
+        self.durable.store(durable.0, Ordering::Relaxed); // no partner: statistics only; readers use the visible revision
         if planted::is_at_disk(Bug::VisibleIsLast) {
             store.sequence.make_all_visible();
         } else {
@@ -164,7 +164,8 @@ impl Journal {
         store.waiting.wake(&store.sequence, halt);
     }
 
-    /// A failure is final: from here on no commit passes SEQ, and nobody waits for what will not come.
+    /// Fails the journal permanently if `result` is an error. The sequencer then rejects all commits, and all waiters
+    /// are woken.
     fn note_failure<T>(&self, store: &Store, result: Result<T, JournalError>) -> Result<T, JournalError> {
         if let Err(error) = &result {
             self.fail(store, error.to_string());
@@ -182,10 +183,10 @@ impl Journal {
         }
     }
 
-    /// Readers see what is on disk: also what was kept from them until there was a snapshot.
+    /// Makes durable commits visible, including those that were held back until a snapshot.
     pub(crate) fn publish_again(&self, store: &Store) -> Result<(), JournalError> {
         if self.is_member() {
-            return Ok(()); // what readers see is for most members to say
+            return Ok(()); // in a cluster, the quorum determines visibility
         }
         self.write(store, |end| {
             self.publish(store, end);
@@ -193,10 +194,8 @@ impl Journal {
         })
     }
 
-    /// Goes on in a new segment, where the one in use was found damaged: a snapshot that begins now needs nothing of that.
-    ///
-    /// # Errors
-    /// One that passes; all others are final.
+    /// Switches to a new segment after the current one was found damaged, so that the next snapshot does not depend on
+    /// it. Any error that is not transient fails the journal.
     pub(crate) fn leave_segment(&self, store: &Store) -> Result<(), JournalError> {
         self.write(store, |end| match end.writer.leave_segment() {
             Err(error) if error.is_passing() => Ok(Err(error)),
@@ -208,13 +207,13 @@ impl Journal {
         })?
     }
 
-    /// Whether there is a segment of this process: a start on a full disk begins none before there is room. Until then the disk
-    /// does not know the revision to go on after, and no snapshot may be of it.
+    /// Returns whether this process has started a segment. After a start on a full disk it has none until space is
+    /// freed. Until then the starting revision is not on disk, so no snapshot may be taken at it.
     pub(crate) fn has_begun(&self) -> bool {
         self.is_member() || lock(&self.end).as_ref().is_some_and(|end| end.writer.has_begun())
     }
 
-    /// Puts everything up to now on disk. Returns how far that is.
+    /// Flushes and fsyncs all commits so far, and returns the durable revision.
     pub(crate) fn sync(&self, store: &Store, now_ms: u64) -> Result<Revision, JournalError> {
         self.write(store, |end| {
             self.round_of(store, end, now_ms, true)?;
@@ -224,19 +223,19 @@ impl Journal {
 }
 
 fn into_journal(batch: Batch) -> kvd_journal::Batch {
-    let reservation = batch.reservation.expect("a commit takes room where there is a journal");
+    let reservation = batch.reservation.expect("every commit has a reservation if there is a journal");
     kvd_journal::Batch { revision: batch.revision, term: 0, encoded: batch.encoded, reservation }
 }
 
-/// Takes room in the journal, if there is one: with `memory_limit`, the only step of a commit that waits or is refused. No lock
-/// is held.
+/// Reserves journal space for a commit, if the store has a journal. May block, so the caller must hold no lock. Only
+/// this step and the memory limit make a commit wait for capacity.
 pub(crate) fn reserve(
     store: &Store,
     worker: &Worker,
     size: BatchSize,
     purpose: Purpose,
 ) -> Result<Option<Reservation>, Error> {
-    // What is applied is in the log already.
+    // A replicated commit is already in the log.
     let Some(journal) = store.durable.get().filter(|_| !worker.is_applying) else { return Ok(None) };
     let size = if store.keeps_history() { size.timed() } else { size };
     let size = if journal.is_member() { size.in_entry() } else { size };
@@ -255,7 +254,7 @@ pub(crate) fn reserve(
             Refused::Wait { .. } => false,
             Refused::Behind => true,
             Refused::DiskFull { needed } => match *lock(&journal.pause) {
-                // A shortage passes within moments, and to try again costs next to nothing.
+                // Running out of file descriptors or memory is usually brief, so retry once.
                 Some(Pause::System(_)) if !std::mem::replace(&mut has_tried, true) => false,
                 Some(Pause::System(_)) => return Err(Error::Shortage),
                 _ => return Err(Error::DiskFull { needed }),
@@ -265,32 +264,29 @@ pub(crate) fn reserve(
                 return Err(Error::JournalFailed);
             }
         };
-        // What it finds, a failure too, the next look at the room shows.
+        // The next reservation attempt reports any failure of this flush.
         let _ = journal.round(store, store.sequence.now().elapsed_ms, must_sync);
     }
 }
 
-/// Brings what was committed to the journal, and to the disk where readers wait for that: so that what is kept until then can go.
-/// Returns false where it can't go yet: someone else takes what is queued, or readers are shown nothing before there is a
-/// snapshot or space on the disk.
+/// Flushes all commits so that the memory held for them can be freed. Returns `false` if they are still not visible,
+/// because the Raft log drains the queue or because visibility is waiting for a snapshot or disk space.
 ///
-/// # Errors
-/// The store takes no commit any more.
+/// Fails if the store no longer accepts commits.
 pub(crate) fn catch_up(store: &Store) -> Result<bool, Error> {
     let Some(journal) = store.durable.get() else { return Ok(store.sequence.shows_at_once()) };
     let (must_sync, last) = (!store.sequence.shows_at_once(), store.sequence.last());
-    // What it finds, the next line shows.
+    // `check_writable` below reports any failure of this flush.
     let _ = journal.round(store, store.sequence.now().elapsed_ms, must_sync);
     store.check_writable().map(|()| store.sequence.visible() >= last)
 }
 
 impl Engine {
-    /// The flusher's round: what was committed goes to the journal, to the disk as the policy has it, then to readers, and then
-    /// to watches. Without a journal to these two alone. For the thread that also calls
+    /// Writes queued commits to the journal, fsyncs according to the policy, and publishes them to readers and then to
+    /// watches. Without a journal it only publishes. Meant for the thread that calls
     /// [`sleep_until_commits`](Engine::sleep_until_commits).
     ///
-    /// # Errors
-    /// All are final; a full disk is none, nor is a shortage of the system's.
+    /// Every error is permanent. A full disk or a shortage of system resources is not reported as an error.
     pub fn flush(&self, now_ms: u64) -> Result<Flushed, JournalError> {
         let store = self.parts();
         match store.durable.get() {
@@ -303,13 +299,10 @@ impl Engine {
         }
     }
 
-    /// The store is idle: says on disk how far the journal is durable, so that rot in its last group is told from a power cut.
+    /// Records on disk how far the journal is durable, so that recovery can distinguish corruption of the last group
+    /// from a torn write. Call it when the store is idle.
     ///
-    /// # Errors
-    /// All are final.
-    ///
-    /// # Panics
-    /// Without a journal.
+    /// Every error is permanent. Panics if the store has no journal.
     pub fn mark(&self, now_ms: u64) -> Result<(), JournalError> {
         let (store, journal) = (self.parts(), self.journal());
         journal.write(store, |end| {
@@ -322,47 +315,44 @@ impl Engine {
         })
     }
 
-    /// Blocks until there are commits to flush, for `timeout` at most. Returns whether there may be some.
+    /// Blocks for up to `timeout` until there are commits to flush. Returns whether there may be any.
     pub fn sleep_until_commits(&self, timeout: Duration) -> bool {
         self.sleep_until_many_commits(1, timeout)
     }
 
-    /// The same until there are so many commits, for callers that have reason to think that they are about to come.
+    /// Blocks for up to `timeout` until `count` commits are queued. For callers that expect more commits shortly.
     pub fn sleep_until_many_commits(&self, count: usize, timeout: Duration) -> bool {
         self.parts().waiting.wait_for_commits(&self.parts().sequence, count as u64, timeout)
     }
 
-    /// Wakes who sleeps until there are commits, now or next time.
+    /// Wakes the thread that waits for commits, or makes its next wait return immediately.
     pub fn wake_flusher(&self) {
         self.parts().waiting.ring_anyway();
     }
 
-    /// Blocks until readers see `position`, of [`Worker::position`](crate::Worker::position): then its answer may leave.
+    /// Blocks until `position`, from [`Worker::position`](crate::Worker::position), is visible and the response may be
+    /// sent.
     ///
-    /// # Errors
-    /// [`Error::OutcomeUnknown`] when the journal has failed, or the commit was taken back.
+    /// Returns [`Error::OutcomeUnknown`] if the journal failed or the commit was discarded.
     pub fn wait(&self, position: Position) -> Result<(), Error> {
         self.parts().waiting.wait(&self.parts().sequence, position)
     }
 
-    /// Whether readers see what stands at `position`, and an answer may tell of it.
+    /// Returns whether `position` is visible, so that a response that depends on it may be sent.
     #[inline]
     pub fn shows(&self, position: Position) -> bool {
         self.parts().sequence.shows(position) == Some(true)
     }
 
-    /// The same for callers with a waker instead of a thread.
+    /// Returns a future that completes when `position` is visible.
     pub fn reached(&self, position: Position) -> Reached {
         Reached::new(self.clone(), position)
     }
 
-    /// Ends the journal in order, after [`close`](Engine::close): everything is on disk, and the next start has nothing to cut.
+    /// Fsyncs and closes the journal, so that the next start has nothing to truncate. Call it after
+    /// [`close`](Engine::close).
     ///
-    /// # Errors
-    /// The stop was not in order: the journal has failed, now or before.
-    ///
-    /// # Panics
-    /// Without a journal.
+    /// Fails if the journal has failed, now or earlier. Panics if the store has no journal.
     pub fn finish(&self, now_ms: u64) -> Result<(), JournalError> {
         let (store, journal) = (self.parts(), self.journal());
         journal.round(store, now_ms, true)?;
@@ -370,52 +360,46 @@ impl Engine {
         journal.note_failure(store, end.writer.close(store.wall_ms(now_ms)))
     }
 
-    /// Removes what the two newest snapshots don't need, for callers that can't make another.
-    ///
-    /// # Errors
-    /// What the operating system says.
-    ///
-    /// # Panics
-    /// Without a journal.
+    /// Purges the files that the two newest snapshots do not need, without taking a new snapshot. Panics if the store
+    /// has no journal.
     pub fn purge(&self) -> Result<Purged, JournalError> {
         self.journal().snapshots.purge()
     }
 
-    /// A file that a start would need and that someone has removed, or cut to nothing, and what that costs. The store has it all:
-    /// a snapshot takes its place. Not while one is being made.
+    /// Returns the name of a file that recovery needs but that was removed or truncated, with a description of the
+    /// loss. The data is still in memory, so a new snapshot repairs the loss.
     ///
-    /// # Panics
-    /// Without a journal.
+    /// Do not call it while a snapshot is being taken. Panics if the store has no journal.
     pub fn lost_file(&self) -> Option<(String, String)> {
         let (store, journal) = (self.parts(), self.journal());
-        // The one in use first: when the journal goes on in another, the gap shows. A failure is noted there.
+        // Check the active segment first: if the journal has to switch segments, the gap shows up below. `write`
+        // records any failure.
         let _ = journal.write(store, |end| end.writer.check_name());
         match journal.snapshots.check_files() {
             Err(JournalError::Missing { file, what } | JournalError::Damaged { file, what, .. }) => Some((file, what)),
-            // What else is wrong, whoever writes will come upon.
+            // The writer will detect any other error itself.
             _ => None,
         }
     }
 
-    /// Bytes that the disk has left; all ones where that is not known.
-    ///
-    /// # Panics
-    /// Without a journal.
+    /// Returns the free disk space in bytes, or `u64::MAX` if it is unknown. Panics if the store has no journal.
     pub fn disk_free_bytes(&self) -> u64 {
         self.journal().snapshots.disk_free_bytes()
     }
 
-    /// How the store and its disk are doing; none without a journal.
+    /// Returns the durability status, or `None` if the store has no journal.
     pub fn durability(&self) -> Option<Durability> {
         let journal = self.parts().durable.get()?;
-        // Relaxed, all: figures that stand for nothing else.
+        // Relaxed: these loads are only for statistics.
         let snapshot = journal.snapshot.load(Ordering::Relaxed);
         Some(Durability {
-            durable: Revision(journal.durable.load(Ordering::Relaxed)), // as above
+            durable: Revision(journal.durable.load(Ordering::Relaxed)), // no partner: statistics only
             snapshot: (snapshot > 0).then_some(Revision(snapshot)),
-            journal_bytes: journal.bytes().saturating_sub(journal.bytes_in_snapshot.load(Ordering::Relaxed)), // as above
+            // no partner: statistics only
+            journal_bytes: journal.bytes().saturating_sub(journal.bytes_in_snapshot.load(Ordering::Relaxed)),
             is_full: journal.room.is_full(),
-            // A round notes a pause or a failure last, when clients have been refused already.
+            // Consult the space allocator too, because a flush records a pause or failure only after clients have been
+            // rejected.
             pause: journal.room.stall_reason().map(Pause::Unwritten).or_else(|| lock(&journal.pause).clone()),
             failure: journal.failure.get().or(journal.room.failure().filter(|_| !journal.is_member())).cloned(),
         })

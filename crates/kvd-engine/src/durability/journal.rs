@@ -1,4 +1,4 @@
-//! The journal of a store: its writer, and figures of what is on disk. The rounds that write are `flusher`'s.
+//! The state of a store's journal: its writer and disk statistics. `flusher` does the writing.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,58 +10,59 @@ use crate::durability::pause::Pause;
 use crate::durability::replicated_log::ReplicatedLog;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, lock};
 
-/// A journal in use.
 pub(crate) struct Journal {
-    /// Held for a round; before SEQ in the order of locks. None once the journal was closed, and in a member of a cluster.
+    /// The writer, locked during a flush and before the sequencer in lock order. `None` after closing and on a cluster
+    /// member.
     pub(crate) end: Mutex<Option<End>>,
-    /// What a member has in its place: set once, before anyone commits.
+    /// The Raft log that replaces the writer on a cluster member. Set once, before the first commit.
     log: Option<OnceLock<Arc<dyn ReplicatedLog>>>,
     pub(crate) room: Arc<Room>,
     pub(crate) snapshots: Snapshots,
-    /// A snapshot is being made.
+    /// Whether a snapshot is being taken.
     pub(crate) has_snapshot_begun: AtomicBool,
     pub(crate) policy: Policy,
     /// The newest revision on disk.
     pub(crate) durable: AtomicU64,
-    /// Bytes of commits in the journal when it was opened, and since.
+    /// The bytes of commits found at startup plus those appended since.
     pub(crate) bytes: AtomicU64,
-    /// Of them, those that the newest snapshot makes unnecessary.
+    /// The part of `bytes` that the newest snapshot covers.
     pub(crate) bytes_in_snapshot: AtomicU64,
-    /// The newest snapshot's revision; 0 without one.
+    /// The revision of the newest snapshot, or 0 if there is none.
     pub(crate) snapshot: AtomicU64,
-    /// Why the last round could not make room.
+    /// Why the last flush could not preallocate space.
     pub(crate) pause: Mutex<Option<Pause>>,
-    /// Why nothing is written any more.
+    /// The error that permanently stopped the journal.
     pub(crate) failure: OnceLock<String>,
 }
 
 pub(crate) struct End {
     pub(crate) writer: Writer,
-    /// Something was appended since the last mark.
+    /// Whether a durability mark has been written since the last append.
     pub(crate) is_marked: bool,
-    /// Memory for the next commits that are queued.
+    /// An empty queue that is swapped in at the next flush to reuse its allocation.
     pub(crate) spare: Queue,
-    /// Bytes of commits that the writer has and the journal has not.
+    /// The memory of commits that the writer has accepted but not written yet, in bytes.
     pub(crate) unwritten_bytes: u64,
-    /// Commits that watches see when readers do.
+    /// Commits that will be published to watches once they are visible.
     pub(crate) unshown: Vec<(Revision, Encoded)>,
 }
 
 impl Journal {
     pub(crate) fn new(writer: Writer, policy: Policy, found_bytes: u64, snapshot: Option<Revision>) -> Journal {
         let journal = Journal { log: None, ..Journal::beside(&writer, policy, found_bytes, snapshot) };
-        // With a mark behind what it was made with, the segment can be used by a start on a full disk.
+        // Start unmarked: once a mark follows the segment's initial contents, a start on a full disk can reuse the
+        // segment.
         *lock(&journal.end) =
             Some(End { writer, is_marked: false, spare: Queue::default(), unwritten_bytes: 0, unshown: Vec::new() });
         journal
     }
 
-    /// Of a member whose log somebody else writes.
+    /// Creates the journal state of a cluster member, whose log is written by the Raft layer.
     pub(crate) fn of_member(log: &Writer, found_bytes: u64, snapshot: Revision) -> Journal {
         Journal { log: Some(OnceLock::new()), ..Journal::beside(log, Policy::Always, found_bytes, Some(snapshot)) }
     }
 
-    /// All but who writes.
+    /// Initializes every field except the writer and the Raft log.
     fn beside(writer: &Writer, policy: Policy, found_bytes: u64, snapshot: Option<Revision>) -> Journal {
         Journal {
             end: Mutex::new(None),
@@ -79,41 +80,41 @@ impl Journal {
         }
     }
 
-    /// Whether it is the log of a cluster's member.
+    /// Returns whether the journal is the Raft log of a cluster member.
     pub(crate) fn is_member(&self) -> bool {
         self.log.is_some()
     }
 
     pub(crate) fn set_log(&self, log: Arc<dyn ReplicatedLog>) {
         let is_set = self.log.as_ref().is_some_and(|own| own.set(log).is_ok());
-        assert!(is_set, "a member has one log");
+        assert!(is_set, "the log is set once, and only on a cluster member");
     }
 
-    /// A member's log.
+    /// Returns the Raft log, or `None` on a standalone server.
     pub(crate) fn log(&self) -> Option<&dyn ReplicatedLog> {
         let log = self.log.as_ref()?;
-        Some(&**log.get().expect("a member has its log before anyone commits"))
+        Some(&**log.get().expect("the log is set before the first commit"))
     }
 
     pub(crate) fn note_appended(&self, bytes: u64, durable: Revision) {
-        // Relaxed, both: figures that stand for nothing else.
+        // Relaxed: both values are only for statistics.
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.durable.store(durable.0, Ordering::Relaxed); // as above
+        self.durable.store(durable.0, Ordering::Relaxed); // no partner: statistics only
     }
 
-    /// The newest snapshot ends at `revision`, and makes the first `bytes` unnecessary.
+    /// Records that the newest snapshot ends at `revision` and covers the first `bytes` of the journal.
     pub(crate) fn note_snapshot(&self, revision: Revision, bytes: u64) {
-        // Relaxed, both: figures that stand for nothing else.
+        // Relaxed: neither value publishes other data.
         self.snapshot.store(revision.0, Ordering::Relaxed);
-        self.bytes_in_snapshot.store(bytes, Ordering::Relaxed); // as above
+        self.bytes_in_snapshot.store(bytes, Ordering::Relaxed); // no partner: statistics only
     }
 
-    /// Its revision; 0 without one.
+    /// Returns the revision of the newest snapshot, or 0 if there is none.
     pub(crate) fn newest_snapshot(&self) -> Revision {
-        Revision(self.snapshot.load(Ordering::Relaxed)) // a figure: only who makes snapshots changes it
+        Revision(self.snapshot.load(Ordering::Relaxed)) // no partner: only the thread that takes snapshots changes it
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed) // a figure that stands for nothing else
+        self.bytes.load(Ordering::Relaxed) // no partner: statistics only
     }
 }

@@ -1,6 +1,7 @@
-//! What a start has read, into the index. Nobody else knows the store yet, so keys are put where they belong without a commit
-//! each; the sizes are counted from what each step found and left, as commits do. Owns the rule by which effects apply, and the
-//! order of memory accesses; which thread is given what is `recover`'s.
+//! Inserts snapshot entries and journal effects into the index during recovery.
+//!
+//! The store is not shared yet, so keys are inserted directly instead of through commits. Size totals are updated as a
+//! commit would update them. `recover` distributes the work among threads.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -17,16 +18,16 @@ use crate::stats::Delta;
 use crate::store::{Engine, Store, Worker};
 use crate::sync::{AtomicU64, Mutex, Ordering, lock};
 
-/// What a record takes beside a short key and value.
+/// The overhead of a record with a short key and value, in bytes.
 pub(crate) const RECORD_BYTES: u64 = 10;
 
-/// Keys whose memory is asked for ahead.
+/// The number of keys that are prefetched together.
 const WINDOW: usize = 32;
 
-// A value that a record shares is no part of a chunk or a group, which it would keep.
+// A shared value must not point into a snapshot chunk or journal group, or it would keep that whole buffer alive.
 const _: () = assert!(COPIED_BYTES_MIN <= SHARED_BYTES);
 
-/// The keys that one of several threads applies: a range of hashes.
+/// The range of key hashes that one recovery thread applies.
 #[derive(Clone, Copy)]
 pub(crate) struct Part {
     index: u64,
@@ -34,7 +35,6 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// Every key.
     pub(crate) const ALL: Part = Part { index: 0, parts: 1 };
 
     pub(crate) fn of(index: usize, parts: usize) -> Part {
@@ -42,12 +42,12 @@ impl Part {
     }
 
     fn has(self, hashed: Hashed<'_>) -> bool {
-        // By the upper bits, so that each thread has segments of its own.
+        // Split by the upper hash bits so that threads work on different index segments.
         self.parts == 1 || (u128::from(hashed.fast()) * u128::from(self.parts)) >> 64 == u128::from(self.index)
     }
 }
 
-/// The entries of a snapshot, a chunk at a time to whichever thread is free.
+/// Loads a snapshot in parallel. Each thread takes the next chunk that has not been loaded.
 pub(crate) fn snapshot(
     engine: &Engine,
     snapshot: &Snapshot,
@@ -59,12 +59,13 @@ pub(crate) fn snapshot(
     let work = || {
         let mut worker = engine.worker();
         loop {
-            let index = next.fetch_add(1, Ordering::Relaxed); // only the number itself matters
+            let index = next.fetch_add(1, Ordering::Relaxed); // no partner: only hands out unique indexes
             if index >= snapshot.chunks_count() || lock(&failure).is_some() {
                 return;
             }
             match chunk(engine, &mut worker, snapshot, index) {
-                Ok(count) => progress(loaded.fetch_add(count, Ordering::Relaxed) + count), // a figure for people
+                // no partner: only for progress reports
+                Ok(count) => progress(loaded.fetch_add(count, Ordering::Relaxed) + count),
                 Err(error) => {
                     lock(&failure).get_or_insert(error);
                 }
@@ -83,7 +84,7 @@ pub(crate) fn snapshot(
     }
 }
 
-/// Returns how many entries it has.
+/// Loads one snapshot chunk, and returns its number of entries.
 fn chunk(engine: &Engine, worker: &mut Worker, snapshot: &Snapshot, index: usize) -> Result<u64, Error> {
     let chunk = snapshot.chunk(index)?;
     let store = engine.parts();
@@ -107,7 +108,8 @@ fn chunk(engine: &Engine, worker: &mut Worker, snapshot: &Snapshot, index: usize
     Ok(count)
 }
 
-/// The effects of these groups on the keys of `part`, in order. A clear is for the thread that has all keys.
+/// Applies the effects of `groups` to the keys in `part`, in order. A group with a clear must be applied with
+/// `Part::ALL`.
 pub(crate) fn block(engine: &Engine, worker: &mut Worker, groups: &[Group], part: Part) -> Result<(), Error> {
     let mut window = Window::new(engine, worker, part);
     for group in groups {
@@ -122,7 +124,7 @@ pub(crate) fn block(engine: &Engine, worker: &mut Worker, groups: &[Group], part
     window.end()
 }
 
-/// Effects that are applied together, in order.
+/// A buffer of effects that are prefetched together and applied in order.
 struct Window<'e, 'b> {
     store: &'e Store,
     worker: &'e mut Worker,
@@ -151,7 +153,8 @@ impl<'e, 'b> Window<'e, 'b> {
         self.effects.clear();
     }
 
-    /// Keys that are older than the clear go, with all that is kept of them. Those of a fuzzy snapshot that are newer stay.
+    /// Removes the keys that are older than the clear, with their history. Newer keys, which a fuzzy snapshot can
+    /// contain, are kept.
     fn clear(&mut self, database: Database, revision: Revision) {
         self.apply();
         let (store, worker) = (self.store, &mut *self.worker);
@@ -168,7 +171,7 @@ impl<'e, 'b> Window<'e, 'b> {
             match found {
                 Ok(true) => {}
                 Ok(false) => return,
-                // What is gone already is not found again.
+                // Restarting the scan is safe, because erased keys are not found again.
                 Err(_) => walk = Walk::new(store, worker, database),
             }
         }
@@ -180,7 +183,7 @@ impl<'e, 'b> Window<'e, 'b> {
     }
 }
 
-/// Counts what came and went.
+/// Adds `delta` to the store's totals and checks the memory limit.
 fn end(store: &Store, worker: &mut Worker, delta: &Delta) -> Result<(), Error> {
     store.sequence.enter().count(delta);
     worker.trash.tidy();
@@ -202,7 +205,7 @@ fn apply(store: &Store, worker: &mut Worker, part: Part, effects: &[(Stamp, Effe
     let mut own = own.into_iter();
     let mut counted = Vec::with_capacity(keys.len());
     keys.retain(|key| {
-        let (stamp, effect) = own.next().expect("one for each key");
+        let (stamp, effect) = own.next().expect("there is one effect per key");
         let is_counted = apply_one(store, &guard, &mut worker.trash, *key, *stamp, effect, delta);
         counted.extend(is_counted.then(|| key_of(effect).database()));
         is_counted
@@ -214,19 +217,19 @@ fn apply(store: &Store, worker: &mut Worker, part: Part, effects: &[(Stamp, Effe
 
 fn key_of<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
     let (Effect::Put { key, .. } | Effect::Delete { key, .. }) = effect else {
-        unreachable!("a clear is no effect on a key")
+        unreachable!("a clear has no key")
     };
     key
 }
 
-/// The index that a key is loaded into, which is in use from now on.
+/// Returns the index for `key`, and marks its database as in use.
 fn index_for<'s>(store: &'s Store, key: &Key<'_>) -> &'s Index {
     store.in_use.add(key.database());
     store.index_of(key.database())
 }
 
-/// An effect on one key counts unless the key has this revision or a higher one. Returns whether the key came or went. Where
-/// history is kept, what stays of the key is what its commit left.
+/// Applies an effect unless the key already has this revision or a newer one. Returns whether the number of keys in the
+/// index changed. With history enabled, retains the same versions as the original commit did.
 fn apply_one(
     store: &Store,
     guard: &Guard<'_>,
@@ -254,7 +257,7 @@ fn apply_one(
             time_ms,
         )),
         Effect::Delete { reason, .. } => Change::Delete(Removal { reason: *reason, time_ms }),
-        Effect::Clear(_) => unreachable!("a clear is no effect on a key"),
+        Effect::Clear(_) => unreachable!("a clear has no key"),
     };
     let expiry = if let Effect::Put { expires_at_ms, .. } = effect { expires_at_ms.map(Expiry::Wall) } else { None };
     delta.of(index.database).replace(newest.map(|version| version.record), &change);
@@ -276,14 +279,14 @@ fn apply_one(
     target.account(index, expiry, guard)
 }
 
-/// A key with its older versions, as many as are kept.
+/// Loads a key with its older versions, up to the configured history depth.
 fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mut Delta) {
     let History { key, mut versions, is_cut } = one;
     let wanted = store.depth().older + 1;
     let is_cut = is_cut || versions.len() > wanted;
     versions.truncate(wanted);
     if !versions.iter().any(|version| matches!(version.content, Content::Put { .. })) {
-        return; // it has nothing to be told of
+        return; // a history with only deletions is not worth keeping
     }
     let change = |version: &Version| {
         let change = match &version.content {
@@ -302,7 +305,7 @@ fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mu
         (version.revision, change)
     };
     let changes: Vec<(Revision, Change)> = versions.iter().rev().map(change).collect();
-    let newest = &changes.last().expect("there is one").1;
+    let newest = &changes.last().expect("the history is not empty").1;
     let index = index_for(store, &key);
     delta.of(index.database).replace(None, newest);
     let expiry = match newest {
@@ -325,7 +328,7 @@ fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mu
     protocol::keep_house(store, worker);
 }
 
-/// Nothing of the key stays.
+/// Removes a key and all its versions.
 fn erase(store: &Store, worker: &mut Worker, index: &Index, key: &[u8], delta: &mut Delta) {
     let hashed = index.hash(key);
     let guard = worker.reader.pin();

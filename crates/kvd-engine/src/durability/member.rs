@@ -1,5 +1,5 @@
-//! The store of a cluster's member: how it is opened, whether its commits are its own or another member's, and when readers see
-//! them. Which member leads, and what most of them have on disk, is known above.
+//! The engine API for cluster members: recovery, switching between leader and follower, and making commits visible. The
+//! Raft layer above decides leadership and what is committed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,25 +16,24 @@ use crate::durability::recover::{self, Loading};
 use crate::durability::replicated_log::ReplicatedLog;
 use crate::store::Engine;
 
-/// A member's store as a start finds it, and the end of its log.
+/// The recovered store and log writer of a cluster member.
 pub struct Member {
-    /// The store, as it was at `applied`. It follows.
+    /// The store as of log entry `applied`, in follower mode.
     pub engine: Engine,
-    /// The entry of the log up to which the store has everything. What comes after it is in the log.
+    /// The index of the last log entry that the store contains. Later entries are only in the log.
     pub applied: Revision,
-    /// What the members shared there.
+    /// The cluster state as of `applied`.
     pub shared: SharedState,
-    /// Where the log goes on.
+    /// The writer that appends to the log.
     pub writer: Writer,
-    /// What was found.
+    /// The recovery report.
     pub report: Report,
 }
 
 impl Engine {
-    /// Opens the store of a member: its newest snapshot alone, since of later entries only some may be decided.
+    /// Opens a member's store from its newest snapshot only, because later log entries may not be committed.
     ///
-    /// # Errors
-    /// As [`recover`](Engine::recover); or the directory is of a store that is no member.
+    /// Fails like [`recover`](Engine::recover), or if the directory does not belong to a cluster member.
     pub fn recover_member(
         config: Config,
         disk: Arc<dyn Disk>,
@@ -44,7 +43,7 @@ impl Engine {
         progress: &(dyn Fn(Loading) + Sync),
     ) -> Result<Member, Error> {
         let config = Config { visibility: Visibility::WhenDurable, journal: true, ..config };
-        // The log syncs by itself, and says so.
+        // The Raft log issues and reports its own fsyncs.
         let options = Options { policy: Policy::Off, ..options };
         let (engine, replayed, shared) = recover::member(config, disk, options, threads, progress)?;
         let report = replayed.report().clone();
@@ -57,7 +56,7 @@ impl Engine {
             store.history.begin_at(shared.revision);
         }
         store.history.resume(jumps);
-        // The cluster's time comes from the log. This machine's clock may be ahead, and the store's time never goes back.
+        // Cluster time comes from the log. The local clock may be ahead, and the store's time can never go back.
         store.sequence.resume(shared.revision, Now::at(0));
         store.sequence.follow();
         let journal = Journal::of_member(&writer, report.journal_bytes, applied);
@@ -65,46 +64,44 @@ impl Engine {
         Ok(Member { engine, applied, shared, writer, report })
     }
 
-    /// The log to ask for room. Before anyone else knows the store.
+    /// Sets the Raft log that writers wait on for space. Call it before the store is shared.
     ///
-    /// # Panics
-    /// The store is no member's, or has one already.
+    /// Panics if the store is not a cluster member or already has a log.
     pub fn set_log(&self, log: Arc<dyn ReplicatedLog>) {
         self.journal().set_log(log);
     }
 
-    /// From now on the store decides, until [`take_back`](Engine::take_back).
+    /// Switches to leader mode, in which the store makes its own commits until [`take_back`](Engine::take_back).
     ///
-    /// # Panics
-    /// Some commits are not decided yet.
+    /// Panics if some commits are still undecided.
     pub fn lead(&self) {
         self.parts().sequence.lead();
     }
 
-    /// Whether this store's own commits may change databases 1 to 15. They may until this says otherwise. A refused commit
-    /// gets [`OlderMember`](kvd_types::Error::OlderMember).
+    /// Sets whether this store's own commits may change databases 1 to 15, which is allowed by default. A rejected
+    /// commit fails with [`OlderMember`](kvd_types::Error::OlderMember).
     pub fn allow_databases(&self, is_allowed: bool) {
         self.parts().in_use.allow_others(is_allowed);
     }
 
-    /// Makes history record at least `wall_ms` for this store's own commits. The expiry clock of an idle cluster stands still,
-    /// so the store's time alone would date a write too early.
+    /// Sets a lower bound for the history timestamps of this store's own commits. The expiry clock of an idle cluster
+    /// does not advance, so the store's time alone would date a write too early.
     pub fn set_history_time(&self, wall_ms: u64) {
         self.parts().history_time_ms.store(wall_ms, Ordering::Relaxed); // no partner: it publishes no other data
     }
 
-    /// Whether commits are another store's.
+    /// Returns whether the store is in follower mode, in which it only applies the leader's commits.
     pub fn follows(&self) -> bool {
         self.parts().sequence.follows()
     }
 
-    /// The newest commit, seen by readers or not.
+    /// Returns the revision of the newest commit, even if it is not visible yet.
     pub fn last(&self) -> Revision {
         self.parts().sequence.last()
     }
 
-    /// These commits are decided: readers see them, then watches do. They are what the newest [`seal`](Engine::seal) has given,
-    /// all of it.
+    /// Publishes commits that a quorum has accepted, first to readers and then to watches. `decided` must be the
+    /// complete result of the latest [`seal`](Engine::seal).
     pub fn show(&self, decided: Vec<Batch>) {
         let store = self.parts();
         let Some(newest) = decided.last().map(|batch| batch.revision) else { return };
@@ -114,13 +111,13 @@ impl Engine {
         store.waiting.wake(&store.sequence, Halt::None);
     }
 
-    /// How long a snapshot becomes, about.
+    /// Returns the estimated size of a snapshot, in bytes.
     pub fn snapshot_bytes(&self) -> u64 {
         self.parts().snapshot_bytes()
     }
 
-    /// How far the log is on disk, and how many bytes it has got since the last time: for figures, and for when a snapshot is
-    /// due.
+    /// Records the log's durable position and the bytes appended since the last call, for statistics and snapshot
+    /// scheduling.
     pub fn note_appended(&self, bytes: u64, durable: Revision) {
         self.journal().note_appended(bytes, durable);
     }

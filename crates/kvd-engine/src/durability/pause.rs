@@ -1,21 +1,20 @@
-//! Why the journal can't go on for now, although it has not failed: it tries again in each round. Knows what is told of it; not
-//! who is told.
+//! Transient conditions that pause the journal without failing it. Every flush retries.
 
 use kvd_journal::Error;
 
-/// What the journal waits for, in words that say what to do.
+/// The resource that a paused journal is waiting for, with a message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pause {
-    /// Space on the disk for its next segment.
+    /// Disk space for the next segment.
     Space(String),
-    /// An open file or memory, of which the system has none left.
+    /// A file descriptor or memory from the operating system.
     System(String),
-    /// Space for what is committed already, and is only in memory until then.
+    /// Disk space for commits that exist only in memory until it is available.
     Unwritten(String),
 }
 
 impl Pause {
-    /// What an error of the journal tells; none if it is final.
+    /// Converts a transient journal error to a pause. Returns `None` for a permanent error.
     pub(crate) fn of(error: &Error) -> Option<Pause> {
         let told = match error {
             Error::DiskFull { .. } => Pause::Space,
@@ -26,7 +25,7 @@ impl Pause {
         Some(told(error.to_string()))
     }
 
-    /// The same in words.
+    /// Returns the message for the operator.
     pub fn reason(&self) -> &str {
         let (Pause::Space(reason) | Pause::System(reason) | Pause::Unwritten(reason)) = self;
         reason

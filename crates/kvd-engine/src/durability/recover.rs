@@ -1,10 +1,10 @@
-//! From a directory to a store: what the journal gives at a start goes to the threads that put it into the index. Owns their
-//! number, the room that is made beforehand, and the word on the progress; how a key is put there is `load`'s.
+//! Recovers a store from its data directory: distributes the snapshot and journal among threads, presizes the index and
+//! reports progress. `load` inserts the keys.
 //!
 //! ```text
-//!  snapshot   each thread takes the next chunk: read, check, decode, apply      no key is in two chunks
-//!  journal    read and check --> blocks of groups --> each thread: decode, apply the keys that are its own, in order
-//!             a clear waits until all threads have come that far
+//!  snapshot   each thread takes the next chunk: read, verify, decode, apply      no key is in two chunks
+//!  journal    read and verify --> blocks of groups --> each thread: decode, apply its own hash range in order
+//!             a clear waits until all threads have applied everything before it
 //! ```
 
 use std::sync::Arc;
@@ -25,29 +25,30 @@ use crate::index;
 use crate::memory::usage;
 use crate::store::Engine;
 
-/// How far a start has come.
+/// The progress of recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loading {
-    /// Keys of the snapshot.
+    /// The number of keys in the snapshot.
     pub entries_total: u64,
-    /// Of them, those that are loaded.
+    /// The number of snapshot keys loaded so far.
     pub entries: u64,
-    /// Commits that were read after it.
+    /// The number of commits read from the journal so far.
     pub batches: u64,
-    /// How much of the journal they are.
+    /// The portion of the journal read so far.
     pub journal: Share,
 }
 
 impl Engine {
-    /// Opens the store of a directory, new or not: its epoch, keys and revisions go on. Elapsed time begins at `now_ms`, which
-    /// the system clock says: that alone decides what has expired meanwhile. `options` say when commits are synced; with
-    /// [`Policy::Always`] readers see what is on disk. `threads` load it beside the one that calls; with 1 that one does all by
-    /// itself. `progress` is called now and then, from any thread.
+    /// Opens or creates the store in a directory, restoring its epoch, keys and revisions.
+    ///
+    /// `now_ms` is the system time, which determines the keys that expired while the server was down. With
+    /// [`Policy::Always`], readers see only durable commits. Loading uses `threads` threads, or only the calling thread
+    /// if that is 1. `progress` is called periodically from any of them.
     ///
     /// # Errors
-    /// The directory is in use, damaged, of a newer format, new and without room, its data needs more memory than is allowed, or
-    /// what the operating system says; it is as it was. Where only room is missing the store is opened, and refuses writes until
-    /// there is some: [`Durability::pause`](crate::Durability::pause) says how much.
+    /// Fails without changing the directory if it is in use, is damaged, has a newer format, is new and on a full disk,
+    /// needs more memory than allowed, or has an I/O error. An existing store on a full disk opens but rejects writes,
+    /// and [`Durability::pause`](crate::Durability::pause) reports the space needed.
     pub fn recover(
         config: Config,
         disk: Arc<dyn Disk>,
@@ -80,32 +81,31 @@ impl Engine {
         let is_full = journal.room.is_full();
         assert!(store.durable.set(journal).is_ok(), "a store is recovered once");
         if is_full {
-            // The user who starts it is told what is missing.
+            // Flush once so that the status reports how much disk space is missing.
             engine.flush(now_ms)?;
         }
         Ok((engine, report))
     }
 
-    /// Loads a snapshot into a store without a journal. Its time stands at zero, so no key expires.
+    /// Loads a snapshot into a store without a journal. The store's time is zero, so no key expires.
     ///
-    /// # Errors
-    /// The snapshot is damaged, or needs more memory than is allowed.
+    /// Fails if the snapshot is damaged or needs more memory than allowed.
     pub fn from_snapshot(config: Config, snapshot: Option<&Snapshot>) -> Result<Engine, Error> {
         let Some(snapshot) = snapshot else { return Ok(Engine::open(config)) };
         let (epoch, mut loader) = (config.epoch, Loader::new(config, 1, &|_| {}, None));
         loader.begin(epoch, Some(snapshot))?;
         snapshot.tail().try_for_each(|group| loader.group(group?, Share::default()))?;
-        let engine = loader.replay.expect("loading has begun").end()?;
+        let engine = loader.replay.expect("loading has started").end()?;
         let revision = snapshot.shared().map_or(snapshot.revision(), |shared| shared.revision);
         engine.parts().sequence.resume(revision, Now::at(0));
         Ok(engine)
     }
 }
 
-/// What a member's snapshot says of the cluster: the entry at its end, and what members shared there.
+/// The last log index and the cluster state recorded in a member's snapshot.
 pub(crate) type Shared = Option<(Revision, SharedState)>;
 
-/// A member's snapshot. What the log has after it is not applied: only some of it may be decided.
+/// Loads a member's snapshot. Later log entries are not applied, because they may not be committed.
 pub(crate) fn member(
     config: Config,
     disk: Arc<dyn Disk>,
@@ -120,22 +120,23 @@ pub(crate) fn member(
     Ok((engine, replayed, shared))
 }
 
-/// What a member's snapshot tells of revisions that no commit has. The journal's own numbers are those of entries.
+/// Returns the ranges of skipped revisions that a member's snapshot records. Gaps in the journal's own numbering do not
+/// count, because it numbers log entries.
 pub(crate) fn known_jumps(report: &Report, revision: Revision) -> Vec<Jump> {
     let known = report.jumps.iter().filter(|jump| report.has_history && jump.to <= revision);
     let known: Vec<Jump> = known.copied().collect();
     if known.is_empty() { vec![Jump::unknown_before(revision)] } else { known }
 }
 
-/// A start that is under way.
+/// A recovery in progress.
 struct Loader<'a> {
     config: Config,
     threads: usize,
     progress: &'a (dyn Fn(Loading) + Sync),
     loading: Loading,
-    /// The store, and who applies the journal to it; none before it has begun.
+    /// The store and its replay threads, or `None` until loading starts.
     replay: Option<Replay>,
-    /// Of a member: where what its snapshot says of the cluster goes, and the directory's name.
+    /// On a cluster member, the output slot for the snapshot's cluster state, and the directory name for errors.
     member: Option<(&'a mut Shared, String)>,
 }
 
@@ -152,11 +153,11 @@ impl<'a> Loader<'a> {
     fn load(mut self, recovery: Recovery) -> Result<(Engine, Replayed), Error> {
         let memory_bytes_max = self.config.memory_bytes_max;
         let loaded = recovery.load(&mut self);
-        // After an error, too: no thread may go on when this returns.
+        // Join the replay threads even after an error, so that none outlives this call.
         let applied = self.replay.take().map(Replay::end);
-        let opened = loaded.and_then(|replayed| Ok((applied.expect("loading has begun")?, replayed)));
+        let opened = loaded.and_then(|replayed| Ok((applied.expect("loading has started")?, replayed)));
         opened.map_err(|error| match error {
-            // Not what was allowed for a moment.
+            // Report the configured limit, not the temporarily raised one.
             Error::MemoryFull { needed, .. } => Error::MemoryFull { needed, max: memory_bytes_max },
             error => error,
         })
@@ -166,7 +167,7 @@ impl<'a> Loader<'a> {
 impl Load for Loader<'_> {
     fn begin(&mut self, epoch: Epoch, snapshot: Option<&Snapshot>) -> Result<(), Error> {
         if let Some(replay) = self.replay.take() {
-            // What a damaged snapshot has left goes first: there may be no memory for both.
+            // Drop the data loaded from a damaged snapshot first, because both copies may not fit in memory.
             drop(replay.end());
         }
         self.loading = Loading::default();
@@ -181,14 +182,14 @@ impl Load for Loader<'_> {
         };
         let keys = snapshot.entries_count();
         if snapshot.past().is_none() {
-            // Told beforehand: it may take minutes to find out, and who then has no memory at all is killed. How much of older
-            // versions is kept shows only when they are loaded.
+            // Check the memory limit up front: loading can take minutes and end in an out-of-memory kill. A snapshot
+            // with history cannot be estimated, because the retained size is known only after loading.
             let values = snapshot.entries_bytes().saturating_sub(keys * (ENTRY_BYTES - load::RECORD_BYTES));
             usage::check_loaded(values + keys * index::KEY_BYTES, config.memory_bytes_max)?;
         }
-        // A snapshot does not tell how many keys each database has: then the indexes grow as the keys come.
+        // A snapshot has no per-database key counts, so with several databases the indexes grow during loading.
         let engine = Engine::to_load(config, if snapshot.has_databases() { 0 } else { keys });
-        // One without history knows nothing of before.
+        // A snapshot without history has no information about earlier revisions.
         engine.parts().history.begin_at(snapshot.past().map_or(snapshot.revision(), |past| past.begins));
         self.loading.entries_total = keys;
         let loading = self.loading;
@@ -201,7 +202,7 @@ impl Load for Loader<'_> {
 
     fn group(&mut self, group: Group, journal: Share) -> Result<(), Error> {
         if self.member.is_some() && journal.bytes_total > 0 {
-            return Ok(()); // after the snapshot
+            return Ok(()); // a member does not replay log entries after its snapshot
         }
         let before = self.loading.batches;
         self.loading.batches += group.commits_count();
@@ -209,7 +210,7 @@ impl Load for Loader<'_> {
         if before / PROGRESS_BATCHES != self.loading.batches / PROGRESS_BATCHES {
             (self.progress)(self.loading);
         }
-        let replay = self.replay.as_mut().expect("a snapshot or nothing comes first");
+        let replay = self.replay.as_mut().expect("`begin` is called before the first group");
         if journal.bytes_total > 0 {
             replay.end_tail()?;
         }
@@ -217,32 +218,34 @@ impl Load for Loader<'_> {
     }
 }
 
-/// Commits between two words on the progress.
+/// The number of commits between progress reports.
 const PROGRESS_BATCHES: u64 = 10_000;
 
-/// Bytes of commits that go to the threads at once: so many that handing them over costs nothing, so few that all have work.
+/// The target size in bytes of a block sent to the replay threads: large enough to amortize the handoff, and small
+/// enough to keep all threads busy.
 const BLOCK_BYTES: u64 = 256 << 10;
 
-/// Groups that do so: small ones have costs of their own.
+/// The maximum number of groups in a block, because even small groups have a fixed cost.
 const BLOCK_GROUPS: usize = 4_096;
 
-/// Blocks that wait for a thread at most.
+/// The maximum number of blocks queued for one replay thread.
 const BLOCKS_AHEAD: usize = 4;
 
-/// The journal on its way into the store.
+/// Replays journal groups into the store, in parallel if there are several threads.
 struct Replay {
     engine: Engine,
     threads: usize,
-    /// What the store may take when it is loaded.
+    /// The configured memory limit, restored after the snapshot's tail is replayed.
     memory_bytes_max: u64,
     /// The block that is being filled.
     block: Vec<Group>,
     block_bytes: u64,
-    /// Who applies blocks; none between two clears, and none ever where one thread does all.
+    /// The replay threads. They are started on demand and joined before each clear. Always empty in single-threaded
+    /// recovery.
     appliers: Vec<Applier>,
 }
 
-/// A thread that applies every block's keys that are its own.
+/// A replay thread that applies the keys in its own hash range from every block.
 struct Applier {
     blocks: SyncSender<Arc<Vec<Group>>>,
     thread: JoinHandle<Result<(), Error>>,
@@ -254,13 +257,14 @@ impl Replay {
         Replay { engine, threads, memory_bytes_max, block: Vec::new(), block_bytes: 0, appliers: Vec::new() }
     }
 
-    /// A snapshot's tail comes now. It brings back keys that were there while the snapshot's walk went on, and takes them away
-    /// again: beside those that came meanwhile, at most as much as the store may take once more.
+    /// Doubles the memory limit while the snapshot's journal tail is replayed. The tail can temporarily restore keys
+    /// that were deleted during the snapshot scan, alongside the keys that replaced them.
     fn begin_tail(&mut self) {
         self.engine.parts().memory_max.set(self.memory_bytes_max.saturating_mul(2));
     }
 
-    /// The tail was taken, if there was one: what is there now was there at one moment.
+    /// Finishes replaying the snapshot's tail and restores the memory limit, because the store is now in a consistent
+    /// state.
     fn end_tail(&mut self) -> Result<(), Error> {
         if self.engine.parts().memory_max.get() == self.memory_bytes_max {
             return Ok(());
@@ -281,7 +285,7 @@ impl Replay {
         if self.block_bytes >= BLOCK_BYTES || self.block.len() >= BLOCK_GROUPS { self.apply() } else { Ok(()) }
     }
 
-    /// Applies the block, or has it applied.
+    /// Applies the current block, or sends it to the replay threads.
     fn apply(&mut self) -> Result<(), Error> {
         let block = Arc::new(std::mem::take(&mut self.block));
         self.block_bytes = 0;
@@ -291,15 +295,15 @@ impl Replay {
         if self.appliers.is_empty() {
             self.appliers = (0..self.threads).map(|index| Applier::start(&self.engine, index, self.threads)).collect();
         }
-        // One that has ended has found an error, which its end tells.
+        // A send fails only if the thread stopped on an error, which joining it returns.
         let is_sent = |applier: &Applier| applier.blocks.send(Arc::clone(&block)).is_ok();
         if self.appliers.iter().all(is_sent) { Ok(()) } else { self.settle() }
     }
 
-    /// Waits until everything that was taken is applied.
+    /// Waits until all groups received so far have been applied.
     fn settle(&mut self) -> Result<(), Error> {
         let applied = if self.block.is_empty() { Ok(()) } else { self.apply() };
-        // All of them, whatever the first says: none may go on when this returns.
+        // Join every thread before checking results, so that none outlives this call.
         let ended: Vec<_> = self.appliers.drain(..).map(Applier::end).collect();
         ended.into_iter().collect::<Result<(), Error>>().and(applied)
     }
@@ -326,7 +330,7 @@ impl Applier {
         Applier { blocks, thread: std::thread::spawn(work) }
     }
 
-    /// Waits until it has applied what it was sent.
+    /// Waits for the thread to apply its queued blocks and exit.
     fn end(self) -> Result<(), Error> {
         drop(self.blocks);
         self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))

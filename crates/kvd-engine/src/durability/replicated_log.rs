@@ -1,25 +1,25 @@
-//! The log of a cluster, as the store of one of its members needs it. This is the seam between the store and whoever brings its
-//! commits to the disks of most members; a store by itself has its own journal there.
+//! The interface between a cluster member's store and the Raft log, which replaces the journal of a standalone server.
 //!
-//! | | a store by itself | a member |
+//! | | standalone server | cluster member |
 //! |---|---|---|
-//! | what is queued is taken | by a round of `flusher` | by [`Engine::seal`](crate::Engine::seal) |
-//! | a commit is decided | when it is on disk | when most members have it on disk: [`Engine::show`](crate::Engine::show) |
-//! | or it is not | after a power cut | when another member leads: [`Engine::take_back`](crate::Engine::take_back) |
-//! | a writer without room | runs a round itself | waits for [`ReplicatedLog::make_room`] |
+//! | queued commits are taken by | a flush in `flusher` | [`Engine::seal`](crate::Engine::seal) |
+//! | a commit is final | when it is on disk | when a quorum has it on disk: [`Engine::show`](crate::Engine::show) |
+//! | a pending commit can be lost | in a power failure | on a leader change: [`Engine::take_back`](crate::Engine::take_back) |
+//! | a writer without space | runs a flush itself | waits in [`ReplicatedLog::make_room`] |
 
 use kvd_journal::SharedState;
 use kvd_types::Revision;
 
-/// What a member's store asks of its log.
+/// The operations that a member's store needs from the Raft log.
 pub trait ReplicatedLog: Send + Sync {
-    /// Blocks until a writer that was refused room may ask again.
+    /// Blocks until a writer whose space reservation failed may retry.
     fn make_room(&self);
 
-    /// The newest entry whose commits the store has, all of them.
+    /// Returns the index of the newest log entry that is fully applied to the store.
     fn applied(&self) -> Revision;
 
-    /// Blocks until the store's commits up to this one are decided, and on this member's disk. Returns the newest entry then, and
-    /// what the members share there; none when they were taken back, or when the member stops.
+    /// Blocks until all commits up to `commit` are accepted by a quorum and on this member's disk. Returns the newest
+    /// log index and the cluster state at that index, or `None` if the commits were discarded or the member is
+    /// stopping.
     fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)>;
 }

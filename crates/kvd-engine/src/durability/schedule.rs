@@ -1,5 +1,4 @@
-//! When a snapshot is due, and how many at once: so that a start has little to replay, and a disk is never full of what snapshots
-//! make unnecessary. Knows what the disk has left and how the journal grows; knows no thread, no configuration and no clock.
+//! Schedules automatic snapshots, to keep recovery short and to stop obsolete journal segments from filling the disk.
 
 use std::time::Duration;
 
@@ -8,44 +7,45 @@ use kvd_journal::Error;
 use crate::durability::snapshot::Snapshotted;
 use crate::store::{Engine, Worker};
 
-/// After a failure nothing is tried for so long that nobody asks for,
+/// The delay before an automatic snapshot is retried after a failure.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// unless writes are refused meanwhile.
+/// The shorter retry delay used while the disk is full and writes are rejected.
 const RETRY_FULL: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether the files are there that a start needs.
+/// The interval between checks that the files needed for recovery still exist.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Buckets of a slice: some thousand keys.
+/// The number of buckets scanned between checks for cancellation, about a few thousand keys.
 const SLICE_BUCKETS: usize = 512;
 
-/// When snapshots are made that nobody asks for. Times are the store's, in ms.
+/// Decides when to take automatic snapshots. Times are in milliseconds on the store's clock.
 #[derive(Debug)]
 pub struct Schedule {
-    /// Bytes of commits since the last one from which on another is due, where the disk has plenty.
+    /// The journal growth in bytes that triggers a snapshot when disk space is plentiful.
     journal_bytes: u64,
-    /// Time since the last one after which another is due, if there is anything new.
+    /// The time after which a snapshot is due if anything has changed.
     interval: Duration,
-    /// When the last try began,
+    /// When the last snapshot attempt started.
     begun_ms: u64,
-    /// when it ended,
+    /// When the last snapshot attempt ended.
     ended_ms: u64,
-    /// and that none was made.
+    /// Whether the last snapshot attempt failed.
     has_failed: bool,
-    /// When it was last looked whether the files are there.
+    /// When the files needed for recovery were last checked.
     looked_ms: u64,
-    /// Bytes of the journal that the newest one has made unnecessary, and that stay until the next one is made: only what the
-    /// older of the two newest does not need goes.
+    /// The journal bytes that the newest snapshot covers. They are purged only after the next snapshot, because the
+    /// second newest snapshot still needs them.
     replaced_bytes: u64,
-    /// The system clock was set while the last one was made, too.
+    /// Whether the system clock was changed again while the last snapshot was being taken.
     was_outdated: bool,
-    /// How long the two newest are, the older first, as far as this process has made them.
+    /// The sizes in bytes of the two newest snapshots taken by this process, older first.
     snapshots_bytes: [u64; 2],
 }
 
 impl Schedule {
-    /// One is due after so many bytes of commits, or when the last one, or the start, is so long ago.
+    /// Creates a schedule that takes a snapshot after `journal_bytes` of commits, or `interval` after the last snapshot
+    /// or startup.
     pub fn new(journal_bytes: u64, interval: Duration, now_ms: u64) -> Schedule {
         let (begun_ms, ended_ms) = (now_ms, now_ms);
         Schedule {
@@ -61,11 +61,11 @@ impl Schedule {
         }
     }
 
-    /// Whether one is due.
+    /// Returns whether a snapshot should be taken now.
     pub fn is_due(&mut self, engine: &Engine, now_ms: u64) -> bool {
         let Some(durability) = engine.durability() else { return false };
         let since = |then_ms: u64| Duration::from_millis(now_ms.saturating_sub(then_ms));
-        // A full disk has room a moment later if it was what came meanwhile that did not fit: the tail.
+        // Retry sooner on a full disk: if only the snapshot's journal tail did not fit, the next attempt may succeed.
         let pause = if durability.is_full { RETRY_FULL } else { RETRY };
         let is_time_to_look = since(self.looked_ms) >= LOOK;
         if is_time_to_look {
@@ -79,8 +79,8 @@ impl Schedule {
             return true;
         }
         let (news, data_bytes) = (durability.journal_bytes, engine.parts().snapshot_bytes());
-        // The work stays in proportion to what it is good for. Where writes are refused meanwhile, that is room: for a quarter of
-        // the data one is made at once, for half of that after a rest of twice the time that the last one took, and so on.
+        // On a full disk, keep the effort proportional to the space gained. Start immediately if the gain exceeds a
+        // quarter of the data size. For an eighth, first wait twice as long as the last snapshot took, and so on.
         let shrunk = self.snapshots_bytes.iter().map(|bytes| bytes.saturating_sub(data_bytes)).sum::<u64>();
         let gain = news + self.replaced_bytes + shrunk;
         if durability.is_full && gain > 0 {
@@ -90,18 +90,15 @@ impl Schedule {
                 return true;
             }
         }
-        // Else it is a start that has less to replay.
+        // With enough disk space, a snapshot only serves to shorten recovery.
         let enough = self.journal_bytes.min(engine.disk_free_bytes() / 4).max(data_bytes);
         news > 0 && (news >= enough || since(self.begun_ms) >= self.interval)
     }
 
-    /// Makes one. Between two slices of the walk it asks whether it `goes_on`; none if not, or if one is being made.
+    /// Takes a snapshot, calling `goes_on` between slices of the scan. Returns `None` if `goes_on` returns `false` or
+    /// another snapshot is in progress.
     ///
-    /// # Errors
-    /// No room, or what the operating system says.
-    ///
-    /// # Panics
-    /// Without a journal.
+    /// Fails on a full disk or an I/O error. Panics if the store has no journal.
     pub fn make(
         &mut self,
         engine: &Engine,
@@ -116,8 +113,8 @@ impl Schedule {
         let is_outdated = engine.has_outdated_times();
         let was_outdated = std::mem::replace(&mut self.was_outdated, is_outdated);
         if is_outdated && (made.is_err() || was_outdated) {
-            // Writers can't wait for it: a full disk may stay full, and others may go on setting the clock. A failure of the
-            // journal, the next round shows.
+            // Stop holding writers back for a snapshot with corrected expiries: the disk may stay full, or the clock
+            // may keep changing. The next flush reports any journal failure.
             engine.parts().sequence.clocks.excuse();
             let _ = engine.journal().publish_again(engine.parts());
         }
@@ -129,8 +126,8 @@ impl Schedule {
     }
 }
 
-/// Takes the place of what the disk has lost. A snapshot needs the journal's tail: where that is damaged or gone, a second one
-/// needs only what comes after.
+/// Takes a snapshot, which also replaces any lost files. If the journal tail that it needs is damaged or missing,
+/// retries once with a snapshot that needs only later commits.
 fn make(
     engine: &Engine,
     worker: &mut Worker,
@@ -145,8 +142,7 @@ fn make(
             engine.journal().leave_segment(engine.parts())?;
             made = try_to_make(engine, worker, goes_on, now_ms);
         }
-        // Somebody has removed it, and the journal goes on in another segment.
-        // Or another member leads.
+        // Either the segment was removed and the journal continues in a new one, or the leader changed.
         Err(Error::Gone { .. } | Error::TakenBack) => made = try_to_make(engine, worker, goes_on, now_ms),
         _ => {}
     }
@@ -163,7 +159,7 @@ fn try_to_make(
     goes_on: &dyn Fn() -> bool,
     now_ms: &dyn Fn() -> u64,
 ) -> Result<Option<Snapshotted>, Error> {
-    // Seen before: one that does not fit would take the last room from the journal, until it is given up.
+    // Check the space first. A snapshot that does not fit would starve the journal of disk space until it fails.
     let needed = engine.parts().snapshot_bytes();
     if needed > engine.disk_free_bytes() || !engine.journal().has_begun() {
         engine.purge()?;

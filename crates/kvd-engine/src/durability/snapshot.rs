@@ -1,10 +1,12 @@
-//! Snapshots while the store is in use: a walk over the newest commits, that pins nothing and keeps nobody waiting; the journal's
-//! tail makes one state of it. Owns the order of the steps; walks in slices, so that its caller can see to other things.
+//! Takes fuzzy snapshots while the store is in use. The scan reads the newest commits without pinning a revision or
+//! blocking writers, and the appended journal tail makes the result consistent. With history enabled, each key's
+//! history is captured atomically.
 //!
-//! Where history is kept it has that too, of each key as of one moment.
-//!
-//! R0 = LAST; walk; R1 = LAST; the journal is put on disk to R1; its batches R0+1 to R1 are appended, and it gets its name. Then
-//! what is not needed any more goes.
+//! 1. Record the latest revision as R0.
+//! 2. Scan all keys, in slices so that the caller can do other work.
+//! 3. Record the latest revision as R1, and fsync the journal up to R1.
+//! 4. Append commits R0+1 to R1 to the snapshot, and give the file its final name.
+//! 5. Purge obsolete files.
 
 use bytes::Bytes;
 use kvd_journal::{
@@ -24,66 +26,56 @@ use crate::stats::Delta;
 use crate::store::{Engine, Store, Worker};
 use crate::sync::Ordering;
 
-/// Buckets between two looks at what was written, where nobody waits.
+/// The number of buckets per scan slice in a cluster's first snapshot.
 const FIRST_SLICE_BUCKETS: usize = 512;
 
-/// A snapshot that is being made. Dropped before its end, it is gone.
+/// A snapshot in progress. Dropping it before it finishes deletes the partial file.
 pub struct SnapshotRun {
     engine: Engine,
-    /// None while it begins again.
+    /// The snapshot file, or `None` while the snapshot is being restarted.
     writer: Option<SnapshotWriter>,
     walk: Walk,
-    /// Bytes of the journal when it was begun.
+    /// The journal size in bytes when the snapshot started.
     bytes: u64,
-    /// How often the system clock had been set by then.
+    /// The number of system clock changes seen when the snapshot started.
     sets: u64,
-    /// The reign in which it was begun.
+    /// The leadership ID when the snapshot started.
     reign: u64,
-    /// Of a store that becomes a member with it: what the members are to share.
+    /// The initial cluster state, if this snapshot turns a standalone store into a cluster member.
     first: Option<Bytes>,
 }
 
-/// What a snapshot has come to.
+/// The result of a completed snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshotted {
-    /// The state of which revision it is; of a member, of which entry in its log.
+    /// The snapshot's revision or, on a cluster member, its log index.
     pub revision: Revision,
-    /// What was not needed any more.
+    /// The obsolete files that were purged.
     pub purged: Purged,
 }
 
 impl Engine {
-    /// Begins a snapshot; none if one is being made.
+    /// Starts a snapshot, or returns `None` if one is already in progress.
     ///
-    /// # Errors
-    /// No room, or what the operating system says.
-    ///
-    /// # Panics
-    /// Without a journal.
+    /// Fails on a full disk or an I/O error. Panics if the store has no journal.
     pub fn begin_snapshot(&self, worker: &mut Worker) -> Result<Option<SnapshotRun>, Error> {
         self.begin_run(worker, None)
     }
 
-    /// The snapshot with which this store becomes the first member of a cluster, whose members share `note`. For a caller that
-    /// makes no commits beside it.
-    ///
-    /// # Errors
-    /// As `begin_snapshot` and [`finish`](SnapshotRun::finish).
+    /// Takes the snapshot that makes this store the first member of a cluster, with `note` as the initial cluster
+    /// state. The caller must not commit concurrently.
     pub fn make_first_snapshot(&self, worker: &mut Worker, note: Bytes, now_ms: u64) -> Result<Snapshotted, Error> {
         if self.last() == Revision(0) {
-            // A log has a begin before its first entry.
+            // The snapshot needs a nonzero revision, which becomes the log's starting index.
             protocol::nothing(self.store(worker), worker).map_err(|_| Error::Closed)?;
         }
-        let mut run = self.begin_run(worker, Some(note))?.expect("nobody else makes one");
+        let mut run = self.begin_run(worker, Some(note))?.expect("no other snapshot is in progress");
         while run.advance(worker, FIRST_SLICE_BUCKETS)? {}
         run.finish(now_ms)
     }
 
-    /// Writes the store, which nobody changes meanwhile, as the snapshot of another log: its entry `index` is the last one that
-    /// the snapshot has.
-    ///
-    /// # Errors
-    /// No room, or what the operating system says.
+    /// Writes the store as a snapshot of another log, ending at entry `index`. The store must not change during the
+    /// call.
     pub fn copy_to(
         &self,
         worker: &mut Worker,
@@ -127,14 +119,14 @@ impl Engine {
                 Ok(true) => {}
                 Ok(false) if walk.next_database(store, worker) => {}
                 Ok(false) => return Ok(()),
-                Err(_) => unreachable!("a store that nobody changes keeps its order"),
+                Err(_) => unreachable!("an unchanged store is not rehashed"),
             }
         }
     }
 
     fn begin_run(&self, worker: &mut Worker, first: Option<Bytes>) -> Result<Option<SnapshotRun>, Error> {
         let (store, journal) = (self.store(worker), self.journal());
-        // AcqRel: pairs with itself and the store in `drop`. Two would write to one file.
+        // AcqRel: pairs with itself and the store in `drop`. Two concurrent snapshots would write to the same file.
         if journal.has_snapshot_begun.swap(true, Ordering::AcqRel) {
             return Ok(None);
         }
@@ -148,14 +140,14 @@ impl Engine {
 impl SnapshotRun {
     fn begin(&mut self, worker: &mut Worker) -> Result<(), Error> {
         let (store, journal) = (self.engine.store(worker), self.engine.journal());
-        // The file of the one before goes first: they have one name.
+        // Delete the previous attempt's file first, because the new file has the same name.
         self.writer = None;
         self.bytes = journal.bytes();
         self.sets = store.sequence.clocks.sets();
         if !journal.is_member() && journal.room.is_full() && journal.newest_snapshot() == store.sequence.last() {
             self.bytes += commit_nothing(store, journal);
         }
-        // Before the store is looked at.
+        // Read the leadership ID before any data, so that `finish` detects a leader change during the scan.
         self.reign = store.sequence.reign();
         let begin = journal.log().map_or_else(|| store.sequence.last(), ReplicatedLog::applied);
         self.writer = Some(match store.keeps_history() {
@@ -169,10 +161,7 @@ impl SnapshotRun {
         Ok(())
     }
 
-    /// Walks over some buckets. Returns whether more follow.
-    ///
-    /// # Errors
-    /// No room, or what the operating system says: drop it.
+    /// Scans up to `buckets` buckets, and returns whether more remain. After an error, drop the snapshot.
     pub fn advance(&mut self, worker: &mut Worker, buckets: usize) -> Result<bool, Error> {
         let (mut entries, mut histories) = (Vec::new(), Vec::new());
         for _ in 0..buckets {
@@ -186,14 +175,15 @@ impl SnapshotRun {
                 self.walk.bucket(store, worker, |version| entries.push(entry(database, version, now)))
             };
             let Ok(has_more) = walked else {
-                // A key must not come twice: all of it again. A database turns to the other order once.
+                // The index was rehashed, so restart to avoid writing a key twice. Each database is rehashed at most
+                // once.
                 self.begin(worker)?;
                 entries.clear();
                 histories.clear();
                 continue;
             };
-            // Not in the walk, which keeps memory from being freed.
-            let writer = self.writer.as_mut().expect("it has begun");
+            // Write outside the scan callback, which pins the epoch and so blocks memory reclamation.
+            let writer = self.writer.as_mut().expect("the snapshot has started");
             entries.drain(..).try_for_each(|entry| writer.add(&entry))?;
             histories.drain(..).try_for_each(|history| writer.add_history(&history))?;
             if !has_more && !self.walk.next_database(store, worker) {
@@ -203,30 +193,29 @@ impl SnapshotRun {
         Ok(true)
     }
 
-    /// Ends it, and removes what the two newest snapshots don't need.
+    /// Completes the snapshot, and purges the files that the two newest snapshots do not need.
     ///
-    /// # Errors
-    /// No room, or what the operating system says. If the journal has failed, there is none; and it has, if names could not be
-    /// made durable.
+    /// Fails on a full disk, an I/O error or a failed journal. A failure to fsync the directory also fails the journal.
     pub fn finish(mut self, now_ms: u64) -> Result<Snapshotted, Error> {
         let (store, journal) = (self.engine.parts(), self.engine.journal());
-        // Before the end: what is cleared later is in the tail.
+        // Read the history start before the end revision, so that any later clear is in the journal tail.
         let past = past(store);
-        // Inside SEQ: what the walk has seen of a commit that was just under way has its revision counted there.
+        // Take the sequencer lock so that `end` includes any in-flight commit that the scan partly saw.
         let (end, time) = {
             let seq = store.sequence.enter();
             (seq.totals().1, seq.now().wall_ms())
         };
-        let mut writer = self.writer.take().expect("it has begun");
+        let mut writer = self.writer.take().expect("the snapshot has started");
         writer.set_past(past);
         if let Some(log) = journal.log() {
-            // What was taken back may be in it, or have been when the walk came by.
+            // After a leader change the snapshot is invalid, because the scan may have seen commits that were then
+            // discarded.
             let decided = log.decided(end).filter(|_| store.sequence.reign() == self.reign);
             let (index, shared) = decided.ok_or(Error::TakenBack)?;
             writer.set_shared(shared);
             writer.finish(index, index, time)?;
             journal.note_snapshot(index, self.bytes);
-            // The log says what may go.
+            // The Raft log decides what can be purged.
             return Ok(Snapshotted { revision: index, purged: Purged::default() });
         }
         if let Some(note) = self.first.take() {
@@ -245,26 +234,26 @@ impl SnapshotRun {
             journal.snapshots.purge()
         });
         if purged.is_err() && journal.snapshots.check().is_err() {
-            // It was final for the journal too: who waits for that is told now.
+            // The error also failed the journal. Flush so that waiting requests are notified now.
             self.engine.flush(now_ms)?;
         }
         Ok(Snapshotted { revision: end, purged: purged? })
     }
 }
 
-/// Gives the next snapshot a revision of its own, by a commit that changes nothing. Two of one revision are one file; and only
-/// what the older of two makes unnecessary can go, which a full disk waits for.
+/// Makes an empty commit so that the next snapshot has a new revision, and returns the commit's size. Snapshots at the
+/// same revision share a file, and a full disk can be purged only once there are two snapshots.
 fn commit_nothing(store: &Store, journal: &Journal) -> u64 {
-    // Without room for that, the next snapshot replaces the newest.
+    // Without space for the commit, the next snapshot replaces the newest one.
     let Ok(reservation) = journal.room.reserve(BatchSize::EMPTY, Purpose::Delete, store.sequence.last()) else {
         return 0;
     };
-    let encoded = Encoded::new(&[]).expect("nothing is small");
+    let encoded = Encoded::new(&[]).expect("an empty commit fits in a batch");
     let bytes = encoded.size().bytes() as u64;
     let batch = Batch::new(encoded, Some(reservation));
     store.sequence.make_place();
     let mut seq = store.sequence.enter();
-    // After a failure there are no more snapshots either, which is said there.
+    // If the journal has failed, the snapshot fails too and reports the error.
     if store.check_writable().is_ok() && seq.check_own(false).is_ok() {
         seq.commit(&Delta::default(), Some(batch), |_| {});
         return bytes;
@@ -273,7 +262,7 @@ fn commit_nothing(store: &Store, journal: &Journal) -> u64 {
 }
 
 fn key_of(database: Database, bytes: &[u8]) -> Key<'static> {
-    Key::new(bytes.to_vec()).expect("was a key when it was stored").in_database(database)
+    Key::new(bytes.to_vec()).expect("stored keys are valid").in_database(database)
 }
 
 fn entry(database: Database, version: index::Version<'_>, now: Now) -> Entry<'static> {
@@ -287,7 +276,7 @@ fn entry(database: Database, version: index::Version<'_>, now: Now) -> Entry<'st
     }
 }
 
-/// None of a key of which nothing is kept.
+/// Converts a key's history to the snapshot format. Returns `None` if no version is retained.
 fn history(database: Database, key: &[u8], past: &Past<'_>, now: Now) -> Option<History<'static>> {
     let version = |kept: &index::Kept<'_>| {
         let (time_ms, content) = match kept.content {
@@ -308,10 +297,11 @@ fn history(database: Database, key: &[u8], past: &Past<'_>, now: Now) -> Option<
     (!versions.is_empty()).then(|| History { key: key_of(database, key), versions, is_cut: past.is_cut })
 }
 
-/// What is known of the past beside the keys.
+/// Returns the store-wide history metadata: the history start and the skipped revisions.
 fn past(store: &Store) -> kvd_journal::Past {
     let (mut reader, _trash) = store.collector.join();
-    // A snapshot has one begin for all databases. The latest one claims nothing that is not known.
+    // A snapshot stores one history start for all databases. Using the latest clear never claims history that is
+    // missing.
     let cleared = store.indexes().map(|index| index.cleared_at(&reader.pin())).max().unwrap_or_default();
     let begins = store.history_begin(store.depth(), cleared);
     kvd_journal::Past { begins, jumps: store.history.jumps().to_vec() }

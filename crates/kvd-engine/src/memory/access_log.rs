@@ -1,36 +1,35 @@
-//! What a worker has used of late, for the choice of what to evict: a ring of hashes on lines that the worker alone stores to, by
-//! plain stores, as it does with its counters. Owns the ring and both its ends; knows nothing of what becomes of a use.
+//! A per-worker ring buffer of recently accessed key hashes, which feeds the eviction policy.
 //!
-//! A get takes nothing, so it can't leave a mark with the key. It leaves the hash here; who evicts takes it from time to time.
-//! What was overwritten by then is lost: many uses between two evictions are a sample of themselves.
+//! Gets take no locks, so they cannot mark the key itself. Instead a worker writes the hash to its own ring with plain
+//! stores, and the evictor drains the rings periodically. Entries overwritten before then are lost, so under load the
+//! log is a sample.
 
 use std::sync::Arc;
 
 use crate::sync::{AtomicU64, Ordering, Padded};
 
-/// Uses that a ring holds, a power of 2: 16 KiB, so that it stays in a core's own caches.
+/// The ring's capacity, a power of two. At 16 KiB the ring fits in a core's private caches.
 const SLOTS: usize = if cfg!(any(kvd_loom, kvd_shuttle)) { 4 } else { 2_048 };
 
-/// A worker's uses, newest over oldest.
 struct Ring {
-    /// Uses noted since the worker began. Stored by the worker alone.
+    /// The total number of accesses recorded. Only the owning worker writes it.
     noted: Padded<AtomicU64>,
-    /// The hashes of the last of them: the use numbered `n` has the slot `n % SLOTS`.
+    /// The most recent hashes. Access number `n` is in slot `n % SLOTS`.
     slots: [AtomicU64; SLOTS],
 }
 
-/// A worker's end.
+/// The worker's write end of an access log.
 pub(crate) struct AccessLog(Option<Arc<Ring>>);
 
-/// The end that takes what was noted.
+/// The evictor's read end of an access log.
 pub(crate) struct Taker {
     ring: Arc<Ring>,
-    /// Uses taken, or lost, so far.
+    /// The number of accesses consumed or overwritten so far.
     taken: u64,
 }
 
 impl AccessLog {
-    /// For a store that evicts nothing.
+    /// Returns a disabled log, for a store that does not evict.
     pub(crate) fn unnoted() -> AccessLog {
         AccessLog(None)
     }
@@ -46,27 +45,27 @@ impl AccessLog {
         (AccessLog(Some(Arc::clone(&ring))), Taker { ring, taken: 0 })
     }
 
-    /// A key with this hash was asked for, or overwritten. Two stores to the worker's own lines.
+    /// Records a read or overwrite of the key with this hash. Costs two stores to the worker's own cache lines.
     #[inline]
     pub(crate) fn note(&mut self, hash: u64) {
         let Some(ring) = &self.0 else { return };
-        let noted = ring.noted.load(Ordering::Relaxed); // stored here alone
+        let noted = ring.noted.load(Ordering::Relaxed); // only this worker writes it
         ring.slots[noted as usize % SLOTS].store(hash, Ordering::Relaxed); // published by the next store
         ring.noted.store(noted + 1, Ordering::Release); // pairs with the load in `take`
     }
 }
 
 impl Taker {
-    /// Shows what was noted since the last time, as far as it is still there.
+    /// Visits the hashes recorded since the last call that have not been overwritten.
     pub(crate) fn take(&mut self, visit: impl FnMut(u64)) {
         let noted = self.ring.noted.load(Ordering::Acquire); // pairs with the store in `note`
         let first = self.taken.max(noted.saturating_sub(SLOTS as u64));
-        // Relaxed: a slot that is overwritten meanwhile holds a later use, which is as good.
+        // Relaxed: a slot that is overwritten concurrently holds a later access, which is an equally good sample.
         (first..noted).map(|at| self.ring.slots[at as usize % SLOTS].load(Ordering::Relaxed)).for_each(visit);
         self.taken = noted;
     }
 
-    /// Whether the worker is gone.
+    /// Returns whether the worker has been dropped.
     pub(crate) fn is_over(&self) -> bool {
         Arc::strong_count(&self.ring) == 1
     }
@@ -83,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_noted_is_taken_once_and_in_order() {
+    fn accesses_are_drained_once_and_in_order() {
         let (mut uses, mut taker) = AccessLog::new();
         [7, 8, 7].into_iter().for_each(|hash| uses.note(hash));
         assert_eq!(taken(&mut taker), [7, 8, 7]);
@@ -92,11 +91,11 @@ mod tests {
         assert!(!taker.is_over());
         drop(uses);
         assert!(taker.is_over());
-        assert_eq!(taken(&mut taker), [9], "what a worker noted outlives it");
+        assert_eq!(taken(&mut taker), [9], "recorded accesses outlive the worker");
     }
 
     #[test]
-    fn of_too_many_uses_the_last_are_kept() {
+    fn overflow_keeps_the_latest_accesses() {
         let (mut uses, mut taker) = AccessLog::new();
         let count = 3 * SLOTS as u64 + 5;
         (0..count).for_each(|hash| uses.note(hash));

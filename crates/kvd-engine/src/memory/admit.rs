@@ -1,7 +1,7 @@
-//! Admission: a commit gets its room in memory before it locks anything. How large a result is may show only under the locks; it
-//! must not wait there, so it begins again with the room that it needs.
+//! Admission control: a commit secures memory before it takes any lock. If it finds under the locks that it needs more,
+//! it releases them and retries, because it must not wait while holding locks.
 //!
-//! If there is no memory, the commit is still decided, and is admitted if it frees more than it takes.
+//! When memory is full, a commit is still evaluated, and is admitted if it frees more than it uses.
 
 use kvd_types::{Error, Key};
 
@@ -16,7 +16,7 @@ use crate::store::{Store, Worker};
 /// Above the memory limit, writers wait for the journal when its queue exceeds this fraction of the limit.
 const QUEUE_SHARE: u64 = 16;
 
-/// A commit of one key, as [`protocol::one`].
+/// Admits and runs a single-key commit with [`protocol::one`].
 pub(crate) fn one<'c>(
     store: &Store,
     worker: &mut Worker,
@@ -35,7 +35,7 @@ pub(crate) fn one<'c>(
     })
 }
 
-/// A commit of many keys, as [`protocol::many`].
+/// Admits and runs a multi-key commit with [`protocol::many`].
 pub(crate) fn many<'c>(
     store: &Store,
     worker: &mut Worker,
@@ -55,7 +55,8 @@ pub(crate) fn many<'c>(
     })
 }
 
-/// If memory is full, `commit` gets the error that it must return unless it frees memory.
+/// Secures memory and runs `commit`, retrying if it needs more. If memory is full, `commit` receives the error that it
+/// must return unless it frees memory.
 fn admit(
     store: &Store,
     worker: &mut Worker,
@@ -83,9 +84,10 @@ fn check_frees(net_freed: i64, full: &Error) -> Result<(), Stop> {
     if net_freed > 0 { Ok(()) } else { Err(full.clone().into()) }
 }
 
-/// The bytes that a mutation frees, minus the bytes that it takes.
+/// Returns the bytes that a mutation frees minus the bytes that it uses.
 ///
-/// With history, an overwritten value stays and frees nothing. The history of a deleted key is dropped when memory is short.
+/// With history enabled, an overwritten value is retained and frees nothing. A delete still counts, because a deleted
+/// key's history is dropped when memory runs low.
 fn net_freed(store: &Store, key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> i64 {
     let stored = current
         .newest

@@ -1,23 +1,19 @@
-//! Removing keys to make room: which ones, and when. An eviction is a commit like any other, with a revision and an effect, so
-//! that the journal and watchers see it, and what a reader found missing stays missing. Owns the choice; how much room is to be
-//! made is `memory_limit`'s, how often a key was used `frequency_sketch`'s.
+//! Size-aware, sampled LFU eviction. An eviction is an ordinary commit, so the journal and watches see it and an
+//! evicted key stays missing. `limit` decides how much memory to free.
 //!
-//! # The choice
+//! Each step does the following:
 //!
-//! | step | |
-//! |---|---|
-//! | take what the workers have used since the last time, and count it | `access_log`, `frequency_sketch` |
-//! | look at the next keys in order of hash, some 64 | a walk that goes round and round: each key has its turn |
-//! | those go that bring the fewest hits for their bytes | frequency / bytes; of those that are hardly used the oldest first |
+//! 1. Drain the workers' access logs (`access_log`) into the frequency sketch (`frequency_sketch`).
+//! 2. Sample about 64 keys by continuing a cyclic scan in hash order.
+//! 3. Evict the keys with the lowest frequency per byte. Among rarely used keys, the oldest go first.
 //!
-//! New keys have had no time to be used. So of the keys looked at the youngest, by revision, count as used some more times
-//! than they were: a key that nobody asks for again falls behind by itself as others come after it, and a scan through many keys
-//! pushes out little but itself.
+//! New keys have had no time to be accessed, so the newest keys in a sample get a frequency bonus. A key loses the
+//! bonus as it ages, so a one-time scan over many keys evicts little except its own keys.
 //!
-//! The walk goes through all databases side by side. So their keys compete with each other, and a small database of keys that
-//! are much used loses none.
+//! All databases are sampled together. Their keys compete directly, so a small database of hot keys loses none.
 //!
-//! The choice is made under a lock, loads alone; the commit comes after it. A key that was written meanwhile stays.
+//! Victims are chosen with reads only, under the chooser's lock, and are committed afterwards. A key that was written
+//! in between is not evicted.
 
 use kvd_types::{Database, Error, Key, Reason, Revision};
 
@@ -30,63 +26,59 @@ use crate::memory::usage::Memory;
 use crate::rehash;
 use crate::store::{Store, Worker};
 
-/// Keys looked at in one step.
+/// The number of keys sampled in one step.
 const CANDIDATES: usize = if cfg!(any(kvd_loom, kvd_shuttle)) { 4 } else { 64 };
 
-/// Of so many keys looked at one goes.
+/// One key is evicted for every this many sampled keys.
 const CANDIDATES_PER_VICTIM: usize = if cfg!(any(kvd_loom, kvd_shuttle)) { 2 } else { 16 };
 
-/// Empty buckets in a row after which a step gives up: what is left of a store whose keys are gone.
+/// The maximum number of buckets scanned in one step, which bounds the work in an almost empty index.
 const BUCKETS_AT_ONCE: usize = 4_096;
 
-/// What a key takes of the index and of the allocator beside its record, in bytes.
+/// The index and allocator overhead per key, in bytes.
 const SLOT_BYTES: u64 = 24;
 
-/// Of the keys looked at, the share of the youngest that are spared: 1 / 8.
+/// The newest `1 / YOUNG_SHARE` of the sampled keys receive the frequency bonus.
 const YOUNG_SHARE: usize = 8;
 
-/// They are spared as if they had been used so much more. Not without end, or a large one would push out many: figures are in
-/// decision 8.
+/// The frequency bonus for new keys. It is finite so that one large new key cannot displace many others. See decision
+/// record 8 for measurements.
 const YOUNG_USES: f64 = 3.0;
 
-/// From so many uses on a key is known by them, and its age says nothing more. If the oldest of these went first, of keys that
-/// are asked for in turn each would go just before it is due: what stays is then always the same part of them.
+/// The frequency from which ties are broken by hash instead of by age. Under a cyclic access pattern, evicting the
+/// oldest key would remove each key just before its next use, whereas the hash keeps a stable subset.
 const USES_KNOWN: u64 = 3;
 
-/// Steps between two looks at what else is to be done: some tens of milliseconds.
+/// The maximum number of background eviction steps per call, which takes tens of milliseconds.
 const STEPS_AHEAD: usize = 1_024;
 
-/// A key that is to go.
+/// A key chosen for eviction.
 struct Victim {
     key: Key<'static>,
-    /// The version that was judged; a newer one stays.
+    /// The revision that was sampled. The key is not evicted if it has been written since.
     revision: Revision,
 }
 
-/// A key that was looked at.
+/// A key sampled for possible eviction.
 struct Candidate<'g> {
     database: Database,
     version: Version<'g>,
-    /// The key's.
     hash: u64,
-    /// How often it was used of late.
+    /// The estimated number of recent accesses.
     uses: u64,
     bytes: u64,
 }
 
 impl Chooser {
-    /// Looks at the next keys, and says which of them are to go.
-    ///
-    /// # Errors
-    /// Keys are on their way to another order.
+    /// Samples the next keys and returns those to evict. Fails if an index is being rehashed.
     fn choose(&mut self, store: &Store, worker: &mut Worker) -> Result<Vec<Victim>, Reordered> {
         let guard = worker.reader.pin();
         let (mut found, mut orders) = (Vec::new(), [None; Database::COUNT]);
         let mut candidates: Vec<Candidate<'_>> = Vec::with_capacity(CANDIDATES + 16);
         for _ in 0..BUCKETS_AT_ONCE {
-            let (from, database) = self.hindmost(store).expect("a round begins when the one before ends");
+            let (from, database) = self.hindmost(store).expect("the scan restarts as soon as it ends");
             let index = store.index_of(database);
-            // One order for the whole step: in another one a key could come twice.
+            // Use one hash order for the whole step, or a key could be sampled twice.
             let is_keyed = *orders[database.index()].get_or_insert_with(|| index.is_keyed(Newest, &guard));
             self.from[database.index()] = index.walk(from, is_keyed, Newest, &mut found, &guard)?;
             candidates.extend(found.drain(..).map(|(_, version)| self.candidate(index, version)));
@@ -94,7 +86,7 @@ impl Chooser {
             if is_end {
                 self.from.fill(Some(0));
             }
-            // Not past the end: of a few keys none may come twice.
+            // Do not wrap around, or a small store would yield the same key twice.
             if candidates.len() >= CANDIDATES || is_end && !candidates.is_empty() {
                 break;
             }
@@ -102,7 +94,7 @@ impl Chooser {
         Ok(least_useful(candidates).map(Victim::new).collect())
     }
 
-    /// Where the walk that is furthest behind goes on; none when all have come to their end.
+    /// Returns the position of the database scan that is furthest behind, or `None` if all scans have finished.
     fn hindmost(&self, store: &Store) -> Option<(u64, Database)> {
         store.in_use.iter().filter_map(|database| Some((self.from[database.index()]?, database))).min()
     }
@@ -123,25 +115,25 @@ impl Victim {
     fn new(candidate: Candidate<'_>) -> Victim {
         let Version { record, revision } = candidate.version;
         Victim {
-            key: Key::new(record.key().to_vec()).expect("was a key when it was stored").in_database(candidate.database),
+            key: Key::new(record.key().to_vec()).expect("stored keys are valid").in_database(candidate.database),
             revision,
         }
     }
 }
 
-/// As good as random, and always the same for a key.
+/// Maps a hash to a pseudorandom number from 0 to 1 that is stable for each key.
 fn fraction(hash: u64) -> f64 {
     f64::from(hash as u16) / f64::from(u16::MAX)
 }
 
-/// Those of the candidates that bring the fewest hits for their bytes.
+/// Returns the candidates with the lowest access frequency per byte.
 fn least_useful(mut candidates: Vec<Candidate<'_>>) -> impl Iterator<Item = Candidate<'_>> {
     candidates.sort_unstable_by_key(|candidate| candidate.version.revision);
     let len = candidates.len();
     let young_from = len - len / YOUNG_SHARE;
     let mut worth: Vec<(f64, Candidate<'_>)> = Vec::with_capacity(len);
     for (rank, candidate) in candidates.into_iter().enumerate() {
-        // Less than a use.
+        // A tie-breaker worth at most one access.
         let among_equals =
             if candidate.uses < USES_KNOWN { rank as f64 / len as f64 } else { fraction(candidate.hash) };
         let spared = if rank >= young_from { YOUNG_USES } else { 0.0 };
@@ -151,10 +143,7 @@ fn least_useful(mut candidates: Vec<Candidate<'_>>) -> impl Iterator<Item = Cand
     worth.into_iter().map(|(_, candidate)| candidate).take(len.div_ceil(CANDIDATES_PER_VICTIM))
 }
 
-/// Removes some keys. Returns whether there were any, and any are evicted here.
-///
-/// # Errors
-/// Why the store takes no commit.
+/// Evicts a few keys. Returns `false` if eviction is disabled or no key was found. Fails if the store rejects commits.
 pub(crate) fn step(store: &Store, worker: &mut Worker) -> Result<bool, Error> {
     let Some(chooser) = store.eviction.chooser() else { return Ok(false) };
     let victims = loop {
@@ -177,9 +166,9 @@ pub(crate) fn step(store: &Store, worker: &mut Worker) -> Result<bool, Error> {
 fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), Error> {
     let keys: Vec<&Key<'_>> = victims.iter().map(|victim| &victim.key).collect();
     let demand = keys.iter().fold(Demand::NONE, |demand, key| demand.delete(key));
-    // The answer of whoever makes room waits for its own commit, which comes after this one.
+    // Preserve the writer's position. Its response waits for its own commit, which follows this eviction.
     let position = worker.position;
-    // That is a condition of the writer's commit, not of this one.
+    // These preconditions belong to the writer's commit, not to the eviction.
     let (unchanged, expired) = (worker.unchanged.take(), worker.expired_meanwhile.take());
     let decide = &mut |current: &[Current<'_>], _, _: &_| {
         let is_judged = |(at, current): &(usize, &Current<'_>)| {
@@ -190,13 +179,13 @@ fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), 
     };
     let outcome = protocol::many(store, worker, &keys, &demand, decide);
     (worker.position, worker.unchanged, worker.expired_meanwhile) = (position, unchanged, expired);
-    let Outcome::Done(committed) = outcome? else { unreachable!("a delete takes no memory") };
+    let Outcome::Done(committed) = outcome? else { unreachable!("a delete needs no memory") };
     worker.counters.evicted(committed.changed);
     Ok(())
 }
 
-/// For a thread that serves no one: counts what was used, and evicts until some memory is free, so that writers need not. Returns
-/// whether there is more to do.
+/// Evicts keys on a background thread until there is some headroom, so that writers rarely have to evict. Returns
+/// whether more work remains.
 pub(crate) fn ahead(store: &Store, worker: &mut Worker) -> bool {
     let Some(chooser) = store.eviction.chooser() else { return false };
     if store.sequence.follows() {
@@ -207,11 +196,12 @@ pub(crate) fn ahead(store: &Store, worker: &mut Worker) -> bool {
     let target = max - store.eviction.slack(max);
     for _ in 0..STEPS_AHEAD {
         let memory = Memory::of(store, &mut worker.reader);
-        // As in `memory_limit`: what is too much without any key is not made to fit by taking them all.
+        // Stop at the target, or if even evicting every key could not reach it.
         if memory.used - memory.leaving() <= target || memory.staying() > target {
             return false;
         }
-        // Refused when the store is closed, or its disk full or failed: then writes are refused, too, and are told why.
+        // Errors can be ignored here. If the store is closed or its disk is full or failed, client writes report the
+        // same error.
         if !matches!(step(store, worker), Ok(true)) {
             return false;
         }

@@ -1,5 +1,5 @@
-//! Removing keys whose time has come. To readers they are missing already; the sweep gives their memory back, by commits like
-//! any other, so that the journal and watchers see them go. Owns how far the sweep has come.
+//! Removes expired keys in the background. Readers already treat them as missing. The sweep frees their memory with
+//! ordinary commits, so the journal and watches see the removals.
 
 use kvd_types::{Database, Key};
 
@@ -7,10 +7,10 @@ use crate::command::write;
 use crate::index::Index;
 use crate::store::{Store, Worker};
 
-/// Looks at `segments` segments, from where the last sweep ended. Returns how long the oldest key found had been due.
+/// Sweeps the next `segments` index segments. Returns how long ago the most overdue key expired, in milliseconds.
 pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 {
     let mut lag_ms = 0;
-    // A follower's keys go when the member that leads says so.
+    // A follower removes expired keys only by applying the leader's commits.
     if !store.indexes().any(Index::has_expiries) || store.sequence.follows() {
         return lag_ms;
     }
@@ -26,7 +26,8 @@ pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 
         if !expired.is_empty() {
             lag_ms = lag_ms.max(late_ms);
             remove(store, worker, database, expired);
-            // Each time: what is not handed over is not counted, and of many segments it would be gigabytes.
+            // Tidy after each segment. Retired memory is not counted until it reaches the collector, and could grow to
+            // gigabytes.
             worker.trash.tidy();
         }
         if next.is_none() {
@@ -40,7 +41,8 @@ fn remove(store: &Store, worker: &mut Worker, database: Database, expired: Vec<V
     let keys: Vec<Key<'_>> =
         expired.into_iter().filter_map(|key| Some(Key::new(key).ok()?.in_database(database))).collect();
     let keys: Vec<&Key<'_>> = keys.iter().collect();
-    // Refused when the store is closed, or its disk full or failed: then they stay, unseen, and the next sweep finds them.
+    // This fails if the store is closed or its disk is full or failed. The keys then stay hidden until a later sweep
+    // removes them.
     if let Ok(removed) = write::expire(store, worker, &keys) {
         worker.counters.expired(removed);
     }

@@ -1,44 +1,43 @@
-//! How often keys were used of late, of all keys at once and in a few bytes each: a count-min sketch whose counts fade. Owns
-//! counting, fading and its size; knows nothing of keys but their hashes, nor of its callers.
+//! A count-min sketch with aging that estimates how often each key was accessed recently, in a few bytes per key.
 //!
 //! ```text
-//!  hash = [ line, as a fraction (32) | - (12) | four places in it (20) ]   line = 64 bytes = 128 counters, 32 for each place
+//!  hash = [ line, as a fraction (32) | - (12) | four counter indexes (20) ]   line = 64 bytes = 4 groups of 32 counters
 //! ```
 //!
-//! A key has four counters, all in one line: one cache miss. Its frequency is the least of them, since others can only add to a
-//! counter. A use raises those that are at the least, and no others, so that keys add less to each other's (*conservative
-//! update*). Keys that are not stored are counted too: one that keeps coming back is known when it does.
+//! A key's four counters share one cache line, so an access costs one cache miss. The estimate is their minimum,
+//! because collisions can only raise a counter. An access increments only the counters at that minimum (conservative
+//! update). Missing keys are counted too, so a hot key keeps its frequency after eviction.
 //!
-//! **Fading.** Line after line is halved, in turn and a little with each use, so that every counter is halved once in
-//! [`USES_PER_HALVING`] uses for each key stored. There is no moment at which all of it is gone through.
+//! Aging is incremental. Lines are halved in rotation, at a rate that halves every counter once per
+//! [`USES_PER_HALVING`] accesses per stored key.
 
-/// A line of counters.
+/// One cache line of 4-bit counters.
 #[derive(Clone, Copy)]
 #[repr(align(64))]
 struct Line([u64; WORDS]);
 
 const WORDS: usize = 8;
 
-/// What a counter counts to.
+/// The value at which a counter saturates.
 const COUNT_MAX: u64 = 15;
 
-/// Keys stored for each line: 8 counters a key, 4 bytes. Twice as many would tell more, and cost more hits by the keys that their
-/// memory would have held.
+/// The number of stored keys per line, which gives 8 counters (4 bytes) per key. A larger sketch would be more
+/// accurate, but would lower the hit rate by taking memory from keys.
 const KEYS_PER_LINE: u64 = 16;
 
-/// Uses for each key stored between two halvings of a counter. More tell the frequencies of steady traffic apart better, fewer
-/// follow a change of the traffic sooner: figures are in decision 8.
+/// The number of accesses per stored key between two halvings of a counter. Higher values suit steady traffic, and
+/// lower values adapt faster. See decision record 8 for measurements.
 const USES_PER_HALVING: u64 = 8;
 
-/// The counts of a store.
+/// The access frequency sketch of a store.
 pub(crate) struct Frequency {
-    /// In order of hash.
+    /// The counters, in hash order.
     lines: Vec<Line>,
     /// The line to be halved next.
     fading: usize,
-    /// Uses since a line was halved.
+    /// The number of accesses since a line was last halved.
     uses: u64,
-    /// Uses between two of these.
+    /// The number of accesses after which the next line is halved.
     interval: u64,
 }
 
@@ -49,23 +48,23 @@ impl Frequency {
         frequency
     }
 
-    /// Memory it takes.
+    /// Returns the sketch's memory use in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         size_of_val(&*self.lines) as u64
     }
 
-    /// Makes it as large as it should be for so many keys. Counts stay.
+    /// Resizes the sketch for `keys` keys, preserving the counts.
     pub(crate) fn fit(&mut self, keys: u64) {
         let wanted = keys.div_ceil(KEYS_PER_LINE).max(1);
         let lines = self.lines.len() as u64;
-        // It does not follow every wave.
+        // Use hysteresis so that small changes in the number of keys do not cause a resize.
         if lines < wanted || lines > 2 * wanted {
             self.resize(wanted + wanted / 8);
         }
         self.interval = (USES_PER_HALVING * keys / self.lines.len() as u64).max(1);
     }
 
-    /// Each new line takes over what the old ones had that its hashes may have been in.
+    /// Resizes the sketch. Each new line takes the maximum of the old lines that overlap its hash range.
     fn resize(&mut self, lines: u64) {
         let old = self.lines.len() as u64;
         let line = |at: u64| {
@@ -78,7 +77,7 @@ impl Frequency {
         self.fading = 0;
     }
 
-    /// Counts a use.
+    /// Records one access.
     pub(crate) fn count(&mut self, hash: u64) {
         let at = self.line_of(hash);
         let least = self.lines[at].least(hash);
@@ -93,7 +92,7 @@ impl Frequency {
         }
     }
 
-    /// How often a hash was counted of late: at least, and hardly ever more; up to 15.
+    /// Returns the estimated number of recent accesses, up to 15. Collisions occasionally make the estimate too high.
     pub(crate) fn of(&self, hash: u64) -> u64 {
         self.lines[self.line_of(hash)].least(hash)
     }
@@ -103,7 +102,7 @@ impl Frequency {
     }
 }
 
-/// A hash's counters: the word of each, and by how much it is to be shifted.
+/// Returns the word index and bit shift of each of a hash's four counters.
 fn places(hash: u64) -> [(usize, u32); 4] {
     std::array::from_fn(|place| {
         let bits = hash >> (5 * place);
@@ -116,7 +115,7 @@ impl Line {
         places(hash).map(|(word, shift)| self.0[word] >> shift & COUNT_MAX).into_iter().min().unwrap_or(0)
     }
 
-    /// Raises the counters that stand at `least`.
+    /// Increments the hash's counters that equal `least`.
     fn raise(&mut self, hash: u64, least: u64) {
         for (word, shift) in places(hash) {
             if self.0[word] >> shift & COUNT_MAX == least {
@@ -126,7 +125,7 @@ impl Line {
     }
 
     fn halve(&mut self) {
-        // Each counter's lowest bit would become its neighbour's highest.
+        // The mask stops each counter's lowest bit from shifting into its neighbor.
         self.0.iter_mut().for_each(|word| *word = *word >> 1 & 0x7777_7777_7777_7777);
     }
 
@@ -142,40 +141,40 @@ impl Line {
 mod tests {
     use super::*;
 
-    /// Hashes as good as random.
+    /// Returns a pseudorandom hash of `number`.
     fn hash(number: u64) -> u64 {
         let mixed = (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9)
     }
 
     #[test]
-    fn frequent_keys_are_told_from_rare_ones() {
+    fn frequent_keys_are_distinguished_from_rare_keys() {
         const KEYS: u64 = 10_000;
         let mut frequency = Frequency::new();
         frequency.fit(KEYS);
         for round in 0..5 {
-            // One in ten keys comes each time, of the others each once.
+            // Access a tenth of the keys in every round, and each other key only once.
             (0..KEYS / 10).for_each(|key| frequency.count(hash(key)));
             (0..KEYS / 5).for_each(|key| frequency.count(hash(KEYS + round * KEYS / 5 + key)));
         }
-        assert!((0..KEYS / 10).all(|key| frequency.of(hash(key)) >= 2), "a count is never too low but by fading");
+        assert!((0..KEYS / 10).all(|key| frequency.of(hash(key)) >= 2), "only aging may lower a count");
         let looks_used = (0..KEYS).filter(|key| frequency.of(hash(10 * KEYS + key)) > 0).count() as u64;
-        assert!(looks_used < KEYS / 10, "{looks_used} of {KEYS} keys that never came look used");
+        assert!(looks_used < KEYS / 10, "{looks_used} of {KEYS} keys that were never accessed have a nonzero count");
         let twice = (0..KEYS).filter(|key| frequency.of(hash(KEYS + key)) > 1).count() as u64;
-        assert!(twice < KEYS / 20, "{twice} of {KEYS} keys that came once look as if they had come twice");
+        assert!(twice < KEYS / 20, "{twice} of {KEYS} keys that were accessed once have a count above one");
     }
 
     #[test]
-    fn what_is_not_used_any_more_fades() {
+    fn counts_of_unused_keys_decay() {
         const KEYS: u64 = 1_000;
         let mut frequency = Frequency::new();
         frequency.fit(KEYS);
         (0..20).for_each(|_| frequency.count(hash(1)));
         assert_eq!(frequency.of(hash(1)), COUNT_MAX);
-        // Of others, none of which comes twice, so many that each line is halved twice.
+        // Access enough distinct other keys to halve every line twice.
         (0..2 * USES_PER_HALVING * KEYS + KEYS).for_each(|key| frequency.count(hash(2 + key)));
         let left = frequency.of(hash(1));
-        assert!((3..=4).contains(&left), "halved twice, or a little later once more: {left}");
+        assert!((3..=4).contains(&left), "expected the count to be halved about twice, found {left}");
     }
 
     #[test]

@@ -1,17 +1,16 @@
-//! Room for a write: the one step of a commit that waits or is refused for memory. Owns the order in which memory is found;
-//! knows nothing of what is to be written but its size, nor of which keys are evicted for it.
+//! Enforces the memory limit before a write. This is the only step of a commit that waits or fails for lack of memory.
 //!
-//! | what is looked for, in this order | |
-//! |---|---|
-//! | versions that nobody reads any more, retired memory that no reader holds | freed |
-//! | retired memory that a reader holds, if that is much or nothing is evicted | waited for: that is the length of one call |
-//! | commits that wait for the journal, versions that are kept until their removal is on disk | a round of the flusher |
-//! | versions that transactions keep, beyond their share | the oldest transaction loses them |
-//! | keys of little use, where the policy says so | evicted, a few at a time |
-//! | | refused |
+//! Memory is recovered in this order:
 //!
-//! What no empty store would have room for is refused before any of this: nothing is given up in vain, and the client is told
-//! that to try again is of no use.
+//! 1. Free old versions and retired memory that no reader needs, and drop caches.
+//! 2. Wait for readers to release retired memory, if there is a lot of it or eviction is off. A pin lasts only one
+//!    call.
+//! 3. Flush the journal, which frees queued commits and versions whose removal was not durable yet.
+//! 4. Revoke the oldest transaction, if old versions exceed their share of the limit.
+//! 5. Evict a few keys at a time, if the policy allows it.
+//!
+//! If none of that is enough, the write is rejected. A write that would not fit even in an empty store is rejected
+//! first, with a non-retryable error, so that nothing is evicted in vain.
 
 use kvd_types::Error;
 
@@ -22,21 +21,21 @@ use crate::rehash;
 use crate::store::{Engine, Store, Worker};
 use crate::sync::yield_now;
 
-/// Retired bytes from which on writers wait until readers let some go.
+/// The amount of retired memory, in bytes, above which writers wait for reclamation.
 const RETIRED_BYTES_MAX: u64 = 256 << 20;
 
-/// Of the memory limit, the part that versions for readers may take before the oldest reader loses them.
+/// Under memory pressure, the oldest reader is revoked if old versions exceed the memory limit divided by this number.
 const HELD_SHARE: u64 = 8;
 
-/// Buckets re-keyed in one slice.
+/// The number of buckets rehashed in one maintenance slice.
 const MOVED_AT_ONCE: usize = 1_024;
 
-/// What a database without keys takes at most, in bytes: an index of one bucket, a line of frequencies.
+/// The maximum memory of an empty database in bytes: a one-bucket index and one line of the frequency sketch.
 const EMPTY_DATABASE_BYTES: u64 = 1 << 10;
 
 impl Engine {
-    /// Most bytes of memory that one write may take: what the limit leaves when all keys are gone. `u64::MAX` without a limit.
-    /// Beside its value a key takes its own length and [`RECORD_OVERHEAD_BYTES`](kvd_types::RECORD_OVERHEAD_BYTES).
+    /// Returns the most memory that one write may use, in bytes, or `u64::MAX` if there is no limit. Each key needs its
+    /// own length, its value's length and [`RECORD_OVERHEAD_BYTES`](kvd_types::RECORD_OVERHEAD_BYTES).
     pub fn write_bytes_max(&self) -> u64 {
         write_bytes_max(self.parts())
     }
@@ -49,20 +48,21 @@ fn write_bytes_max(store: &Store) -> u64 {
     }
 }
 
-/// The only step that waits or refuses for room. No lock is held.
+/// Ensures that `needed` bytes fit within the memory limit. May block or evict, so the caller must hold no lock.
 pub(crate) fn make(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Error> {
     make_beside(store, worker, needed, 0)
 }
 
-/// The same for a transaction, which holds `own` bytes itself of what is counted.
+/// Ensures that `needed` bytes fit within the memory limit, for a transaction that already holds `own` bytes of the
+/// counted memory.
 pub(crate) fn make_beside(store: &Store, worker: &mut Worker, needed: u64, own: u64) -> Result<(), Error> {
     let mut freed = 0;
     while store.collector.retired_bytes() > RETIRED_BYTES_MAX && freed <= needed {
-        // A writer frees only as much as it needs: after a clear there could be gigabytes.
+        // Free only as much as this write needs, because a clear can retire gigabytes.
         store.collector.collect();
         match store.collector.free_heavy() {
             Some(bytes) => freed += bytes,
-            // A reader holds its pin for one call: it is about to go on.
+            // A reader holds its pin for only one call, so the wait is short.
             None => yield_now(),
         }
     }
@@ -78,29 +78,31 @@ pub(crate) fn make_beside(store: &Store, worker: &mut Worker, needed: u64, own: 
     if needed > most {
         return Err(Error::NeverFits { needed, most });
     }
-    // What fits an empty store must fit it always: for the largest writes no commits are kept for watches.
+    // A write that fits in an empty store must always be able to succeed, so shrink the watch backlog for very large
+    // writes.
     store.changes.shrink_to(most - needed);
-    // Since a key was evicted.
+    // Whether the journal has been flushed since the last eviction.
     let mut is_flushed = false;
     loop {
-        // A slice at a time, and no more of them than it takes.
+        // Clean up one slice at a time, and stop as soon as the write fits.
         let more = clean_up(store, worker);
         let memory = Memory::of(store, &mut worker.reader);
         if fits(memory.used) {
             return Ok(());
         }
-        // Before anyone loses more than a place in the order of commits, or the past of what is deleted.
+        // Drop the watch backlog, cached listings and the history of deleted keys before revoking transactions or
+        // evicting keys.
         if more || store.changes.shrink() || store.remainders.forget() || version_gc::forget_some(store, worker) {
             continue;
         }
         if fits(memory.used - memory.retired) && memory.retired > store.eviction.slack(max) {
-            // A reader holds its pin for one call, as above.
+            // A reader holds its pin for only one call, so the wait is short.
             yield_now();
             continue;
         }
         let refused = Err(Error::MemoryFull { needed, used: memory.used, max });
         if !is_flushed && fits(memory.used - memory.leaving()) {
-            // Commits wait for the journal, or what was removed is kept because its removal is not on disk.
+            // A flush frees queued commits, and versions that are retained until their removal is durable.
             if !flusher::catch_up(store)? {
                 return refused;
             }
@@ -110,7 +112,7 @@ pub(crate) fn make_beside(store: &Store, worker: &mut Worker, needed: u64, own: 
         if memory.held > max / HELD_SHARE && store.sequence.revoke_oldest() {
             continue;
         }
-        // All that there is in vain, for what can't fit, would be too much.
+        // Do not evict if the write would not fit even with all keys gone.
         if !fits(memory.fixed) || !evict::step(store, worker)? {
             return refused;
         }
@@ -118,7 +120,7 @@ pub(crate) fn make_beside(store: &Store, worker: &mut Worker, needed: u64, own: 
     }
 }
 
-/// For a thread that serves no one: a slice of cleaning up, of moving keys that are to move, and of evicting ahead.
+/// Runs one slice of background rehashing, eviction and cleanup. Returns whether more work remains.
 pub(crate) fn maintain(store: &Store, worker: &mut Worker) -> bool {
     let more_to_move = rehash::move_some(store, worker, MOVED_AT_ONCE);
     let more_to_evict = evict::ahead(store, worker);

@@ -1,5 +1,4 @@
-//! What happens when memory is full, and what is known of the use of keys where some are evicted then. Which keys go is decided
-//! by `evict`.
+//! The policy for full memory, and the access statistics needed for eviction. `evict` chooses the keys.
 
 use std::sync::atomic::AtomicBool;
 
@@ -9,36 +8,36 @@ use crate::memory::access_log::{AccessLog, Taker};
 use crate::memory::frequency_sketch::Frequency;
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering, lock};
 
-/// What happens to a write that finds memory full.
+/// The policy for a write that would exceed the memory limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MemoryPolicy {
-    /// It is refused.
+    /// Reject the write.
     #[default]
     Reject,
-    /// The keys of least use make room for it.
+    /// Evict the least frequently used keys.
     Evict,
 }
 
-/// Of the memory limit, the part that is kept free by threads that serve no one, so that writers find room.
+/// Background eviction keeps the memory limit divided by this number free, so that writers rarely have to evict.
 const SLACK_SHARE: u64 = 128;
 const SLACK_BYTES_MAX: u64 = 64 << 20;
 
-/// What a store needs to evict.
+/// The eviction state of a store.
 pub(crate) struct Eviction {
     /// Whether the policy is [`MemoryPolicy::Evict`]. It orders nothing, so the model checkers need not see it.
     evicts: AtomicBool,
-    /// Its lock is taken while no other is held.
+    /// This lock must be taken while no other lock is held.
     chooser: Mutex<Chooser>,
-    /// Memory of the frequencies, for callers without the lock.
+    /// The size of the frequency sketch in bytes, readable without the lock.
     bytes: AtomicU64,
 }
 
-/// What is known of how often keys are used.
+/// The access frequencies and scan positions used to choose keys for eviction.
 pub(crate) struct Chooser {
-    /// One for each worker.
+    /// The read end of each worker's access log.
     takers: Vec<Taker>,
     pub(crate) frequency: Frequency,
-    /// For each database the hash at which the next step begins; none when this round has come to its end.
+    /// For each database, the hash at which sampling continues, or `None` if this pass has finished the database.
     pub(crate) from: [Option<u64>; Database::COUNT],
 }
 
@@ -67,34 +66,34 @@ impl Eviction {
         self.evicts().then_some(&self.chooser)
     }
 
-    /// Memory that is kept free by evicting ahead.
+    /// Returns the headroom in bytes that background eviction keeps free.
     pub(crate) fn slack(&self, max: u64) -> u64 {
         if self.evicts() { (max / SLACK_SHARE).min(SLACK_BYTES_MAX) } else { 0 }
     }
 
-    /// For a new worker: where it notes what it uses.
+    /// Registers a new worker and returns its access log.
     pub(crate) fn join(&self) -> AccessLog {
         let Some(chooser) = self.chooser() else { return AccessLog::unnoted() };
         let (uses, taker) = AccessLog::new();
         let mut chooser = lock(chooser);
-        // Or those of workers that are gone would gather where nothing is evicted for long.
+        // This also removes the logs of dropped workers, which would accumulate if nothing is evicted for a long time.
         chooser.take_uses();
         chooser.takers.push(taker);
         uses
     }
 
-    /// What is known of `keys` keys, with all that was used up to now.
+    /// Locks the chooser, resizes its sketch for `keys` keys, and drains all access logs into it.
     pub(crate) fn learn<'e>(&self, keys: u64, chooser: &'e Mutex<Chooser>) -> MutexGuard<'e, Chooser> {
         let mut chooser = lock(chooser);
         chooser.frequency.fit(keys);
         chooser.take_uses();
-        self.bytes.store(chooser.frequency.bytes(), Ordering::Relaxed); // as in `bytes`
+        self.bytes.store(chooser.frequency.bytes(), Ordering::Relaxed); // no partner: the size publishes no other data
         chooser
     }
 
-    /// Memory that the choice takes.
+    /// Returns the memory used by the frequency sketch, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed) // a figure that stands for nothing else
+        self.bytes.load(Ordering::Relaxed) // no partner: the size publishes no other data
     }
 }
 
@@ -102,7 +101,7 @@ impl Chooser {
     fn take_uses(&mut self) {
         let Chooser { takers, frequency, .. } = self;
         takers.retain_mut(|taker| {
-            // Before what it noted last is taken: then nothing can come any more.
+            // Check before draining, so that a worker's final accesses are not lost.
             let is_over = taker.is_over();
             taker.take(|hash| frequency.count(hash));
             !is_over

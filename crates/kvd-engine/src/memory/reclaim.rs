@@ -1,27 +1,24 @@
-//! When memory that readers may still be looking at is freed: epochs. Owns pins, retired memory and its accounting; knows
-//! nothing of what the memory holds.
+//! Epoch-based reclamation of memory that lock-free readers may still be using.
 //!
-//! # The rules
-//!
-//! A reader *pins* the epoch before its first load from the index and unpins after its last. Who unlinks something *retires*
-//! it instead of freeing it. The epoch moves on only when every pinned reader has pinned the present one, and what was
-//! retired in epoch `e` is freed when the epoch is `e + 2`: by then every reader that was pinned when it was unlinked is gone.
+//! A reader *pins* the epoch before its first load from the index, and unpins after its last. A writer that unlinks an
+//! object *retires* it instead of freeing it. The epoch advances only when every pinned reader has pinned the current
+//! epoch. An object retired in epoch `e` is freed in epoch `e + 2`, when every reader that could have seen it has
+//! unpinned.
 //!
 //! ```text
 //!  epoch          7            8            9
-//!  reader A   [ pinned 7 ......... ]                     holds back 8 -> 9
-//!  reader B               [ pinned 8 ......... ]         began after the unlink was visible, or holds back 9 -> 10
+//!  reader A   [ pinned 7 ......... ]                     blocks 8 -> 9
+//!  reader B               [ pinned 8 ......... ]         started after the unlink was visible; blocks 9 -> 10
 //!  retired in 7 ^                               ^ freed
 //! ```
 //!
-//! **A pin is one store.** On x86 and ARM a store may be delayed past later loads, so who moves the epoch could miss a pin that
-//! the reader believes in. Usually the reader pays for a fence, each time. Here the rare side pays for both: before it looks at
-//! the pins it asks the kernel to run a full barrier on every thread of the process (`membarrier`, Linux 4.14). Then either the
-//! pin is seen, or the reader's loads come after the barrier and so after everything that was unlinked before it. Where the
-//! system has no such call the reader pays, in a cold function.
+//! **A pin is a single store.** On x86 and ARM a store can be reordered after later loads, so the thread that advances
+//! the epoch could miss a pin. Instead of a fence in every reader, that thread runs a full barrier on all threads of
+//! the process (`membarrier`, Linux 4.14) before it reads the pins. Then either it sees the pin, or the reader's loads
+//! follow the barrier and see every earlier unlink. Without `membarrier`, readers execute a fence in a cold function.
 //!
-//! **Exact epochs.** Retired memory is stamped under the mutex under which the epoch moves, so the stamp is never older than
-//! the epoch at which it was unlinked.
+//! **Exact epochs.** Retired memory is stamped under the same mutex that guards epoch advances, so its stamp is never
+//! older than the epoch in which it was unlinked.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,114 +27,112 @@ use crate::planted::{self, Bug};
 use crate::prefetch::prefetch;
 use crate::sync::{AtomicU64, Mutex, Ordering, Padded, fence, lock, yield_now};
 
-/// Things a worker retires before it hands them over.
+/// The number of retired objects at which a worker submits them to the collector.
 const BAG_ITEMS: usize = 256;
 
-/// Bytes a worker retires before it hands them over.
+/// The retired bytes at which a worker submits them to the collector.
 const BAG_BYTES: u64 = 256 << 10;
 
-/// Bags that are freed in one go.
+/// The maximum number of bags freed by one collection.
 const BAGS_AT_ONCE: usize = 4;
 
-/// From this size on, in bytes, freeing takes long enough to stall a serving thread: `free_heavy` does it.
+/// Objects of at least this many bytes are left to `free_heavy`, because freeing them would stall a request thread.
 const HEAVY_BYTES: u64 = 4 << 20;
 
-/// Frees what a pointer leads to, or a piece of it: then it returns the bytes that went and is called again; none at the end.
+/// A destructor that may work incrementally. It returns the bytes freed if it must be called again, or `None` when it
+/// is done.
 type Free = unsafe fn(*mut ()) -> Option<u64>;
 
-/// Something that is unlinked, and how to free it.
+/// An unlinked object and its destructor.
 pub(crate) struct Garbage {
-    /// What `free` takes.
     pointer: *mut (),
     free: Free,
-    /// What it counts for as retired memory, less what went in pieces.
+    /// The bytes that remain to be freed.
     bytes: u64,
 }
 
-// SAFETY: what it points to is unlinked, so this is the only owner; records, nodes and tables may be freed on any thread.
+// SAFETY: the object is unlinked, so this is its only owner. Records, nodes and tables may be freed on any thread.
 unsafe impl Send for Garbage {}
 
 impl Garbage {
     /// # Safety
-    /// `pointer` is unlinked: no thread that pins from now on can reach it. `free` frees it, on any thread, and is not called
-    /// again once it has returned none.
+    /// `pointer` must be unlinked, so that no thread that pins from now on can reach it. `free` must be able to free it
+    /// on any thread, and is not called again after it returns `None`.
     pub(crate) unsafe fn new(pointer: *mut (), free: Free, bytes: u64) -> Garbage {
         Garbage { pointer, free, bytes }
     }
 
-    /// Frees all of it.
     fn free(mut self) {
         while let Some(rest) = self.free_piece() {
             self = rest;
         }
     }
 
-    /// Frees a piece. Returns what is left.
+    /// Frees part of the object, and returns the remainder if there is any.
     fn free_piece(mut self) -> Option<Garbage> {
-        // SAFETY: as `new` demands; two epochs have passed, so no reader holds it any more.
+        // SAFETY: guaranteed by the contract of `new`. Two epochs have passed, so no reader still holds the object.
         let freed = unsafe { (self.free)(self.pointer) }?;
         self.bytes = self.bytes.saturating_sub(freed);
         Some(self)
     }
 }
 
-/// Retired memory that was handed over together.
+/// A batch of retired objects that a worker submitted together.
 struct Bag {
-    /// The epoch when it was handed over.
+    /// The epoch in which the bag was submitted.
     epoch: u64,
     garbage: Vec<Garbage>,
 }
 
-/// One store's epochs.
+/// The epoch and the retired memory of one store.
 pub(crate) struct Collector {
-    /// Only moved under `state`.
+    /// The current epoch. Advanced only while `state` is locked.
     epoch: Padded<AtomicU64>,
-    /// Bytes in the bags, without what workers still hold.
+    /// The bytes in submitted bags, excluding objects that workers have not submitted yet.
     retired: AtomicU64,
-    /// Whether pins are one store, see above.
+    /// Whether `membarrier` is available, so that pinning needs no fence.
     asymmetric: bool,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// One of each reader.
+    /// The pin of each registered reader.
     pins: Vec<Arc<Padded<AtomicU64>>>,
-    /// Oldest first.
+    /// The submitted bags, oldest first.
     bags: VecDeque<Bag>,
-    /// What is past its epochs and big.
+    /// Large objects that are safe to free and are waiting for `free_heavy`.
     heavy: Vec<Garbage>,
 }
 
 impl State {
-    /// Whether no reader can hold what is in the oldest bag.
+    /// Returns whether the oldest bag is safe to free.
     fn is_ready(&self, epoch: u64) -> bool {
         let epochs = if planted::is(Bug::FreedEarly) { 1 } else { 2 };
         self.bags.front().is_some_and(|bag| bag.epoch + epochs <= epoch)
     }
 
-    /// Takes the oldest bag if it is ready.
     fn take_ready(&mut self, epoch: u64) -> Option<Bag> {
         if self.is_ready(epoch) { self.bags.pop_front() } else { None }
     }
 }
 
-/// A worker's place among the readers.
+/// A worker's registration with the collector, used to pin the epoch.
 pub(crate) struct Reader {
-    /// 0 when not pinned, else the epoch. Stored by its worker alone, loaded by the thread that moves the epoch.
+    /// The pinned epoch, or 0 if unpinned. Written only by the worker, and read by the thread that advances the epoch.
     pin: Arc<Padded<AtomicU64>>,
     collector: Arc<Collector>,
 }
 
-/// Proof that the epoch is pinned: what is reachable while it lives stays allocated.
+/// Proof that the epoch is pinned. Everything reachable while the guard lives stays allocated.
 pub(crate) struct Guard<'a> {
     pin: &'a AtomicU64,
 }
 
-/// What a worker has retired and not yet handed over.
+/// The objects that a worker has retired but not yet submitted to the collector.
 pub(crate) struct Trash {
     garbage: Vec<Garbage>,
-    /// What all of it counts for.
+    /// The total size of `garbage`, in bytes.
     bytes: u64,
     collector: Arc<Collector>,
 }
@@ -152,7 +147,7 @@ impl Collector {
         })
     }
 
-    /// A reader and the place for what it retires.
+    /// Registers a worker, and returns its reader and its list of retired objects.
     pub(crate) fn join(self: &Arc<Self>) -> (Reader, Trash) {
         let pin = Arc::new(Padded(AtomicU64::new(0)));
         lock(&self.state).pins.push(Arc::clone(&pin));
@@ -160,18 +155,19 @@ impl Collector {
         (Reader { pin, collector: Arc::clone(self) }, trash)
     }
 
-    /// Bytes that are retired and not freed, without what workers still hold (at most a bag each).
+    /// Returns the bytes that are retired but not freed, excluding up to one unsubmitted bag per worker.
     pub(crate) fn retired_bytes(&self) -> u64 {
-        self.retired.load(Ordering::Relaxed) // a count that stands for nothing but itself
+        self.retired.load(Ordering::Relaxed) // no partner: the counter publishes no other data
     }
 
-    /// Frees what no reader can hold any more, a slice of it that no serving thread minds. Big things are left for `free_heavy`.
-    /// Returns whether more is ready.
+    /// Frees a bounded amount of unreachable memory, small enough for a request thread. Leaves large objects to
+    /// `free_heavy`. Returns whether more is ready.
     pub(crate) fn collect(&self) -> bool {
         self.collect_after(|state, _| state.bags.is_empty())
     }
 
-    /// The same for a writer. A move of the epoch interrupts every core, so it waits until that frees many bags.
+    /// Collects on a writer's path. Advancing the epoch interrupts every core, so it happens only when no bag is ready
+    /// and enough memory is retired.
     #[inline(never)]
     fn collect_in_passing(&self) {
         if self.retired_bytes() >= BAG_BYTES {
@@ -179,24 +175,24 @@ impl Collector {
         }
     }
 
-    /// Moves the epoch until `is_enough` says so of it, and frees.
+    /// Advances the epoch up to twice, until `is_enough` returns `true`, and then frees the bags that are ready.
     fn collect_after(&self, is_enough: impl Fn(&State, u64) -> bool) -> bool {
         let (ready, more) = {
             let mut state = lock(&self.state);
-            // Twice, so that without readers everything goes at once.
+            // Advance twice, so that everything can be freed immediately when no reader is pinned.
             for _ in 0..2 {
-                // Relaxed: only moved under the lock that is held.
+                // Relaxed: the epoch changes only under the lock held here.
                 if is_enough(&state, self.epoch.load(Ordering::Relaxed)) || !self.advance(&state) {
                     break;
                 }
             }
-            // Relaxed: only moved under the lock that is held.
+            // Relaxed: the epoch changes only under the lock held here.
             let epoch = self.epoch.load(Ordering::Relaxed);
             let ready: Vec<Bag> = (0..BAGS_AT_ONCE).map_while(|_| state.take_ready(epoch)).collect();
             (ready, state.is_ready(epoch))
         };
         let (mut freed, mut heavy) = (0, Vec::new());
-        // To be freed, each is read or written, and it has left the cache by now.
+        // Freeing touches each object, and the objects have left the CPU cache by now.
         ready.iter().flat_map(|bag| &bag.garbage).for_each(|garbage| prefetch(garbage.pointer.cast()));
         for garbage in ready.into_iter().flat_map(|bag| bag.garbage) {
             if garbage.bytes >= HEAVY_BYTES {
@@ -209,11 +205,11 @@ impl Collector {
         if !heavy.is_empty() {
             lock(&self.state).heavy.extend(heavy);
         }
-        self.retired.fetch_sub(freed, Ordering::Relaxed); // a count, see `retired_bytes`
+        self.retired.fetch_sub(freed, Ordering::Relaxed); // no partner: see `retired_bytes`
         more
     }
 
-    /// Frees one of the big things that are ready, or a piece of it. Returns the bytes that went; none if none is ready.
+    /// Frees one large object or part of it. Returns the bytes freed, or `None` if no large object is ready.
     pub(crate) fn free_heavy(&self) -> Option<u64> {
         let garbage = lock(&self.state).heavy.pop()?;
         let before = garbage.bytes;
@@ -222,21 +218,21 @@ impl Collector {
         if let Some(rest) = rest {
             lock(&self.state).heavy.push(rest);
         }
-        self.retired.fetch_sub(freed, Ordering::Relaxed); // a count, see `retired_bytes`
+        self.retired.fetch_sub(freed, Ordering::Relaxed); // no partner: see `retired_bytes`
         Some(freed)
     }
 
-    /// Returns when every reader that is pinned now has unpinned. To be called unpinned.
+    /// Blocks until every currently pinned reader has unpinned. The caller must not be pinned.
     pub(crate) fn wait_for_readers(&self) {
         for _ in 0..2 {
             while !self.advance(&lock(&self.state)) {
-                // Pins last one call.
+                // A reader holds its pin for only one call, so the wait is short.
                 yield_now();
             }
         }
     }
 
-    /// Moves the epoch if every pinned reader has pinned the present one.
+    /// Advances the epoch if every pinned reader has pinned the current epoch. Returns whether it advanced.
     fn advance(&self, state: &State) -> bool {
         if self.asymmetric {
             barrier::everywhere();
@@ -244,9 +240,10 @@ impl Collector {
             // SeqCst: pairs with the fence in `fence_without_membarrier`.
             fence(Ordering::SeqCst);
         }
-        let epoch = self.epoch.load(Ordering::Relaxed); // only moved under the lock that is held
+        let epoch = self.epoch.load(Ordering::Relaxed); // the epoch changes only under the lock held here
         let behind = |pin: &Arc<Padded<AtomicU64>>| {
-            // Acquire: pairs with the store in `Guard::drop`: what the reader did comes before its memory is freed.
+            // Acquire: pairs with the store in `Guard::drop`, so that a reader's accesses happen before the memory is
+            // freed.
             let pinned = pin.load(Ordering::Acquire);
             pinned != 0 && pinned != epoch
         };
@@ -267,15 +264,15 @@ impl Collector {
 }
 
 impl Reader {
-    /// Pins the epoch: one load, one store, no fence.
+    /// Pins the epoch. With `membarrier`, this costs one load and one store, and no fence.
     #[inline]
     pub(crate) fn pin(&mut self) -> Guard<'_> {
-        // Acquire: pairs with the store in `advance`, so that what was unlinked two epochs ago is unlinked for us.
+        // Acquire: pairs with the store in `advance`, so that this reader sees every unlink from two epochs ago.
         let epoch = self.collector.epoch.load(Ordering::Acquire);
         // Relaxed: ordered before the loads that follow by the barrier in `advance`, or by the fence below.
         self.pin.store(epoch, Ordering::Relaxed);
         if self.collector.asymmetric {
-            // The compiler must keep the order too; this emits nothing.
+            // Prevent compiler reordering too. This emits no instruction.
             std::sync::atomic::compiler_fence(Ordering::SeqCst); // pairs with the barrier in `advance`
         } else {
             Collector::fence_without_membarrier();
@@ -285,7 +282,7 @@ impl Reader {
 }
 
 impl Guard<'_> {
-    /// A guard that protects nothing, to walk through what nobody else can reach.
+    /// Runs `walk` with a guard that pins nothing. Use it only for data that no other thread can reach.
     pub(crate) fn unprotected<T>(walk: impl FnOnce(&Guard<'_>) -> T) -> T {
         let pin = AtomicU64::new(0);
         walk(&Guard { pin: &pin })
@@ -307,13 +304,14 @@ impl Drop for Reader {
 }
 
 impl Trash {
-    /// Takes what was unlinked, to be freed later.
+    /// Queues an unlinked object to be freed later.
     pub(crate) fn retire(&mut self, garbage: Garbage) {
         self.bytes += garbage.bytes;
         self.garbage.push(garbage);
     }
 
-    /// Hands over what was retired if it is enough. Call it unpinned, or this very thread holds the epoch back.
+    /// Submits the retired objects once enough have accumulated. Call it while unpinned, or this thread blocks the
+    /// epoch from advancing.
     #[inline]
     pub(crate) fn tidy(&mut self) {
         if self.garbage.len() >= BAG_ITEMS || self.bytes >= BAG_BYTES {
@@ -322,16 +320,16 @@ impl Trash {
         }
     }
 
-    /// Hands over everything.
+    /// Submits all retired objects to the collector.
     pub(crate) fn hand_over(&mut self) {
         if self.garbage.is_empty() {
             return;
         }
         let garbage = std::mem::replace(&mut self.garbage, Vec::with_capacity(BAG_ITEMS));
         let bytes = std::mem::take(&mut self.bytes);
-        self.collector.retired.fetch_add(bytes, Ordering::Relaxed); // a count, see `retired_bytes`
+        self.collector.retired.fetch_add(bytes, Ordering::Relaxed); // no partner: see `retired_bytes`
         let mut state = lock(&self.collector.state);
-        // Relaxed: only moved under the lock that is held.
+        // Relaxed: the epoch changes only under the lock held here.
         let epoch = self.collector.epoch.load(Ordering::Relaxed);
         state.bags.push_back(Bag { epoch, garbage });
     }
@@ -344,7 +342,7 @@ impl Drop for Trash {
 }
 
 impl Drop for Collector {
-    /// All workers are gone, and with them all readers.
+    /// Frees all retired memory. This is safe because every worker, and so every reader, has been dropped.
     fn drop(&mut self) {
         let mut state = lock(&self.state);
         let bags = std::mem::take(&mut state.bags);
@@ -353,18 +351,18 @@ impl Drop for Collector {
     }
 }
 
-/// The barrier that runs on all threads of the process, where the system has it.
+/// A memory barrier on all threads of the process, using Linux's `membarrier`.
 #[cfg(all(target_os = "linux", not(any(kvd_loom, kvd_shuttle, miri))))]
 mod barrier {
     use rustix::thread::{MembarrierCommand, membarrier};
 
-    /// Whether `everywhere` can be used.
+    /// Registers the process for `membarrier`, and returns whether `everywhere` can be used.
     pub(super) fn register() -> bool {
         membarrier(MembarrierCommand::RegisterPrivateExpedited).is_ok()
     }
 
     pub(super) fn everywhere() {
-        membarrier(MembarrierCommand::PrivateExpedited).expect("it was registered, and then it can't fail");
+        membarrier(MembarrierCommand::PrivateExpedited).expect("membarrier cannot fail after registration");
     }
 }
 
@@ -375,6 +373,6 @@ mod barrier {
     }
 
     pub(super) fn everywhere() {
-        unreachable!("only called where it was registered");
+        unreachable!("only called after successful registration");
     }
 }

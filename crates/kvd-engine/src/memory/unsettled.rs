@@ -1,5 +1,5 @@
-//! Keys whose older versions had to stay when they were overwritten, because a reader may still ask for them. Owns when it is
-//! whose turn to be looked at again; what is done then is `version_gc`'s.
+//! Tracks keys whose old versions could not be freed because a reader may still need them. `version_gc` revisits these
+//! keys.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -8,26 +8,26 @@ use kvd_types::{Database, Revision};
 
 use crate::sync::{AtomicU64, Mutex, Ordering, lock};
 
-/// Keys that wait, by the revision that the oldest read point must have reached. A slot with more than one version that waits
-/// for that stands here; one that was settled meanwhile does no harm.
+/// A min-heap of keys, ordered by the revision that the oldest reader must reach before their old versions can be
+/// freed. Every key with such versions is listed, and stale entries are harmless.
 #[derive(Default)]
 pub(crate) struct Settling {
     waiting: Mutex<BinaryHeap<Reverse<(u64, Database, u64)>>>,
-    /// How many wait: who finds none doesn't take the lock.
+    /// The length of the heap, so that an empty heap can be detected without the lock.
     len: AtomicU64,
 }
 
 impl Settling {
-    /// The key with this hash waits until no one reads below `revision`.
+    /// Schedules the key with this hash to be revisited once no reader is below `revision`.
     pub(crate) fn note(&self, revision: Revision, database: Database, hash: u64) {
         let mut waiting = lock(&self.waiting);
         waiting.push(Reverse((revision.0, database, hash)));
         self.len.store(waiting.len() as u64, Ordering::Relaxed); // a hint, only stored under the lock
     }
 
-    /// The next key whose turn has come.
+    /// Removes and returns the next key whose old versions are no longer needed.
     pub(crate) fn pop(&self, oldest_read_point: u64) -> Option<(Database, u64)> {
-        // Relaxed: a hint; what is missed now is met by the next commit.
+        // Relaxed: only a hint. The next commit picks up any entry that is missed now.
         if self.len.load(Ordering::Relaxed) == 0 {
             return None;
         }

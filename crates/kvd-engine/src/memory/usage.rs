@@ -1,5 +1,5 @@
-//! Memory in use: what a limit counts, and what can be freed of it without losing anything. Which limit there is, and what is
-//! given up for it, is told in `memory_limit`.
+//! Measures the memory that counts toward the limit, and frees memory that is no longer needed. `limit` enforces the
+//! limit.
 
 use kvd_journal::Error as JournalError;
 
@@ -8,20 +8,17 @@ use crate::memory::version_gc;
 use crate::store::{Store, Worker};
 use crate::sync::yield_now;
 
-/// Keys settled in one slice of cleaning up.
+/// The maximum number of keys whose old versions are collected in one cleanup slice.
 const SETTLED_AT_ONCE: usize = 1_024;
 
-/// Bytes of big things freed in one slice of cleaning up, one thing more at most.
+/// The bytes of large objects after which a cleanup slice stops freeing.
 const FREED_AT_ONCE_BYTES: u64 = 16 << 20;
 
-/// While a store is loaded, the part of the limit that it may exceed it by. A store that was full must come back, and its index
-/// depends on the order in which keys came; writes then have to wait for deletes.
+/// During recovery, the store may exceed the memory limit by the limit divided by this number. A full store must be
+/// able to restart, although its index size depends on insertion order. Writes are then rejected until memory is freed.
 const LOADING_SHARE: u64 = 8;
 
-/// Whether data that takes `needed` bytes may be loaded.
-///
-/// # Errors
-/// [`JournalError::MemoryFull`].
+/// Checks that `needed` bytes of data may be loaded under the memory limit `max`.
 pub(crate) fn check_loaded(needed: u64, max: u64) -> Result<(), JournalError> {
     if needed > max.saturating_add(max / LOADING_SHARE) {
         Err(JournalError::MemoryFull { needed, max })
@@ -30,10 +27,7 @@ pub(crate) fn check_loaded(needed: u64, max: u64) -> Result<(), JournalError> {
     }
 }
 
-/// Whether what was loaded so far is not too much.
-///
-/// # Errors
-/// [`JournalError::MemoryFull`].
+/// Checks the data loaded so far against the memory limit, freeing what it can before it fails.
 pub(crate) fn check_loading(store: &Store, worker: &mut Worker) -> Result<(), JournalError> {
     let max = store.memory_max.get();
     if max == u64::MAX {
@@ -49,28 +43,29 @@ pub(crate) fn check_loading(store: &Store, worker: &mut Worker) -> Result<(), Jo
             continue;
         }
         if check_loaded(memory.used - memory.retired, max).is_ok() {
-            // A thread that loads beside this one holds its pin for a few keys: it is about to go on.
+            // Another recovery thread holds its pin for only a few keys, so the wait is short.
             yield_now();
             continue;
         }
-        // As for a write: the past of what is deleted goes first, and may all be there again, out of the journal.
+        // Drop the history of deleted keys, as a write would. Replaying the journal may have restored history that had
+        // been dropped.
         if !version_gc::forget_some(store, worker) {
             return checked;
         }
     }
 }
 
-/// Memory in use, in bytes.
+/// A breakdown of the memory in use, in bytes.
 pub(crate) struct Memory {
-    /// All of it.
+    /// The total, which includes all other fields.
     pub(crate) used: u64,
-    /// Of that, versions beside the newest.
+    /// Old versions that are retained for readers.
     pub(crate) held: u64,
-    /// Of that, what is unlinked and waits for its last reader.
+    /// Unlinked objects that are waiting to be reclaimed.
     pub(crate) retired: u64,
-    /// Of that, what waits for the journal.
+    /// Commits that are queued for the journal.
     pub(crate) queue: u64,
-    /// Of that, what stays whatever is evicted.
+    /// Memory that eviction cannot free, including `queue`.
     pub(crate) fixed: u64,
 }
 
@@ -82,24 +77,24 @@ impl Memory {
         let keys = store.sequence.used_bytes() + store.index_bytes(&guard);
         let queue = store.sequence.queue_bytes();
         let fixed = queue + store.buffers.bytes() + watched + store.transactions_bytes();
-        // Frequencies take the less, the fewer keys there are.
+        // The frequency sketch is not part of `fixed`, because it shrinks with the number of keys.
         let used = keys + store.eviction.bytes() + held + retired + fixed;
         Memory { used, held, retired, queue, fixed }
     }
 
-    /// What goes without any key being evicted: when readers have gone on, and commits are in the journal.
+    /// Returns the bytes that will be freed without eviction, once readers finish and the journal is flushed.
     pub(crate) fn leaving(&self) -> u64 {
         self.held + self.retired + self.queue
     }
 
-    /// What stays when all that has gone, and every key.
+    /// Returns the bytes that would remain after flushing the journal and evicting every key.
     pub(crate) fn staying(&self) -> u64 {
         self.fixed - self.queue
     }
 }
 
-/// Frees what can be freed: versions that nobody reads any more, and retired memory. A slice of that, some tens of milliseconds
-/// long at most. Returns whether there may be more.
+/// Frees one slice of unneeded versions and retired memory, which takes at most tens of milliseconds. Returns whether
+/// more may remain.
 pub(crate) fn clean_up(store: &Store, worker: &mut Worker) -> bool {
     let more_to_settle = version_gc::settle_due(store, worker, SETTLED_AT_ONCE);
     worker.trash.hand_over();

@@ -1,15 +1,16 @@
-//! Letting go of versions that nobody reads any more: of keys that were overwritten while somebody read there, of what was
-//! cleared, and of the history of deleted keys. Which versions may go is decided by `index`.
+//! MVCC garbage collection of overwritten versions, cleared databases and the history of deleted keys. `index` decides
+//! which versions can be dropped.
 
 use kvd_types::Database;
 
 use crate::index::ReadPoints;
 use crate::store::{Store, Worker};
 
-/// Deletions forgotten at once when memory is short.
+/// The number of deleted keys whose history is dropped at a time when memory runs low.
 const FORGOTTEN_AT_ONCE: usize = 256;
 
-/// Settles at most `keys` keys whose turn has come. Returns whether more may wait. Without any lock held, unpinned.
+/// Collects the old versions of up to `keys` keys that are due, and returns whether more may remain. The caller must
+/// hold no lock and no pin.
 pub(crate) fn settle_due(store: &Store, worker: &mut Worker, keys: usize) -> bool {
     if !settle_roots(store, worker) {
         return false;
@@ -21,7 +22,7 @@ pub(crate) fn settle_due(store: &Store, worker: &mut Worker, keys: usize) -> boo
     true
 }
 
-/// Settles the keys with this hash. Without any lock held, unpinned.
+/// Collects the old versions of the keys with this hash. The caller must hold no lock and no pin.
 pub(crate) fn settle_one(store: &Store, worker: &mut Worker, database: Database, hash: u64) {
     let index = store.index_of(database);
     let guard = worker.reader.pin();
@@ -29,15 +30,15 @@ pub(crate) fn settle_one(store: &Store, worker: &mut Worker, database: Database,
     let left = index.settle_hash(hash, &mut worker.points, copy, &guard, &mut worker.trash);
     let (visible, cleared_at) = (store.sequence.visible(), index.cleared_at(&guard));
     drop(guard);
-    // A key of before a clear that may be taken back is to be looked at again.
+    // Revisit the key later if versions remain, or if it predates a clear that could still be discarded.
     if let Some(revision) = left.max((cleared_at > visible).then_some(visible)) {
         store.settling.note(revision, database, hash);
     }
     worker.trash.tidy();
 }
 
-/// Lets go of what was cleared, once nobody reads there any more. Returns whether readers see the newest clear: until then it may
-/// be taken back, and keys of before it that wait have to wait on.
+/// Frees cleared index roots that no reader needs. Returns whether all clears are visible. Until then a clear could be
+/// discarded, so older keys must stay queued.
 fn settle_roots(store: &Store, worker: &mut Worker) -> bool {
     let guard = worker.reader.pin();
     let mut are_seen = true;
@@ -51,14 +52,14 @@ fn settle_roots(store: &Store, worker: &mut Worker) -> bool {
     are_seen
 }
 
-/// Lets go of the history of keys that were deleted so long ago. Without any lock held, unpinned.
+/// Drops the history of the oldest deleted keys above the configured maximum. The caller must hold no lock and no pin.
 pub(crate) fn forget_due(store: &Store, worker: &mut Worker) {
     if store.keeps_history() {
         forget(store, worker, store.history.deleted_max());
     }
 }
 
-/// The same for some more keys, for want of memory. Returns whether there were any.
+/// Drops the history of some deleted keys to free memory. Returns whether any was dropped.
 pub(crate) fn forget_some(store: &Store, worker: &mut Worker) -> bool {
     let deleted = store.history.deleted();
     deleted > 0 && forget(store, worker, deleted.saturating_sub(FORGOTTEN_AT_ONCE))
@@ -67,7 +68,7 @@ pub(crate) fn forget_some(store: &Store, worker: &mut Worker) -> bool {
 fn forget(store: &Store, worker: &mut Worker, kept: usize) -> bool {
     let mut has_forgotten = false;
     while let Some((revision, database, hash)) = store.history.pop_deleted(kept, store.depth().forgotten) {
-        // Before its versions go, so that who misses one sees why.
+        // Advance the history start first, so that a reader that misses a version reports it as dropped.
         store.sequence.forget(revision);
         settle_one(store, worker, database, hash);
         has_forgotten = true;

@@ -1,9 +1,8 @@
-//! Transactions of one request: all keys are named beforehand, so their homes are locked, the checks are judged, and the commands
-//! carried out in one commit that is never in conflict with another. Owns what a branch is and what is answered; what a command
-//! means is `overlay`'s, how a commit is made `commit`'s.
+//! Single-request transactions. All keys are known in advance, so one commit locks their home buckets, evaluates the
+//! checks and runs the commands. Such a transaction never conflicts.
 //!
-//! The keys of both branches are locked, since which of them is taken shows only then. Without a change there is no commit, and
-//! what was read is the newest state all the same: nobody could change it in between.
+//! The keys of both branches are locked, because the branch is chosen under the locks. A transaction that changes
+//! nothing makes no commit, but the locks still guarantee that it read the newest state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +21,6 @@ use crate::stats::{self, Tally};
 use crate::store::{Store, Worker};
 use crate::txn::overlay::{self, Overlay, PENDING, Write};
 
-/// What a transaction came to.
 struct Outcome {
     failed_checks: Vec<ItemFailure>,
     replies: Vec<Result<Reply, Error>>,
@@ -35,12 +33,12 @@ pub(crate) fn transaction(store: &Store, worker: &mut Worker, transaction: &Tran
     Ok(Reply::Transaction { revision, failed_checks, replies })
 }
 
-/// A transfer is a transaction of one command.
+/// Executes a copy or rename as a one-command transaction.
 pub(crate) fn transfer(store: &Store, worker: &mut Worker, transfer: &Transfer<'_>) -> Result<Reply, Error> {
     let commands = vec![Command::Transfer(transfer.clone())];
     let transaction = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue };
     let (_, mut outcome) = run(store, worker, &transaction)?;
-    outcome.replies.pop().expect("an answer to each command")
+    outcome.replies.pop().expect("a transaction returns one reply per command")
 }
 
 fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {
@@ -69,7 +67,7 @@ fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Res
         outcome = Some(Outcome { failed_checks, replies, tally: keys.tally });
         Ok(mutations)
     })?;
-    let mut outcome = outcome.expect("a commit has decided");
+    let mut outcome = outcome.expect("a successful commit has run the transaction");
     outcome.replies.iter_mut().for_each(|reply| fill_in(reply, committed.revision));
     worker.counters.tally(&outcome.tally);
     let carried_out = transaction.branch(outcome.failed_checks.is_empty());
@@ -77,7 +75,7 @@ fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Res
     Ok((committed.revision, outcome))
 }
 
-/// What was read is used, as by a get alone; what was overwritten has been noted by the commit.
+/// Records the keys that `command` reads as accesses for eviction. The commit has already recorded overwritten keys.
 pub(crate) fn note_reads(store: &Store, worker: &mut Worker, command: &Command<'_>) {
     let mut note = |key: &Key<'_>| worker.uses.note(store.hash(key).fast());
     match command {
@@ -87,14 +85,14 @@ pub(crate) fn note_reads(store: &Store, worker: &mut Worker, command: &Command<'
     }
 }
 
-/// Each command in turn, of the branch that the checks have chosen.
+/// Executes the commands of the branch selected by the checks, in order.
 pub(crate) fn carry_out(
     keys: &mut impl Overlay,
     store: &Store,
     Transaction { checks, commands, otherwise, on_failure }: &Transaction<'_>,
     failed_checks: &[ItemFailure],
 ) -> Result<Vec<Result<Reply, Error>>, Error> {
-    // `first` is the position of the branch's first command, for an error.
+    // `first` is the position of the branch's first command, used in error reports.
     let (commands, first) = match otherwise {
         _ if failed_checks.is_empty() => (commands, 0),
         Some(otherwise) => (otherwise, commands.len()),
@@ -105,7 +103,7 @@ pub(crate) fn carry_out(
     for (index, command) in commands.iter().enumerate() {
         let reply = overlay::execute(keys, store, command);
         match &reply {
-            // The answer is built in memory.
+            // The whole response is built in memory, so its size must be bounded.
             Ok(reply) => {
                 let (more, more_bytes) = values_of(command, reply);
                 (values, bytes) = (values + more, bytes + more_bytes);
@@ -121,15 +119,15 @@ pub(crate) fn carry_out(
     Ok(replies)
 }
 
-/// The keys that a transaction names, each once.
+/// The distinct keys that a transaction names.
 struct Named<'c> {
     keys: Vec<&'c Key<'c>>,
     positions: BTreeMap<&'c Key<'c>, usize>,
 }
 
 impl<'c> Named<'c> {
-    /// # Errors
-    /// [`Error::NotInTransaction`] for commands that name none.
+    /// Collects the keys of the checks and both branches. Fails with [`Error::NotInTransaction`] if a command is not
+    /// allowed in a transaction.
     fn by(transaction: &'c Transaction<'c>) -> Result<Named<'c>, Error> {
         let mut named = Named { keys: Vec::new(), positions: BTreeMap::new() };
         transaction.checks.iter().for_each(|check| named.add(&check.key));
@@ -178,18 +176,18 @@ impl<'c> Named<'c> {
     }
 }
 
-/// Keys whose homes are locked, with own writes on top.
+/// The transaction's view of its locked keys, overlaid with its pending writes.
 struct Locked<'a, 'c, 'g> {
     named: &'a Named<'c>,
     current: &'a [Current<'g>],
     moment: Moment,
-    /// By position.
+    /// The pending write of each key, indexed like `current`.
     own: Vec<Option<Write>>,
     tally: Tally,
 }
 
 impl Locked<'_, '_, '_> {
-    /// What differs in the end from what was there.
+    /// Returns the net changes to commit.
     fn mutations(&self) -> Mutations<'static> {
         let mutation =
             |(own, current): (&Option<Write>, &Current<'_>)| own.as_ref()?.mutation(current.alive, self.moment);
@@ -226,7 +224,7 @@ impl Overlay for Locked<'_, '_, '_> {
     }
 }
 
-/// Room for what a look at the keys promises; under the locks it may turn out to be more.
+/// Estimates the capacity needed from unlocked reads. The actual need is checked again under the locks.
 pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>]) -> Demand {
     let mut modified = BTreeSet::new();
     commands.iter().fold(Demand::NONE, |demand, command| match command {
@@ -237,7 +235,7 @@ pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>
             deletes.iter().fold(demand, |demand, delete| demand.delete(&delete.key))
         }
         Command::Modify(modify) => {
-            // What the key holds already is counted once, however often it is added to.
+            // Count the existing value only once, however often the key is modified.
             let is_first = modified.insert(&modify.key);
             let value_len = || if is_first { read::value_len(store, worker, &modify.key) } else { 0 };
             demand.modify(modify, value_len, &store.limits)
@@ -249,7 +247,7 @@ pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>
     })
 }
 
-/// How many values an answer shows, or has made, and their bytes.
+/// Returns the number and total size of the values that a reply returns or produced.
 fn values_of(command: &Command<'_>, reply: &Reply) -> (usize, usize) {
     let is_old = matches!(command, Command::Modify(Modify { rule: Rule::Expire { .. }, .. }));
     let entries = match reply {
@@ -261,7 +259,7 @@ fn values_of(command: &Command<'_>, reply: &Reply) -> (usize, usize) {
     (found.clone().count(), found.map(|entry| entry.value.len()).sum())
 }
 
-/// Puts the commit's revision where the answer to a command of a transaction tells of it.
+/// Replaces the placeholder revisions in a transaction's reply with the revision of its commit.
 pub fn fill_in(reply: &mut Result<Reply, Error>, committed: Revision) {
     let fill = |revision: &mut Revision| {
         if *revision == PENDING {
@@ -294,7 +292,7 @@ pub fn fill_in(reply: &mut Result<Reply, Error>, committed: Revision) {
             | Reply::Cleared { .. }
             | Reply::History { .. }
             | Reply::RolledBack { .. },
-        ) => unreachable!("refused inside a transaction"),
+        ) => unreachable!("this command is not allowed in a transaction"),
         Err(_) => {}
     }
 }

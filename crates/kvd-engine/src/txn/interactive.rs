@@ -1,7 +1,6 @@
-//! Transactions: views, which read the state of one revision, and updates, which commit only if nothing they have read was
-//! changed since. Owns what a transaction remembers; what a command means in it is `overlay`'s, how it is committed `commit`'s.
-//!
-//! Whatever an answer tells of a key, that it was there or was not, is a read: the commit asks that it still holds.
+//! Interactive transactions. A read-only transaction reads one revision. A read-write transaction uses optimistic
+//! concurrency: it commits only if no key that it read has changed. Any reply that reveals whether a key exists counts
+//! as a read.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,7 +25,7 @@ use crate::txn::key_map::KeyMap;
 use crate::txn::overlay::{self, Overlay, Write};
 use crate::txn::pinned::Pinned;
 
-/// A read point, given up when it is dropped.
+/// A pinned revision that is released on drop.
 struct Point {
     store: Arc<Store>,
     pinned: Arc<Pinned>,
@@ -38,14 +37,15 @@ impl Point {
         Ok(Point { store: Arc::clone(store), pinned: store.sequence.pin(at_last)? })
     }
 
-    /// The store that is read, for a caller with a worker of it: another's pin would protect nothing here.
+    /// Returns the store, asserting that `worker` belongs to it. Another store's epoch pin would not protect reads
+    /// here.
     fn store<'s>(&self, engine: &'s Engine, worker: &Worker) -> &'s Store {
         let store = engine.store(worker);
-        assert!(std::ptr::eq(store, &*self.store), "a transaction is used with the engine that began it");
+        assert!(std::ptr::eq(store, &*self.store), "a transaction must use the engine that started it");
         store
     }
 
-    /// A key as of the read point. Who asks counts it.
+    /// Reads a key at the pinned revision. The caller updates the statistics.
     fn read(&self, worker: &mut Worker, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         if planted::is(Bug::RevokedNotSeen) {
             self.pinned.check()?;
@@ -59,7 +59,7 @@ impl Point {
         };
         let entry = found.map(|found| found.entry());
         drop(guard);
-        // After the read: a version that had to go meanwhile must not look like a key that is missing.
+        // Check after the read, so that a version discarded in the meantime is not reported as a missing key.
         if !planted::is(Bug::RevokedNotSeen) {
             self.pinned.check()?;
         }
@@ -73,7 +73,7 @@ impl Drop for Point {
     }
 }
 
-/// A read-only transaction: the state of one revision. No commit of others ends it; only a lack of memory does.
+/// A read-only transaction on one revision. Concurrent commits never abort it, but memory pressure can.
 pub struct View(Point);
 
 impl View {
@@ -81,16 +81,12 @@ impl View {
         Point::begin(store, false).map(View)
     }
 
-    /// The revision that is read.
     pub fn revision(&self) -> Revision {
         self.0.pinned.revision
     }
 
-    /// Carries out a command that reads.
-    ///
-    /// # Errors
-    /// As outside a transaction; [`Error::SnapshotTooOld`] when the versions of this revision had to go;
-    /// [`Error::NotInTransaction`] for one that writes.
+    /// Executes a read command. Fails with [`Error::SnapshotTooOld`] if the revision was discarded, and with
+    /// [`Error::NotInTransaction`] for a write.
     pub fn execute(&self, engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         let store = self.0.store(engine, worker);
         worker.position = Position::NONE;
@@ -106,15 +102,13 @@ impl View {
             Command::ListSorted(list) => sorted::list_at(store, worker, list, &self.0.pinned).map(Reply::SortedPage),
             _ => {
                 worker.counters.rejected(command);
-                Err(Error::NotInTransaction { what: "a read-only transaction takes no writes: begin a read-write one" })
+                Err(Error::NotInTransaction { what: "cannot write in a read-only transaction; start a read-write \
+                     transaction" })
             }
         }
     }
 
-    /// The value of a key.
-    ///
-    /// # Errors
-    /// [`Error::SnapshotTooOld`] when the versions of this revision had to go.
+    /// Reads a key. Fails with [`Error::SnapshotTooOld`] if the revision was discarded.
     pub fn get(&self, engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         self.0.store(engine, worker);
         let entry = self.0.read(worker, key)?;
@@ -123,49 +117,46 @@ impl View {
         Ok(entry)
     }
 
-    /// One page of all keys as of this revision: the pages of one view are of one state.
-    ///
-    /// # Errors
-    /// As `get`; [`Error::StaleCursor`] when the cursor belongs to another store.
+    /// Lists one page of keys. All pages of a transaction show the same revision.
     pub fn list(&self, engine: &Engine, worker: &mut Worker, list: &List<'_>) -> Result<Page, Error> {
         read::list_at(self.0.store(engine, worker), worker, list, &self.0.pinned)
     }
 
     /// Returns a checksum of all keys at this revision, with their values, content types, expiries and revisions.
     ///
-    /// Returns `None` if `proceeds`, which is called between slices of the scan, returns false, or if the store needed the memory
-    /// of this revision or reordered its keys meanwhile.
+    /// Returns `None` if `proceeds`, which is called between slices of the scan, returns `false`, or if the revision
+    /// was discarded or the index was rehashed during the scan.
     pub fn checksum(&self, engine: &Engine, worker: &mut Worker, proceeds: impl Fn() -> bool) -> Option<u64> {
         checksum::of(self.0.store(engine, worker), worker, &self.0.pinned, proceeds)
     }
 }
 
-/// A read-write transaction: reads are of one revision, with own writes on top; nothing is locked before the commit.
+/// A read-write transaction. It reads one revision overlaid with its own writes, and takes no lock until it commits.
 pub struct Update {
     point: Point,
-    /// Every key that was read or is to be written.
+    /// The read set and the write set.
     keys: KeyMap<Remembered>,
     memory: Memory,
-    /// What the commit counts.
+    /// The operation counts to add to the statistics on commit.
     tally: Tally,
-    /// The bytes that its writes would free, minus the bytes that they would take.
+    /// The bytes that the pending writes would free, minus the bytes that they would use.
     net_freed: i64,
 }
 
-/// What an update knows of a key.
+/// A read-write transaction's state for one key.
 #[derive(Default)]
 struct Remembered {
-    /// What must still be true of the key at the commit, if the store was asked: the revision that was read, or its absence.
+    /// The condition to validate at commit if the key was read: its revision is unchanged, or it is still absent.
     read: Option<Condition>,
-    /// The newest own write.
+    /// The latest pending write.
     write: Option<Write>,
-    /// It was deleted without a look: whether it was there shows at the commit.
+    /// Whether the key was deleted without being read, so that only the commit learns whether it existed.
     is_deleted_unseen: bool,
     /// The nominal size of the version that was read.
     stored_bytes: i64,
 }
 
-/// The lengths of the keys an update knows and of the values it is to write, together; the store counts them too.
+/// The total size of a transaction's keys and pending values, which also counts toward the store's memory use.
 struct Memory {
     store: Arc<Store>,
     bytes: usize,
@@ -174,7 +165,7 @@ struct Memory {
 impl Memory {
     fn set(&mut self, bytes: usize) {
         let change = (bytes as u64).wrapping_sub(self.bytes as u64);
-        self.store.transactions_bytes.fetch_add(change, Ordering::Relaxed); // a count that stands for nothing but itself
+        self.store.transactions_bytes.fetch_add(change, Ordering::Relaxed); // no partner: the counter publishes no other data
         self.bytes = bytes;
     }
 }
@@ -197,34 +188,32 @@ impl Update {
         })
     }
 
-    /// The revision that is read.
     pub fn revision(&self) -> Revision {
         self.point.pinned.revision
     }
 
-    /// How many keys it remembers: those that it has read, and those that it is to write.
+    /// Returns the number of distinct keys read or written.
     pub fn keys(&self) -> usize {
         self.keys.len()
     }
 
-    /// The lengths of these keys and of the values that it is to write, together.
+    /// Returns the total size of the tracked keys and pending values, in bytes.
     pub fn bytes(&self) -> usize {
         self.memory.bytes
     }
 
-    /// What the answer to its begin must wait for: it reads the newest commits, and a power cut can take them back.
+    /// Returns the position that responses must wait for. The transaction reads the newest commits, which a power
+    /// failure could still lose.
     pub fn position(&self) -> Position {
         let Pinned { reign, revision, .. } = *self.point.pinned;
         if planted::is_at_disk(Bug::BeginAtOnce) { Position::NONE } else { Position::new(reign, revision) }
     }
 
-    /// Carries out a command on what this transaction sees: its revision, and its own writes on top. What the answer tells of is
-    /// remembered, and must still hold at the commit. An own write, and the answer to one, has
-    /// revision 0, which no commit has: the commit's is not known yet. A command that fails has changed nothing.
+    /// Executes a command on the transaction's revision overlaid with its own writes, and records the reads for
+    /// validation at commit. Pending writes report revision 0. A command that fails writes nothing.
     ///
-    /// # Errors
-    /// As outside a transaction; [`Error::SnapshotTooOld`] when the versions of this revision had to go;
-    /// [`Error::NotInTransaction`] for lists, clears and transactions; a limit is broken by all that is to be remembered.
+    /// Also fails if the revision was discarded, if the command is a list, clear or transaction, or if the transaction
+    /// exceeds a limit.
     pub fn execute(&mut self, engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         let store = self.point.store(engine, worker);
         worker.position = self.position();
@@ -240,7 +229,8 @@ impl Update {
         let demand = batch_transaction::demand(store, worker, std::slice::from_ref(command));
         let (mut full, mut new_keys) = (None, Vec::new());
         if demand.purpose == Purpose::Write {
-            // What is to be written is remembered whole, also what the store has by now: as the journal will have it.
+            // Pending values are buffered in full, even if the store already has them, so reserve at least their
+            // journal size.
             let needed = demand.memory_bytes.max(demand.journal.bytes() as u64);
             match limit::make_beside(store, worker, needed, self.memory.bytes as u64) {
                 Err(error @ Error::MemoryFull { .. }) => full = Some(error),
@@ -255,7 +245,7 @@ impl Update {
         let mut session = Session { update: self, worker, replaced: Vec::new() };
         let result = overlay::execute(&mut session, store, command);
         let replaced = session.replaced;
-        // When memory is full, a write is accepted only if the transaction so far frees more than it takes.
+        // When memory is full, accept a write only if the transaction so far frees more than it uses.
         let result = result.and_then(|reply| full.filter(|_| self.net_freed <= 0).map_or(Ok(reply), Err));
         if result.is_ok() {
             let Tally { hits, misses, .. } = self.tally;
@@ -273,25 +263,20 @@ impl Update {
         result
     }
 
-    /// The value of a key: this transaction's own, or that of its revision.
-    ///
-    /// # Errors
-    /// As `execute`.
+    /// Reads a key, taking the transaction's own writes into account.
     pub fn get(&mut self, engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         match self.execute(engine, worker, &Command::Get { key: key.borrow() })? {
             Reply::Got { entry, .. } => Ok(entry),
-            other => unreachable!("{other:?} answers no get"),
+            other => unreachable!("unexpected reply to a get: {other:?}"),
         }
     }
 
-    /// Gives a key a value when this commits. Unlike the command it doesn't look, so it is in conflict with nobody.
-    ///
-    /// # Errors
-    /// A limit is broken; or the set has a condition, which takes a look.
+    /// Buffers a blind write, which does not read the key and so cannot conflict. Fails if the set has a condition or
+    /// exceeds a limit.
     pub fn set(&mut self, set: Set<'static>) -> Result<(), Error> {
         if set.condition != Condition::Always {
             return Err(Error::NotInTransaction {
-                what: "a set with a condition takes a look: execute it as a command",
+                what: "a conditional set must read the key; execute it as a command",
             });
         }
         self.point.store.limits.check(&Command::Set(set.clone()))?;
@@ -301,10 +286,7 @@ impl Update {
         Ok(())
     }
 
-    /// Removes a key when this commits. Unlike the command it doesn't look, so it is in conflict with nobody.
-    ///
-    /// # Errors
-    /// A limit is broken.
+    /// Buffers a blind delete, which does not read the key and so cannot conflict. Fails if a limit is exceeded.
     pub fn delete(&mut self, key: Key<'static>) -> Result<(), Error> {
         self.point.store.limits.check(&Command::Delete(Delete::new(key.borrow())))?;
         let before = self.write(&key, Write::Delete)?;
@@ -324,7 +306,7 @@ impl Update {
         self.point.store.moment(self.point.pinned.now)
     }
 
-    /// Returns the own write that was to come until now.
+    /// Buffers a write, and returns the pending write that it replaces.
     fn write(&mut self, key: &Key<'_>, write: Write) -> Result<Option<Write>, Error> {
         let before = self.own(key).map_or(0, Write::value_len);
         let bytes = self.room_for(key, before, write.value_len())?;
@@ -332,7 +314,7 @@ impl Update {
         Ok(self.remember(key, |remembered| remembered.write.replace(write)))
     }
 
-    /// Changes what is remembered of a key, and keeps `net_freed` up to date.
+    /// Updates the state of a key, and keeps `net_freed` up to date.
     fn remember<T>(&mut self, key: &Key<'_>, change: impl FnOnce(&mut Remembered) -> T) -> T {
         let keeps_history = self.point.store.keeps_history();
         let net_freed = |Remembered { write, stored_bytes, .. }: &Remembered| match write {
@@ -349,7 +331,7 @@ impl Update {
         result
     }
 
-    /// Takes an own write back.
+    /// Restores a key's previous pending write after a failed command.
     fn put_back(&mut self, key: &Key<'_>, write: Option<Write>) {
         let after = write.as_ref().map_or(0, Write::value_len);
         let replaced = self.remember(key, |remembered| std::mem::replace(&mut remembered.write, write));
@@ -357,8 +339,8 @@ impl Update {
         self.memory.set(self.memory.bytes - before + after);
     }
 
-    /// What a transaction remembers is bounded as a batch is. Returns what it comes to in bytes with this key, and when a value
-    /// to be written changes its length.
+    /// Checks the transaction's limits for adding `key` and resizing its pending value from `before` to `after` bytes.
+    /// Returns the new total size.
     fn room_for(&self, key: &Key<'_>, before: usize, after: usize) -> Result<usize, Error> {
         let limits = &self.point.store.limits;
         let is_new = self.keys.get(key).is_none();
@@ -369,10 +351,8 @@ impl Update {
         Ok(bytes)
     }
 
-    /// Ends it without a commit. Returns what the commit would check and write, for a caller that commits with other stores.
-    ///
-    /// # Errors
-    /// [`Error::SnapshotTooOld`].
+    /// Converts the transaction into checks and writes for a cross-partition commit. Fails if its revision was
+    /// discarded.
     pub fn into_parts(self) -> Result<(Vec<Check<'static>>, Vec<Command<'static>>), Error> {
         self.point.pinned.check()?;
         let (mut checks, mut writes) = (Vec::new(), Vec::new());
@@ -383,18 +363,15 @@ impl Update {
         Ok((checks, writes))
     }
 
-    /// Commits: every key that was read still has the version that was read, or is still absent, and all writes happen; or
-    /// nothing does.
-    ///
-    /// # Errors
-    /// [`Error::Conflict`] names the keys that were changed; begin again. Otherwise as a batch of writes.
+    /// Atomically validates the read set and applies all writes. Fails with [`Error::Conflict`] if a key that was read
+    /// has changed, and the caller should then retry the transaction.
     pub fn commit(self, engine: &Engine, worker: &mut Worker) -> Result<Revision, Error> {
         let store = self.point.store(engine, worker);
         let revision = self.revision();
         worker.position = self.position();
         let readable = self.point.pinned.check();
         let Update { point, keys, memory, mut tally, .. } = self;
-        // What was read is judged by its revision: nothing is read here any more, and nothing kept that the commit replaces.
+        // Validation only compares revisions, so unpin now and let the commit free the versions that it replaces.
         drop((point, memory));
         let has_writes = keys.iter().any(|(_, remembered)| remembered.write.is_some());
         let committed = match readable {
@@ -410,7 +387,7 @@ impl Update {
     }
 }
 
-/// A key that was read and is written is judged by its read, and changed by its write.
+/// Locks all tracked keys, validates the reads and applies the writes.
 fn commit(
     store: &Store,
     worker: &mut Worker,
@@ -418,7 +395,7 @@ fn commit(
     tally: &mut Tally,
 ) -> Result<Committed, Error> {
     let is_locked = |remembered: &Remembered| remembered.write.is_some() || !planted::is(Bug::ReadSetUnlocked);
-    // The mistake: what is only read is judged before anything is locked.
+    // Injected bug: validate read-only keys before taking the locks.
     for (key, remembered) in keys.iter().filter(|(_, remembered)| !is_locked(remembered)) {
         let held = read::too_early(store, worker, key);
         if remembered.read.as_ref().is_some_and(|read| !condition::holds(read, held.as_ref(), store.epoch)) {
@@ -456,11 +433,11 @@ fn commit(
     Ok(committed)
 }
 
-/// An update while it carries out a command.
+/// A read-write transaction while it executes one command.
 struct Session<'a> {
     update: &'a mut Update,
     worker: &'a mut Worker,
-    /// Own writes as they were before the command, oldest first.
+    /// The pending writes that the command replaced, oldest first, for undoing it on failure.
     replaced: Vec<(Key<'static>, Option<Write>)>,
 }
 
@@ -473,7 +450,7 @@ impl Overlay for Session<'_> {
         self.update.revision()
     }
 
-    /// A key as of the read point, which the commit will ask for again.
+    /// Reads a key at the pinned revision and adds it to the read set.
     fn below(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         let update = &mut *self.update;
         let bytes = update.room_for(key, 0, 0)?;

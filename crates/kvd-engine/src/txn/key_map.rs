@@ -1,11 +1,11 @@
-//! A map from keys of any database, in which a borrowed key is found without a copy. Knows nothing of the store.
+//! A map keyed by database and key, which supports lookups with a borrowed key.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use kvd_types::{Database, Key};
 
-/// Values by key. Each database has its own map, because a lookup by bytes can't tell databases apart.
+/// Values by key. Each database has its own map, because a lookup by bytes cannot distinguish databases.
 pub(crate) struct KeyMap<V>(BTreeMap<Database, BTreeMap<Key<'static>, V>>);
 
 impl<V> KeyMap<V> {
@@ -30,7 +30,7 @@ impl<V> KeyMap<V> {
         self.0.entry(key.database()).or_default().entry(key)
     }
 
-    /// In the order of keys.
+    /// Iterates over the entries in key order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Key<'static>, &V)> {
         self.0.values().flatten()
     }

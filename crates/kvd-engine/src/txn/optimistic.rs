@@ -1,12 +1,12 @@
-//! Attempts: transactions that find their keys as they go, and that their caller runs again after a conflict. An attempt reads
-//! without a lock and keeps its writes on top. Its commit locks every key that it knows, and checks that none has changed.
+//! Optimistic transactions that discover their keys as they run, and that the caller retries after a conflict. They
+//! read without locks and buffer their writes. The commit locks every key used and validates that none has changed.
 //!
-//! | [`Scope`] | reads | without writes |
+//! | [`Scope`] | reads | if it has no writes |
 //! |---|---|---|
-//! | brief | the newest commits: it pins nothing, and may see a mix of two states | the commit still checks what was read |
-//! | long | the state at LAST, pinned | never in conflict |
+//! | brief | the newest commits, unpinned, so it may see an inconsistent state | the commit still validates the reads |
+//! | long | a pinned snapshot of the latest revision | it never conflicts |
 //!
-//! So a caller tells nothing of an attempt before its commit, not even an error.
+//! The caller must therefore not reveal any result, not even an error, before the commit succeeds.
 
 mod given;
 mod keys;
@@ -34,34 +34,35 @@ use crate::txn::batch_transaction;
 use crate::txn::overlay::{self, Overlay, PENDING, Write};
 use crate::txn::pinned::Pinned;
 
-const NO_ROOM_TOGETHER: &str = "the scripts and transactions that run now hold more than memory.max or \
-    limits.transactions_bytes_max together; nothing has happened: try again";
+const NO_ROOM_TOGETHER: &str = "running scripts and transactions together exceed memory.max or \
+     limits.transactions_bytes_max; nothing was changed: try again";
 
-/// How much an attempt may do.
+/// The amount of work that an optimistic transaction may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Little enough for a thread that serves others: some keys, short values, no walks.
+    /// Small enough for a request thread: few keys, short values and no scans.
     Brief,
-    /// As much as the store's limits allow.
+    /// Bounded only by the store's limits.
     Long,
 }
 
 impl Scope {
-    /// Bytes that a brief attempt may read and write.
+    /// The maximum bytes that a brief transaction may read and write.
     pub const BRIEF_BYTES_MAX: usize = 256 << 10;
 
-    /// Keys that a brief attempt may know.
+    /// The maximum number of keys that a brief transaction may use.
     const BRIEF_KEYS_MAX: usize = 512;
 }
 
-/// Why an attempt has ended without a commit. Nothing has happened.
+/// Why an optimistic transaction was aborted. An aborted transaction has no effect.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Abort {
-    /// Another commit has changed this key, or a database that was read whole; or the read point had to go. Run it again.
+    /// Another commit changed this key or a database that was read in full, or the pinned revision was discarded. Retry
+    /// the transaction.
     Conflict(Option<Key<'static>>),
-    /// It needs [`Scope::Long`].
+    /// The transaction must be retried with [`Scope::Long`].
     NotBrief,
-    /// The store refuses it.
+    /// The store rejected the transaction.
     Refused(Error),
 }
 
@@ -75,35 +76,36 @@ impl From<Error> for Abort {
     }
 }
 
-/// One attempt after the other, on one thread. Each goes from [`Attempt::begin`] to [`Attempt::commit`] or [`Attempt::discard`].
+/// A reusable, single-threaded optimistic transaction. Each run lasts from [`Attempt::begin`] to [`Attempt::commit`] or
+/// [`Attempt::discard`].
 pub struct Attempt {
     engine: Engine,
     worker: Worker,
-    /// LAST at the begin.
+    /// The position of the newest commit when the transaction started.
     begun: Position,
-    /// Time stands still in an attempt.
+    /// The time used for expiry, frozen for the whole transaction.
     now: Now,
-    /// The read point of a long attempt.
+    /// The pinned revision of a long transaction.
     pinned: Option<Arc<Pinned>>,
     keys: Keys,
-    /// `keys` are of other stores, and no other key may be used.
+    /// Whether `keys` was supplied from other partitions, in which case no other key may be used.
     is_given: bool,
-    /// Databases of which `keys` has every key. Any other commit there is a conflict.
+    /// The databases whose keys are all in `keys`. Any other commit to them is a conflict.
     whole: Databases,
-    /// Keys of each database, when the attempt first asked.
+    /// The number of keys in each database, cached on first use.
     sizes: Option<[u64; Database::COUNT]>,
-    /// What the store counts of `keys`, in bytes.
+    /// The bytes of `keys` currently charged to the store.
     counted: usize,
-    /// What the commit counts.
+    /// The operation counts to add to the statistics on commit.
     tally: Tally,
-    /// The same at the mark.
+    /// The value of `tally` at the savepoint.
     marked: Tally,
-    /// It can't commit any more: a command may have been carried out in part.
+    /// Set if the transaction can no longer commit, because a command may have been partly executed.
     abort: Option<Abort>,
 }
 
 impl Engine {
-    /// A place for attempts, with a worker of its own.
+    /// Creates a reusable optimistic transaction with its own worker.
     pub fn attempt(&self) -> Attempt {
         Attempt {
             engine: self.clone(),
@@ -124,10 +126,7 @@ impl Engine {
 }
 
 impl Attempt {
-    /// Begins anew.
-    ///
-    /// # Errors
-    /// The store is closed.
+    /// Discards any previous state and starts a new transaction. Fails if the store is closed.
     pub fn begin(&mut self, scope: Scope) -> Result<(), Abort> {
         self.discard();
         self.worker.follow_memory_policy();
@@ -137,13 +136,13 @@ impl Attempt {
         self.pinned = (scope == Scope::Long).then(|| sequence.pin_last());
         (self.begun, self.now) = match &self.pinned {
             Some(pinned) => (Position::new(pinned.reign, pinned.revision), pinned.now),
-            // In this order: the time is not before that of any commit that is read.
+            // Load the revision before the time, so that the time is not earlier than any commit that is read.
             None => (Position::new(sequence.reign(), sequence.last()), sequence.now()),
         };
         Ok(())
     }
 
-    /// Ends without a commit.
+    /// Aborts the transaction and discards its reads and writes.
     pub fn discard(&mut self) {
         self.release();
         self.keys.clear();
@@ -151,7 +150,7 @@ impl Attempt {
         (self.whole, self.tally, self.abort) = (Databases::NONE, Tally::default(), None);
     }
 
-    /// Gives up the read point, and the memory that the store counts.
+    /// Releases the pinned revision and the memory charged to the store.
     fn release(&mut self) {
         if let Some(pinned) = self.pinned.take() {
             self.engine.parts().sequence.unpin(&pinned);
@@ -159,31 +158,23 @@ impl Attempt {
         }
     }
 
-    /// The time by which it judges.
+    /// Returns the time that the transaction uses for expiry.
     pub fn now(&self) -> Now {
         self.now
     }
 
-    /// For a caller that is about to do work on so many bytes.
-    ///
-    /// # Errors
-    /// [`Abort::NotBrief`].
+    /// Fails with [`Abort::NotBrief`] if processing `bytes` bytes is too much for a brief transaction.
     pub fn check_work(&self, bytes: usize) -> Result<(), Abort> {
         if bytes > Scope::BRIEF_BYTES_MAX { self.check_long() } else { Ok(()) }
     }
 
-    /// For a caller that is about to do long work.
-    ///
-    /// # Errors
-    /// [`Abort::NotBrief`].
+    /// Fails with [`Abort::NotBrief`] unless the transaction has long scope.
     pub fn check_long(&self) -> Result<(), Abort> {
         if self.pinned.is_some() { Ok(()) } else { Err(Abort::NotBrief) }
     }
 
-    /// Carries out a command that names its keys, or a clear. The inner error is the command's own, which has changed nothing.
-    ///
-    /// # Errors
-    /// The attempt is over: discard it.
+    /// Executes a clear or a command on named keys. An inner error means that only the command failed, without effect.
+    /// After an outer error, the caller must discard the transaction.
     pub fn execute(&mut self, engine: &Engine, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
         let store = engine.store(&self.worker);
         match command {
@@ -201,45 +192,38 @@ impl Attempt {
         self.abort.clone().map_or(Ok(result), Err)
     }
 
-    /// Whether a condition is true of what the store has. The commit checks that it stays so.
-    ///
-    /// # Errors
-    /// The attempt is over: discard it.
+    /// Evaluates a condition against the stored key, and adds the key to the read set. After an error, the caller must
+    /// discard the transaction.
     pub fn holds(&mut self, check: &Check<'_>) -> Result<bool, Abort> {
         let at = self.know(&check.key)?;
         Ok(condition::holds(&check.condition, self.keys.all()[at].below.as_ref(), self.engine.epoch()))
     }
 
-    /// Notes how far the writes have come. There is one mark at a time.
+    /// Sets a savepoint, replacing any previous one.
     pub fn mark(&mut self) {
         self.keys.mark();
         self.marked = self.tally;
     }
 
-    /// Takes back the writes since the mark. What was read since is still checked.
+    /// Undoes the writes since the savepoint. Reads made since then are still validated.
     pub fn back_to_mark(&mut self) {
         self.keys.back_to_mark();
         self.tally = Tally { hits: self.tally.hits, misses: self.tally.misses, ..self.marked };
     }
 
-    /// The keys that it is to write.
+    /// Returns the keys with pending writes.
     pub fn written(&self) -> impl Iterator<Item = &Key<'static>> {
         self.keys.all().iter().filter(|known| known.write.is_some()).map(|known| &known.key)
     }
 
-    /// As [`Attempt::commit`], but even a long attempt without writes checks that what it has read is still the newest.
-    ///
-    /// # Errors
-    /// Nothing has happened.
+    /// Commits like [`Attempt::commit`], but validates the reads even of a long transaction without writes.
     pub fn commit_checked(&mut self) -> Result<Position, Abort> {
         self.release();
         self.commit()
     }
 
-    /// Commits, and ends the attempt. Returns what its answer must wait for.
-    ///
-    /// # Errors
-    /// Nothing has happened.
+    /// Commits the transaction, and returns the position that its response must wait for. On error, nothing was
+    /// changed.
     pub fn commit(&mut self) -> Result<Position, Abort> {
         let committed = self.abort.take().map_or_else(|| self.try_commit(), Err);
         if committed.is_ok() {
@@ -284,7 +268,8 @@ impl Attempt {
         Ok(worker.position)
     }
 
-    /// The place of a key in `keys`. The store is asked again only for a value that was dropped by a delete that was undone.
+    /// Returns the index of `key` in `keys`, reading it from the store on first use. A key is read again only if a
+    /// delete dropped its value and was then undone.
     fn know(&mut self, key: &Key<'_>) -> Result<usize, Abort> {
         let found_at = self.keys.find(key);
         let is_complete = |known: &Known| !known.lacks_value || known.write.is_some();
@@ -302,9 +287,10 @@ impl Attempt {
         };
         let entry = found.map(|found| found.entry());
         drop(guard);
-        // After the read: a version that had to go meanwhile must not look like a key that is missing.
+        // Check after the read, so that a version discarded in the meantime is not reported as a missing key.
         self.pinned.iter().try_for_each(|pinned| pinned.check())?;
-        // It may be of a later time than the attempt: a rate limiter would see time run backwards.
+        // A version committed after the transaction started may come from a later time, so a rate limiter would see
+        // time run backwards.
         if entry.as_ref().is_some_and(|entry| entry.revision > self.begun.revision()) {
             return Err(Abort::Conflict(Some(key.borrow().into_owned())));
         }
@@ -319,11 +305,11 @@ impl Attempt {
         self.check_size().map(|()| at)
     }
 
-    /// What an attempt remembers is bounded as a batch is.
+    /// Checks the transaction's keys and bytes against the batch limits and the memory limit.
     fn check_size(&mut self) -> Result<(), Abort> {
         let (limits, bytes) = (&self.engine.parts().limits, self.keys.bytes());
         if self.pinned.is_none() {
-            // A refusal is left to a long attempt, which sees one state.
+            // Only a long transaction may report a limit error, because only it sees a consistent state.
             let fits = self.keys.named() <= limits.batch_items_max.min(Scope::BRIEF_KEYS_MAX)
                 && bytes <= limits.batch_bytes_max.min(Scope::BRIEF_BYTES_MAX);
             return if fits { Ok(()) } else { Err(Abort::NotBrief) };
@@ -341,14 +327,15 @@ impl Attempt {
         }
     }
 
-    /// Returns what all attempts remember then, in bytes.
+    /// Sets the bytes charged to the store for this transaction, and returns the total for all optimistic transactions.
     fn count(&mut self, bytes: usize) -> u64 {
         let change = (bytes as u64).wrapping_sub(std::mem::replace(&mut self.counted, bytes) as u64);
-        // Relaxed: a count that stands for nothing else.
+        // Relaxed: the counter publishes no other data.
         self.engine.parts().attempts_bytes.fetch_add(change, Ordering::Relaxed).wrapping_add(change)
     }
 
-    /// Ends the attempt inside a command. The error only ends that command: `execute` tells the reason.
+    /// Aborts the transaction from inside a command. The returned error only unwinds the command, and `execute` reports
+    /// the real reason.
     fn give_up(&mut self, abort: Abort) -> Error {
         self.abort = Some(abort);
         Error::Abandoned
@@ -361,7 +348,7 @@ impl Drop for Attempt {
     }
 }
 
-/// The keys that a commit locks: all of them, unless a mistake is planted.
+/// Returns the keys that the commit locks: all of them, unless a bug is injected.
 fn to_lock<'k>(store: &Store, worker: &mut Worker, known: &'k [Known]) -> Result<Vec<&'k Known>, Error> {
     let is_locked = |known: &&Known| known.write.is_some() || !planted::is(Bug::ReadSetUnlocked);
     for known in known.iter().filter(|known| !is_locked(known)) {
@@ -372,7 +359,7 @@ fn to_lock<'k>(store: &Store, worker: &mut Worker, known: &'k [Known]) -> Result
     Ok(known.iter().filter(is_locked).collect())
 }
 
-/// What the commit does to one key, under the lock of its home.
+/// Validates one key under its bucket lock, and returns its mutation if it was written.
 fn decide(
     store: &Store,
     reign: u64,
@@ -382,7 +369,7 @@ fn decide(
 ) -> Result<Option<Mutation<'static>>, Stop> {
     let read = known.below.as_ref().map(|entry| entry.revision);
     let is_checked = !planted::is(if read.is_some() { Bug::ReadNotChecked } else { Bug::AbsentNotRead });
-    // A later reign gives the same revisions to other commits.
+    // A leader change is also a conflict, because revisions may then be reused for different commits.
     if is_checked && read != current.alive.map(|version| version.revision) || reign != store.sequence.reign() {
         return Err(Error::Conflict { keys: vec![known.key.clone()] }.into());
     }
@@ -409,7 +396,7 @@ impl Overlay for Attempt {
 
     fn put_on_top(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
         let at = self.know(key).map_err(|abort| self.give_up(abort))?;
-        // The pinned state still has the value, in case the delete is undone.
+        // The value can be dropped, because the pinned revision still has it if the delete is undone.
         if matches!(write, Write::Delete) && self.pinned.is_some() && !self.is_given {
             self.keys.drop_value(at);
         }

@@ -1,12 +1,11 @@
-//! Commands on keys that lie below, one after the other, each seeing what those before it did: own writes lie on top until all
-//! are committed together. Owns what each command means there; where the keys below come from, and how the writes are committed,
-//! is told by the [`Overlay`].
+//! Executes commands inside a transaction. Pending writes overlay a base state, so each command sees the writes of
+//! earlier commands. Each [`Overlay`] implementation supplies the base state and commits the writes.
 //!
-//! | | below | on top becomes |
+//! | transaction | base state | commit |
 //! |---|---|---|
-//! | one-shot transaction (`batch_transaction`) | the newest commits, locked | the commit that holds the locks |
-//! | interactive (`transaction`) | the state of its revision; every look is remembered | a commit that asks for it again |
-//! | `attempt` | the newest commits, or a pinned state; every look is remembered | the same |
+//! | `batch_transaction` | the newest commits, locked | under the same locks |
+//! | `interactive` | a pinned revision | validates the recorded reads |
+//! | `optimistic` | the newest commits or a pinned revision | validates the recorded reads |
 
 use std::borrow::Cow;
 
@@ -25,7 +24,7 @@ use crate::index::{SHARED_BYTES, Version};
 use crate::stats::Tally;
 use crate::store::Store;
 
-/// What stands for the revision of a commit that has none yet: no condition on a revision or a tag holds for it.
+/// The placeholder revision of an uncommitted write. It never matches a revision or ETag in a condition.
 pub(crate) const PENDING: Revision = Revision(0);
 
 /// A write that is not committed yet.
@@ -34,9 +33,9 @@ pub(crate) enum Write {
     Put {
         value: Bytes,
         content_type: Option<ContentType>,
-        /// `Keep` keeps what lies below.
+        /// The expiry. `Keep` preserves the stored key's expiry.
         end: End,
-        /// The value is the one that lies below: only the expiry changes.
+        /// Whether the value is the stored one, so that only the expiry changes.
         is_stored: bool,
     },
     Delete,
@@ -48,7 +47,7 @@ impl Write {
         Write::Put { value, content_type, end: End::Said(set.ttl), is_stored: false }
     }
 
-    /// How much of its value is remembered here: nothing of a large one that is shared with the store.
+    /// Returns the bytes that the buffered value uses. A large value shared with the store counts as 0.
     pub(crate) fn value_len(&self) -> usize {
         match self {
             Write::Put { value, is_stored: true, .. } if value.len() >= SHARED_BYTES => 0,
@@ -57,7 +56,7 @@ impl Write {
         }
     }
 
-    /// What it comes to at the commit, for a key that is in the state `alive`. None where nothing is there to delete.
+    /// Returns the mutation to commit, given the key's live version. Returns `None` for a delete of a missing key.
     pub(crate) fn mutation(&self, alive: Option<Version<'_>>, moment: Moment) -> Option<Mutation<'static>> {
         match self.clone() {
             Write::Put { value, content_type, end, .. } => Some(Mutation::Put {
@@ -69,7 +68,7 @@ impl Write {
         }
     }
 
-    /// The command that does the same.
+    /// Converts the write to an equivalent command.
     pub(crate) fn into_command(self, key: Key<'static>, now: Now) -> Command<'static> {
         let Write::Put { value, content_type, end, .. } = self else { return Command::Delete(Delete::new(key)) };
         let ttl = match end {
@@ -79,13 +78,13 @@ impl Write {
         Command::Set(Set { content_type, ttl, ..Set::new(key, value) })
     }
 
-    /// As it is when it comes after `before`: a set that says `Keep` keeps what that leaves.
+    /// Resolves a `Keep` TTL against `before`, the previous pending write of the same key.
     pub(crate) fn after(self, before: Option<&Write>, moment: Moment) -> Write {
         match (self, before) {
             (Write::Put { value, content_type, end, is_stored }, Some(before)) if end.is_kept() => {
                 let end = match before {
                     Write::Put { end, .. } if before.is_alive(moment) => *end,
-                    // Nothing is there any more that could be kept.
+                    // The key was deleted or has expired, so there is no expiry to keep.
                     Write::Put { .. } | Write::Delete => End::Said(Ttl::Default),
                 };
                 Write::Put { value, content_type, end, is_stored }
@@ -94,37 +93,37 @@ impl Write {
         }
     }
 
-    /// Whether the key has a value by it.
+    /// Returns whether the key has an unexpired value after this write.
     pub(crate) fn is_alive(&self, moment: Moment) -> bool {
         match self {
-            // What lies below is alive when its expiry is kept.
+            // A kept expiry comes from a live key, so it has not passed.
             Write::Put { end, .. } => end.is_kept() || moment.is_before(end.expiry(moment, None)),
             Write::Delete => false,
         }
     }
 }
 
-/// Keys, with own writes on top of what lies below.
+/// A transaction's view of the keys: a base state overlaid with pending writes.
 pub(crate) trait Overlay {
-    /// When this is.
+    /// Returns the transaction's time and the default TTL.
     fn moment(&self) -> Moment;
 
-    /// What answers have for a revision that tell of no own write; those that do have [`PENDING`].
+    /// Returns the revision for replies of commands that wrote nothing. Replies of writes use [`PENDING`].
     fn revision(&self) -> Revision;
 
-    /// What the key holds below.
+    /// Reads a key from the base state, ignoring pending writes.
     fn below(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error>;
 
-    /// The newest own write of the key.
+    /// Returns the key's latest pending write.
     fn own(&self, key: &Key<'_>) -> Option<&Write>;
 
-    /// A write to come on top.
+    /// Buffers a write, replacing the key's previous pending write.
     fn put_on_top(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error>;
 
-    /// What has been done so far.
+    /// Returns the transaction's operation counts.
     fn tally(&mut self) -> &mut Tally;
 
-    /// What the key holds, own writes included.
+    /// Reads a key, taking pending writes into account.
     fn look(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         let moment = self.moment();
         let Some(own) = self.own(key).cloned() else { return self.below(key) };
@@ -135,7 +134,7 @@ pub(crate) trait Overlay {
         Ok(moment.is_before(expiry).then_some(entry))
     }
 
-    /// What the answer to a command has for a revision that was to write.
+    /// Returns the revision for the reply of a write command, which may not have changed anything.
     fn revision_after(&self, has_written: bool) -> Revision {
         if has_written { PENDING } else { self.revision() }
     }
@@ -146,10 +145,8 @@ pub(crate) trait Overlay {
     }
 }
 
-/// Carries out one command.
-///
-/// # Errors
-/// As outside a transaction; [`Error::NotInTransaction`] for what has no keys to look at.
+/// Executes one command on `keys`. Fails with [`Error::NotInTransaction`] if the command is not allowed in a
+/// transaction.
 pub(crate) fn execute(keys: &mut impl Overlay, store: &Store, command: &Command<'_>) -> Result<Reply, Error> {
     match command {
         Command::Get { key } => {
@@ -186,20 +183,20 @@ pub(crate) fn execute(keys: &mut impl Overlay, store: &Store, command: &Command<
     }
 }
 
-/// The refusal of a command that has no place in a read-write transaction.
+/// Returns the error for a command that is not allowed in a read-write transaction.
 pub(crate) fn not_in_transaction(command: &Command<'_>) -> Error {
     let what = match command {
         Command::List(_) | Command::ListSorted(_) => {
-            "a list inside a read-write transaction is refused: what it doesn't show can't be checked at the commit; list \
-             in a read-only one"
+            "cannot list keys in a read-write transaction, because the commit cannot validate a listing; use a \
+             read-only transaction"
         }
         Command::GetAt { .. } | Command::History { .. } | Command::Rollback(_) => {
-            "old versions inside a transaction are refused: read them before it begins"
+            "cannot access old versions inside a transaction; read them before it starts"
         }
         Command::Clear | Command::ClearDatabases(_) => {
-            "a clear inside a transaction is refused: it is a commit of its own"
+            "cannot clear a database inside a transaction; send the clear as a separate request"
         }
-        _ => "a transaction inside a transaction is refused: name its commands in this one",
+        _ => "cannot nest transactions; add the inner commands to the outer transaction",
     };
     Error::NotInTransaction { what }
 }
@@ -275,9 +272,10 @@ fn modify(keys: &mut impl Overlay, store: &Store, modify: &Modify<'_>) -> Result
             Write::Put { value, content_type, end: End::Said(Ttl::Keep), is_stored: false }
         }
         Outcome::Expiry(_) => {
-            let entry = before.expect("only what is there has an expiry");
+            let entry = before.expect("only an existing key can get an expiry");
             let Rule::Expire { ttl, .. } = modify.rule else { unreachable!("no other rule changes an expiry") };
-            // As it was asked for: a time to live counts from the commit, which may come much later.
+            // The write keeps the requested TTL, not the computed expiry, because a TTL counts from the commit, which
+            // may be much later.
             let is_stored = !matches!(keys.own(&modify.key), Some(Write::Put { is_stored: false, .. }));
             Write::Put { value: entry.value, content_type: entry.content_type, end: End::Said(ttl), is_stored }
         }
@@ -295,7 +293,7 @@ fn transfer(keys: &mut impl Overlay, transfer: &Transfer<'_>) -> Result<Reply, E
     let outcome = match source {
         None => Transferred::NoSource,
         Some(_) if target_exists => Transferred::TargetExists,
-        // It has what it had.
+        // Copying or renaming a key to itself changes nothing.
         Some(_) if from == to => Transferred::Done,
         Some(Entry { value, content_type, expiry, .. }) => {
             keys.write(to, Write::Put { value, content_type, end: End::Copied(expiry), is_stored: false })?;

@@ -1,5 +1,5 @@
-//! This store's part in a write that several stores share. Its caller keeps other writers from the keys, and has decided what
-//! becomes of them. Such a commit carries a *mark*: bytes that the log keeps with it, and that mean nothing here.
+//! The engine API for a participant in a cross-partition write. The caller locks the keys and decides the effects. A
+//! commit can carry a *mark*: opaque bytes that are stored with it in the log.
 
 use std::sync::Arc;
 
@@ -18,11 +18,12 @@ use crate::memory::limit;
 use crate::memory::usage::Memory;
 use crate::store::{Engine, Store, Worker};
 
-/// A store may exceed its memory limit by this fraction of it. That is well within the excess that a restart still loads.
+/// A store may exceed its memory limit by the limit divided by this number. Recovery tolerates a much larger excess.
 const OVERDRAFT_SHARE: u64 = 32;
 
 impl Engine {
-    /// What a key holds, by the newest commit or as readers see it. It is a use of the key, and is counted as nothing.
+    /// Reads a key at the newest commit or at the visible revision. Counts as an access for eviction, but not in the
+    /// statistics.
     pub fn look(&self, worker: &mut Worker, key: &Key<'_>, is_newest: bool) -> Option<Entry> {
         let store = self.store(worker);
         worker.uses.note(store.hash(key).fast());
@@ -34,16 +35,14 @@ impl Engine {
         found.map(|found| found.entry())
     }
 
-    /// What an answer waits for that tells of all commits so far.
+    /// Returns the position that a response must wait for if it depends on all commits so far.
     pub fn newest_position(&self) -> Position {
         let sequence = &self.parts().sequence;
         Position::new(sequence.reign(), sequence.last())
     }
 
-    /// Makes room for a write of so many bytes, and reserves none. Returns the bytes that there is room for.
-    ///
-    /// # Errors
-    /// Memory or disk is full.
+    /// Frees memory and disk space for a write of `bytes` bytes, without reserving them. Returns the bytes available,
+    /// or fails if memory or the disk is full.
     pub fn make_room(&self, worker: &mut Worker, bytes: u64) -> Result<u64, Error> {
         let store = self.store(worker);
         if bytes > 0 {
@@ -69,11 +68,11 @@ impl Engine {
         Some(max.saturating_add(max / OVERDRAFT_SHARE).saturating_sub(Memory::of(store, &mut worker.reader).used))
     }
 
-    /// Makes one commit of these effects, also if they change nothing. The limit on memory does not apply, and the commit may use
-    /// the room that the disk keeps for deletes. Returns how many keys a clear has removed; the worker has the position.
+    /// Commits `effects` with `mark`, even if they change nothing. The commit ignores the memory limit and may use the
+    /// disk space reserved for deletes.
     ///
-    /// # Errors
-    /// Nothing has happened.
+    /// Returns the number of keys removed by a clear, and leaves the commit's position in `worker`. On error, nothing
+    /// was changed.
     pub fn commit_marked(
         &self,
         worker: &mut Worker,
@@ -82,7 +81,7 @@ impl Engine {
     ) -> Result<u64, Error> {
         let store = self.store(worker);
         worker.mark = mark.map(Arc::new);
-        // The effects are decided, so a key that expires during the commit changes nothing about them.
+        // The effects are already decided, so a key that expires during the commit must not change them.
         worker.expired_meanwhile = Some(Vec::new());
         let committed = change(store, worker, effects).and_then(|cleared| match cleared {
             Some(cleared) => Ok(cleared),
@@ -94,7 +93,7 @@ impl Engine {
     }
 }
 
-/// None if there was nothing to commit.
+/// Commits `effects`, and returns the number of keys removed by a clear. Returns `None` if there was nothing to commit.
 fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<Option<u64>, Error> {
     match effects {
         [] => Ok(None),
@@ -104,7 +103,7 @@ fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<
                 return Ok(None);
             }
             let Reply::Cleared { deleted, .. } = clear::clear(store, worker, databases)? else {
-                unreachable!("a clear is answered as one")
+                unreachable!("a clear returns a clear reply")
             };
             Ok(Some(deleted))
         }
@@ -120,7 +119,8 @@ fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<
                 let changes = effects.iter().enumerate().filter(is_change);
                 Ok(changes.map(|(at, effect)| (at, apply::mutation(effect))).collect())
             })?;
-            let Outcome::Done(committed) = outcome else { unreachable!("it has the room that it asked for") };
+            let Outcome::Done(committed) = outcome else { unreachable!("the commit needs no more capacity than it \
+                 requested") };
             Ok((committed.changed > 0).then_some(0))
         }
     }

@@ -1,36 +1,35 @@
-//! A read point that somebody holds: a revision, and the time there. Knows neither who holds it nor what is kept for it.
+//! Read points: pinned revisions whose versions the store retains for a reader.
 
 use kvd_types::{Error, Now, Revision};
 
 use crate::sync::{AtomicBool, Ordering};
 
-/// A read point that someone holds.
+/// A pinned revision and its time.
 pub(crate) struct Pinned {
-    /// The revision that is read.
     pub(crate) revision: Revision,
-    /// The reign in which it was read.
+    /// The leadership ID when the revision was pinned.
     pub(crate) reign: u64,
-    /// The time there.
+    /// The time used for expiry when reading at this revision.
     pub(crate) now: Now,
-    /// Held from request to request, and counted; else for one call.
+    /// Whether the pin spans requests and counts toward the transaction limit. Other pins last one call.
     pub(crate) is_transaction: bool,
-    /// Set when its versions had to go.
+    /// Set when the store discards the versions of this revision.
     revoked: AtomicBool,
 }
 
 impl Pinned {
-    /// One that is still to get its revision.
+    /// Creates a read point whose revision the caller still has to set.
     pub(crate) fn new(is_transaction: bool) -> Pinned {
         Pinned { revision: Revision(0), reign: 0, now: Now::default(), is_transaction, revoked: AtomicBool::new(false) }
     }
 
-    /// Its versions go after this, so that a reader who misses one sees why.
+    /// Invalidates the read point. Call it before discarding the versions, so that a reader that misses one detects the
+    /// cause.
     pub(crate) fn revoke(&self) {
         self.revoked.store(true, Ordering::Release); // pairs with the load in `check`
     }
 
-    /// # Errors
-    /// The versions of this read point had to go.
+    /// Fails with `SnapshotTooOld` if the read point has been revoked.
     pub(crate) fn check(&self) -> Result<(), Error> {
         // Acquire: pairs with the store in `revoke`.
         if self.revoked.load(Ordering::Acquire) {

@@ -1,4 +1,5 @@
-//! An attempt on keys that other stores hold. It is given what they hold, and ends in a draft of its writes, not in a commit.
+//! Optimistic transactions on keys from other partitions. The caller supplies the entries and receives a write set to
+//! commit.
 
 use kvd_types::{Command, Entry, Error, Key, Now, Reply};
 
@@ -9,29 +10,28 @@ use crate::store::{Engine, Worker};
 use crate::txn::batch_transaction;
 use crate::txn::overlay::{Overlay, PENDING};
 
-pub(super) const NOT_GIVEN: &str = "a script whose keys are in several partitions may use only the keys that it declares, in \
-    the database where it begins; nothing has happened: pass each key in KEYS";
+pub(super) const NOT_GIVEN: &str = "a script with keys in several partitions may use only its declared keys, in the \
+     database where it starts; nothing was changed: pass each key in KEYS";
 
-/// All keys that an attempt may use.
+/// The keys and the time supplied to a cross-partition transaction.
 pub struct Given {
-    /// The time by which it judges.
+    /// The time used for expiry.
     pub now: Now,
-    /// Each key once, with what it holds.
+    /// The distinct keys that the transaction may use, with their current entries.
     pub keys: Vec<(Key<'static>, Option<Entry>)>,
 }
 
-/// What an attempt on given keys has come to.
+/// The writes produced by a cross-partition transaction.
 pub struct Draft {
-    /// Keys that change, with what they are to hold. A duration is an [`Expiry::Elapsed`](kvd_types::Expiry::Elapsed).
+    /// The changed keys and their new entries, with `None` for a delete. A relative TTL is an
+    /// [`Expiry::Elapsed`](kvd_types::Expiry::Elapsed).
     pub writes: Vec<(Key<'static>, Option<Entry>)>,
     tally: Tally,
 }
 
 impl Attempt {
-    /// Begins anew, on these keys alone.
-    ///
-    /// # Errors
-    /// The store is closed, or they are too much for this scope.
+    /// Starts a new transaction that may use only the supplied keys. Fails if the store is closed or the keys are too
+    /// large for `scope`.
     pub fn begin_given(&mut self, scope: Scope, given: &Given) -> Result<(), Abort> {
         self.begin(scope)?;
         (self.now, self.is_given) = (given.now, true);
@@ -45,15 +45,13 @@ impl Attempt {
         Ok(())
     }
 
-    /// Whether its keys were given.
+    /// Returns whether the transaction runs on supplied keys.
     pub fn is_given(&self) -> bool {
         self.is_given
     }
 
-    /// As [`execute`](Attempt::execute), and a transaction too. After an inner error, discard the attempt.
-    ///
-    /// # Errors
-    /// The attempt is over: discard it.
+    /// Works like [`execute`](Attempt::execute), but also accepts a transaction command. After any error, the caller
+    /// must discard the transaction.
     pub fn execute_whole(&mut self, engine: &Engine, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
         let Command::Transaction(transaction) = command else { return self.execute(engine, command) };
         let (store, checks) = (engine.store(&self.worker), &transaction.checks);
@@ -65,10 +63,7 @@ impl Attempt {
         self.abort.clone().map_or(Ok(reply), Err)
     }
 
-    /// Ends the attempt.
-    ///
-    /// # Errors
-    /// It was over before.
+    /// Finishes the transaction and returns its writes without committing them. Fails if the transaction was aborted.
     pub fn draft(&mut self) -> Result<Draft, Abort> {
         self.abort.clone().map_or(Ok(()), Err)?;
         let mut writes = Vec::new();
@@ -85,14 +80,15 @@ impl Attempt {
 }
 
 impl Worker {
-    /// Counts a command on given keys that was refused.
+    /// Counts a rejected cross-partition command in the statistics.
     pub fn count_refused(&mut self, command: &Command<'_>) {
         self.counters.rejected(command);
     }
 }
 
 impl Draft {
-    /// The other stores have committed it: its operations count in the store of this worker.
+    /// Adds the operations to the statistics of this worker's store. Call it after the partitions have committed the
+    /// writes.
     pub fn count(&self, worker: &mut Worker) {
         worker.counters.tally(&self.tally);
     }

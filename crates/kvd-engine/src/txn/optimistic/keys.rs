@@ -1,4 +1,4 @@
-//! What an attempt knows of its keys: what it has read, what it is to write, and how writes are taken back. Knows no store.
+//! The read set, write set and undo log of an optimistic transaction.
 
 use std::collections::BTreeMap;
 
@@ -8,37 +8,37 @@ use kvd_types::{Entry, Key};
 use crate::index::SHARED_BYTES;
 use crate::txn::overlay::Write;
 
-/// So many keys are found by comparing each. Most attempts have one or two, and need no map.
+/// The number of keys that are found by linear search. Most transactions use one or two keys and need no map.
 const FEW: usize = 8;
 
-/// One key of an attempt.
+/// An optimistic transaction's state for one key.
 pub(super) struct Known {
     pub(super) key: Key<'static>,
-    /// What the store had.
+    /// The entry that was read from the store.
     pub(super) below: Option<Entry>,
-    /// The newest own write.
+    /// The latest pending write.
     pub(super) write: Option<Write>,
-    /// `Keys::undo` has what `write` was at the mark.
+    /// Whether `Keys::undo` holds the value that `write` had at the savepoint.
     is_saved: bool,
-    /// The value of `below` was dropped, because the attempt deletes the key.
+    /// Whether the value in `below` was dropped because the transaction deletes the key.
     pub(super) lacks_value: bool,
 }
 
-/// All keys of an attempt, each once.
+/// The distinct keys used by an optimistic transaction.
 #[derive(Default)]
 pub(super) struct Keys {
     all: Vec<Known>,
-    /// The places of the keys after the first `FEW`.
+    /// The indexes in `all` of the keys after the first `FEW`.
     places: BTreeMap<Key<'static>, usize>,
-    /// Writes as they were at the mark.
+    /// The pending writes as of the savepoint, for keys written since then.
     undo: Vec<(usize, Option<Write>)>,
-    /// How many keys commands have named. A walk has found the others.
+    /// The number of keys that commands named explicitly. The other keys were found by a scan.
     named: usize,
-    /// Of keys and values, without what the store shares.
+    /// The total size of keys and values, excluding values shared with the store.
     bytes: usize,
 }
 
-/// The length of a value, unless it is shared with the store.
+/// Returns the length of a value, or 0 if it is shared with the store.
 fn copied_bytes(entry: Option<&Entry>) -> usize {
     entry.map(|entry| entry.value.len()).filter(|len| *len < SHARED_BYTES).unwrap_or(0)
 }
@@ -61,7 +61,7 @@ impl Keys {
         self.all.iter().take(FEW).position(|known| known.key == *key).or_else(|| places.get(key).copied())
     }
 
-    /// Adds a key that is not known yet. Returns its place.
+    /// Adds a new key and returns its index.
     pub(super) fn add(&mut self, key: Key<'static>, below: Option<Entry>) -> usize {
         let at = self.all.len();
         if at >= FEW {
@@ -87,7 +87,7 @@ impl Keys {
         (self.all[at].below, self.all[at].lacks_value) = (below, false);
     }
 
-    /// The same for a key that a command names.
+    /// Adds a new key that a command named explicitly, and returns its index.
     pub(super) fn add_named(&mut self, key: Key<'static>, below: Option<Entry>) -> usize {
         self.named += 1;
         self.add(key, below)
@@ -118,7 +118,7 @@ impl Keys {
         }
     }
 
-    /// Keeps its memory for the next attempt.
+    /// Removes all keys, keeping the allocations for the next transaction.
     pub(super) fn clear(&mut self) {
         self.all.clear();
         self.places.clear();

@@ -1,5 +1,5 @@
-//! What an attempt does with a whole database: it lists, counts, clears or swaps. The commit doesn't check a list or a count. A
-//! clear and a swap write each key, and commit only if no other commit has changed their databases.
+//! Database-wide operations in an optimistic transaction: list, count, clear and swap. Lists and counts are not
+//! validated at commit. Clears and swaps write every key, and conflict with any other commit to their databases.
 
 use kvd_types::{
     Cursor, Database, Databases, Entry, Error, Key, LIST_ITEMS_MAX, List, ListValues, Page, PageItem, Reply,
@@ -13,17 +13,17 @@ use crate::commit::mutation::Demand;
 use crate::memory::usage::Memory;
 use crate::txn::overlay::{Overlay, PENDING, Write};
 
-const TOO_MANY_TO_CLEAR: &str = "a flush inside a transaction or a script deletes at most limits.transaction_ops_max keys, \
-    and there are more; nothing has happened: send the flush by itself";
+const TOO_MANY_TO_CLEAR: &str = "a flush inside a transaction or script can delete at most \
+     limits.transaction_ops_max keys, and there are more; nothing was changed: send the flush as a separate command";
 
-const TOO_MANY_TO_SWAP: &str = "a swap of databases moves at most limits.transaction_ops_max keys, and there are more; \
-    nothing has happened: raise that limit";
+const TOO_MANY_TO_SWAP: &str = "a database swap can move at most limits.transaction_ops_max keys, and there are \
+     more; nothing was changed: raise that limit";
 
-const NO_ROOM_TO_SWAP: &str = "a swap of databases needs free memory for a second copy of their keys and values; nothing has \
-    happened: raise memory.max";
+const NO_ROOM_TO_SWAP: &str = "a database swap needs free memory for a second copy of the keys and values; nothing \
+     was changed: raise memory.max";
 
 impl Attempt {
-    /// As [`Engine::cursor_in`](crate::Engine::cursor_in).
+    /// See [`Engine::cursor_in`](crate::Engine::cursor_in).
     pub fn cursor_in(&mut self, database: Database, next_hash: u64) -> Cursor {
         self.engine.cursor_in(&mut self.worker, database, next_hash)
     }
@@ -33,10 +33,9 @@ impl Attempt {
         self.engine.is_ahead_of(&mut self.worker, key, cursor)
     }
 
-    /// One page of the keys, with own writes on top. The last page has the keys that the attempt has made.
+    /// Lists one page of keys, overlaid with pending writes. Keys created by the transaction appear on the last page.
     ///
-    /// # Errors
-    /// As [`View::list`](crate::View::list). A brief attempt can't list: see [`Attempt::check_long`].
+    /// Fails like [`View::list`](crate::View::list). Requires long scope: see [`Attempt::check_long`].
     pub fn list(&mut self, list: &List<'_>) -> Result<Page, Error> {
         let mut page = self.page_below(list)?;
         let mut items = Vec::with_capacity(page.items.len());
@@ -54,7 +53,7 @@ impl Attempt {
         Ok(page)
     }
 
-    /// How many keys a database has, with own writes on top.
+    /// Returns the number of keys in a database, taking pending writes into account.
     pub fn size(&mut self, database: Database) -> u64 {
         let sizes = *self.sizes.get_or_insert_with(|| self.engine.stats().databases.map(|totals| totals.keys));
         let known = || self.keys.all().iter().filter(|known| known.key.database() == database);
@@ -71,10 +70,7 @@ impl Attempt {
         Ok(Reply::Cleared { revision: PENDING, deleted: deleted as u64 })
     }
 
-    /// Gives each of two databases the keys of the other.
-    ///
-    /// # Errors
-    /// The attempt is over: discard it.
+    /// Swaps the contents of two databases. After an error, the caller must discard the transaction.
     pub fn swap(&mut self, one: Database, other: Database) -> Result<(), Abort> {
         if one == other {
             return Ok(());
@@ -84,7 +80,7 @@ impl Attempt {
             items.iter().fold(Demand::NONE, |demand, item| demand.put_at_most(&item.key, item.entry.value.len()));
         let store = self.engine.parts();
         let memory = Memory::of(store, &mut self.worker.reader);
-        // The commit would make room by evicting the keys that it is to move.
+        // Reject the swap now, or the commit would free memory by evicting the keys that it is moving.
         if memory.used - memory.leaving() + demand.memory_bytes > store.memory_max.get() {
             return Err(Error::NotInTransaction { what: NO_ROOM_TO_SWAP }.into());
         }
@@ -98,7 +94,8 @@ impl Attempt {
         self.check_size()
     }
 
-    /// Deletes every key of these databases, and returns them. `too_many` is the refusal.
+    /// Deletes every key of `databases`, and returns the deleted entries. `too_many` is the error message if there are
+    /// too many keys.
     fn take_all(&mut self, databases: Databases, too_many: &'static str) -> Result<Vec<PageItem>, Abort> {
         self.check_long()?;
         let mut left = self.engine.parts().limits.transaction_ops_max;
@@ -128,7 +125,7 @@ impl Attempt {
         Ok(items)
     }
 
-    /// The known keys that are wanted and have a value.
+    /// Returns the tracked keys that match `is_wanted` and currently have a value.
     fn alive(&mut self, is_wanted: impl Fn(&Known) -> bool) -> Result<Vec<PageItem>, Error> {
         let wanted = self.keys.all().iter().filter(|known| is_wanted(known));
         let mut items = Vec::new();
