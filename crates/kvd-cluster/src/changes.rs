@@ -1,4 +1,4 @@
-//! Changes on which all members agree, apart from the membership: the leader, the tokens, and the places of replicas.
+//! Replicated changes other than membership: leadership transfers, token changes and replica placement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +15,12 @@ use crate::rounds::COMMIT_TIMEOUT;
 use crate::types::{Proposal, Types};
 use crate::wire::{Answered, Question};
 
-/// How long the next leader may take to get the entries that it lacks.
+/// How long a leadership transfer waits for its target to catch up.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Has all members know this of tokens. The one that leads goes by it when this returns.
-    ///
-    /// # Errors
-    /// [`Refused`]; [`Refused::Stopped`] where nobody knows whether it came to that.
+    /// Replicates token changes to all members. They are in effect on the leader when this returns. After
+    /// [`Refused::Stopped`], the outcome is unknown.
     pub async fn change_tokens(&self, tokens: Tokens) -> Result<(), Refused> {
         match self.leader() {
             None => Err(Refused::NotLeading),
@@ -43,7 +41,8 @@ impl Cluster {
         let mut others = self.members().into_iter().filter(|member| member.id != self.id());
         if let Some(old) = others.find(|member| self.peers.is_below(member.id, TOKENS_LEVEL)) {
             let (id, address) = (old.id, old.address);
-            let why = format!("member {id} at {address} is of an older version, which knows no tokens of a cluster");
+            let why = format!("member {id} at {address} runs an older version that does not support replicated \
+                 tokens");
             return Err(Refused::Members(why));
         }
         self.decide(Note::Tokens(tokens)).await
@@ -55,42 +54,33 @@ impl Cluster {
         written.map(drop).map_err(|error| refused(&error))
     }
 
-    /// Where the replicas belong, if the members are the nodes of a store with partitions.
+    /// Returns the desired replica placement, or `None` if the cluster has no partitions.
     pub fn layout(&self) -> Option<Arc<Layout>> {
         self.helm.layout()
     }
 
-    /// Has the nodes agree on new places for the replicas.
-    ///
-    /// # Errors
-    /// [`Refused`].
+    /// Commits a new replica placement.
     pub async fn place(&self, places: Vec<Vec<u64>>) -> Result<(), Refused> {
         self.decide(Note::Places(places)).await
     }
 
-    /// Has the nodes agree that this one gives its replicas away.
-    ///
-    /// # Errors
-    /// [`Refused`].
+    /// Marks node `id` as leaving, so that its replicas move to other nodes.
     pub async fn let_leave(&self, id: u64) -> Result<(), Refused> {
         self.decide(Note::Leaves(id)).await
     }
 
-    /// Brings the store's time up to date, and returns whether it is held until the next grant. A time to live would then count
-    /// from the past.
+    /// Advances the store's clock, and returns whether it has stopped at the limit that the log has granted. A TTL set
+    /// now would count from a time in the past.
     pub fn lacks_time(&self) -> bool {
         self.helm.time.is_held()
     }
 
-    /// Has the members grant time, and waits for that or for the end of this member's reign.
+    /// Requests a new time grant, and waits until the clock runs again or this member loses leadership.
     pub async fn gets_time(&self) {
         self.helm.time.runs().await;
     }
 
-    /// Transfers the leadership to the member `to`.
-    ///
-    /// # Errors
-    /// [`Refused`].
+    /// Transfers leadership to member `to`.
     pub async fn transfer(&self, to: u64) -> Result<(), Refused> {
         if self.has_other_data(to) {
             return Err(Refused::Members(format!("the data of member {to} differs from the other members'")));
@@ -105,7 +95,7 @@ impl Cluster {
         self.leads() && !candidates.is_empty() && self.transfer_to_any(&candidates).await.is_ok()
     }
 
-    /// Does the same, but only to a member that reports that it has no problem.
+    /// Transfers leadership to a member that reports itself healthy. Returns whether a transfer has started.
     pub(crate) async fn hand_over_to_healthy(&self) -> bool {
         let healthy = self.other_voters(|member| self.status_of(member.id).is_some() && !member.has_problem);
         !healthy.is_empty() && self.transfer_to_any(&healthy).await.is_ok()
@@ -146,7 +136,7 @@ impl Cluster {
     /// Waits until one of the voters among `candidates` has all entries, and returns its ID. It could not win the election
     /// without them.
     async fn first_current(&self, candidates: &[u64]) -> Result<u64, Refused> {
-        // A new entry also proves that the candidate is reachable. A full disk may take none.
+        // Replicating a new entry also proves that the candidate is reachable. Skip it if the disk is full.
         let last = match self.log.is_full() {
             true => self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0),
             false => self.name().await?,

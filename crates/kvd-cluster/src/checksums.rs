@@ -31,7 +31,7 @@ impl Checksums {
 
     /// Starts to scan the store in the background, as it is at `revision`, for the checkpoint at `index`.
     pub(crate) fn start(&self, engine: &Engine, index: u64, revision: u64) {
-        // An offline replay has no runtime, and nobody to compare with.
+        // An offline replay has no runtime and needs no checksum.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let Some(view) = engine.view().ok().filter(|view| view.revision().0 == revision) else {
             return debug!(index, "skipped a checkpoint: its revision cannot be read");

@@ -15,11 +15,11 @@ const GRANT_MS: u64 = 1_000;
 /// Clocks agree if they differ by at most this many ms.
 const AGREED_MS: u64 = 1_000;
 
-/// A cluster time that is behind gains one part in this many, as NTP slews a clock. A faster rate would shorten times to live.
+/// A cluster clock that is behind runs faster by 1/`SLEW`, as NTP slews a clock. A faster rate would shorten TTLs.
 const SLEW: u32 = 2_000;
 
-/// A jump to clocks that were set forward shortens every time to live. So they must stay ahead for this long, unless they are
-/// ahead by more than `FAR_AHEAD`, as after a suspended machine.
+/// How long the system clocks must stay ahead before the cluster clock jumps to them, which shortens every TTL. It
+/// jumps at once if they are ahead by more than `FAR_AHEAD`, as after a machine was suspended.
 const AHEAD_FOR: Duration = Duration::from_secs(30);
 const FAR_AHEAD: Duration = Duration::from_secs(60);
 

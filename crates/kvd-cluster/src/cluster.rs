@@ -1,5 +1,4 @@
-//! A running member: its store, its log, and the threads and tasks beside them. This file starts and ends them, and reports what
-//! the member knows of its group.
+//! Starts and stops a cluster member (its store, log, threads and tasks), and reports its view of the Raft group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -36,45 +35,39 @@ use crate::transfer::Uploads;
 use crate::types::{Raft, Types};
 use crate::{levels, supervisor};
 
-/// Why a member can't do what it was asked.
+/// The reason why a member rejected or could not complete a request.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Refused {
-    /// Another member leads, or none.
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeading,
-    /// Most members did not answer.
-    #[error("most members of the cluster can't be reached")]
+    #[error("cannot reach a quorum of the cluster")]
     NoMajority,
-    /// The members were not changed.
-    #[error("the members stay as they are: {0}")]
+    #[error("the membership is unchanged: {0}")]
     Members(String),
-    /// The member has stopped.
     #[error("this member has stopped: {0}")]
     Stopped(String),
 }
 
-/// What is known of a member.
+/// The status of a member, as seen by the local member.
 #[derive(Clone, Debug)]
 pub struct About {
-    /// Its number.
     pub id: u64,
-    /// Where others reach it.
+    /// The peer address.
     pub address: String,
-    /// Whether it is the one that leads.
     pub leads: bool,
-    /// Whether it counts for a majority.
+    /// Whether the member is a voter rather than a learner.
     pub votes: bool,
-    /// Entries of the log that it lacks. Only the member that leads knows.
+    /// The replication lag in log entries. Only available on the leader.
     pub behind: Option<u64>,
-    /// How long ago it was heard of, likewise.
+    /// The time since the member last responded. Only available on the leader.
     pub heard: Option<Duration>,
-    /// How far its clock is ahead of this member's, in ms, as far as this one knows.
+    /// The estimated offset of the member's clock from the local clock, in ms. Positive if it is ahead.
     pub clock_ahead_ms: Option<i64>,
-    /// Whether it reports a problem, such as a full disk. Only the leader knows.
+    /// Whether the member reports a problem, such as a full disk. Only available on the leader.
     pub has_problem: bool,
 }
 
-/// A member of a cluster.
+/// The local member of a Raft cluster.
 pub struct Cluster {
     engine: Engine,
     pub(crate) helm: Arc<Helm>,
@@ -84,9 +77,9 @@ pub struct Cluster {
     reads: Reads,
     pub(crate) peers: Peers,
     leader: watch::Receiver<Leader>,
-    /// Set when a leader has counted on this member since it began.
+    /// Set once a leader has replicated to this member since it started.
     pub(crate) is_counted_on: watch::Sender<bool>,
-    /// Set when the member has stopped taking part in Raft, because it has halted, failed or ended.
+    /// Set when the member has stopped taking part in Raft, because it has halted, failed or shut down.
     pub(crate) has_left: watch::Sender<bool>,
     pub(crate) heard: Arc<Heard>,
     pub(crate) begun: Instant,
@@ -102,7 +95,7 @@ pub struct Cluster {
     pub(crate) shared_settings: Mutex<BTreeMap<String, String>>,
     /// The members whose checksum differed when it was last compared.
     pub(crate) diverged: Mutex<BTreeSet<u64>>,
-    /// Until it ends.
+    /// `None` after shutdown.
     threads: Mutex<Option<Threads>>,
 }
 
@@ -130,10 +123,8 @@ impl Store for Beside {
 }
 
 impl Cluster {
-    /// Begins a member's work, in a runtime of several threads.
-    ///
-    /// # Errors
-    /// Its log can't be read, or the system gives no thread.
+    /// Starts the member. Requires a multi-threaded tokio runtime. Fails if the log cannot be read or a thread cannot
+    /// be spawned.
     pub async fn start(
         member: Member,
         disk: Arc<dyn Disk>,
@@ -204,17 +195,15 @@ impl Cluster {
         self.election_timeout
     }
 
-    /// Its store.
     pub fn engine(&self) -> &Engine {
         &self.engine
     }
 
-    /// This member's number.
     pub fn id(&self) -> u64 {
         self.log.id()
     }
 
-    /// The member that leads, as far as this one knows, and where others reach it.
+    /// Returns the ID and peer address of the last known leader.
     pub fn leader(&self) -> Option<(u64, Peer)> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -223,27 +212,26 @@ impl Cluster {
         Some((leader, peer))
     }
 
-    /// Whether this member decides.
+    /// Returns whether this member is the leader and accepts writes.
     pub fn leads(&self) -> bool {
         self.reign().is_some()
     }
 
-    /// The reign of this member, if it has one. None has the number of another.
+    /// Returns the unique ID of this member's current leadership, or `None` on a follower.
     pub fn reign(&self) -> Option<u64> {
         self.helm.own_reign().map(|reign| reign.number)
     }
 
-    /// How often the members have voted.
     pub fn term(&self) -> u64 {
         self.raft.metrics().borrow_watched().current_term
     }
 
-    /// The newest entry that the store has.
+    /// Returns the index of the last applied log entry.
     pub fn applied(&self) -> u64 {
         self.helm.applied()
     }
 
-    /// Waits until the store is to be opened again, since another member's snapshot has come.
+    /// Waits until a snapshot from the leader has been installed, after which the store must be reopened.
     pub async fn is_replaced(&self) {
         let is_replaced = self.threads().as_ref().map(|threads| threads.is_replaced.clone());
         let is_so = match is_replaced {
@@ -251,51 +239,52 @@ impl Cluster {
             None => false,
         };
         if !is_so {
-            // It has ended.
+            // The member has shut down.
             pending().await
         }
     }
 
-    /// Waits until this member leads, or another one that leads counts on it.
+    /// Waits until this member is the leader or a leader replicates to it.
     pub async fn is_counted(&self) {
         let (mut reigns, mut followed) = (self.helm.reigns(), self.is_counted_on.subscribe());
-        // Neither ends before this.
+        // Both senders outlive this call, so neither wait can fail.
         tokio::select! {
             _ = reigns.wait_for(Option::is_some) => {}
             _ = followed.wait_for(|is_counted_on| *is_counted_on) => {}
         }
     }
 
-    /// Waits until this member is none any more.
+    /// Waits until this member has been removed from the cluster.
     pub async fn is_removed(&self) {
         if self.peers.is_removed.subscribe().wait_for(|is_removed| *is_removed).await.is_err() {
             pending().await
         }
     }
 
-    /// What reads wait for.
+    /// Returns the handle that linearizable reads wait on.
     pub fn reads(&self) -> &Reads {
         &self.reads
     }
 
-    /// The same for a thread that has a runtime of its own, which calls this. `number` is no other thread's, and not 0.
+    /// Creates a read index handle for the calling thread, which has its own runtime. `number` must be nonzero and
+    /// unique to the thread.
     pub fn reads_of(&self, number: usize) -> Reads {
         Reads::start(&self.about_reads, number)
     }
 
-    /// Waits until readers see this commit here.
+    /// Waits until `revision` is visible to readers on this member.
     pub async fn shows(&self, revision: Revision) {
         self.helm.shows(revision).await;
     }
 
     /// Records that the store has taken a snapshot, and purges the log if that is due.
     pub async fn snapshot_made(&self) {
-        self.unpurged_snapshots.fetch_add(1, Ordering::Relaxed); // no partner: the count stands for nothing else
+        self.unpurged_snapshots.fetch_add(1, Ordering::Relaxed); // no partner: the count guards no other data
         self.purge_if_due().await;
     }
 
-    /// A member that downloads a snapshot needs the entries after it, so the purge waits for one more snapshot if the disk
-    /// allows.
+    /// Purges the log if a snapshot was taken. A member that is downloading a snapshot needs the entries after it, so
+    /// during a download the purge waits for one more snapshot, unless the disk is full.
     pub(crate) async fn purge_if_due(&self) {
         let tolerated = u64::from(self.uploads.are_active() && !self.log.is_full());
         let due = |count| (count > tolerated).then_some(0);
@@ -322,7 +311,7 @@ impl Cluster {
     }
 
     pub(crate) async fn has_left(&self) {
-        // The sender is here.
+        // Cannot fail, because `self` holds the sender.
         let _ = self.has_left.subscribe().wait_for(|has_left| *has_left).await;
     }
 
@@ -340,12 +329,12 @@ impl Cluster {
         self.raft.server_metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
 
-    /// Where others reach this member, as they know it.
+    /// Returns this member's peer address as recorded in the membership.
     pub fn peer(&self) -> Option<Peer> {
         self.helm.members().peer(self.id()).cloned()
     }
 
-    /// All members, in order of their numbers.
+    /// Returns all members, ordered by ID.
     pub fn members(&self) -> Vec<About> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -364,12 +353,12 @@ impl Cluster {
         membership.nodes().map(about).collect()
     }
 
-    /// Who decides, and when that changes.
+    /// Subscribes to leader changes.
     pub fn leaders(&self) -> watch::Receiver<Leader> {
         self.leader.clone()
     }
 
-    /// Ends a member's work, in order. The store is closed.
+    /// Shuts the member down gracefully and closes the store.
     pub async fn end(&self) {
         let Some(Threads { log, rounds, supervisor, is_replaced }) = self.threads().take() else { return };
         supervisor.abort();
@@ -382,7 +371,7 @@ impl Cluster {
         }
         self.leave_raft().await;
         self.log.close();
-        // It writes what is left.
+        // The log thread writes its pending entries before it exits.
         let _ = tokio::task::spawn_blocking(move || log.join()).await;
     }
 
@@ -391,12 +380,12 @@ impl Cluster {
     }
 }
 
-/// The newest entry that a member is known to have. Only the one that leads knows.
+/// Returns the highest log index known to be stored on member `id`. Only available on the leader.
 pub(crate) fn sent_to(metrics: &RaftMetrics<Types>, id: u64) -> Option<u64> {
     metrics.replication.as_ref()?.get(&id)?.as_ref().map(|sent| sent.index())
 }
 
-/// How long ago a member was heard of, likewise.
+/// Returns the time since member `id` last responded. Only available on the leader.
 fn heard_of(metrics: &RaftMetrics<Types>, id: u64) -> Option<Duration> {
     metrics.heartbeat.as_ref()?.get(&id)?.as_ref().map(|heard| heard.elapsed())
 }

@@ -1,4 +1,4 @@
-//! Between openraft's entries and the journal's.
+//! Converts log entries between openraft's and the journal's representations.
 
 use std::io;
 
@@ -9,7 +9,6 @@ use openraft::EntryPayload;
 use crate::note::{At, Members, Note};
 use crate::types::{Entry, Proposal};
 
-/// As the journal has it.
 pub(crate) fn to_log(entry: &Entry) -> LogEntry {
     let At { term, index } = At::from(&entry.log_id);
     let encoded = match &entry.payload {
@@ -20,24 +19,19 @@ pub(crate) fn to_log(entry: &Entry) -> LogEntry {
     LogEntry { index: Revision(index), term: to_term(term), encoded }
 }
 
-/// A term as it is on disk: with ten elections in a second its 32 bits last for thirteen years.
+/// Narrows a term to the 32 bits stored on disk. At ten elections per second, they last 13 years.
 pub(crate) fn to_term(term: u64) -> u32 {
-    u32::try_from(term).expect("terms grow by elections")
+    u32::try_from(term).expect("a term fits in 32 bits")
 }
 
-/// As openraft has it.
-///
-/// # Errors
-/// It is of a newer version, which has something that this one must know.
+/// Converts a journal entry for openraft. Fails if a newer version wrote an entry that this version does not
+/// understand.
 pub(crate) fn from_log(entry: LogEntry) -> io::Result<Entry> {
     let at = At { term: entry.term.into(), index: entry.index.0 };
     from_encoded(at, entry.encoded)
 }
 
-/// The same of an entry that comes from another member.
-///
-/// # Errors
-/// As `from_log`.
+/// Decodes an entry received from another member. Fails if the entry needs a newer version.
 pub(crate) fn from_encoded(at: At, encoded: Encoded) -> io::Result<Entry> {
     let payload = match Note::of(&encoded)? {
         Note::Blank => EntryPayload::Blank,

@@ -17,14 +17,14 @@ pub(crate) struct Followers(Mutex<BTreeMap<u64, Follower>>);
 pub(crate) struct Follower {
     /// A term in which this member was the leader, and the highest index that the follower acknowledged in it.
     acknowledged: Option<At>,
-    /// When the newest request that it acknowledged in that term was sent.
+    /// The send time of the newest request that the follower acknowledged in that term.
     renewed: Option<Instant>,
     pub(crate) has_lost_log: bool,
     /// The ID of another member that now responds at the follower's address.
     pub(crate) displaced_by: Option<u64>,
     /// The last request proved that the follower is not running at its address.
     pub(crate) is_absent: bool,
-    /// Its newest status, and when that arrived. Older versions send none.
+    /// The follower's latest status and its arrival time. Older versions send no status.
     pub(crate) status: Option<(Instant, Status)>,
 }
 
@@ -53,7 +53,7 @@ impl Followers {
         visit(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default())
     }
 
-    /// Forgets all lost logs, because another leader now judges the followers. It may have caught them up.
+    /// Clears all lost-log flags, because another member is now the leader and may have caught those followers up.
     pub(crate) fn defer_to_leader(&self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).values_mut().for_each(|one| one.has_lost_log = false);
     }

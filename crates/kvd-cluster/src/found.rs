@@ -1,4 +1,4 @@
-//! How a store becomes a member: the first one of a new cluster where it is, others with a snapshot of that.
+//! Bootstraps a cluster. The first member converts its store in place, and later members start from its snapshot.
 
 use std::io;
 use std::sync::Arc;
@@ -13,18 +13,14 @@ use crate::helm::Helm;
 use crate::layout::Layout;
 use crate::note::{At, Ballot, Known, Members, Peer, RECORDS_LEVEL, Remembered, to_bytes};
 
-/// Makes the store of a directory the first member of a cluster. It keeps its keys, revisions and epoch.
-///
-/// # Errors
-/// As of [`Engine::recover`]. Whatever was changed, the store can still start alone, and this can be tried again.
+/// Converts a standalone store into the first member of a new cluster, keeping its keys, revisions and epoch. After an
+/// error, the store can still start standalone and the conversion can be retried.
 pub fn found(disk: &Arc<dyn Disk>, config: Config, options: Options, peer: Peer, now_ms: u64) -> Result<(), Error> {
     found_with(None, disk, config, options, peer, now_ms)
 }
 
-/// The same for the first node of a store with partitions. The nodes' own store stays empty: they agree on the layout.
-///
-/// # Errors
-/// As [`found`].
+/// Bootstraps the first node of a partitioned cluster. The nodes' Raft group stores no keys and only replicates the
+/// layout.
 pub fn found_nodes(
     partitions: Partitions,
     disk: &Arc<dyn Disk>,
@@ -46,10 +42,11 @@ fn found_with(
 ) -> Result<(), Error> {
     let (engine, _) = Engine::recover(config, Arc::clone(disk), options, now_ms, 1, &|_| {})?;
     let mut worker = engine.worker();
-    // The first of all numbers: others are named by an entry each, which comes later.
+    // The first member has the lowest ID. Later members use the index of the log entry that admits them.
     let known = Known { now_ms, until_ms: now_ms, members: Members::first(FIRST, peer), layout, ..Known::default() };
     let revision = engine.last().0.max(1);
-    // The store may have other databases than 0 already, and its clients must not wait for an agreement on any level.
+    // The store may already use databases other than 0, so enable the feature levels now instead of waiting for
+    // agreement.
     let known = Known { members_at: Some(At { term: 0, index: revision }), level: RECORDS_LEVEL, ..known };
     engine.make_first_snapshot(&mut worker, known.to_bytes(), now_ms)?;
     drop(worker);
@@ -59,13 +56,9 @@ fn found_with(
     remember(log(disk, options, now_ms)?, FIRST, now_ms)
 }
 
-/// The first member's number.
 const FIRST: u64 = 1;
 
-/// Begins the log of another member in an empty directory. It needs a snapshot of the cluster before it can start.
-///
-/// # Errors
-/// As of [`Recovery`].
+/// Creates the log of a joining member in an empty directory. The member needs a snapshot before it can start.
 pub(crate) fn join(disk: &Arc<dyn Disk>, options: Options, id: u64, now_ms: u64) -> Result<Writer, Error> {
     remember(log(disk, options, now_ms)?, id, now_ms)?;
     log(disk, options, now_ms)
@@ -75,24 +68,21 @@ pub(crate) fn log(disk: &Arc<dyn Disk>, options: Options, now_ms: u64) -> Result
     Recovery::open(Arc::clone(disk), options)?.replicate().load(&mut Nothing)?.resume(now_ms)
 }
 
-/// What a lone member had.
+/// The state recovered from a single surviving member.
 #[derive(Clone, Copy, Debug)]
 pub struct Recovered {
-    /// The newest entry of its log: that of the highest term, and of those the highest entry, has it all.
+    /// The term of the last log entry. The member with the highest `(term, entry)` has the most complete log.
     pub term: u64,
-    /// See above.
     pub entry: u64,
-    /// The newest commit.
+    /// The revision of the last commit.
     pub revision: Revision,
-    /// Keys.
     pub keys: u64,
 }
 
-/// Makes a new cluster in an empty directory of what a member has in `from`, also of what no majority was known to have. It is a
-/// store of its own from then on, whose first member is reached at `peer`; the other members of `from` are none here.
+/// Creates a new cluster in the empty directory `to` from the member data in `from`, including entries not known to be
+/// committed. The new cluster has one member, at `peer`, and excludes the old members.
 ///
-/// # Errors
-/// As of [`Engine::recover_member`]; or `from` is of a store by itself.
+/// Fails if `from` cannot be recovered or belongs to a standalone server.
 pub fn recover(
     from: &Arc<dyn Disk>,
     to: &Arc<dyn Disk>,
@@ -115,7 +105,7 @@ pub fn recover(
     let members_at = Some(At { term, index });
     let known = Known { members: Members::first(FIRST, peer), members_at, ..known };
     let mut log = join(to, options, FIRST, now_ms)?;
-    // Its next vote has to be newer than the log.
+    // The member's next vote must be newer than its log.
     let vote = Some(Ballot { term, member: FIRST, is_committed: false });
     log.save_hard_state(to_bytes(&Remembered { id: FIRST, vote, ..Remembered::default() }).into())?;
     let shared = SharedState { revision, note: known.to_bytes() };
@@ -129,7 +119,7 @@ fn remember(mut writer: Writer, id: u64, now_ms: u64) -> Result<(), Error> {
     writer.close(now_ms)
 }
 
-/// What is there is read when the member starts.
+/// A loader that discards everything. The data is loaded later, when the member starts.
 struct Nothing;
 
 impl Load for Nothing {

@@ -43,7 +43,8 @@ pub(crate) fn check_entry(committed: At, entry: At) -> Result<(), Halt> {
     if is_too_new || is_too_old { Err(contradiction(committed, entry)) } else { Ok(()) }
 }
 
-/// Checks the same for `end`, the leader's last entry of one term. Snapshots list such entries in place of the log.
+/// Checks that a log can contain both `committed` and `end`, the leader's last entry of a term. Snapshots list such
+/// entries in place of the log.
 pub(crate) fn check_term_end(committed: At, end: At) -> Result<(), Halt> {
     if end.term == committed.term && end.index < committed.index {
         return Err(contradiction(committed, end));

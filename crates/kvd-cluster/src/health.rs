@@ -22,7 +22,6 @@ pub struct Health {
     /// The number of voters that are reachable and up to date, including the leader.
     #[n(1)]
     pub current: u32,
-    /// Everything that needs attention.
     #[n(2)]
     pub alarms: Vec<Alarm>,
 }
@@ -144,7 +143,7 @@ impl Cluster {
         if member.id == self.id() {
             return None;
         }
-        // Relaxed: no partner, the index stands for nothing else.
+        // Relaxed: no partner, the index guards no other data.
         let expected = self.expected_index.load(Ordering::Relaxed).max(reign.number);
         let is_behind = {
             let metrics = self.raft.metrics();
@@ -190,7 +189,8 @@ impl Cluster {
     }
 }
 
-/// Memory limits may differ by 2%, because a percentage comes to slightly different sizes even on machines of the same model.
+/// Compares a setting. Memory limits may differ by 2%, because a percentage yields slightly different sizes even on
+/// identical machines.
 fn is_same_setting(name: &str, expected: &str, found: &str) -> bool {
     match (name, expected.parse::<u64>(), found.parse::<u64>()) {
         ("memory.max", Ok(expected), Ok(found)) => expected.abs_diff(found) <= expected / 50,
@@ -206,6 +206,6 @@ fn settings_problem(leader: &BTreeMap<String, String>, member: &BTreeMap<String,
             Some(format!("{name} is {found} on the member and {expected} on the leader"))
         })
         .collect();
-    let advice = "The settings of whichever member leads apply to all data, so make them equal";
+    let advice = "The current leader's settings apply to all data, so make them equal";
     (!differences.is_empty()).then(|| problem("settings-differ", format!("{}. {advice}", differences.join("; "))))
 }

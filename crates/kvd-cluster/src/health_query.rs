@@ -23,10 +23,8 @@ pub enum HealthUnknown {
 }
 
 impl Cluster {
-    /// Returns the health of the group as its leader sees it.
-    ///
-    /// # Errors
-    /// No leader responded, or the leader does not understand the request.
+    /// Returns the health of the group as its leader sees it. Fails if no leader responds or the leader is too old to
+    /// report it.
     pub async fn health_from_leader(&self) -> Result<Health, HealthUnknown> {
         let is_follower = matches!(*self.leaders().borrow(), Leader::There(_));
         let Some((id, leader)) = self.leader().filter(|_| is_follower) else {

@@ -1,14 +1,17 @@
-//! The helm of this member's store: its own commits steer it while it leads, and those of the log while it follows. Owns the
-//! order of both: whatever changes hands does so between two entries of the log.
+//! Applies committed Raft entries to the store, and switches the store between leader and follower mode. A switch
+//! always happens between two log entries.
 //!
-//! **A reign** is the time in which a member decides. It begins with an entry of its own, and is named by that entry's index. A
-//! round of an earlier reign is void on every member. A round of the current reign that does not begin at the next revision
-//! proves that this member's store differs from the leader's, and halts the member.
+//! A leader executes writes first and replicates them afterwards in batches. A follower applies the writes from the
+//! log.
 //!
-//! | an entry | in the open reign of this member | else |
+//! A **leadership** starts with a dedicated entry, whose index is the leadership ID. Every member ignores a batch from
+//! an earlier leadership. A batch from the current leadership that does not start at the next revision proves that this
+//! member's store differs from the leader's, and halts the member.
+//!
+//! | Entry | On the leader | On a follower |
 //! |---|---|---|
-//! | opens a reign | what is not decided is taken back | |
-//! | a round of that reign | its commits are here already: readers see them | its commits are applied |
+//! | starts a leadership | uncommitted writes are discarded | |
+//! | batch of the current leadership | its writes, already executed, become visible | its writes are applied |
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -32,69 +35,66 @@ use crate::records;
 use crate::timekeeper::Timekeeper;
 use crate::types::{Entry, Outcome, Proposal};
 
-/// Bytes of commits from which on a round goes on in another entry.
+/// The size in bytes above which a batch is split into several log entries.
 const ENTRY_BYTES: usize = 1 << 20;
 
-/// A reign of this member.
+/// A period during which this member is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reign {
-    /// The entry with which it begins: no other one has this number.
+    /// The leadership ID, which is the index of the log entry that started the leadership.
     pub(crate) number: u64,
-    /// In which this member was elected.
+    /// The term in which this member was elected.
     pub(crate) term: u64,
     pub(crate) began: Instant,
 }
 
-/// What is decided and applied.
+/// The last applied log entry, and the revision that is visible to readers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shown {
-    /// The newest entry,
     pub(crate) at: At,
-    /// and the newest commit.
     pub(crate) revision: u64,
 }
 
-/// Who steers.
+/// Applies the Raft log to the store and tracks this member's leadership.
 pub(crate) struct Helm {
     engine: Engine,
     pub(crate) time: Timekeeper,
     pub(crate) checksums: Checksums,
     state: Mutex<State>,
-    /// An entry was applied, or a reign has ended; with `state`.
+    /// Notified when an entry is applied or leadership ends. Used with the `state` mutex.
     moved: Condvar,
-    /// The reign of this member, if it has one.
+    /// This member's current leadership, or `None` on a follower.
     reign: watch::Sender<Option<Reign>>,
-    /// What readers see.
     shown: watch::Sender<Shown>,
     members: watch::Sender<Arc<Members>>,
     layout: watch::Sender<Option<Arc<Layout>>>,
     on_tokens: OnTokens,
-    /// Each [`InReign`](crate::InReign) has a clone.
+    /// Counts unfinished leader operations: each [`InReign`](crate::InReign) holds a clone.
     pub(crate) unfinished: Arc<()>,
-    /// Names the partition in the log.
+    /// The tracing span that adds the partition to log lines.
     pub(crate) span: Span,
 }
 
-/// Is told all changes of tokens so far, whenever there are more.
+/// A callback that receives all accumulated token changes whenever one is added.
 pub type OnTokens = Box<dyn Fn(&Tokens) + Send + Sync>;
 
 struct State {
     worker: Worker,
-    /// The newest entry that was applied, and the newest commit up to there.
+    /// The index of the last applied entry. `revision` is the last commit up to that entry.
     index: u64,
     revision: u64,
     known: Known,
-    /// By which this member will know its own next reign.
+    /// The random number that identifies the entry with which this member proposed to start its leadership.
     awaited: Option<u64>,
-    /// While this member decides.
+    /// Set while this member is the leader.
     own: Option<Own>,
     is_ending: bool,
 }
 
-/// What the reign of this member has.
+/// State that exists only on the leader.
 struct Own {
     reign: u64,
-    /// The round that is under way.
+    /// The commits that are being replicated.
     sealed: Vec<Batch>,
 }
 
@@ -136,31 +136,28 @@ impl Helm {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The newest entry that was applied.
+    /// Returns the index of the last applied entry.
     pub(crate) fn applied(&self) -> u64 {
         self.state().index
     }
 
-    /// What all members understand.
+    /// Returns the feature level that all members support.
     pub(crate) fn level(&self) -> u32 {
         self.state().known.level
     }
 
-    /// How many members vote.
     pub(crate) fn voters_count(&self) -> usize {
         self.members.borrow().voters_count()
     }
 
-    /// The newest entry that was applied, and what is known there.
+    /// Returns the index of the last applied entry and the cluster metadata at that index.
     pub(crate) fn known(&self) -> (u64, Known) {
         let state = self.state();
         (state.index, state.known.clone())
     }
 
-    /// The next entry, which most members have.
-    ///
-    /// # Errors
-    /// The store can't go on: it is no copy of the others'.
+    /// Applies the next committed entry. An error means that the store cannot continue, for example because it has
+    /// diverged.
     pub(crate) fn apply(&self, entry: &Entry) -> io::Result<Outcome> {
         let mut state = self.state();
         let at = At::from(&entry.log_id);
@@ -194,15 +191,16 @@ impl Helm {
                 Note::Level(level) => {
                     state.known.level = state.known.level.max(level);
                     self.engine.allow_databases(state.known.level >= DATABASES_LEVEL);
-                    info!(parent: &self.span, level, "all members understand this");
+                    info!(parent: &self.span, level, "all members support a new feature level");
                     Outcome::Done
                 }
                 #[cfg(feature = "next")]
                 Note::MadeUp => {
-                    info!("an entry of the next version");
+                    info!("applied a test entry of the next version");
                     Outcome::Done
                 }
-                Note::Blank | Note::Members(_) => return Err(io::Error::other("an entry is not what it says")),
+                Note::Blank | Note::Members(_) => return Err(io::Error::other("the entry's payload does not match \
+                     its type")),
             },
         };
         let last_index = std::mem::replace(&mut state.index, at.index);
@@ -222,7 +220,7 @@ impl Helm {
         Outcome::Done
     }
 
-    /// Where the replicas belong; none without partitions.
+    /// Returns the desired replica placement, or `None` if the cluster has no partitions.
     pub(crate) fn layout(&self) -> Option<Arc<Layout>> {
         self.layout.borrow().clone()
     }
@@ -237,13 +235,13 @@ impl Helm {
             state.own = Some(Own { reign, sealed: Vec::new() });
             self.engine.lead();
             self.reign.send_replace(Some(Reign { number: reign, term: at.term, began: Instant::now() }));
-            info!(parent: &self.span, reign, revision = state.revision, "this member leads");
+            info!(parent: &self.span, reign, revision = state.revision, "this member is now the leader");
         }
         Ok(Outcome::Done)
     }
 
     fn round(&self, state: &mut State, round: Round, marks: &[ByteVec], proposal: &Proposal) -> io::Result<Outcome> {
-        // The round of a deposed leader may arrive after its successor's first entry.
+        // A deposed leader's batch may arrive after its successor's first entry.
         if round.reign < state.known.reign {
             return Ok(Outcome::Void);
         }
@@ -257,7 +255,7 @@ impl Helm {
                 self.engine.show(std::mem::take(&mut own.sealed));
             }
         } else {
-            // Of this member's reign before, or of another's.
+            // The batch is not from a leadership that this member currently holds, so apply its commits.
             self.close(state)?;
             for commit in proposal.encoded.commits() {
                 // A leader without history records no time. The entry's time is also the same on every member.
@@ -265,7 +263,7 @@ impl Helm {
                 let applied = self.engine.apply_at(&mut state.worker, commit.revision, time_ms, &commit.effects);
                 applied.map_err(|error| diverged(commit.revision, &error))?;
             }
-            // Not before: readers' time moves with what they see.
+            // Advance the clock only after applying, so that readers see the time and the data change together.
             self.engine.tick_to(Now::at(round.now_ms));
             self.engine.show(self.engine.seal().1);
         }
@@ -274,7 +272,7 @@ impl Helm {
         Ok(Outcome::Done)
     }
 
-    /// Ends this member's reign, if it has one: the store becomes what was decided.
+    /// Ends this member's leadership, if any, and rolls the store back to the committed state.
     fn close(&self, state: &mut State) -> io::Result<()> {
         let Some(own) = state.own.take() else { return Ok(()) };
         self.reign.send_replace(None);
@@ -283,41 +281,42 @@ impl Helm {
             return Ok(());
         }
         self.engine.take_back(&mut state.worker, &own.sealed);
-        // Of a round in several entries, some may be decided: readers were to see them with the others.
+        // If a batch was split into several entries, some may be committed but not yet visible. Apply those again.
         for batch in own.sealed.iter().take_while(|batch| batch.revision.0 <= state.revision) {
             let time_ms = batch.encoded().time_ms();
             let applied = self.engine.apply_at(&mut state.worker, batch.revision, time_ms, &batch.effects());
             applied.map_err(|error| diverged(batch.revision, &error))?;
         }
         self.engine.show(self.engine.seal().1);
-        info!(parent: &self.span, reign = own.reign, revision = state.revision, "this member does not lead any more");
+        info!(parent: &self.span, reign = own.reign, revision = state.revision, "this member is no longer the leader");
         Ok(())
     }
 
-    /// Returns the note that starts a leadership, and remembers its random number to recognize the entry later.
+    /// Returns the control entry that starts a leadership, and remembers its random number to recognize the entry
+    /// later.
     pub(crate) fn await_reign(&self, awaited: u64) -> Note {
         let mut state = self.state();
         state.awaited = Some(awaited);
         Note::Opens(awaited, state.known.opening)
     }
 
-    /// The reign of this member, if it has one.
+    /// Returns this member's current leadership, or `None` on a follower.
     pub(crate) fn own_reign(&self) -> Option<Reign> {
         *self.reign.borrow()
     }
 
-    /// The same, for those who wait for a change.
+    /// Subscribes to changes of this member's leadership.
     pub(crate) fn reigns(&self) -> watch::Receiver<Option<Reign>> {
         self.reign.subscribe()
     }
 
-    /// Waits until readers see this commit here.
+    /// Waits until `revision` is visible to readers on this member.
     pub(crate) async fn shows(&self, revision: Revision) {
-        // The sender is here.
+        // Cannot fail, because `self` holds the sender.
         let _ = self.shown.subscribe().wait_for(|shown| shown.revision >= revision.0).await;
     }
 
-    /// Waits for a while until this entry is applied, if there is one. Returns the newest that is.
+    /// Waits up to `within` for the entry at `index`, if given, to be applied. Returns the last applied entry.
     pub(crate) async fn applies(&self, index: Option<u64>, within: Duration) -> At {
         let mut shown = self.shown.subscribe();
         let is_there = shown.wait_for(|shown| index.is_none_or(|index| shown.at.index >= index));
@@ -325,17 +324,17 @@ impl Helm {
         self.shown.borrow().at
     }
 
-    /// What readers see, and each change of it.
+    /// Subscribes to changes of the last applied entry and the visible revision.
     pub(crate) fn shown(&self) -> watch::Receiver<Shown> {
         self.shown.subscribe()
     }
 
-    /// All members, as of the newest entry.
+    /// Returns the membership as of the last applied entry.
     pub(crate) fn members(&self) -> Arc<Members> {
         Arc::clone(&self.members.borrow())
     }
 
-    /// Ends this member's reign, for want of others who agree.
+    /// Steps down as leader, for example after losing the quorum.
     pub(crate) fn give_up(&self) {
         let mut state = self.state();
         state.awaited = None;
@@ -346,25 +345,25 @@ impl Helm {
         self.moved.notify_all();
     }
 
-    /// Whether the member ends.
     pub(crate) fn is_ending(&self) -> bool {
         self.state().is_ending
     }
 
-    /// Nobody waits here any more.
+    /// Shuts the applier down and wakes all waiters.
     pub(crate) fn end(&self) {
         self.state().is_ending = true;
         self.checksums.end();
         self.give_up();
-        // Whoever waits for the next one learns that there is none.
+        // Wake the tasks that wait for a leadership change.
         self.reign.send_replace(None);
     }
 
-    /// As [`kvd_engine::ReplicatedLog::decided`], but for this member's disk.
+    /// Waits until `commit` is committed, and returns the applied index and the shared state for a snapshot. Unlike
+    /// [`kvd_engine::ReplicatedLog::decided`], it does not wait for the local fsync.
     pub(crate) fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)> {
         let mut state = self.state();
         while state.revision < commit.0 {
-            // Without a reign nothing is under way that could come.
+            // On a follower no writes are in flight, so do not wait for a commit that the store lacks.
             if state.is_ending || state.own.is_none() && self.engine.last() < commit {
                 return None;
             }
@@ -374,13 +373,13 @@ impl Helm {
         Some((Revision(state.index), shared))
     }
 
-    /// The next round: what was committed since the last one, which is decided. None outside of a reign, and none where there is
-    /// nothing to decide.
+    /// Collects the commits made since the previous batch, which must be committed by now, into proposals. Returns
+    /// `None` on a follower or if there is nothing to replicate.
     pub(crate) fn next_round(&self) -> Option<Vec<Proposal>> {
         let mut state = self.state();
         let State { own, revision, .. } = &mut *state;
         let own = own.as_mut()?;
-        assert!(own.sealed.is_empty(), "one round at a time");
+        assert!(own.sealed.is_empty(), "only one batch may be in flight");
         self.engine.set_history_time(self.time.agreed_ms().unwrap_or(0));
         let (_, mut batches) = self.engine.seal();
         if batches.is_empty() && !self.time.needs_entry() {
@@ -427,6 +426,6 @@ impl Helm {
 
 fn diverged(revision: Revision, error: &NotApplied) -> io::Error {
     let reason = format!("commit {revision} of the log cannot be applied: {error}");
-    // The other errors also occur in a store that is closing, and a restart cures them.
+    // The other errors also occur in a store that is closing, and a restart fixes them.
     if *error == NotApplied::Diverged { Halt::diverged(reason) } else { io::Error::other(reason) }
 }

@@ -1,4 +1,5 @@
-//! How a machine comes to a cluster that runs: it gets a number, the newest snapshot, then the log, and at last a vote.
+//! Joins a running cluster. The new member gets an ID, downloads the latest snapshot, catches up on the log, and
+//! finally becomes a voter.
 
 use std::io;
 use std::sync::Arc;
@@ -13,27 +14,27 @@ use crate::peers::{ANY_MEMBER, Carrier, Kind, Peers};
 use crate::transfer::{download, first_part};
 use crate::wire::{Answered, Question};
 
-/// How long a member may take to answer: it has the new one catch up, and then give it a vote.
+/// The timeout of a join request. It is long because the leader waits for the new member to catch up before promoting
+/// it.
 const ASK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the members may take to agree on a leader, and to be reached.
+/// How long to keep retrying while the cluster is unreachable or has no leader.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Between two tries.
+/// The delay between retries.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Members that are asked one after the other, each naming the next: more would be a circle.
+/// The maximum number of redirects to follow when looking for the leader. More would indicate a loop.
 const HOPS_MAX: usize = 5;
 
 /// The leader's reason for not promoting a learner yet. The learner keeps asking for as long as it gets this response.
 pub(crate) const CATCHING_UP: &str = "the new member is still catching up";
 
-/// Makes an empty directory that of a new member, who starts with it. `members` are addresses of some that are there.
-/// `after_part` is called between the parts of the snapshot.
+/// Initializes an empty directory for a new member. `members` are the addresses of existing members. `after_part` is
+/// called after each part of the snapshot.
 ///
-/// # Errors
-/// [`NotConnected`](io::ErrorKind::NotConnected) if the cluster did not respond, so that a later attempt may succeed. Any other
-/// kind is an error of the local disk.
+/// Fails with [`NotConnected`](io::ErrorKind::NotConnected) if the cluster did not respond, in which case a retry may
+/// succeed. Any other kind is an error of the local disk.
 pub async fn join(
     carrier: Arc<dyn Carrier>,
     members: &[String],
@@ -58,10 +59,8 @@ pub async fn join(
     arriving.finish(Revision(at.index)).map_err(io::Error::other)
 }
 
-/// Asks the member that leads, by way of any other, until it has answered. Returns where that is, and its answer.
-///
-/// # Errors
-/// None was reached for a while, or none leads.
+/// Sends a request to the leader, found through any of `members`, and returns the leader's address and its response.
+/// Retries until `PATIENCE` has elapsed.
 pub(crate) async fn ask_leader(peers: &Peers, members: &[String], question: &Question) -> io::Result<(Peer, Answered)> {
     let mut until = Instant::now() + PATIENCE;
     loop {
@@ -98,5 +97,5 @@ async fn ask_by_way_of(peers: &Peers, address: &str, question: &Question) -> io:
             answered => return Ok((peer, answered)),
         }
     }
-    Err(io::Error::other("the members don't agree on which of them leads"))
+    Err(io::Error::other("the members disagree about which one is the leader"))
 }

@@ -1,4 +1,4 @@
-//! Where commits are decided, as far as a member knows: what openraft says of the others, and the helm of this one.
+//! Tracks the current leader, combining openraft's metrics with the local leadership state.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -12,28 +12,29 @@ use crate::helm::Reign;
 use crate::note::Peer;
 use crate::types::Raft;
 
-/// Who decides.
+/// The current leader, as seen by this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Leader {
-    /// Nobody, or it is not known yet.
+    /// There is no leader, or it is not known yet.
     Unknown,
-    /// This member.
+    /// This member is the leader.
     Here,
-    /// Another one, which is reached there.
+    /// Another member is the leader, at this address.
     There(Peer),
 }
 
-/// When this member has heard of the one that leads: openraft does not forget one that is gone as long as there is no other.
+/// Tracks when the leader was last heard from. This is needed because openraft keeps reporting a failed leader until
+/// another is elected.
 pub(crate) struct Heard {
     begun: Instant,
     after_ms: AtomicU64,
     patience: Duration,
-    /// It was silent for long, and is there again.
+    /// Notified when a leader is heard from again after a long silence.
     is_back: Notify,
 }
 
 impl Heard {
-    /// As if it had just been heard of.
+    /// Creates a tracker that treats the leader as just heard from.
     pub(crate) fn new(patience: Duration) -> Heard {
         Heard { begun: Instant::now(), after_ms: AtomicU64::new(0), patience, is_back: Notify::new() }
     }
@@ -41,19 +42,20 @@ impl Heard {
     pub(crate) fn note(&self) {
         let was_silent = self.is_long_ago();
         let now_ms = self.begun.elapsed().as_millis() as u64;
-        self.after_ms.store(now_ms, Ordering::Relaxed); // no partner: a figure that stands for nothing but itself
+        self.after_ms.store(now_ms, Ordering::Relaxed); // no partner: the timestamp guards no other data
         if was_silent {
             self.is_back.notify_one();
         }
     }
 
     fn is_long_ago(&self) -> bool {
-        let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed)); // no partner, as above
+        // no partner: the timestamp guards no other data
+        let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed));
         self.begun.elapsed() > after + 2 * self.patience
     }
 }
 
-/// Tells it, and each change of it. Ends with the last who listens.
+/// Spawns a task that publishes the current leader. The task exits when the last receiver is dropped.
 pub(crate) fn follow(
     raft: &Raft,
     mut reigns: watch::Receiver<Option<Reign>>,
@@ -83,7 +85,7 @@ pub(crate) fn follow(
                 changed = reigns.changed() => changed.is_ok(),
                 () = tell.closed() => false,
                 () = heard.is_back.notified() => true,
-                // It may be silent from now on.
+                // Check periodically whether the leader has gone silent.
                 _ = tokio::time::timeout(heard.patience, pending::<()>()) => true,
             };
             if !goes_on {
@@ -102,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_was_silent_for_long_is_known_at_once() {
+    fn contact_after_long_silence_notifies_immediately() {
         let heard = Heard::new(Duration::ZERO);
         while !heard.is_long_ago() {}
         heard.note();

@@ -1,5 +1,5 @@
-//! What the members understand of each other: a new kind of entry is written only once all of them can read it, also those that
-//! are gone for the moment. The leader has them agree on how far they have come.
+//! Negotiates the cluster's feature level. A new kind of log entry is written only once every member, including any
+//! that is down, can read it. The leader commits the lowest level that the members report.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -13,10 +13,10 @@ use crate::helm::Helm;
 use crate::note::{LEVEL, Note};
 use crate::types::{Proposal, Raft};
 
-/// How often the leader looks by itself.
+/// How often the leader rechecks the feature levels without being notified.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// What each member has said that has answered.
+/// The feature level that each member last reported.
 #[derive(Default)]
 pub(crate) struct Levels(watch::Sender<BTreeMap<u64, u32>>);
 
@@ -29,19 +29,20 @@ impl Levels {
         self.0.borrow().get(&member).copied()
     }
 
-    /// Those of these members that have said that they understand less.
+    /// Returns the `members` that have reported a level below `level`.
     fn below(&self, members: impl Iterator<Item = u64>, level: u32) -> Vec<u64> {
         members.filter(|member| self.of(*member).is_some_and(|its| its < level)).collect()
     }
 
-    /// What all of these understand; 0 where one has not said it.
+    /// Returns the highest level that all `members` support, or 0 if any of them has not reported one.
     fn of_all(&self, mut members: impl Iterator<Item = u64>) -> u32 {
         let levels = self.0.borrow();
         members.try_fold(LEVEL, |least, member| Some(least.min(*levels.get(&member)?))).unwrap_or(0)
     }
 }
 
-/// Has the members agree on more whenever this one leads and all others have come further. Ends with the member.
+/// While this member is the leader, raises the cluster's feature level whenever all members support a higher one. Runs
+/// until shutdown.
 pub(crate) async fn agree(helm: Arc<Helm>, raft: Raft, levels: Arc<Levels>, own: u64) {
     let (mut reigns, mut said) = (helm.reigns(), levels.0.subscribe());
     let mut told = Vec::new();
@@ -51,7 +52,8 @@ pub(crate) async fn agree(helm: Arc<Helm>, raft: Raft, levels: Arc<Levels>, own:
         if older != told && !older.is_empty() {
             warn!(
                 ?older,
-                "these members were put back on an older kvd, and may stop following: install this version there"
+                "these members were downgraded to an older kvd and may stop replicating; install this version on \
+                 them"
             );
         }
         told = older;
@@ -59,15 +61,15 @@ pub(crate) async fn agree(helm: Arc<Helm>, raft: Raft, levels: Arc<Levels>, own:
         if reigns.borrow_and_update().is_some() && all > known.level {
             for note in notes(all) {
                 if let Err(error) = raft.client_write(Proposal::new(note.entry([]), None)).await {
-                    // The next leader does it.
-                    warn!("the members don't agree on what they understand: {error}");
+                    // The next leader will retry.
+                    warn!("cannot commit the new feature level: {error}");
                 }
             }
         }
         let changed = tokio::select! {
             changed = reigns.changed() => changed.is_ok(),
             changed = said.changed() => changed.is_ok(),
-            // Members may have left, or nobody has led for a moment.
+            // Poll too, because members may have been removed or there may have been no leader.
             _ = tokio::time::timeout(LOOK, pending::<()>()) => true,
         };
         if !changed || helm.is_ending() {
@@ -98,7 +100,7 @@ mod tests {
     use crate::note::{DATABASES_LEVEL, Known};
 
     #[test]
-    fn other_databases_take_writes_once_all_members_know_them() {
+    fn other_databases_accept_writes_once_all_members_support_them() {
         let engine = Engine::open(Config::default());
         let shared = SharedState { revision: Revision(0), note: Known::default().to_bytes() };
         let helm = Helm::new(engine.clone(), Arc::default(), Revision(0), &shared, Known::default(), Box::new(|_| {}));

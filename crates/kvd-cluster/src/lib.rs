@@ -1,12 +1,13 @@
-//! A cluster: members that hold the same data. One of them decides, and a commit counts when most of them have it on disk.
+//! Raft replication for kvd, built on openraft. All members store the same data. The leader executes writes, and a
+//! write is committed once a quorum has it on disk.
 //!
-//! openraft replicates a log of rounds, each with any number of commits (`helm` tells when a round counts). The log is the
-//! store's own journal, and no type of openraft's goes over the wire or on disk.
+//! Each Raft entry holds a batch of any number of store commits; `helm` decides when a batch takes effect. The Raft log
+//! is the store's own journal. No openraft type is sent over the network or written to disk.
 //!
 //! ```text
-//!  leader     commits -> a round -> log, synced      \  most members have it -> readers see it -> answers, watches
-//!                            '--> others' logs, synced /
-//!  follower   log, synced -> decided -> the store applies it -> readers see it
+//!  leader     commits -> batch -> local log, fsync     \  quorum -> visible -> responses, watches
+//!                           '---> follower logs, fsync /
+//!  follower   log, fsync -> committed -> applied -> visible
 //! ```
 
 mod acknowledgements;

@@ -28,7 +28,7 @@ const LATE_MAX: Duration = Duration::from_secs(30);
 /// The first and the longest pause between attempts to connect.
 const BACKOFF: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis(400)];
 
-/// Carries requests over the network.
+/// A pool of connections that sends requests to other members over the network.
 pub struct Lines {
     links: Links,
     purpose: Purpose,

@@ -1,8 +1,8 @@
-//! Connections between members: who is there, and what for. They are encrypted, and both sides prove that they know the cluster's
-//! secret.
+//! Opens encrypted, mutually authenticated connections between members.
 //!
-//! Each member has a certificate of its own making, which names no member. The secret proves that it is one, over what both
-//! sides of this one connection alone know (RFC 9266): whoever stands between two members has two connections, and no proof fits.
+//! Each member uses a self-signed TLS certificate that carries no identity. Both sides instead prove knowledge of the
+//! cluster secret with an HMAC over the connection's exported keying material (channel binding, RFC 9266). A man in the
+//! middle has two TLS sessions, so a proof from one is invalid in the other.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -28,13 +28,13 @@ use tracing::warn;
 
 use crate::note::{from_bytes, to_bytes};
 
-/// The version of what members say on their connections.
+/// The version of the peer protocol.
 const VERSION: u32 = 1;
 
-/// Most bytes of a greeting: it comes from whoever has found the port.
+/// The size limit of a handshake message, which comes from an unauthenticated peer.
 const GREETING_BYTES_MAX: u32 = 16 << 10;
 
-/// Shorter messages than this leave in one packet with their length.
+/// A message below this size is written together with its length prefix, to send a single packet.
 const TOGETHER_BYTES: usize = 16 << 10;
 
 /// How long name resolution and the TCP handshake may take.
@@ -49,47 +49,47 @@ const HANDSHAKES_MAX: usize = 32;
 /// A wrong secret is logged once in this period for each direction.
 const WARNING_PERIOD: Duration = Duration::from_secs(10);
 
-/// Where a proof is taken from.
+/// The TLS exporter label from which the proofs are derived.
 const LABEL: &[u8] = b"EXPORTER-kvd-member";
 
 const WRONG_SECRET: &str = "the cluster secrets differ; all members need a copy of the same secret file";
 
-/// What a connection is for.
+/// The protocol that a peer connection carries after the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Purpose {
-    /// Questions between members, each with its answer.
+    /// Requests and responses between members.
     #[n(0)]
     Members,
-    /// A client speaks REST to another member, which hands it on.
+    /// REST requests that another member proxies for a client.
     #[n(1)]
     Rest(#[n(0)] Client),
-    /// The same with the Redis protocol.
+    /// Redis commands that another member proxies for a client.
     #[n(2)]
     Resp(#[n(0)] Client),
-    /// Questions between the replicas of this partition.
+    /// Requests between the replicas of the given partition.
     #[n(3)]
     Replicas(#[n(0)] u16),
-    /// Calls from one node of a store with partitions to another.
+    /// RPCs between the nodes of a partitioned cluster.
     #[n(4)]
     Calls,
 }
 
-/// A client, as the member knows it to which it is connected.
+/// The identity of a proxied client, as seen by the member that it is connected to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Client {
-    /// Empty for one on a Unix socket.
+    /// Empty for a client on a Unix socket.
     #[n(0)]
     pub address: String,
-    /// Of its certificate.
+    /// The names in the client's TLS certificate.
     #[n(1)]
     pub names: Vec<String>,
-    /// Whether its TCP connection uses TLS. `None` for a Unix socket, and from an older member.
+    /// Whether the client's TCP connection uses TLS. `None` for a Unix socket, or if an older member sent this.
     #[n(2)]
     pub is_tls: Option<bool>,
 }
 
 impl Client {
-    /// Its address, unless it came by a Unix socket.
+    /// Returns the client's address, or `None` for a Unix socket.
     pub fn socket_addr(&self) -> Option<SocketAddr> {
         self.address.parse().ok()
     }
@@ -99,7 +99,7 @@ impl Client {
 struct Greeting {
     #[n(0)]
     version: u32,
-    /// Of the store; none of a member that is to join.
+    /// The store's epoch. `None` for a member that is still joining.
     #[n(1)]
     epoch: Option<u32>,
     #[n(2)]
@@ -115,21 +115,21 @@ struct Greeting {
 struct Welcome {
     #[cbor(n(0), with = "minicbor::bytes")]
     proof: Vec<u8>,
-    /// Why not.
+    /// The reason for rejecting the connection, if it is rejected.
     #[n(1)]
     refused: Option<String>,
 }
 
-/// What members know of each other before they have spoken.
+/// The credentials and TLS configuration for connections between members.
 #[derive(Clone)]
 pub struct Links {
-    /// None of a member that is to join.
+    /// `None` for a member that is still joining.
     epoch: Option<Epoch>,
     /// The secret, followed by its alternate form if it has one.
     secrets: Vec<hmac::Key>,
     connector: TlsConnector,
     acceptor: TlsAcceptor,
-    /// By address.
+    /// Limits concurrent handshakes per peer address.
     handshakes: Arc<Mutex<HashMap<String, Arc<Semaphore>>>>,
     /// When a wrong secret was last logged, by direction.
     warned: Arc<Mutex<HashMap<&'static str, Instant>>>,
@@ -138,19 +138,17 @@ pub struct Links {
 /// A connection to another member.
 pub type Outgoing = client::TlsStream<TcpStream>;
 
-/// One from another member.
+/// A connection from another member.
 pub type Incoming = server::TlsStream<TcpStream>;
 
-/// Bytes in both directions.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Duplex for T {}
 
 impl Links {
-    /// `secret` is the same for all members.
-    ///
-    /// # Errors
-    /// The system gives no random numbers.
+    /// Generates a certificate and derives the keys from `secret`, which all members share. Fails if the system
+    /// provides no randomness.
     pub fn new(secret: &[u8]) -> io::Result<Links> {
         let certified = rcgen::generate_simple_self_signed(["kvd".to_owned()]).map_err(io::Error::other)?;
         let key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).map_err(io::Error::other)?;
@@ -182,7 +180,7 @@ impl Links {
         self
     }
 
-    /// The same for a member of this store.
+    /// Restricts connections to members of the store with this `epoch`.
     #[must_use]
     pub fn of(self, epoch: Epoch) -> Links {
         Links { epoch: Some(epoch), ..self }
@@ -197,10 +195,7 @@ impl Links {
         permits.acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Connects to a member.
-    ///
-    /// # Errors
-    /// It can't be reached, does not know the secret, or is of another cluster.
+    /// Connects to a member. Fails if it is unreachable, has a different secret, or belongs to another cluster.
     pub async fn connect(&self, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
         let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| ErrorKind::TimedOut)??;
         socket.set_nodelay(true)?;
@@ -208,9 +203,9 @@ impl Links {
     }
 
     async fn greet(&self, socket: TcpStream, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
-        let name = ServerName::try_from("kvd").expect("a name");
+        let name = ServerName::try_from("kvd").expect("a valid server name");
         let connecting = self.connector.connect(name, socket);
-        let no_member = |error| refuse(&format!("no member of a cluster listens there ({error})"));
+        let no_member = |error| refuse(&format!("no cluster member is listening at that address ({error})"));
         let mut stream = connecting.await.map_err(no_member)?;
         let proofs = self.proofs(stream.get_ref().1)?;
         let epoch = self.epoch.map(|epoch| epoch.0);
@@ -220,7 +215,8 @@ impl Links {
         // An older member closes the connection if the secret is wrong.
         let welcome = receive(&mut stream, GREETING_BYTES_MAX).await;
         let welcome =
-            welcome.map_err(|_| refuse("that member does not answer: it has another secret, or is stopping"))?;
+            welcome.map_err(|_| refuse("the member closed the connection: it has a different secret or is shutting \
+                 down"))?;
         let Welcome { proof, refused } = from_bytes(&welcome)?;
         if !proofs.iter().any(|proofs| is_equal(&proofs.answers, &proof)) {
             self.warn_of_secret("to", address);
@@ -229,10 +225,8 @@ impl Links {
         refused.map_or(Ok(stream), |why| Err(refuse(&why)))
     }
 
-    /// Takes a connection, if it comes from a member. Nothing else is read of it before that is known.
-    ///
-    /// # Errors
-    /// It does not.
+    /// Authenticates an incoming connection, and fails unless it comes from a member. Only the handshake is read before
+    /// that check.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<(Purpose, Incoming)> {
         timeout(HANDSHAKE_TIMEOUT, self.welcome(socket)).await?
     }
@@ -258,7 +252,7 @@ impl Links {
         };
         let refused = match greeting.epoch {
             _ if greeting.version != VERSION => {
-                Some("members of these two versions of kvd don't understand each other")
+                Some("the two members run incompatible versions of kvd")
             }
             Some(epoch) if self.epoch.is_some_and(|own| own.0 != epoch) => Some("this is a member of another cluster"),
             _ => None,
@@ -295,13 +289,13 @@ fn is_equal(expected: &[u8], proof: &[u8]) -> bool {
     aws_lc_rs::constant_time::verify_slices_are_equal(expected, proof).is_ok()
 }
 
-/// What each side has to say on one connection.
+/// The proofs of the secret that the connecting and the accepting side send on one connection.
 struct Proofs {
     asks: Vec<u8>,
     answers: Vec<u8>,
 }
 
-/// Takes any certificate: the secret proves who is there.
+/// Accepts any certificate. The peer is authenticated afterwards with the cluster secret.
 #[derive(Debug)]
 struct ProvedLater(Arc<CryptoProvider>);
 
@@ -323,7 +317,7 @@ impl ServerCertVerifier for ProvedLater {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("members speak TLS 1.3".to_owned()))
+        Err(rustls::Error::General("peer connections require TLS 1.3".to_owned()))
     }
 
     fn verify_tls13_signature(
@@ -340,10 +334,7 @@ impl ServerCertVerifier for ProvedLater {
     }
 }
 
-/// Sends bytes with their length before them.
-///
-/// # Errors
-/// The connection has ended.
+/// Sends a length-prefixed message.
 pub async fn send(stream: &mut impl Duplex, bytes: &[u8]) -> io::Result<()> {
     let len = u32::try_from(bytes.len()).map_err(|_| io::Error::other("a message between members is too long"))?;
     let (len, is_short) = (len.to_le_bytes(), bytes.len() < TOGETHER_BYTES);
@@ -356,16 +347,13 @@ pub async fn send(stream: &mut impl Duplex, bytes: &[u8]) -> io::Result<()> {
     stream.flush().await
 }
 
-/// Receives them, if they are no more than so many.
-///
-/// # Errors
-/// They are, or the connection has ended.
+/// Receives a length-prefixed message. Fails if it is longer than `bytes_max`.
 pub async fn receive(stream: &mut impl Duplex, bytes_max: u32) -> io::Result<Bytes> {
     let len = stream.read_u32_le().await?;
     if len > bytes_max {
         return Err(io::Error::new(ErrorKind::InvalidData, "a message between members is too long"));
     }
-    // What was announced takes memory only as it comes.
+    // Allocate as the data arrives instead of trusting the announced length.
     let mut bytes = Vec::new();
     let read = stream.take(len.into()).read_to_end(&mut bytes).await?;
     if read < len as usize { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(bytes.into()) }
@@ -388,7 +376,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_who_knows_the_secret_is_let_in() {
+    async fn connections_require_the_same_secret_and_epoch() {
         let links = |secret: &str| Links::new(secret.as_bytes()).unwrap().of(Epoch(1));
         let (right, same, wrong) = (links("secret"), links("secret"), links("other"));
         let (connected, accepted) = meet(&right, &same).await;

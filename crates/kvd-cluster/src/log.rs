@@ -1,5 +1,5 @@
-//! The log of a member, as openraft uses it: entries, a vote, and how far all is decided. The newest entries are kept in memory,
-//! for members that are about to get them and for the store. What comes to the disk, and in which order, is `log_writer`'s.
+//! Implements openraft's log storage: the entries, the vote and the commit index. Recent entries are cached in memory
+//! for replication and for applying. `log_writer` performs the disk writes.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -26,40 +26,40 @@ use crate::offload::offload;
 use crate::older::{Kept, Older};
 use crate::types::{Entry, LogId, Types, Vote};
 
-/// Bytes of entries that are read at once. One that is longer comes alone.
+/// The maximum bytes of entries per read. A larger entry is returned on its own.
 const READ_BYTES: usize = 4 << 20;
 
-/// A member's log. Clones are the same one.
+/// A member's Raft log. Clones share the same log.
 #[derive(Clone)]
 pub(crate) struct Log(Arc<Parts>);
 
 struct Parts {
-    /// What is not in memory any more.
+    /// Reads the entries that are no longer cached.
     older: Older,
-    /// Bytes of the newest entries that are kept in memory.
+    /// The size limit of the entry cache, in bytes.
     newest_bytes_max: usize,
     snapshots: Snapshots,
     room: Arc<Room>,
-    /// To the thread that writes.
+    /// The command queue of the writer thread.
     commands: Sender<Command>,
     state: Mutex<State>,
-    /// `durable` has grown, or the log has failed; with `state`.
+    /// Notified when `durable` advances or the log fails. Used with the `state` mutex.
     advanced: Condvar,
 }
 
 struct State {
-    /// Without a gap, up to the last one.
+    /// The cached entries, contiguous up to the last entry of the log.
     newest: VecDeque<LogEntry>,
     newest_bytes: usize,
-    /// As a start has found them: the last entry of each leader.
+    /// The last entry of each term, as found at startup.
     ends: Vec<At>,
     last: Option<At>,
-    /// Nothing up to here is asked for any more.
+    /// The last purged entry. No entry up to it is read again.
     purged: Option<At>,
     remembered: Remembered,
-    /// The newest index on disk.
+    /// The highest index that has been fsynced.
     durable: u64,
-    /// Why nothing is written any more.
+    /// The error that stopped the log permanently.
     failure: Option<String>,
     /// The log's thread is waiting for disk space.
     is_blocked: bool,
@@ -67,10 +67,7 @@ struct State {
 }
 
 impl Log {
-    /// Begins a log's thread. `purged` is the entry up to which a snapshot has everything.
-    ///
-    /// # Errors
-    /// The log can't be read, or the system gives no thread.
+    /// Reads the log and starts its writer thread. `purged` is the last entry that the snapshot covers.
     pub(crate) fn start(
         writer: Writer,
         disk: Arc<dyn Disk>,
@@ -109,24 +106,24 @@ impl Log {
         Ok((log, thread))
     }
 
-    /// This member's number.
     pub(crate) fn id(&self) -> u64 {
         self.state().remembered.id
     }
 
-    /// The newest term in which this member has voted, or is about to: no other one hears of a vote before that.
+    /// Returns the latest term in which this member has voted. The term is updated before any other member can learn of
+    /// the vote.
     pub(crate) fn term(&self) -> u64 {
         self.state().remembered.vote.map_or(0, |vote| vote.term)
     }
 
-    /// Returns the member from which this member has its newest entries, if they are of `term`, and that term is the newest.
+    /// Returns the leader of `term`, if that is the current term and this member's last entry belongs to it.
     pub(crate) fn leader_of(&self, term: u64) -> Option<u64> {
         let state = self.state();
         state.last.filter(|last| last.term == term)?;
         state.remembered.vote.filter(|vote| vote.term == term).map(|vote| vote.member)
     }
 
-    /// The newest entry that this member knows to be committed.
+    /// Returns the last entry that this member knows to be committed.
     pub(crate) fn committed(&self) -> Option<At> {
         self.state().remembered.committed
     }
@@ -135,7 +132,7 @@ impl Log {
         self.state().remembered.halt.clone()
     }
 
-    /// Halts this member at once, unless it has halted before, and queues the record of that for the disk.
+    /// Halts this member immediately, unless it is already halted, and queues a write of the reason to disk.
     pub(crate) fn set_halt(&self, halt: Halt) {
         let mut state = self.state();
         state.remembered.halt.get_or_insert(halt);
@@ -152,7 +149,8 @@ impl Log {
         self.0.room.is_full() || self.state().is_blocked
     }
 
-    /// Lets the log's thread wait for disk space. Returns false if the member is ending, and the thread must give up.
+    /// Pauses the writer thread while the disk is full. Returns false if the member is shutting down and the thread
+    /// must give up.
     pub(crate) fn wait_for_space(&self, pause: Duration) -> bool {
         let mut state = self.state();
         state.is_blocked = true;
@@ -169,22 +167,18 @@ impl Log {
         self.state().is_blocked = false;
     }
 
-    /// Makes snapshots beside it.
     pub(crate) fn snapshots(&self) -> &Snapshots {
         &self.0.snapshots
     }
 
-    /// Room for an entry that another member sends.
-    ///
-    /// # Errors
-    /// The disk is full, or the log has failed.
+    /// Reserves disk space for an entry received from the leader. Fails if the disk is full or the log has failed.
     pub(crate) async fn reserve(&self, entry: &kvd_journal::Encoded, purpose: Purpose) -> Result<Reservation, Refused> {
         loop {
             let last = Revision(self.state().last.map_or(0, |last| last.index));
             match self.0.room.reserve(entry.size(), purpose, last) {
                 Err(Refused::Wait { .. } | Refused::Behind) => {
                     let (done, made) = oneshot::channel();
-                    // One that does not wait any more needs none.
+                    // Ignore the error if the caller has stopped waiting.
                     self.send(Command::MakeRoom(Box::new(move || _ = done.send(()))));
                     if made.await.is_err() {
                         return Err(Refused::Failed);
@@ -195,16 +189,16 @@ impl Log {
         }
     }
 
-    /// Blocks until a writer that was refused room may ask again.
+    /// Blocks until a writer whose reservation was rejected may retry.
     pub(crate) fn make_room(&self) {
-        // The caller may be a thread that drives tasks, where tokio's channels refuse to block.
+        // The caller may be on a runtime thread, where blocking on a tokio channel panics.
         let (done, made) = channel();
         self.send(Command::MakeRoom(Box::new(move || _ = done.send(()))));
-        // A log that has ended gives none, which the next look at the room shows.
+        // If the log has stopped, the caller's next reservation fails.
         let _ = made.recv();
     }
 
-    /// Blocks until this entry is on disk. Returns whether it is.
+    /// Blocks until the entry at `index` is fsynced. Returns false if the log failed first.
     pub(crate) fn wait_for(&self, index: u64) -> bool {
         let mut state = self.state();
         while state.durable < index && state.failure.is_none() {
@@ -213,7 +207,7 @@ impl Log {
         state.durable >= index
     }
 
-    /// The thread has brought entries to the disk.
+    /// Records the outcome of a write by the writer thread, and evicts durable entries from the cache.
     pub(crate) fn note_appended(&self, appended: Appended) {
         let mut state = self.state();
         match appended {
@@ -231,12 +225,13 @@ impl Log {
         self.0.advanced.notify_all();
     }
 
-    /// Ends the thread, when it has done what it was told before.
+    /// Stops the writer thread after it has processed the queued commands.
     pub(crate) fn close(&self) {
         self.send(Command::Close);
     }
 
-    /// To the thread. One that has ended has failed, and said so.
+    /// Queues a command for the writer thread. Send errors are ignored, because a stopped thread has already reported
+    /// its failure.
     fn send(&self, command: Command) {
         let _ = self.0.commands.send(command);
     }
@@ -245,7 +240,7 @@ impl Log {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Entries from `start` on, before `end`: at least one if there is one, and no more than about `bytes_max`.
+    /// Returns the entries in `start..end`, up to about `bytes_max` bytes but at least one if any exists.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (mut found, first_kept) = {
             let state = self.state();
@@ -254,7 +249,7 @@ impl Log {
             let kept_from = state.newest.front().map_or(end, |entry| entry.index.0);
             let first_kept = kept_from.min(end);
             if start < first_kept {
-                // The disk has them: only such entries leave memory.
+                // Only durable entries are evicted from the cache, so these are on disk.
                 (Vec::new(), Some((start, first_kept, kept_from)))
             } else {
                 let mut bytes = 0;
@@ -274,11 +269,11 @@ impl Log {
         found.into_iter().map(from_log).collect()
     }
 
-    /// Remembers more, durably.
+    /// Updates the hard state and waits until it is fsynced.
     async fn remember(&self, change: impl FnOnce(&mut Remembered)) -> io::Result<()> {
         let (done, saved) = oneshot::channel();
         {
-            // Under the lock, so that the thread gets them in this order.
+            // Send while holding the lock, so that the writer thread gets the updates in order.
             let mut state = self.state();
             change(&mut state.remembered);
             self.send(Command::Remember { state: to_bytes(&state.remembered).into(), done });
@@ -296,7 +291,7 @@ impl State {
 }
 
 fn ended() -> io::Error {
-    io::Error::other("the log's thread has ended")
+    io::Error::other("the log writer thread has stopped")
 }
 
 fn unreadable(error: io::Error) -> Error {
@@ -345,7 +340,7 @@ impl RaftLogReader<Types> for Log {
         Ok(self.state().remembered.vote.map(Vote::from))
     }
 
-    /// The last entry of each leader. Is asked at a start alone.
+    /// Returns the last entry of each term. openraft calls this only at startup.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
         let (first, last) = (range.start().index(), range.end());
         let state = self.state();
@@ -425,7 +420,7 @@ impl RaftLogStorage<Types> for Log {
             self.send(Command::Truncate { after: Revision(last), done });
         }
         let truncated = truncated.await.map_err(|_| ended())?;
-        // Somebody may have read them meanwhile.
+        // The read-ahead buffer may have been filled with the truncated entries in the meantime.
         self.0.older.forget();
         truncated
     }
@@ -443,18 +438,18 @@ impl RaftLogStorage<Types> for Log {
             }
         }
         let snapshots = self.0.snapshots.clone();
-        // Files are read for it, which takes long, and nobody waits for the room.
+        // Purging reads files and is slow. Nothing waits for it, so run it in the background.
         tokio::task::spawn_blocking(move || match snapshots.purge_through(Revision(purged.index)) {
             Ok(purged) => {
                 purged
                     .damaged
                     .iter()
-                    .for_each(|(file, what)| warn!("{file}: {what}; two newer snapshots take its place"));
+                    .for_each(|(file, what)| warn!("{file}: {what}; two newer snapshots replace it"));
                 if !purged.removed.is_empty() {
-                    info!(files = purged.removed.len(), "what two snapshots have is removed from the log");
+                    info!(files = purged.removed.len(), "purged log files that two snapshots cover");
                 }
             }
-            Err(error) => warn!("the log can't be shortened: {error}"),
+            Err(error) => warn!("cannot purge the log: {error}"),
         });
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! The thread that owns the end of a member's log: appends, votes and ends that are taken back come to the disk in the order in
-//! which openraft has asked for them, and one sync serves all that has come meanwhile.
+//! The thread that writes a member's log. Appends, votes and truncations reach the disk in the order in which openraft
+//! issued them, and one fsync covers all queued appends (group commit).
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -17,46 +17,44 @@ use crate::log::Log;
 use crate::planted::{self, Bug};
 use crate::types::Types;
 
-/// Where the disk takes nothing for now, it is tried again so often.
+/// The interval between write attempts while the disk is full.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// What the thread is to do.
 pub(crate) enum Command {
-    /// Entries, each with its room if somebody has taken it already.
+    /// Appends entries, each with its disk space reservation if it already has one.
     Append { entries: Vec<(LogEntry, Option<Reservation>)>, done: IOFlushed<Types> },
-    /// What the member must not forget from now on.
+    /// Saves the hard state and fsyncs it.
     Remember { state: Bytes, done: oneshot::Sender<io::Result<()>> },
-    /// What it may forget as long as it remembers the one before.
+    /// Updates the hard state without an fsync, for changes that are safe to lose.
     Keep(Bytes),
-    /// Entries after this one go.
+    /// Removes all entries after `after`.
     Truncate { after: Revision, done: oneshot::Sender<io::Result<()>> },
-    /// Somebody waits for room.
+    /// Allocates disk space, and then calls the callback.
     MakeRoom(Box<dyn FnOnce() + Send>),
-    /// The end, in order.
+    /// Flushes the log and stops the thread.
     Close,
 }
 
-/// What has become of appended entries.
 pub(crate) enum Appended {
-    /// All up to this one are on disk.
+    /// All entries up to this index are fsynced.
     Through(Revision),
-    /// Nothing is written any more, for this reason.
+    /// The log has stopped permanently with this error.
     Failed(String),
 }
 
-/// What the log asks of the store beside it.
+/// The log writer's interface to the store.
 pub(crate) trait Store: Send {
-    /// Bytes of a snapshot of it, about.
+    /// Returns the estimated size of a snapshot, in bytes.
     fn snapshot_bytes(&self) -> u64;
 
-    /// The log has got so many bytes, and is on disk up to this entry.
+    /// Reports that `bytes` were appended and that the log is fsynced up to `durable`.
     fn note_appended(&self, bytes: u64, durable: Revision);
 
-    /// The store's time, in ms since 1970.
+    /// Returns the store's time, in ms since the Unix epoch.
     fn now_ms(&self) -> u64;
 }
 
-/// The thread, to be waited for.
+/// The join handle of the writer thread.
 pub(crate) struct Thread(JoinHandle<()>);
 
 impl Thread {
@@ -74,10 +72,9 @@ impl Thread {
         thread.map(Thread).map_err(starting)
     }
 
-    /// Waits for its end.
     pub(crate) fn join(self) {
         if self.0.join().is_err() {
-            error!("the log's thread panicked");
+            error!("the log writer thread panicked");
         }
     }
 }
@@ -86,16 +83,16 @@ struct End {
     writer: Writer,
     log: Log,
     store: Box<dyn Store>,
-    /// Appends that openraft is told of after the next sync.
+    /// The openraft callbacks to complete after the next fsync.
     flushed: Vec<IOFlushed<Types>>,
-    /// Bytes that were appended since the last one.
+    /// The bytes appended since the last fsync.
     bytes: u64,
 }
 
 impl End {
     fn run(mut self, commands: &Receiver<Command>) {
         loop {
-            // Nobody sends a command when space is freed.
+            // Poll while the disk is full, because no command announces freed space.
             let first = if self.writer.has_unwritten() || self.is_full() {
                 match commands.recv_timeout(RETRY) {
                     Ok(command) => Some(command),
@@ -147,7 +144,7 @@ impl End {
                 self.flush();
                 let truncated = self.retry_while_full(|writer| writer.truncate_after(after));
                 if truncated.is_ok() {
-                    // The flush has told of what is void now.
+                    // The flush above reported entries as durable that are now truncated.
                     self.log.note_appended(Appended::Through(after.min(self.writer.durable())));
                 }
                 self.answer(truncated, done);
@@ -157,7 +154,7 @@ impl End {
                 self.make_room();
                 done();
             }
-            Command::Close => unreachable!("the last one"),
+            Command::Close => unreachable!("`run` handles Close"),
         }
     }
 
@@ -193,7 +190,7 @@ impl End {
         result
     }
 
-    /// Brings all that was appended to the disk, and says so.
+    /// Writes and fsyncs all appended entries, and then notifies openraft.
     fn flush(&mut self) {
         if self.writer.has_unwritten()
             && let Err(error) = self.writer.append(Vec::new(), self.store.now_ms())
@@ -217,13 +214,13 @@ impl End {
     fn make_room(&mut self) {
         match self.writer.make_room(|| self.store.snapshot_bytes()) {
             Ok(_) => {}
-            // Writers are refused, and told why.
+            // Writers get the error when they try to reserve space.
             Err(error) if error.is_passing() => {}
             Err(error) => self.fail(&error),
         }
     }
 
-    /// A failure is final: this member does not vote, nor take entries, before it starts again.
+    /// Marks the log as failed. The member neither votes nor accepts entries until it restarts.
     fn fail(&mut self, error: &Error) {
         if self.log.failure().is_none() {
             error!("the log has failed: {error}");
@@ -238,7 +235,7 @@ impl End {
         {
             self.fail(error);
         }
-        // openraft waits for it, unless it has ended.
+        // The receiver is gone only if openraft has stopped.
         let _ = to.send(done.map_err(io::Error::other));
     }
 
@@ -246,9 +243,9 @@ impl End {
         let last = self.writer.last();
         match self.writer.close(self.store.now_ms()) {
             Ok(()) => info!("the log is on disk up to entry {last}"),
-            Err(error) => warn!("the log was not ended in order: {error}"),
+            Err(error) => warn!("the log was not closed cleanly: {error}"),
         }
-        // Nothing comes to the disk any more that somebody may wait for.
+        // Wake any threads that still wait for an fsync.
         self.log.note_appended(Appended::Failed("the log is closed".to_owned()));
     }
 }

@@ -1,5 +1,5 @@
-//! The store as openraft's state machine: entries that most members have go to the `helm`, and snapshots are those that the store
-//! makes by itself.
+//! Implements openraft's state machine. Committed entries go to the log applier, and the store takes the snapshots
+//! itself.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,24 +23,23 @@ use crate::types::{LogId, StoredMembership, Types, payload_bytes};
 /// Applying an entry of many small keys takes at least this many times as long as copying it.
 const APPLY_COST: usize = 16;
 
-/// How long entries are applied before other tasks have their turn. A member that catches up has thousands of them, and the
-/// members of other partitions answer their heartbeats on the same threads.
+/// How long to apply entries before yielding to other tasks. A member that catches up has thousands of entries, and the
+/// replicas of other partitions respond to heartbeats on the same threads.
 const TURN: Duration = Duration::from_millis(1);
 
-/// A member's store.
 pub(crate) struct Machine {
     pub(crate) helm: Arc<Helm>,
     pub(crate) log: Log,
-    /// Set when the store is to be opened again, since another member's snapshot has come.
+    /// Set when a snapshot from the leader has been installed and the store must be reopened.
     pub(crate) is_replaced: watch::Sender<bool>,
     pub(crate) newest: Newest,
 }
 
-/// A snapshot on its way.
+/// The snapshot data passed to and from openraft.
 pub(crate) enum Carried {
-    /// Of this member, which another one fetches by itself.
+    /// This member's own snapshot. It carries no data, because followers download it themselves.
     Own,
-    /// Of another one; whole, but without its name.
+    /// A fully downloaded snapshot that has not yet been renamed to its final name.
     Arriving(Box<Arriving>),
 }
 
@@ -78,7 +77,8 @@ impl RaftSnapshotBuilder<Types> for Newest {
     type SnapshotData = Carried;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Carried>> {
-        self.get(true)?.ok_or_else(|| io::Error::other("a member has a snapshot from its begin on, and there is none"))
+        self.get(true)?.ok_or_else(|| io::Error::other("the member has no snapshot, although every member starts \
+             with one"))
     }
 }
 
@@ -98,7 +98,8 @@ impl RaftStateMachine<Types> for Machine {
         let mut turn = Instant::now();
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            // A halted member keeps its store as it is. An error would keep openraft from starting, and with it a whole node.
+            // A halted member leaves its store unchanged. Returning an error would prevent openraft, and thus the whole
+            // node, from starting.
             if self.log.halt().is_some() {
                 continue;
             }
@@ -132,9 +133,9 @@ impl RaftStateMachine<Types> for Machine {
         offload(|| arriving.finish(Revision(end.index()))).map_err(io::Error::other)?;
         self.helm.end();
         self.is_replaced.send_replace(true);
-        // Nothing may be applied to the store that is: it is opened again.
+        // Nothing more may be applied to the old store, so block until it is closed for reopening.
         self.is_replaced.closed().await;
-        Err(io::Error::other("another member's snapshot has taken the place of the store"))
+        Err(io::Error::other("the store was replaced by another member's snapshot"))
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Carried>>> {

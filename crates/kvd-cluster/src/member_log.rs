@@ -1,4 +1,4 @@
-//! The replicated log as the store sees it.
+//! Implements the engine's interface to the replicated log.
 
 use std::sync::Weak;
 
@@ -9,9 +9,8 @@ use kvd_types::Revision;
 use crate::helm::Helm;
 use crate::log::Log;
 
-/// What the store asks of its log.
 pub(crate) struct MemberLog {
-    /// Which has the store: each would keep the other.
+    /// Weak, because the applier holds the engine and a strong reference would form a cycle.
     pub(crate) helm: Weak<Helm>,
     pub(crate) log: Log,
 }
@@ -22,7 +21,7 @@ impl ReplicatedLog for MemberLog {
     }
 
     fn applied(&self) -> Revision {
-        // A member that has ended makes no snapshots.
+        // A member that has shut down takes no snapshots.
         self.helm.upgrade().map_or(Revision(0), |helm| Revision(helm.applied()))
     }
 

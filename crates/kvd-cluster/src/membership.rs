@@ -18,7 +18,7 @@ use crate::note::{LEVEL, Note, Peer};
 use crate::types::{Proposal, Types};
 use crate::wire::{Answered, Enter, Question};
 
-/// How long one request to enter waits for the learner. A learner that responds may then ask again.
+/// How long one join request waits for the learner to catch up. A learner that is reachable may then retry.
 const CATCH_UP: Duration = Duration::from_secs(30);
 
 /// How long a membership change may take to commit. The leader completes it later if it is interrupted.
@@ -31,10 +31,8 @@ impl Cluster {
         named.map(|named| named.log_id.index()).map_err(|error| refused(&error))
     }
 
-    /// Asks the leader to make this member a voter at the address `peer`, unless it is one, and waits for that.
-    ///
-    /// # Errors
-    /// Neither `members` nor the members that this one knows reached a leader.
+    /// Asks the leader to make this member a voter at the address `peer`, unless it already is, and waits for that.
+    /// Fails if no leader can be reached through `members` or the known members.
     pub async fn enter(&self, peer: Peer, members: &[String]) -> io::Result<()> {
         let known = self.helm.members();
         if known.votes(self.id()) && known.peer(self.id()) == Some(&peer) {
@@ -55,10 +53,8 @@ impl Cluster {
         self.helm.members().votes(self.id()) && !*self.has_left.borrow()
     }
 
-    /// Whether `id` is a member, or may become one through an entry that is not committed yet. Only the leader knows.
-    ///
-    /// # Errors
-    /// [`Refused`].
+    /// Returns whether `id` is a member, or may become one through an uncommitted entry. Fails unless this member is
+    /// the leader.
     pub async fn has_member(&self, id: u64) -> Result<bool, Refused> {
         let reign = self.reign().ok_or(Refused::NotLeading)?;
         let is_listed = self.members().iter().any(|member| member.id == id) || self.helm.members().peer(id).is_some();
@@ -128,10 +124,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Removes a member.
-    ///
-    /// # Errors
-    /// [`Refused`].
     pub async fn remove(&self, id: u64) -> Result<(), Refused> {
         let change = match self.helm.members().votes(id) {
             true => ChangeMembers::RemoveVoters([id].into()),

@@ -1,48 +1,48 @@
-//! The next step that brings a partition's replicas to their places. Each node decides for its own replica, and the partition's
-//! leader for the group. They may go by different layouts for a while: a replica is dropped only when others have its place.
-//! `tests/moves.rs` explores all orders of these steps.
+//! Decides the next step that moves a partition's replicas towards the desired placement. Each node decides for its own
+//! replica, and the partition's leader decides for the group. They may briefly use different layouts, so a replica is
+//! dropped only after others have replaced it. `tests/moves.rs` explores all interleavings of these steps.
 
 use std::time::Duration;
 
 use crate::cluster::About;
 
-/// A member that was not heard of for so long is not counted on.
+/// A member that has not responded for this long is considered unhealthy.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// Nor is a member that lacks more entries.
+/// A member that lags by more than this many entries is considered unhealthy.
 const BEHIND_MAX: u64 = 100;
 
-/// What a node does about its own replica.
+/// An action that a node takes on its own replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnStep {
-    /// Copies the leader's snapshot, under a new number.
+    /// Downloads the leader's snapshot under a new member ID.
     Copy,
-    /// Asks for the log, and then for a vote.
+    /// Asks to join as a learner and then to be promoted to a voter.
     Enter,
-    /// Closes the replica. Deletes it if the leader confirms afterwards that it is no member: a late request to enter may have
-    /// made it one meanwhile.
+    /// Closes the replica, and deletes it if the leader then confirms that it is not a member. A delayed join request
+    /// may have added it in the meantime.
     Drop,
 }
 
-/// A node's own replica.
+/// The membership status of a node's own replica.
 #[derive(Clone, Copy, Debug)]
 pub struct Held {
-    /// Whether it votes, by its own log.
+    /// Whether the replica is a voter according to its own log.
     pub votes: bool,
-    /// Whether it votes, by the leader's last report; none if the leader does not list it.
+    /// Whether the replica is a voter according to the leader's last report. `None` if the leader does not list it.
     pub listed: Option<bool>,
 }
 
-/// What a partition's leader does.
+/// An action that a partition's leader takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaderStep {
-    /// Takes this member out.
+    /// Removes this member.
     Remove(u64),
-    /// Has this member lead.
+    /// Transfers leadership to this member.
     HandOver(u64),
 }
 
-/// `is_wanted`: the layout has a replica on this node.
+/// Returns the node's next step, if any. `is_wanted` is true if the layout places a replica on this node.
 pub fn own_step(is_wanted: bool, held: Option<Held>) -> Option<OwnStep> {
     match held {
         None => is_wanted.then_some(OwnStep::Copy),
@@ -52,15 +52,15 @@ pub fn own_step(is_wanted: bool, held: Option<Held>) -> Option<OwnStep> {
     }
 }
 
-/// `wanted` are the addresses of the partition's nodes in the layout; the first is to lead. `is_ready` tells whether a node
-/// serves clients.
+/// Returns the leader's next step, if any. `wanted` lists the addresses of the partition's nodes in the layout,
+/// preferred leader first. `is_ready` returns whether a node serves clients.
 pub fn leader_step(members: &[About], wanted: &[&str], is_ready: impl Fn(&str) -> bool) -> Option<LeaderStep> {
     let is_well = |member: &About| {
         let keeps_up = member.heard.is_some_and(|heard| heard < SILENCE)
             && member.behind.is_some_and(|behind| behind <= BEHIND_MAX);
         member.leads || keeps_up && !member.has_problem && is_ready(&member.address)
     };
-    // Of two at one address, the node has lost the older one.
+    // If two members share an address, the node has lost the replica with the older ID.
     let newest_at =
         |address: &str| members.iter().filter(|member| member.address == address).max_by_key(|member| member.id);
     let placed: Vec<&About> =

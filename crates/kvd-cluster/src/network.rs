@@ -103,7 +103,7 @@ impl Link {
             return Err(self.talk(Question::Rejoin(id)).await?.refused());
         }
         self.reconnect_if_misdirected();
-        // No member shows a commit before this one does: `reads` counts on it.
+        // `reads` requires that no follower makes a commit visible before the leader does.
         let committed = rpc.leader_commit.as_ref().map(|committed| committed.index());
         let shown = helm.applies(committed, self.network.pause()).await;
         let bytes = rpc.entries.iter().map(payload_bytes).sum();

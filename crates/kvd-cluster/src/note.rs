@@ -1,5 +1,5 @@
-//! What the members of a cluster tell each other in their log, and what each remembers: as CBOR, in which later versions can add
-//! fields. Knows nothing of keys.
+//! The control data in Raft log entries, snapshots and the hard state. It is encoded as CBOR so that later versions can
+//! add fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,10 +15,10 @@ use crate::layout::Layout;
 use crate::records::Records;
 use crate::types::{LogId, Membership, StoredMembership, Vote};
 
-/// What an entry is, beside its commits.
+/// The header of a log entry, which gives its type and any data other than commits.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Note {
-    /// The first entry of each leader of openraft's.
+    /// The no-op entry that openraft appends after each election.
     #[n(0)]
     Blank,
     #[n(1)]
@@ -29,26 +29,26 @@ pub(crate) enum Note {
     Opens(#[n(0)] u64, #[n(1)] Option<Opening>),
     #[n(3)]
     Round(#[n(0)] Round),
-    /// A number for a new member: the entry's index, so that none is given twice.
+    /// Allocates an ID for a new member. The ID is the entry's index, so it is never reused.
     #[n(4)]
     Named,
-    /// Only once all members can read it: see `LEVEL`.
+    /// Changes tokens. Requires `TOKENS_LEVEL` on all members.
     #[n(5)]
     Tokens(#[n(0)] Tokens),
-    /// All members understand this, and all that come later have to: see `LEVEL`.
+    /// Raises the feature level that all current and future members must support. See `LEVEL`.
     #[n(6)]
     Level(#[n(0)] u32),
-    /// Of the version after this one, which tests make up.
+    /// A fake entry type with which tests simulate the next version.
     #[cfg(feature = "next")]
     #[n(7)]
     MadeUp,
-    /// New places for the replicas. Only the nodes of a store with partitions write this and the next.
+    /// Sets a new replica placement. Only written by the nodes of a partitioned cluster.
     #[n(8)]
     Places(#[n(0)] Vec<Vec<u64>>),
-    /// This node is to leave.
+    /// Marks a node as leaving. Only written by the nodes of a partitioned cluster.
     #[n(9)]
     Leaves(#[n(0)] u64),
-    /// A round, and the marks of its commits. Only once all members can read it: see `LEVEL`.
+    /// A batch whose commits carry marks, which update cross-partition records. Requires `RECORDS_LEVEL`.
     #[n(10)]
     Marked(#[n(0)] Round, #[n(1)] Vec<ByteVec>),
     /// Every member computes a checksum of its store here. Needs `CHECKPOINTS_LEVEL`.
@@ -56,26 +56,27 @@ pub(crate) enum Note {
     Checkpoint,
 }
 
-/// What this version understands of others. 1: tokens; 2: levels themselves; 3: databases; 4: records; 5: checkpoints. An entry
-/// that is new in a level is written only once all members support that level, and older members cannot join from then on.
+/// The feature level that this version supports: 1 adds tokens, 2 level negotiation, 3 databases, 4 records and 5
+/// checkpoints. A level's new entry types are written only once all members support it, and older members cannot join
+/// from then on.
 pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 6 } else { 5 };
 
-/// From which on members understand tokens.
+/// The feature level that adds replicated tokens.
 pub(crate) const TOKENS_LEVEL: u32 = 1;
 
-/// From which on members understand effects of databases 1 to 15.
+/// The feature level that adds writes to databases 1 to 15.
 pub(crate) const DATABASES_LEVEL: u32 = 3;
 
-/// From which on members understand marks and records.
+/// The feature level that adds marks and cross-partition records.
 pub(crate) const RECORDS_LEVEL: u32 = 4;
 
-/// The level from which members understand checkpoints.
+/// The feature level that adds checksum checkpoints.
 pub(crate) const CHECKPOINTS_LEVEL: u32 = 5;
 
 /// The number of terms whose last entry a snapshot lists.
 const TERM_ENDS_MAX: usize = 256;
 
-/// Clients that are let in, or not any more: by a token's name what it is, or nothing once it is revoked.
+/// Changes to client tokens, by token name. A value is the token's definition, or `None` if it was revoked.
 pub type Tokens = BTreeMap<String, Option<String>>;
 
 /// The first entry of a leadership. Its random number distinguishes two logs whose terms and indexes are equal.
@@ -87,44 +88,43 @@ pub(crate) struct Opening {
     pub(crate) random: u64,
 }
 
-/// Commits that are decided together.
+/// The header of a batch of commits that is replicated as one log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Round {
-    /// In which reign they were made. In any other the round is void.
+    /// The ID of the leadership that made the commits. The batch is ignored under any other leadership.
     #[n(0)]
     pub(crate) reign: u64,
-    /// The revisions of the first and the last. Without commits the last is the one before the first.
+    /// The revision of the first commit. In an empty batch, `last` is `first - 1`.
     #[n(1)]
     pub(crate) first: u64,
     #[n(2)]
     pub(crate) last: u64,
-    /// The store's time at its end, in ms since 1970,
+    /// The store's time at the end of the batch, in ms since the Unix epoch.
     #[n(3)]
     pub(crate) now_ms: u64,
-    /// and how far it may run on before the next round.
+    /// The time grant: how far the store's clock may advance before the next batch.
     #[n(4)]
     pub(crate) until_ms: u64,
 }
 
-/// A member as others reach it.
+/// The network address of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Peer {
-    /// Where it listens for members.
+    /// The address on which the member accepts peer connections.
     #[n(0)]
     pub address: String,
 }
 
-/// The members of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Members {
-    /// Those that vote. While they change there are two groups, each with a majority of its own.
+    /// The voter sets. A joint configuration has two, and needs a quorum in each.
     #[n(0)]
     voters: Vec<Vec<u64>>,
     #[n(1)]
     peers: BTreeMap<u64, Peer>,
 }
 
-/// An entry's place: its leader's term, and its index.
+/// The term and index of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct At {
     #[n(0)]
@@ -133,107 +133,105 @@ pub(crate) struct At {
     pub(crate) index: u64,
 }
 
-/// What all members know at one entry, beside the keys. Snapshots have it.
+/// The replicated state other than keys, as of one log entry. It is stored in snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Known {
-    /// Of the leader whose entry it is.
+    /// The term of the last applied entry.
     #[n(0)]
     pub(crate) term: u64,
-    /// The reign that is.
+    /// The ID of the current leadership.
     #[n(1)]
     pub(crate) reign: u64,
-    /// As in [`Round`].
+    /// The store's time after the last batch, in ms since the Unix epoch. `until_ms` is that batch's time grant.
     #[n(2)]
     pub(crate) now_ms: u64,
     #[n(3)]
     pub(crate) until_ms: u64,
     #[n(4)]
     pub(crate) members: Members,
-    /// Which entry says so; none before the first.
+    /// The entry that set `members`, if any.
     #[n(5)]
     pub(crate) members_at: Option<At>,
-    /// All changes of tokens so far.
+    /// All accumulated token changes.
     #[n(6)]
     #[cbor(default)]
     pub(crate) tokens: Tokens,
-    /// What all members understand, as far as they have agreed on it.
+    /// The committed feature level, which all members support.
     #[n(7)]
     #[cbor(default)]
     pub(crate) level: u32,
-    /// Where the members are the nodes of a store with partitions.
+    /// The replica placement. Set only in the nodes' group of a partitioned cluster.
     #[n(8)]
     pub(crate) layout: Option<Layout>,
-    /// None while there is no record.
+    /// The cross-partition records, or `None` if there are none.
     #[n(9)]
     pub(crate) records: Option<Records>,
     /// The last entry of each recent term before `term`, so that a follower can compare its log with a snapshot. Older versions
     /// drop the list, so it may have gaps.
     #[n(10)]
     pub(crate) term_ends: Option<Vec<At>>,
-    /// How `reign` began. Older versions drop it.
+    /// The entry that started the current leadership. Older versions drop this field.
     #[n(11)]
     pub(crate) opening: Option<Opening>,
 }
 
-/// A CBOR tag before a `Known` with a layout. An older version can't read past it, and so does not serve an empty store.
+/// The CBOR tag that precedes a `Known` with a layout. Older versions fail to decode it, which keeps them from serving
+/// an empty store.
 const OF_NODES: &[u8] = b"\xda\x6b\x76\x64\x70";
 
-/// What a member must not forget.
+/// The Raft hard state, which a member persists across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Remembered {
-    /// Its own number.
+    /// This member's ID.
     #[n(0)]
     pub(crate) id: u64,
     #[n(1)]
     pub(crate) vote: Option<Ballot>,
-    /// The newest entry that it knows to be decided. An older one is right, too.
+    /// The last entry known to be committed. A stale value is safe.
     #[n(2)]
     pub(crate) committed: Option<At>,
     #[n(3)]
     pub(crate) halt: Option<Halt>,
 }
 
-/// A vote.
+/// A Raft vote, in the form that is stored on disk and sent to peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Ballot {
     #[n(0)]
     pub(crate) term: u64,
     #[n(1)]
     pub(crate) member: u64,
-    /// Most members have voted so.
+    /// Whether a quorum has granted this vote.
     #[n(2)]
     pub(crate) is_committed: bool,
 }
 
-/// The bytes of a note or of what is remembered.
+/// Encodes a value as CBOR.
 pub(crate) fn to_bytes(value: &impl Encode<()>) -> Vec<u8> {
-    minicbor::to_vec(value).expect("memory takes it")
+    minicbor::to_vec(value).expect("encoding into a Vec cannot fail")
 }
 
-/// # Errors
-/// They are none; or of a newer version, which has something that this one must know.
+/// Decodes a CBOR value. Fails if the data is malformed or needs a newer version of kvd.
 pub(crate) fn from_bytes<'b, T: Decode<'b, ()>>(bytes: &'b [u8]) -> io::Result<T> {
-    let told = |error| io::Error::new(io::ErrorKind::InvalidData, format!("not known to this version of kvd: {error}"));
+    let told = |error| io::Error::new(io::ErrorKind::InvalidData, format!("this version of kvd cannot decode the \
+         data: {error}"));
     minicbor::decode(bytes).map_err(told)
 }
 
 impl Note {
-    /// The note of an entry.
-    ///
-    /// # Errors
-    /// As `from_bytes`.
+    /// Decodes the header of a log entry.
     pub(crate) fn of(entry: &Encoded) -> io::Result<Note> {
         from_bytes(entry.note())
     }
 
-    /// An entry with this note and these commits.
+    /// Encodes a log entry with this header and `commits`.
     pub(crate) fn entry<'a>(&self, commits: impl IntoIterator<Item = (Revision, &'a Encoded)>) -> Encoded {
         let note = to_bytes(self);
         debug_assert!(
             note.len() <= NOTE_BYTES_MAX || !matches!(self, Note::Round(_)),
-            "its commits have room for that"
+            "the header must fit the space that its commits reserved"
         );
-        Encoded::entry(&note, commits).expect("rounds are split before they are so long")
+        Encoded::entry(&note, commits).expect("batches are split before they exceed the entry size limit")
     }
 }
 
@@ -242,8 +240,7 @@ impl Known {
         [if self.layout.is_some() { OF_NODES } else { &[] }, &to_bytes(self)].concat().into()
     }
 
-    /// # Errors
-    /// As `from_bytes`.
+    /// Decodes the metadata, skipping the tag of a partitioned cluster.
     pub(crate) fn from_bytes(bytes: &[u8]) -> io::Result<Known> {
         from_bytes(bytes.strip_prefix(OF_NODES).unwrap_or(bytes))
     }
@@ -257,45 +254,42 @@ impl Known {
         }
     }
 
-    /// As openraft wants it.
     pub(crate) fn membership(&self) -> StoredMembership {
         StoredMembership::new(self.members_at.map(LogId::from), (&self.members).into())
     }
 }
 
 impl Members {
-    /// One member alone.
+    /// Returns a membership with a single voter.
     pub(crate) fn first(id: u64, peer: Peer) -> Members {
         Members { voters: vec![vec![id]], peers: BTreeMap::from([(id, peer)]) }
     }
 
-    /// Whether this one votes.
+    /// Returns whether member `id` is a voter.
     pub(crate) fn votes(&self, id: u64) -> bool {
         self.voters.iter().any(|group| group.contains(&id))
     }
 
-    /// Where this one is reached.
     pub(crate) fn peer(&self, id: u64) -> Option<&Peer> {
         self.peers.get(&id)
     }
 
-    /// All of them, voting or not.
+    /// Returns the IDs of all voters and learners.
     pub(crate) fn ids(&self) -> impl Iterator<Item = u64> {
         self.peers.keys().copied()
     }
 
-    /// Where all are reached.
+    /// Returns the peer addresses of all members.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = String> {
         self.peers.values().map(|peer| peer.address.clone())
     }
 
-    /// Whether these are most of those that vote.
+    /// Returns whether `some` contains a quorum of every voter set.
     pub(crate) fn is_majority(&self, some: &BTreeSet<u64>) -> bool {
         let has_most = |group: &Vec<u64>| 2 * group.iter().filter(|id| some.contains(id)).count() > group.len();
         !self.voters.is_empty() && self.voters.iter().all(has_most)
     }
 
-    /// How many vote.
     pub(crate) fn voters_count(&self) -> usize {
         self.voters.iter().flatten().collect::<BTreeSet<_>>().len()
     }
@@ -315,7 +309,7 @@ impl From<&Members> for Membership {
         if groups.is_empty() {
             return Membership::default();
         }
-        Membership::new(groups, members.peers.clone()).expect("it was a membership when it was written")
+        Membership::new(groups, members.peers.clone()).expect("the membership was valid when it was written")
     }
 }
 
@@ -349,14 +343,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_fits_what_its_commits_have_reserved() {
+    fn batch_header_fits_the_reserved_space() {
         let most = u64::MAX;
         let round = Note::Round(Round { reign: most, first: most, last: most, now_ms: most, until_ms: most });
         assert!(to_bytes(&round).len() <= NOTE_BYTES_MAX);
     }
 
     #[test]
-    fn a_layout_has_fixed_bytes_that_older_versions_refuse() {
+    fn layout_encoding_is_stable_and_rejected_by_older_versions() {
         let known = Known {
             layout: Some(Layout { places: vec![vec![1, 2], vec![2]], leaving: [1].into() }),
             ..Known::default()
@@ -364,11 +358,11 @@ mod tests {
         let bytes = b"\xdakvdp\x89\0\0\0\0\x82\x80\xa0\xf6\xa0\0\x82\x82\x82\x01\x02\x81\x02\x81\x01";
         assert_eq!(known.to_bytes(), &bytes[..]);
         assert_eq!(Known::from_bytes(bytes).unwrap(), known);
-        assert!(from_bytes::<Known>(bytes).is_err(), "as older versions read it");
+        assert!(from_bytes::<Known>(bytes).is_err(), "older versions must fail to decode it");
     }
 
     #[test]
-    fn marks_and_records_have_fixed_bytes() {
+    fn mark_and_record_encodings_are_stable() {
         let (put, erase) = (b"\xa1\x41k\x41v", b"\xa1\x41k\xf6");
         let note =
             Note::Marked(Round { reign: 1, first: 2, last: 3, now_ms: 4, until_ms: 5 }, vec![put.to_vec().into()]);
@@ -382,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_comes_back() {
+    fn membership_and_vote_round_trip() {
         let peer = |port: u64| Peer { address: format!("10.0.0.1:{port}") };
         let voters = vec![vec![1, 5], vec![5, 9]];
         let members = Members { voters, peers: [1, 5, 9].map(|id| (id, peer(id))).into() };
@@ -393,6 +387,7 @@ mod tests {
             let ballot = Ballot { term: 3, member: 5, is_committed };
             assert_eq!(Ballot::from(&Vote::from(ballot)), ballot);
         }
-        assert!(from_bytes::<Note>(&[0x82, 0x18, 99, 0x80]).is_err(), "a note of a later version");
+        assert!(from_bytes::<Note>(&[0x82, 0x18, 99, 0x80]).is_err(), "an entry type of a later version must be \
+             rejected");
     }
 }

@@ -13,7 +13,7 @@ use crate::note::{Known, Note, Remembered, Tokens, from_bytes};
 /// The result of [`check`] for a member's directory.
 #[non_exhaustive]
 pub struct CheckedMember {
-    /// The state of its files. The revisions in there are indexes of the log.
+    /// The state of the member's files. Its revision fields are Raft log indexes.
     pub files: Checked,
     /// The member's ID.
     pub id: u64,
@@ -36,7 +36,8 @@ pub struct SalvagedMember {
     pub tokens: Tokens,
 }
 
-/// Selects the commits of a log that take effect, like `Helm::round`. A round that does not fit is skipped.
+/// Selects the commits of a log that take effect, like `Helm::round`. A batch from another leadership or with a
+/// revision gap is skipped.
 #[derive(Default)]
 struct Replay {
     known: Known,
@@ -91,10 +92,10 @@ impl Load for Checking<'_> {
     }
 }
 
-/// Checks that a member could start with its directory. `target` receives the snapshot and the log.
+/// Checks that a member could start from its directory. `target` receives the snapshot and the log.
 ///
-/// # Errors
-/// The directory is damaged, in use or unreadable. [`Error::NoMember`] if it has no usable snapshot of a member.
+/// Fails if the directory is damaged, in use or unreadable, and with [`Error::NoMember`] if it has no usable member
+/// snapshot.
 pub fn check(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<CheckedMember, Error> {
     let (location, mut checking) = (disk.location(), Checking { target, replay: Replay::default() });
     let files = kvd_journal::check_member(disk, &mut checking)?;

@@ -1,5 +1,5 @@
-//! Entries that are on disk alone. To find one there, its segment is read from the begin: so what follows is kept for the next
-//! question, which mostly asks for it.
+//! Reads log entries that are no longer cached in memory. Finding an entry requires scanning its segment from the
+//! start, so the entries after it are buffered for the next read, which usually wants them.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,20 +10,17 @@ use kvd_types::Revision;
 
 use crate::note::At;
 
-/// What a start keeps of the log.
+/// The part of the log that is loaded into memory at startup.
 #[derive(Default)]
 pub(crate) struct Kept {
     pub(crate) newest: VecDeque<LogEntry>,
     pub(crate) newest_bytes: usize,
-    /// The last entry of each leader.
+    /// The last entry of each term.
     pub(crate) ends: Vec<At>,
 }
 
 impl Kept {
-    /// Reads all entries behind `purged`, once.
-    ///
-    /// # Errors
-    /// As [`entries_between`].
+    /// Scans all entries after `purged`, keeping the newest ones up to `bytes_max`.
     pub(crate) fn read(disk: &dyn Disk, purged: Option<At>, last: Revision, bytes_max: usize) -> Result<Kept, Error> {
         let (mut kept, purged) = (Kept::default(), purged.map_or(0, |purged| purged.index));
         if last.0 <= purged {
@@ -48,12 +45,12 @@ impl Kept {
     }
 }
 
-/// Reads the others.
+/// A read-ahead reader for entries that are only on disk.
 pub(crate) struct Older {
     disk: Arc<dyn Disk>,
-    /// Entries without a gap, which were read and not asked for yet.
+    /// Contiguous entries that were read ahead and not yet requested.
     ahead: Mutex<VecDeque<LogEntry>>,
-    /// Bytes of entries that are read from disk at once, about.
+    /// The approximate number of bytes to read ahead.
     ahead_bytes: usize,
 }
 
@@ -62,11 +59,8 @@ impl Older {
         Older { disk, ahead: Mutex::default(), ahead_bytes }
     }
 
-    /// Entries from `start` on, before `end`: at least one, and no more than about `bytes_max`. Those from `kept_from` on are in
-    /// memory.
-    ///
-    /// # Errors
-    /// They can't be read.
+    /// Returns the entries in `start..end`, up to about `bytes_max` bytes but at least one. Read-ahead stops at
+    /// `kept_from`, where the in-memory cache starts.
     pub(crate) fn read(&self, start: u64, end: u64, kept_from: u64, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
         let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         while ahead.pop_front_if(|entry| entry.index.0 < start).is_some() {}
@@ -89,7 +83,7 @@ impl Older {
         let read = entries_between(&*self.disk, Revision(start - 1), Revision(end - 1), &mut |entry| {
             bytes += entry.encoded.size().bytes();
             if !found.is_empty() && bytes > self.ahead_bytes {
-                return Err(Error::Closed); // enough
+                return Err(Error::Closed); // stops the scan early
             }
             found.push_back(entry);
             Ok(())
@@ -101,7 +95,7 @@ impl Older {
         Ok(found)
     }
 
-    /// Some of them may have been taken back.
+    /// Clears the read-ahead buffer, whose entries may have been truncated.
     pub(crate) fn forget(&self) {
         self.ahead.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }

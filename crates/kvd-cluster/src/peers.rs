@@ -16,7 +16,7 @@ use crate::offload::offload_if_large;
 use crate::peer_clocks::Clocks;
 use crate::wire::{Answer, Answered, Question};
 
-/// Stands for whichever member listens at an address. No member has this ID.
+/// A wildcard ID for whichever member listens at an address. No member has this ID.
 pub(crate) const ANY_MEMBER: u64 = 0;
 
 /// A pending response.
@@ -25,7 +25,7 @@ pub type Asked = Pin<Box<dyn Future<Output = io::Result<Bytes>> + Send>>;
 /// The kind of a request. Each kind may have its own connection, so that a slow request does not delay other kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// Entries.
+    /// Log replication.
     Log,
     /// Heartbeats, votes and leadership transfers.
     Talk,
@@ -35,11 +35,11 @@ pub enum Kind {
     Change,
     /// The health of the group, for monitoring.
     Health,
-    /// The read confirmations of one thread.
+    /// The read index requests of one thread.
     Reads(usize),
 }
 
-/// Carries requests to other members.
+/// The transport for requests to other members.
 pub trait Carrier: Send + Sync + 'static {
     /// Sends a request to a member, which responds with [`Cluster::answer`](crate::Cluster::answer). It is sent at most once.
     fn ask(&self, to: u64, peer: &Peer, kind: Kind, question: Bytes, within: Duration) -> Asked;
@@ -69,8 +69,8 @@ impl Peers {
         self.levels.of(member).is_some_and(|its| its < level)
     }
 
-    /// # Errors
-    /// The member did not respond in time, another member has its address, or it has lost its log.
+    /// Sends a request to a member and returns its response. Fails on a timeout, if another member responds at that
+    /// address, or if the member has lost its log.
     pub(crate) async fn ask(
         &self,
         (to, peer): (u64, &Peer),

@@ -2,19 +2,19 @@
 //! features, so a workspace build can enable that feature for `kvd`, which never calls `plant`. Only the feature
 //! `planted-from-env` reads the environment, and only a command line enables it.
 
-/// A mistake.
+/// A bug that a test can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "exported for tests alone"))]
+#[cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "exported only for tests"))]
 pub enum Bug {
-    /// A vote is not on disk when others are told of it.
+    /// A vote is acknowledged before it is fsynced.
     VoteNotSynced,
-    /// Readers see a round when this member alone has it on disk.
+    /// A batch becomes visible before a quorum has stored it.
     ShownBeforeMajority,
-    /// What was not decided stays when another member leads.
+    /// Uncommitted writes are not discarded when leadership changes.
     NothingTakenBack,
-    /// A member answers reads without asking others who leads.
+    /// Reads are served without confirming leadership with a quorum.
     ReadUnconfirmed,
-    /// Keys go by the clock of the member that leads.
+    /// Keys expire by the leader's own clock instead of the quorum's.
     OwnClock,
 }
 
@@ -38,7 +38,7 @@ fn from_env() -> Option<Bug> {
     None
 }
 
-/// Plants a mistake in this process, or none.
+/// Injects `bug` into this process, or clears it with `None`.
 #[cfg(feature = "planted")]
 pub fn plant(bug: Option<Bug>) {
     *PLANTED.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = bug;

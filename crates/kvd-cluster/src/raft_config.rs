@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
-/// How a member behaves.
+/// The tunable settings of a member.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// How long the leader must be silent before a follower starts an election. All members must use the same value.
@@ -22,7 +22,7 @@ impl Settings {
     }
 }
 
-/// Names every field, so that an option of a later openraft cannot take effect unreviewed.
+/// Builds openraft's configuration. Every field is listed, so that a new openraft option cannot take effect unreviewed.
 #[expect(deprecated, reason = "`send_snapshot_timeout` is unused, but it is a field")]
 pub(crate) fn raft_config(settings: Settings) -> Config {
     let timeout_ms = settings.election_timeout.as_millis() as u64;
@@ -57,7 +57,8 @@ pub(crate) fn raft_config(settings: Settings) -> Config {
         max_payload_entries: 1_000,
         max_append_entries: Some(4_096),
 
-        // One round is in flight at a time and batches all commits, so these queues stay short and nothing should linger.
+        // Only one batch of commits is in flight at a time, so these queues stay short and lingering would only add
+        // latency.
         api_channel_size: Some(4_096),
         api_batch_capacity: 4_096,
         api_batch_linger_ms: 0,

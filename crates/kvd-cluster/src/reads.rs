@@ -1,17 +1,17 @@
-//! Reads that find whatever was answered before, on any member.
+//! Linearizable reads on any member, using a variant of Raft's read index.
 //!
-//! **A member's word** is the newest term in which it has voted. When that of most members, given after a read has begun, is not
-//! newer than the leader's, no other member can have decided anything before the read.
+//! Members report the latest term in which they have voted. If a quorum reports a term no newer than the leader's after
+//! a read has started, no other leader can have committed anything before that read.
 //!
-//! | the read is at | what it waits for |
+//! | Read on | Waits for |
 //! |---|---|
-//! | the member that leads | the word of most, after the look into the store |
-//! | another one | a question to the leader, which brings the own word along; then until it has what the leader shows |
+//! | the leader | term reports from a quorum, requested after reading the store |
+//! | a follower | the leader's read index, requested with the follower's own term, and then for that index to be applied |
 //!
-//! In a cluster of three the leader's word and that of one other are most, so a question to the leader needs no more.
+//! In a cluster of three, the leader and the requesting follower form a quorum, so one round trip is enough.
 //!
-//! It holds only because no member hears of a commit before the leader shows it (`peers`): else a read there, and after it one at
-//! the leader, would go back in time.
+//! This is correct only because no follower learns of a commit before it is visible on the leader (see `network`).
+//! Otherwise a read on the leader could return older data than an earlier read on a follower.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -36,31 +36,31 @@ use crate::tickets::{Outcome, Tickets};
 use crate::types::Raft;
 use crate::wire::{Answered, Newest, Question, Word};
 
-/// After so long without an answer, other members are asked beside those that are mostly the first.
+/// If the usually fastest members have not responded after this long, the remaining members are asked too.
 const LATE: Duration = Duration::from_millis(5);
 
-/// One question of so many goes to all members, to learn who is the first.
+/// One in this many confirmations goes to all members, to learn which respond fastest.
 const TO_ALL: u64 = 256;
 
 type Asking = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
-/// What is known here, for reads and for the questions of other members.
+/// The handles needed to serve reads and other members' read index requests.
 pub(crate) struct Member {
     pub(crate) engine: Engine,
     pub(crate) helm: Arc<Helm>,
     pub(crate) log: Log,
     pub(crate) raft: Raft,
     pub(crate) peers: Peers,
-    /// How long another member may take.
+    /// The timeout for requests to other members.
     pub(crate) patience: Duration,
     pub(crate) lease: Duration,
 }
 
-/// What reads wait for: those of one thread share it, and connections to other members.
+/// Makes reads linearizable. The reads on one thread share an instance, which batches their requests to other members.
 pub struct Reads {
-    /// The word of most others.
+    /// Coalesces the leader's quorum confirmations.
     confirming: Tickets,
-    /// What the leader shows.
+    /// Coalesces a follower's read index requests.
     catching_up: Tickets,
     asker: Arc<Asker>,
 }
@@ -73,15 +73,15 @@ struct Asker {
 
 #[derive(Default)]
 struct Others {
-    /// The word of each.
+    /// A coalescer of term requests for each other member.
     words: BTreeMap<u64, Arc<Tickets>>,
-    /// Those that were the first to give theirs.
+    /// The members that responded first to the last confirmation.
     first: Vec<u64>,
     questions: u64,
 }
 
 impl Reads {
-    /// In this runtime, where no other has this number.
+    /// Starts the background tasks on the current runtime. `number` must be unique to that runtime.
     pub(crate) fn start(member: &Arc<Member>, number: usize) -> Reads {
         let (member, kind) = (Arc::clone(member), Kind::Reads(number));
         let asker = Arc::new(Asker { member, kind, others: Mutex::default() });
@@ -94,23 +94,19 @@ impl Reads {
         Reads { confirming, catching_up, asker }
     }
 
-    /// Makes sure that what this member has shown was the newest: most members say that it leads.
-    ///
-    /// # Errors
-    /// [`Refused`].
+    /// Confirms with a quorum that this member is still the leader, which proves that the data it has just read was
+    /// current.
     pub async fn confirm(&self) -> Result<(), Refused> {
         if planted::is(Bug::ReadUnconfirmed) { Ok(()) } else { self.confirming.take().await }
     }
 
-    /// The same without asking: most members have said not long ago that they wait before another one leads. That goes by their
-    /// clocks.
-    ///
-    /// # Errors
-    /// [`Refused`].
+    /// Confirms leadership without a round trip if a quorum has recently promised not to elect another leader (a leader
+    /// lease). This relies on the members' clocks. Falls back to asking a quorum.
     pub async fn has_lease(&self) -> Result<(), Refused> {
         let Member { helm, log, raft, peers, lease, .. } = &*self.asker.member;
         let (reign, members) = (helm.own_reign().ok_or(Refused::NotLeading)?, helm.members());
-        // openraft knows of leadership transfers, which end a lease, but it takes late heartbeats for recent ones.
+        // Check both: openraft tracks leadership transfers, which end a lease, but it treats late heartbeat responses
+        // as recent.
         let holds =
             |id: &u64| *id == log.id() || peers.followers.with(*id, |other| other.holds_lease(reign.term, *lease));
         if !members.is_majority(&members.ids().filter(holds).collect()) {
@@ -119,22 +115,22 @@ impl Reads {
         check_lease(raft).await
     }
 
-    /// Waits until readers see here whatever was answered before, by any member. For one that does not lead.
+    /// Waits on a follower until every write acknowledged before this call is visible locally.
     ///
-    /// # Errors
-    /// [`Refused`]; [`Refused::Members`] where this one is far behind, or the leader of an older version, which can't be asked.
+    /// Fails with [`Refused::Members`] if this member is far behind or the leader is too old to provide a read index.
     pub async fn catch_up(&self) -> Result<(), Refused> {
         if planted::is(Bug::ReadUnconfirmed) { Ok(()) } else { self.catching_up.take().await }
     }
 }
 
 impl Member {
-    /// This member's word.
+    /// Returns the latest term in which this member has voted.
     pub(crate) fn word(&self) -> Answered {
         Answered::Word(self.log.term())
     }
 
-    /// What another member has to have, which gives its word. None where that is not enough.
+    /// Responds to a follower's read index request using only the follower's term report. Returns `None` if the two
+    /// members are not a quorum, so that a full confirmation is needed.
     pub(crate) fn newest_by(&self, Word { member, term }: Word) -> Option<Answered> {
         if self.helm.own_reign().is_none_or(|reign| term.max(self.log.term()) > reign.term) {
             return Some(Answered::NotLeading);
@@ -143,14 +139,14 @@ impl Member {
         (is_quorum && !self.peers.followers.has_lost_log(member)).then(|| self.newest())
     }
 
-    /// The time first: it must not be newer than what it is the time of.
+    /// Returns the read index. The time is read first, so that it is never newer than the revision.
     pub(crate) fn newest(&self) -> Answered {
         let now_ms = self.engine.readers_now().wall_ms();
         let (revision, index) = (self.engine.revision().0, self.helm.shown().borrow().at.index);
         Answered::Newest(Newest { revision, now_ms, index })
     }
 
-    /// Another member that leads.
+    /// Returns the leader, unless it is unknown or is this member.
     fn leader(&self) -> Option<(u64, Peer)> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -196,12 +192,12 @@ impl Asker {
         if helm.own_reign() == Some(reign) && log.term() <= reign.term { Ok(()) } else { Err(Refused::NotLeading) }
     }
 
-    /// Leaves of these members as many as are needed, those that are mostly the first; returns the others.
+    /// Keeps in `members` just enough of the usually fastest members for a quorum, and returns the rest.
     fn sort(&self, members: &mut Vec<u64>) -> Vec<u64> {
         let mut others = self.others();
         others.questions += 1;
         if others.questions % TO_ALL == 1 {
-            // Some may be none any more.
+            // Forget members that have been removed.
             others.words.retain(|id, _| members.contains(id));
             return Vec::new();
         }
@@ -209,10 +205,10 @@ impl Asker {
         members.split_off(members.len().div_ceil(2))
     }
 
-    /// Where to ask for a member's word.
+    /// Returns the coalescer of term requests for member `id`.
     fn words_of(self: &Arc<Asker>, id: u64) -> Arc<Tickets> {
         let start = || {
-            // Each would keep the other.
+            // A strong reference would form a cycle.
             let asker = Arc::downgrade(self);
             Arc::new(Tickets::start(move || {
                 let asker = asker.upgrade();
@@ -253,7 +249,8 @@ impl Asker {
         let has_all = async {
             let is_there = |shown: &Shown| shown.revision >= revision && shown.at.index >= index;
             while shown.wait_for(is_there).await.is_ok() && engine.has_expiries() {
-                // What has expired for the leader's readers has for those here. Amid an entry that comes with its end.
+                // Keys that have expired on the leader must be expired here too. While an entry is being applied, the
+                // new time takes effect only when it finishes.
                 engine.tick_to(Now::at(now_ms));
                 if engine.readers_now().wall_ms() >= now_ms || shown.changed().await.is_err() {
                     break;
@@ -261,7 +258,7 @@ impl Asker {
             }
         };
         let in_time = tokio::time::timeout(*patience, has_all).await;
-        in_time.map_err(|_| Refused::Members("it is far behind".to_owned()))
+        in_time.map_err(|_| Refused::Members("this member is far behind the leader".to_owned()))
     }
 }
 

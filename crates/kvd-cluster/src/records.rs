@@ -1,5 +1,5 @@
-//! Records: what the members keep beside the keys, for writes across partitions. They change with a commit that carries a mark,
-//! and a new leader finds them. Knows nothing of what they say.
+//! Replicated records for cross-partition writes, stored separately from the keys. A commit updates them by carrying a
+//! *mark*, and a new leader inherits them. Their contents are opaque to this crate.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,13 +10,13 @@ use minicbor::bytes::ByteVec;
 use crate::cluster::Cluster;
 use crate::note::{RECORDS_LEVEL, from_bytes};
 
-/// All records, by their keys.
 pub type Records = BTreeMap<ByteVec, ByteVec>;
 
-/// As long as one of these exists, the member begins no other reign. So work that was let in by one reign commits in no other.
-pub struct InReign(#[expect(dead_code, reason = "it is only counted")] Arc<()>);
+/// A guard that prevents this member from starting a new leadership. It ensures that work admitted under one leadership
+/// cannot commit under another.
+pub struct InReign(#[expect(dead_code, reason = "only its reference count is used")] Arc<()>);
 
-/// Applies a mark: in CBOR, a map from keys to their new records, or to null.
+/// Applies a mark, which is a CBOR map from record keys to new values, or to null for a deletion.
 pub(crate) fn apply(records: &mut Option<Records>, mark: &[u8]) -> io::Result<()> {
     let mut all = records.take().unwrap_or_default();
     for (key, record) in from_bytes::<BTreeMap<ByteVec, Option<ByteVec>>>(mark)? {
@@ -30,20 +30,20 @@ pub(crate) fn apply(records: &mut Option<Records>, mark: &[u8]) -> io::Result<()
 }
 
 impl Cluster {
-    /// This member's reign, and the records that most members have. None unless it leads.
+    /// Returns the leadership ID and the committed records, or `None` if this member is not the leader.
     pub fn records(&self) -> Option<(u64, Records)> {
         let (_, known) = self.helm.known();
         (self.reign()? == known.reign).then(|| (known.reign, known.records.unwrap_or_default()))
     }
 
-    /// Whether all members understand marks.
+    /// Returns whether all members support marks.
     pub fn takes_marks(&self) -> bool {
         self.helm.level() >= RECORDS_LEVEL
     }
 
-    /// None unless this is the member's reign.
+    /// Returns a guard for the leadership `reign`, or `None` if that is not this member's current leadership.
     pub fn in_reign(&self, reign: u64) -> Option<InReign> {
-        // In this order: a reign that begins after the look sees the count.
+        // Take the guard before checking, so that any leadership that starts after the check sees the guard.
         let kept = InReign(Arc::clone(&self.helm.unfinished));
         (self.reign() == Some(reign)).then_some(kept)
     }

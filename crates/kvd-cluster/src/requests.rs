@@ -35,7 +35,7 @@ impl Cluster {
         let question = offload_if_large(request.len(), move || from_bytes::<Question>(&request));
         let is_heartbeat = matches!(&question, Ok(Question::Append(append)) if append.is_heartbeat == Some(true));
         let what = match question {
-            // A request must not outlive the member, whose directory stays locked for as long.
+            // Abort when the member stops, because a pending request keeps its directory locked.
             Ok(question) => tokio::select! {
                 biased;
                 what = self.answer_to(question) => what,
@@ -204,7 +204,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Names the leader if that is the member to ask instead.
+    /// Redirects to the leader if the request failed because this member is not the leader.
     fn redirect(&self, refused: &Refused) -> io::Result<Answered> {
         match self.leader().filter(|(id, _)| matches!(refused, Refused::NotLeading) && *id != self.id()) {
             Some((_, leader)) => Ok(Answered::Elsewhere(leader)),
@@ -212,7 +212,8 @@ impl Cluster {
         }
     }
 
-    /// Whether `id` is certainly no member. A removed member would otherwise campaign forever without learning why it loses.
+    /// Returns whether `id` is certainly not a member. A removed member would otherwise campaign forever without
+    /// learning why it loses.
     async fn has_removed(&self, id: u64) -> bool {
         self.leads() && self.members().iter().all(|member| member.id != id) && self.reads().confirm().await.is_ok()
     }

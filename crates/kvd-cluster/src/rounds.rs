@@ -1,5 +1,5 @@
-//! The thread that has commits decided: one round after the other, while this member leads. What a round is, and when a reign
-//! begins and ends, is the `helm`'s.
+//! The thread that proposes the leader's commits to Raft, one batch at a time. `helm` builds the batches and tracks
+//! leadership.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,20 +16,21 @@ use tracing::{debug, error, warn};
 use crate::helm::Helm;
 use crate::types::{Outcome, Proposal, Raft};
 
-/// How often an elected member moves the store's time, and looks whether it leads.
+/// How often the leader advances the store's clock and checks that it still has a quorum.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// The same while that time stands anyway. A commit wakes it, and so does a command that waits for time.
+/// The polling interval while the store's clock is stopped. A commit, or a command that needs the clock, wakes the
+/// thread earlier.
 const LOOK_IDLE: Duration = Duration::from_millis(200);
 
-/// How long any other member sleeps. It is woken when it is elected.
+/// The polling interval on a follower. An election wakes the thread earlier.
 const REST: Duration = Duration::from_secs(1);
 
-/// How long a round may take to commit, and a command may wait for a grant. Followers can answer heartbeats without accepting
-/// entries, so only this limit guarantees that every write gets a response.
+/// How long a batch may take to commit, and a command may wait for a time grant. Followers can respond to heartbeats
+/// without accepting entries, so only this limit guarantees that every write gets a response.
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The thread. It ends when it is told to.
+/// The handle of the proposer thread.
 pub(crate) struct Rounds {
     is_ending: Arc<AtomicBool>,
     engine: Engine,
@@ -41,14 +42,13 @@ struct Leader {
     engine: Engine,
     raft: Raft,
     runtime: Handle,
-    /// Without a word of most members for so long, this one does not lead any more.
+    /// The leader steps down if a quorum has not responded for this long.
     patience: Duration,
     is_ending: Arc<AtomicBool>,
 }
 
 impl Rounds {
-    /// # Errors
-    /// The system gives no thread.
+    /// Spawns the proposer thread.
     pub(crate) fn start(helm: &Arc<Helm>, engine: &Engine, raft: &Raft, patience: Duration) -> std::io::Result<Rounds> {
         let is_ending = Arc::new(AtomicBool::new(false));
         tokio::spawn(wake_at_elections(raft.clone(), engine.clone()));
@@ -65,17 +65,17 @@ impl Rounds {
         Ok(Rounds { is_ending, engine, thread })
     }
 
-    /// Ends the thread.
+    /// Stops the thread and waits for it to exit.
     pub(crate) fn end(self) {
         self.is_ending.store(true, Ordering::Release); // pairs with the load in `is_ending`
         self.engine.wake_flusher();
         if self.thread.join().is_err() {
-            error!("the thread that has commits decided panicked");
+            error!("the proposer thread panicked");
         }
     }
 }
 
-/// Ends with the member.
+/// Wakes the proposer thread whenever the Raft state changes. Runs until Raft stops.
 async fn wake_at_elections(raft: Raft, engine: Engine) {
     let mut metrics = raft.server_metrics();
     drop(raft);
@@ -102,7 +102,8 @@ impl Leader {
             } else if self.may_open() {
                 self.runtime.block_on(self.open());
             } else {
-                // Not until the next commit: that is the leader's, and this thread would spin until it is applied.
+                // Do not wake on commits: on a follower they come from the leader, and this thread would spin until
+                // they are applied.
                 self.engine.sleep_until_many_commits(u32::MAX as usize, if self.is_elected() { LOOK } else { REST });
             }
         }
@@ -121,19 +122,19 @@ impl Leader {
         self.raft.server_metrics().borrow_watched().state.is_leader()
     }
 
-    /// Whether most members say that this one leads.
+    /// Returns whether this member is the leader and a quorum has recently responded.
     fn hears_others(&self) -> bool {
         let Ok(leader) = self.raft.as_leader() else { return false };
         let has_heard = leader.last_quorum_acked().is_some_and(|at| at.elapsed() < self.patience);
-        // One by itself has nobody to hear.
+        // A sole voter is its own quorum.
         has_heard || self.helm.voters_count() == 1
     }
 
-    /// Begins a reign: it is there when the members have its first entry.
+    /// Proposes the entry that starts a leadership. The leadership begins when that entry is applied.
     async fn open(&self) {
         let mut awaited = [0; 8];
         if getrandom::fill(&mut awaited).is_err() {
-            return; // the system has none: the next look tries again
+            return; // no randomness is available; the next iteration retries
         }
         let awaited = u64::from_le_bytes(awaited);
         let note = self.helm.await_reign(awaited);
@@ -142,13 +143,13 @@ impl Leader {
         }
     }
 
-    /// Whether the members have agreed on all of these.
+    /// Proposes the entries and returns whether all of them committed and took effect.
     async fn decide(&self, proposals: Vec<Proposal>) -> bool {
         let begun = Instant::now();
         let mut written = match self.raft.client_write_many(proposals).await {
             Ok(written) => written,
             Err(error) => {
-                debug!("a round is refused: {error}");
+                debug!("a batch was rejected: {error}");
                 return false;
             }
         };
@@ -159,11 +160,11 @@ impl Leader {
                     Some(Ok(Ok(written))) if written.response == Outcome::Done => {}
                     Some(Ok(Ok(_))) => return false,
                     Some(Ok(Err(error))) => {
-                        debug!("a round is refused: {error}");
+                        debug!("a batch was rejected: {error}");
                         return false;
                     }
                     Some(Err(error)) => {
-                        debug!("a round has no end: {error}");
+                        debug!("the outcome of a batch is unknown: {error}");
                         return false;
                     }
                 },

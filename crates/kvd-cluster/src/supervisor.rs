@@ -1,4 +1,5 @@
-//! The periodic task that keeps a Raft group healthy without an operator. A step that fails is repeated at the next turn.
+//! The periodic task that keeps a Raft group healthy without an operator. A step that fails is retried on the next
+//! tick.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -18,8 +19,7 @@ use crate::wire::Question;
 /// A learner is removed when it has been unreachable for this long. It asks to be added again if it returns.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The first checkpoint of a leadership follows after this many election timeouts, and later ones after at least the second
-/// number.
+/// The delay before a leadership's first checkpoint, and the minimum interval between later ones, in election timeouts.
 const CHECKPOINT_TIMEOUTS: [u32; 2] = [5, 60];
 
 /// Checkpoints are so far apart that a member scans at most this many bytes a second, on average.
@@ -40,7 +40,7 @@ struct Supervisor {
     clock_read: Option<Instant>,
 }
 
-/// Runs until the member ends.
+/// Runs maintenance every `period` until the member shuts down.
 pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
     let (mut supervisor, mut turns) = (Supervisor::default(), interval(period));
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -99,7 +99,7 @@ impl Supervisor {
         if self.mark.is_none_or(|(marked, _)| marked.elapsed() >= cluster.silence()) {
             let last = cluster.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
             let expected = self.mark.replace((Instant::now(), last)).map_or(0, |(_, index)| index);
-            cluster.expected_index.store(expected, Ordering::Relaxed); // no partner: the index stands for nothing else
+            cluster.expected_index.store(expected, Ordering::Relaxed); // no partner: the index guards no other data
         }
     }
 
@@ -125,7 +125,7 @@ impl Supervisor {
         }
         let members = cluster.members();
         let is_heard = |heard: Option<Duration>| heard.is_some_and(|heard| heard < cluster.silence());
-        // Older versions added a wiped member as a voter beside its old self.
+        // Older versions added a wiped member as a voter without removing its old ID.
         let mut voters = members.iter().filter(|member| member.votes && (member.leads || is_heard(member.heard)));
         if let Some(successor) = voters.find(|member| !cluster.predecessors(&members, member).is_empty()) {
             return cluster.promote(successor.id).await;

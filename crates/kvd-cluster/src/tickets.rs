@@ -1,5 +1,5 @@
-//! Many who wait share one question, and its answer: each gets one that was asked after it had come. Whoever comes while a
-//! question is under way shares the next.
+//! Coalesces concurrent callers into one request. Each caller gets the result of a request that started after it
+//! arrived, so callers that arrive while a request is in flight share the next one.
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
@@ -8,11 +8,10 @@ use crate::cluster::Refused;
 
 pub(crate) type Outcome = Result<(), Refused>;
 
-/// Where to ask for one.
 pub(crate) struct Tickets(UnboundedSender<oneshot::Sender<Outcome>>);
 
 impl Tickets {
-    /// Begins to give them out, in this runtime. Ends with the last who can ask.
+    /// Spawns the coalescing task on the current runtime. The task exits when the returned handle is dropped.
     pub(crate) fn start<Asking>(ask: impl Fn() -> Asking + Send + Sync + 'static) -> Tickets
     where
         Asking: Future<Output = Outcome> + Send + 'static,
@@ -22,10 +21,10 @@ impl Tickets {
         Tickets(asked)
     }
 
-    /// Waits for the answer to a question that is asked from now on.
+    /// Waits for the result of a request that starts after this call.
     pub(crate) async fn take(&self) -> Outcome {
         let (done, given) = oneshot::channel();
-        let stopped = || Refused::Stopped("it asks others nothing any more".to_owned());
+        let stopped = || Refused::Stopped("it no longer sends requests to other members".to_owned());
         self.0.send(done).map_err(|_| stopped())?;
         given.await.unwrap_or_else(|_| Err(stopped()))
     }
@@ -42,7 +41,7 @@ async fn give<Asking: Future<Output = Outcome>>(
         }
         let outcome = ask().await;
         for one in waiting {
-            // One that has gone needs none.
+            // The caller may have stopped waiting.
             let _ = one.send(outcome.clone());
         }
     }

@@ -1,5 +1,5 @@
-//! Moves the store's time by the rules of `clock`, and lets commands wait while that time is held. It has a lock of its own,
-//! because the threads that serve clients move the time too.
+//! Advances the store's clock by the rules in `clock`, and lets commands wait while the clock is stopped at its grant.
+//! It has its own lock, because the threads that serve clients advance the clock too.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -25,10 +25,8 @@ pub(crate) async fn first_part(peers: &Peers, from: (u64, &Peer)) -> io::Result<
     request(peers, from, Part { index: 0, offset: 0, bytes: None }).await
 }
 
-/// Downloads the rest of the snapshot that begins with `first`, and returns it unnamed. `after_part` is called between parts.
-///
-/// # Errors
-/// The member stopped responding, or the disk is full.
+/// Downloads the rest of the snapshot that starts with `first` into a temporary file. `after_part` is called between
+/// parts. Fails if the member stops responding or the disk is full.
 pub(crate) async fn download(
     peers: &Peers,
     from: (u64, &Peer),
@@ -48,7 +46,7 @@ pub(crate) async fn download(
         let (next, begun) = (Part { index: part.at.index, offset, bytes: Some(size) }, Instant::now());
         part = loop {
             match request(peers, from, next).await {
-                // A broken connection should not cost the parts that have arrived.
+                // Retry after a broken connection, to keep the parts that have already arrived.
                 Err(error) if error.kind() != io::ErrorKind::Other && begun.elapsed() < PART_TIMEOUT / 3 => {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
@@ -59,7 +57,8 @@ pub(crate) async fn download(
     }
 }
 
-/// Small parts disturb clients least, but each costs a round trip.
+/// Adapts the part size to the duration of the last request. Small parts disturb clients least, but each costs a round
+/// trip.
 fn next_size(size: u64, took: Duration) -> u64 {
     let next = match took.as_millis() {
         ..10 | 2_000.. => size / 2,
@@ -89,10 +88,7 @@ struct Upload {
 }
 
 impl Uploads {
-    /// Reads the part that another member requests.
-    ///
-    /// # Errors
-    /// The snapshot is gone or unreadable.
+    /// Reads the snapshot part that another member requests. Fails if the snapshot is gone or unreadable.
     pub(crate) fn part(&self, snapshots: &Snapshots, Part { index, offset, bytes }: Part) -> io::Result<FilePart> {
         let open = self.uploads().get(&index).map(|upload| Arc::clone(&upload.snapshot));
         let snapshot = match open {

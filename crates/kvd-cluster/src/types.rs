@@ -1,4 +1,4 @@
-//! What openraft is told of a cluster's types. None of them goes over the wire or on disk: for that there is `note`.
+//! The type configuration for openraft. These types are never sent or stored; `note` defines the serialized forms.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,7 +12,7 @@ use crate::machine::Machine;
 use crate::note::Peer;
 
 openraft::declare_raft_types!(
-    /// A cluster of stores.
+    /// kvd's openraft type configuration.
     pub(crate) Types:
         D = Proposal,
         R = Outcome,
@@ -37,11 +37,11 @@ pub(crate) fn payload_bytes(entry: &Entry) -> usize {
     }
 }
 
-/// An entry that a leader asks the members to agree on.
+/// A log entry that the leader proposes.
 #[derive(Clone)]
 pub(crate) struct Proposal {
     pub(crate) encoded: Encoded,
-    /// Its room in this member's log, until somebody appends it there.
+    /// The entry's disk space reservation in the local log, until the entry is appended.
     room: Arc<Mutex<Option<Reservation>>>,
 }
 
@@ -67,11 +67,11 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What has become of a proposal that the members have agreed on.
+/// The result of applying a committed proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It counts.
+    /// The proposal took effect.
     Done,
-    /// It came too late: it is of a reign that has ended, and empty for everyone.
+    /// The proposal had no effect on any member, for example because its leadership had ended.
     Void,
 }

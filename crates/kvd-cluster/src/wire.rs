@@ -1,4 +1,4 @@
-//! What members ask each other, as bytes. Entries are the journal's. Knows nothing of connections.
+//! The CBOR messages that members exchange. Log entries use the journal's encoding.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,38 +13,39 @@ use crate::health::Health;
 use crate::note::{At, Ballot, Peer, Tokens};
 use crate::types::{Entry, LogId, Types};
 
-/// A question to another member.
+/// A request to another member.
 #[derive(Encode, Decode)]
 pub(crate) enum Question {
     #[n(0)]
     Append(#[n(0)] Append),
     #[n(1)]
     Vote(#[n(0)] Candidate),
-    /// Whether a vote would be given, without giving it.
+    /// A Raft pre-vote request, which asks whether a vote would be granted.
     #[n(2)]
     WouldVote(#[n(0)] Candidate),
     #[n(3)]
     Lead(#[n(0)] Transfer),
-    /// The log has no entries so old any more: fetch the newest snapshot, unless the named entry is applied. The address is the
-    /// leader's, which may have joined while the follower was away. Older versions send only the vote.
+    /// Asks a follower to download the latest snapshot, unless it has applied the given entry, because the entries it
+    /// needs were purged. The address is the leader's, which may have joined while the follower was down. Older
+    /// versions send only the vote.
     #[n(4)]
     Fetch(#[n(0)] Ballot, #[n(1)] Option<At>, #[n(2)] Option<Peer>),
-    /// Some bytes of the newest snapshot.
+    /// Requests a part of a snapshot file.
     #[n(5)]
     Part(#[n(0)] Part),
-    /// A number for a member that is to join.
+    /// Requests an ID for a joining member.
     #[n(6)]
     Name,
-    /// To be a member: it has the snapshot, and answers.
+    /// Asks the leader to add the sender, which has a snapshot and is accepting requests.
     #[n(7)]
     Enter(#[n(0)] Enter),
-    /// To have all members know this of tokens.
+    /// Asks the leader to replicate token changes.
     #[n(8)]
     Tokens(#[n(0)] Tokens),
-    /// The member's word, which `reads` tells of.
+    /// Requests the latest term in which the member has voted. See `reads`.
     #[n(9)]
     Word,
-    /// What a read has to find that begins now.
+    /// Requests the leader's read index.
     #[n(10)]
     Newest(#[n(0)] Word),
     /// The health of the group, as its leader sees it.
@@ -85,7 +86,7 @@ pub(crate) struct Checksum {
     pub(crate) value: u64,
 }
 
-/// A member's word: the newest term in which it has voted.
+/// The latest term in which a member has voted.
 #[derive(Clone, Copy, Encode, Decode)]
 pub(crate) struct Word {
     #[n(0)]
@@ -94,15 +95,15 @@ pub(crate) struct Word {
     pub(crate) term: u64,
 }
 
-/// What the leader's readers see.
+/// The read index: the state that is visible to readers on the leader.
 #[derive(Encode, Decode)]
 pub(crate) struct Newest {
     #[n(0)]
     pub(crate) revision: u64,
-    /// By which they judge what has expired, in ms since 1970.
+    /// The time that the leader's readers use for expiry, in ms since the Unix epoch.
     #[n(1)]
     pub(crate) now_ms: u64,
-    /// The newest entry, which may be about clients and not about keys.
+    /// The index of the last applied entry, which may change tokens rather than keys.
     #[n(2)]
     pub(crate) index: u64,
 }
@@ -113,18 +114,18 @@ pub(crate) struct Enter {
     pub(crate) id: u64,
     #[n(1)]
     pub(crate) peer: Peer,
-    /// As in [`Answer`].
+    /// The sender's feature level.
     #[n(2)]
     #[cbor(default)]
     pub(crate) level: u32,
 }
 
-/// Entries for the log. None of them says that the leader is there.
+/// A Raft AppendEntries request. Without entries, it is a heartbeat.
 #[derive(Encode, Decode)]
 pub(crate) struct Append {
     #[n(0)]
     vote: Ballot,
-    /// The entry before the first.
+    /// The entry that precedes `entries` in the leader's log.
     #[n(1)]
     before: Option<At>,
     #[n(2)]
@@ -153,7 +154,7 @@ pub(crate) struct Candidate {
     vote: Ballot,
     #[n(1)]
     last: Option<At>,
-    /// The leader has asked for it.
+    /// Whether the election is part of a leadership transfer.
     #[n(2)]
     is_asked_for: bool,
 }
@@ -168,10 +169,10 @@ pub(crate) struct Transfer {
     last: Option<At>,
 }
 
-/// Bytes of a snapshot's file.
+/// A request for a range of a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Part {
-    /// The entry at its end; 0 for the newest one.
+    /// The snapshot's last log index, or 0 for the latest snapshot.
     #[n(0)]
     pub(crate) index: u64,
     #[n(1)]
@@ -181,17 +182,16 @@ pub(crate) struct Part {
     pub(crate) bytes: Option<u64>,
 }
 
-/// An answer, and what the member's clock says.
+/// A response, with the responder's ID, system clock, feature level and status.
 #[derive(Encode, Decode)]
 pub(crate) struct Answer {
-    /// The member that answers.
     #[n(0)]
     pub(crate) member: u64,
     #[n(1)]
     pub(crate) wall_ms: u64,
     #[n(2)]
     pub(crate) what: Answered,
-    /// See [`LEVEL`](crate::note::LEVEL); 0 of the first version.
+    /// The responder's feature level (see [`LEVEL`](crate::note::LEVEL)). 0 from the earliest version.
     #[n(3)]
     #[cbor(default)]
     pub(crate) level: u32,
@@ -203,36 +203,36 @@ pub(crate) struct Answer {
 pub(crate) enum Answered {
     #[n(0)]
     Done,
-    /// Of the entries only those up to this one.
+    /// Only the entries up to this one were appended.
     #[n(1)]
     DoneUpTo(#[n(0)] Option<At>),
-    /// The entry before the first is another one here.
+    /// The follower's log does not contain the entry that precedes the new entries.
     #[n(2)]
     Conflict,
-    /// Another member leads, or wants to.
+    /// The responder has a higher vote: another member is the leader or a candidate.
     #[n(3)]
     Higher(#[n(0)] Ballot),
     #[n(4)]
     Voted(#[n(0)] Voted),
     #[n(5)]
     Part(#[n(0)] FilePart),
-    /// Not now, for this reason.
+    /// The request failed with this message.
     #[n(6)]
     Refused(#[n(0)] String),
     #[n(7)]
     Named(#[n(0)] Named),
-    /// For the member that leads, which is there.
+    /// A redirect to the leader at this address.
     #[n(8)]
     Elsewhere(#[n(0)] Peer),
-    /// It is no member any more.
+    /// The requester has been removed from the cluster.
     #[n(9)]
     Removed,
-    /// The term of a member's word.
+    /// The latest term in which the responder has voted.
     #[n(10)]
     Word(#[n(0)] u64),
     #[n(11)]
     Newest(#[n(0)] Newest),
-    /// It does not lead, or not yet.
+    /// The responder is not the leader, or not yet.
     #[n(12)]
     NotLeading,
     /// `None` if the member is not the leader.
@@ -244,7 +244,6 @@ pub(crate) enum Answered {
 pub(crate) struct Named {
     #[n(0)]
     pub(crate) id: u64,
-    /// The store's.
     #[n(1)]
     pub(crate) epoch: u32,
 }
@@ -264,7 +263,7 @@ pub(crate) struct FilePart {
     /// The snapshot's last entry.
     #[n(0)]
     pub(crate) at: At,
-    /// Bytes of the whole file.
+    /// The size of the entire file.
     #[n(1)]
     pub(crate) file_bytes: u64,
     #[cbor(n(2), with = "minicbor::bytes")]
@@ -286,7 +285,7 @@ impl Question {
 }
 
 impl Append {
-    /// Of what is decided, others are told no more than up to `shown`.
+    /// Builds the request, capping the commit index at `shown`, the last entry that is visible on the leader.
     pub(crate) fn new(request: &AppendEntriesRequest<Types>, shown: At) -> Append {
         let sent = |entry: &Entry| Sent { at: At::from(&entry.log_id), bytes: to_log(entry).encoded.to_bytes().into() };
         Append {
@@ -300,13 +299,12 @@ impl Append {
         }
     }
 
-    /// Of its entries.
+    /// Returns the total size of the entries.
     pub(crate) fn bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.bytes.len()).sum()
     }
 
-    /// # Errors
-    /// An entry is damaged, or of a newer version.
+    /// Decodes the entries. Fails if one is damaged or needs a newer version.
     pub(crate) fn into_request(self) -> io::Result<AppendEntriesRequest<Types>> {
         let entry = |Sent { at, bytes }: Sent| {
             let told = |what| io::Error::new(io::ErrorKind::InvalidData, format!("entry {}: {what}", at.index));
@@ -327,12 +325,12 @@ impl Candidate {
         Candidate { vote: Ballot::from(vote), last: at(last_log_id.as_ref()), is_asked_for: *leadership_transfer }
     }
 
-    /// The member that wants to lead.
+    /// Returns the candidate's member ID.
     pub(crate) fn id(&self) -> u64 {
         self.vote.member
     }
 
-    /// Whether the leader has asked it to.
+    /// Returns whether the election is part of a leadership transfer.
     pub(crate) fn is_asked_for(&self) -> bool {
         self.is_asked_for
     }
@@ -374,8 +372,7 @@ impl From<VoteResponse<Types>> for Answered {
 }
 
 impl Answered {
-    /// # Errors
-    /// It answers something else, or the member refuses.
+    /// Converts to an AppendEntries response. Fails on an error or on any other type of response.
     pub(crate) fn into_appended(self) -> io::Result<AppendEntriesResponse<Types>> {
         Ok(match self {
             Answered::Done => AppendEntriesResponse::Success,
@@ -386,8 +383,7 @@ impl Answered {
         })
     }
 
-    /// # Errors
-    /// As `into_appended`.
+    /// Converts to a vote response. Fails on an error or on any other type of response.
     pub(crate) fn into_voted(self) -> io::Result<VoteResponse<Types>> {
         match self {
             Answered::Voted(Voted { vote, is_granted, last }) => {
@@ -397,11 +393,11 @@ impl Answered {
         }
     }
 
-    /// Why there is no other answer.
+    /// Converts an error response, or a response of an unexpected type, into an error.
     pub(crate) fn refused(self) -> io::Error {
         match self {
             Answered::Refused(why) => io::Error::other(why),
-            _ => io::Error::new(io::ErrorKind::InvalidData, "a member answers something else than it was asked"),
+            _ => io::Error::new(io::ErrorKind::InvalidData, "a member sent an unexpected type of response"),
         }
     }
 }

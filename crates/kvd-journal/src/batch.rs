@@ -1,8 +1,5 @@
-//! Effects as bytes, and back: one batch is what one commit did. Encoded before the commit has a revision, which is
-//! stamped into its place later. Knows nothing of records, checksums or files.
-//!
-//! # Source
-//! `docs/format.md`, "Batches".
+//! Encodes and decodes batches. A batch holds the effects of one commit. It is encoded before the commit has a
+//! revision, which is filled in later. See "Batches" in `docs/format.md`.
 
 mod decode;
 
@@ -13,84 +10,74 @@ pub(crate) use self::decode::{EffectHead, decode_effect, decode_effect_head};
 use crate::batch_size::{BatchSize, TIME_BYTES, TooLarge};
 use crate::journal_space::Reservation;
 
-/// What stands before the effects of a batch: its revision, their bytes, their count.
+/// The size of a batch header: the revision, the length of the effects, and their count.
 pub(crate) const BATCH_HEAD_BYTES: usize = 16;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const CLEAR: u8 = 3;
-/// Stands before the effects of a commit whose time is kept.
+/// The tag of the timestamp that precedes a commit's effects when history is kept.
 const TIME: u8 = 4;
-/// Stands before the effects of each commit in an entry of a replicated log.
+/// The tag that starts each commit within a Raft log entry.
 pub(crate) const COMMIT: u8 = 5;
-/// Stands first in such an entry: what the members of a cluster tell each other.
+/// The tag of the cluster's control data, which comes first in a Raft log entry.
 pub(crate) const NOTE: u8 = 6;
 
-/// Values from this size on are not copied into a batch, and have memory of their own when they are read.
+/// Values of at least this size are shared instead of copied into a batch, and get their own allocation when read.
 pub const COPIED_BYTES_MIN: usize = 16 << 10;
 
-/// The flag of a put that has an expiry.
+/// The flag bit of a put that has an expiry time.
 const HAS_EXPIRY: u8 = 1;
 
-/// Where a put has its value's type, beside the flags: 0 for a string.
+/// The bits of a put's flags that hold the value type. 0 is a string.
 const TYPE: u8 = 0xf0;
 
-/// Which commit it was, and when.
+/// The revision and time of a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    /// Its revision.
     pub revision: Revision,
-    /// The time by the system clock, in milliseconds since 1970, where it was kept.
+    /// The wall-clock time in ms since the Unix epoch, if it was recorded.
     pub time_ms: Option<u64>,
 }
 
-/// Bytes of memory that a thread asks for at once.
+/// The size of each allocation of an encoding buffer.
 const SPACE_BYTES: usize = 64 << 10;
 
-/// Memory for the commits that one thread encodes: they lie one after the other, hundreds in one allocation, which goes with the
-/// last of them.
+/// A per-thread buffer for encoding commits. Hundreds of commits share one allocation, which is freed when the last of
+/// them is dropped.
 #[derive(Debug, Default)]
 pub struct Space(BytesMut);
 
-/// The effects of one commit as bytes, waiting for their revision.
+/// The encoded effects of one commit, whose revision is filled in later.
 #[derive(Clone, Debug)]
 pub struct Encoded {
-    /// Stands before them: revision, bytes, count.
+    /// The batch header: revision, length and count.
     head: [u8; BATCH_HEAD_BYTES],
-    /// The effects without the large values.
+    /// The encoded effects, excluding large values.
     pub(crate) bytes: Bytes,
-    /// The large values, shared with whoever else has them: each with where in `bytes` it stands.
+    /// The large values, shared by reference, each with the offset in `bytes` at which it belongs.
     pub(crate) shared: Vec<(usize, Bytes)>,
-    /// Some effect is of another database than 0.
+    /// Whether any effect is on a database other than 0.
     pub(crate) has_databases: bool,
 }
 
-/// A commit on its way into the journal.
+/// A commit that is ready to be appended to the journal.
 #[derive(Debug)]
 pub struct Batch {
-    /// The commit's.
     pub revision: Revision,
-    /// Of the leader whose it is; 0 without replication.
+    /// The Raft term, or 0 on a standalone server.
     pub term: u32,
-    /// What it did.
     pub encoded: Encoded,
-    /// The room it takes.
     pub reservation: Reservation,
 }
 
 impl Encoded {
-    /// Encodes all effects of one commit.
-    ///
-    /// # Errors
-    /// [`TooLarge`] at 2 GiB.
+    /// Encodes the effects of one commit. Fails if they take 2 GiB or more.
     pub fn new<'a, 'k: 'a>(effects: impl IntoIterator<Item = &'a Effect<'k>>) -> Result<Encoded, TooLarge> {
         Encoded::at(None, effects)
     }
 
-    /// The same, with the time of the commit where that is to be kept.
-    ///
-    /// # Errors
-    /// As in `new`.
+    /// Encodes the effects of one commit, with its time if given. Fails if they take 2 GiB or more.
     pub fn at<'a, 'k: 'a>(
         time_ms: Option<u64>,
         effects: impl IntoIterator<Item = &'a Effect<'k>>,
@@ -98,10 +85,7 @@ impl Encoded {
         Encoded::in_memory(BytesMut::new(), time_ms, effects).0
     }
 
-    /// The same, in memory of the caller, who has many.
-    ///
-    /// # Errors
-    /// As in `new`.
+    /// Encodes a commit into the reusable buffer `space`, to avoid an allocation per commit. Fails at 2 GiB or more.
     pub fn within<'a, 'k: 'a>(
         space: &mut Space,
         time_ms: Option<u64>,
@@ -109,18 +93,18 @@ impl Encoded {
     ) -> Result<Encoded, TooLarge> {
         let Space(memory) = space;
         if memory.capacity() == 0 {
-            // It remembers how much it began with, and asks for as much when this is used up.
+            // `BytesMut` remembers its initial capacity and allocates that much again when it runs out.
             *memory = BytesMut::with_capacity(SPACE_BYTES);
         }
         let (encoded, rest) = Encoded::in_memory(std::mem::take(memory), time_ms, effects);
-        // A long commit has asked for memory of its own length: the next ones must not keep that.
+        // A large commit has grown the buffer. Drop the rest of it, so that later commits do not pin that allocation.
         if encoded.as_ref().is_ok_and(|encoded| encoded.bytes.len() <= SPACE_BYTES / 4) {
             *memory = rest;
         }
         encoded
     }
 
-    /// Returns what is left of the memory, too.
+    /// Encodes a commit into `bytes`, and also returns the unused rest of the buffer.
     fn in_memory<'a, 'k: 'a>(
         mut bytes: BytesMut,
         time_ms: Option<u64>,
@@ -146,7 +130,7 @@ impl Encoded {
         (BatchSize::of(BATCH_HEAD_BYTES + len).check().map(|()| encoded), bytes)
     }
 
-    /// Of `len` bytes together, which have so many effects and what is counted with them.
+    /// Builds a batch from encoded parts that total `len` bytes and contain `count` items.
     pub(crate) fn of_parts(
         bytes: Bytes,
         shared: Vec<(usize, Bytes)>,
@@ -160,47 +144,45 @@ impl Encoded {
         Encoded { head, bytes, shared, has_databases }
     }
 
-    /// Effects, and what is counted with them.
+    /// Returns the number of items: effects, plus timestamps and entry markers.
     pub(crate) fn items_count(&self) -> u32 {
         (&self.head[12..]).get_u32_le()
     }
 
-    /// How many effects it has.
+    /// Returns the number of effects.
     pub fn count(&self) -> usize {
         self.items_count() as usize - usize::from(self.time_bytes() > 0)
     }
 
-    /// What stands before its effects: its time, if that is kept.
+    /// Returns the size of the timestamp that precedes the effects, or 0 if there is none.
     pub(crate) fn time_bytes(&self) -> usize {
         if self.bytes.first() == Some(&TIME) { TIME_BYTES } else { 0 }
     }
 
-    /// Its size.
     pub fn size(&self) -> BatchSize {
         BatchSize::of(self.len())
     }
 
-    /// Memory that it holds, in bytes, large values included.
+    /// Returns the memory used in bytes, including large values.
     pub fn memory_bytes(&self) -> usize {
         self.own_bytes() + self.shared.iter().map(|(_, value)| value.len()).sum::<usize>()
     }
 
-    /// The same without large values, which others have, too.
+    /// Returns the memory used in bytes, excluding large values, which are shared.
     pub fn own_bytes(&self) -> usize {
         size_of::<Encoded>() + self.bytes.len() + self.shared.capacity() * size_of::<(usize, Bytes)>()
     }
 
-    /// Its bytes in the journal, without what surrounds a group.
+    /// Returns the batch's size in the journal, excluding the record framing.
     pub(crate) fn len(&self) -> usize {
         BATCH_HEAD_BYTES + (&self.head[8..]).get_u32_le() as usize
     }
 
-    /// Gives the batch its revision.
     pub(crate) fn stamp(&mut self, revision: Revision) {
         self.head[..8].copy_from_slice(&revision.0.to_le_bytes());
     }
 
-    /// The batch as it was last stamped, in pieces.
+    /// Returns the batch's bytes as slices, with the revision that was last stamped.
     pub(crate) fn parts(&self) -> impl Iterator<Item = &[u8]> {
         let begins = [0].into_iter().chain(self.shared.iter().map(|(at, _)| *at));
         let ends = self.shared.iter().map(|(at, _)| *at).chain([self.bytes.len()]);
@@ -218,7 +200,7 @@ pub(crate) fn database_of(effect: &Effect<'_>) -> Database {
     }
 }
 
-/// Returns the value that is to follow, if it is so large that it isn't copied.
+/// Encodes an effect. A large value is not copied, but returned so that the caller can share it.
 fn encode_effect(to: &mut BytesMut, effect: &Effect<'_>) -> Option<Bytes> {
     match effect {
         Effect::Put { key, value, content_type, expires_at_ms } => {
@@ -243,7 +225,7 @@ fn encode_effect(to: &mut BytesMut, effect: &Effect<'_>) -> Option<Bytes> {
     None
 }
 
-/// A put, as journal and snapshots have it.
+/// Encodes a put in the format used by both the journal and snapshots.
 pub(crate) fn encode_put(
     to: &mut Vec<u8>,
     key: &Key<'_>,
@@ -255,7 +237,7 @@ pub(crate) fn encode_put(
     to.put_slice(value);
 }
 
-/// A put but for its value, which ends it.
+/// Encodes a put up to, but not including, its value.
 fn encode_put_head(
     to: &mut impl BufMut,
     key: &Key<'_>,
@@ -276,17 +258,18 @@ fn encode_put_head(
     to.put_slice(content_type);
 }
 
-/// A length that does not fit never reaches the disk: a batch with it is too large.
+/// Narrows a length to 32 bits. A saturated length never reaches the disk, because its batch is rejected as too large.
 fn u32_len(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
 }
 
-/// What becomes of values that are decoded.
+/// How decoded values are stored.
 #[derive(Clone, Copy)]
 pub(crate) enum Values<'a> {
-    /// Each is copied: it may live for as long as it likes.
+    /// Each value is copied into its own allocation.
     Copied,
-    /// Small ones are parts of these bytes, for callers that copy them anyway: one that is kept keeps all of the bytes.
+    /// Small values are slices of this buffer, for callers that copy them anyway. Retaining one keeps the entire buffer
+    /// alive.
     Shared(&'a Bytes),
 }
 
@@ -299,25 +282,23 @@ impl Values<'_> {
     }
 }
 
-/// A batch of a group's body, whose effects are still bytes.
+/// A batch within a group's body, with its effects not yet decoded.
 #[derive(Clone, Copy)]
 pub(crate) struct RawBatch<'a> {
-    /// Of the commit whose effects come next.
+    /// The stamp of the commit whose effects are decoded next.
     pub(crate) stamp: Stamp,
-    /// All of it.
+    /// The entire batch, including its header.
     pub(crate) whole: &'a [u8],
-    /// Whether it is an entry of a replicated log, in which each commit has its own revision.
+    /// Whether the batch is a Raft log entry, in which each commit has its own revision.
     pub(crate) is_entry: bool,
-    /// Effects that follow, and what is counted with them; and their bytes.
+    /// The number of items left in `bytes`.
     count: u32,
     bytes: &'a [u8],
 }
 
 impl<'a> RawBatch<'a> {
-    /// The next batch; none at the body's end.
-    ///
-    /// # Errors
-    /// What is wrong with it, although its checksum is right.
+    /// Splits the next batch off `body`, or returns `None` at its end. Fails with a description if the batch is
+    /// malformed.
     pub(crate) fn next(body: &mut &'a [u8]) -> Result<Option<RawBatch<'a>>, &'static str> {
         if body.is_empty() {
             return Ok(None);
@@ -329,7 +310,8 @@ impl<'a> RawBatch<'a> {
         let (stamp, whole) = (Stamp { revision, time_ms: None }, &from_here[..BATCH_HEAD_BYTES + bytes.len()]);
         let mut batch = RawBatch { stamp, whole, is_entry: false, count, bytes };
         if batch.is_next(NOTE) {
-            let [NOTE, 0, 0, 0] = *take(&mut batch.bytes, 4)? else { return Err("a note has an unknown flag") };
+            let [NOTE, 0, 0, 0] = *take(&mut batch.bytes, 4)? else { return Err("an entry's control data has an \
+                 unknown flag") };
             let len = take(&mut batch.bytes, 4)?.get_u32_le() as usize;
             take(&mut batch.bytes, len)?;
             (batch.is_entry, batch.count) = (true, batch.count - 1);
@@ -342,7 +324,7 @@ impl<'a> RawBatch<'a> {
         self.count > 0 && self.bytes.first() == Some(&kind)
     }
 
-    /// The time of the commit that begins here, if that is kept.
+    /// Reads the timestamp at the start of a commit, if there is one.
     fn take_time(&mut self) -> Result<(), &'static str> {
         self.stamp.time_ms = None;
         if self.is_next(TIME) {
@@ -353,7 +335,7 @@ impl<'a> RawBatch<'a> {
         Ok(())
     }
 
-    /// What comes next: an effect but for its value, or none where a commit begins.
+    /// Decodes the next effect without its value, or returns `None` at the start of a commit.
     fn next_head(&mut self) -> Result<Option<EffectHead<'a>>, &'static str> {
         self.count -= 1;
         if !(self.is_entry && self.bytes.first() == Some(&COMMIT)) {
@@ -364,7 +346,8 @@ impl<'a> RawBatch<'a> {
         self.take_time().map(|()| None)
     }
 
-    /// Its effects, each with its commit's stamp, and in an entry none where a commit begins; the first that is wrong ends them.
+    /// Iterates over the effects with their commit's stamp. In a Raft log entry, `None` marks the start of each commit.
+    /// Iteration stops after the first error.
     pub(crate) fn items(
         mut self,
         values: Values<'a>,
@@ -386,22 +369,22 @@ impl<'a> RawBatch<'a> {
         })
     }
 
-    /// The same without the begins.
+    /// Iterates over the effects with their commit's stamp, skipping the start-of-commit markers.
     pub(crate) fn effects(self, values: Values<'a>) -> impl Iterator<Item = Result<(Stamp, Effect<'a>), &'static str>> {
         let effect = |(stamp, effect): (Stamp, Option<Effect<'a>>)| effect.map(|effect| (stamp, effect));
         self.items(values).filter_map(move |item| item.map(effect).transpose())
     }
 
-    /// Whether it has a clear, whose commit has clears alone.
+    /// Returns whether the batch contains a clear. A commit with a clear contains only clears.
     pub(crate) fn has_clear(mut self) -> bool {
         while self.count > 0 {
             match self.next_head() {
                 Ok(Some(EffectHead::Clear(_))) => return true,
-                // Another effect of the same commit is none either.
+                // The first effect is not a clear, so no other effect of this commit is.
                 Ok(Some(_)) if !self.is_entry => return false,
                 Ok(Some(EffectHead::Put { value_len, .. })) if take(&mut self.bytes, value_len).is_ok() => {}
                 Ok(Some(EffectHead::Delete { .. }) | None) => {}
-                // What can't be read is an error of `effects`.
+                // `effects` reports malformed data.
                 _ => return false,
             }
         }
@@ -409,9 +392,9 @@ impl<'a> RawBatch<'a> {
     }
 }
 
-/// Checks before anything is allocated, so that a wrong length costs nothing.
+/// Splits off `len` bytes. The length is checked first, so a corrupt length never causes an allocation.
 pub(crate) fn take<'a>(from: &mut &'a [u8], len: usize) -> Result<&'a [u8], &'static str> {
-    from.split_off(..len).ok_or("a length reaches beyond its record")
+    from.split_off(..len).ok_or("a length extends past the end of its record")
 }
 
 #[cfg(test)]

@@ -1,90 +1,86 @@
-//! How long a batch becomes, before it is encoded: what room is taken by. Knows the lengths of what `batch` writes, and nothing
-//! of the bytes.
+//! Computes an upper bound on a batch's size before it is encoded, so that disk space can be reserved. The sizes must
+//! match the encoding in `batch`.
 
 use crate::batch::BATCH_HEAD_BYTES;
 
-/// Most bytes of a batch, so that a group with it has a length of 32 bits.
+/// The size limit of a batch, which keeps a group's length within 32 bits.
 const BATCH_BYTES_MAX: usize = 1 << 31;
 
-/// What a put takes beside key, content type and value, with an expiry.
+/// The overhead of a put with an expiry, excluding its key, content type and value.
 const PUT_BYTES_MAX: usize = 20;
 
-/// What a delete takes beside its key.
+/// The overhead of a delete, excluding its key.
 const DELETE_BYTES: usize = 8;
 
 const CLEAR_BYTES: usize = 4;
 
-/// What a commit's time takes.
+/// The encoded size of a commit's timestamp.
 pub(crate) const TIME_BYTES: usize = 12;
 
-/// Most bytes of a note that stands before commits. Longer ones have an entry to themselves.
+/// The size limit of the control data in a Raft entry that has commits. Longer control data needs its own entry.
 pub const NOTE_BYTES_MAX: usize = 64;
 
-/// What an entry of a replicated log takes beside a commit's own bytes: the note, and the commit's revision.
+/// The overhead of a commit in a Raft entry: the control data and the commit's revision.
 const ENTRY_BYTES: usize = 8 + NOTE_BYTES_MAX + 12;
 
-/// How long a batch becomes at most: told before a commit has looked at anything, so that room can be taken first.
+/// An upper bound on a batch's encoded size. It is computed before the commit runs, so that disk space can be reserved
+/// first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchSize(usize);
 
-/// A commit that no group can hold.
+/// The error for a commit that is too large for one journal record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a commit comes to {actual} bytes in the journal, which takes up to {max}: split it")]
+#[error("the commit needs {actual} bytes in the journal, but the limit is {max}: split it into smaller commits")]
 pub struct TooLarge {
-    /// What a batch may come to, in bytes.
+    /// The limit in bytes.
     pub max: usize,
-    /// What it comes to, in bytes.
+    /// The commit's size in bytes.
     pub actual: usize,
 }
 
 impl BatchSize {
-    /// What was encoded.
     pub(crate) fn of(bytes: usize) -> BatchSize {
         BatchSize(bytes)
     }
 
-    /// A batch without effects.
+    /// The size of a batch without effects.
     pub const EMPTY: BatchSize = BatchSize(BATCH_HEAD_BYTES);
 
-    /// With a put of these lengths, with an expiry.
+    /// Adds a put with these lengths, assuming that it has an expiry.
     #[must_use]
     pub fn put(self, key_len: usize, value_len: usize, content_type_len: usize) -> BatchSize {
         BatchSize(self.0.saturating_add(PUT_BYTES_MAX + key_len + content_type_len).saturating_add(value_len))
     }
 
-    /// With a delete.
+    /// Adds a delete.
     #[must_use]
     pub fn delete(self, key_len: usize) -> BatchSize {
         BatchSize(self.0.saturating_add(DELETE_BYTES + key_len))
     }
 
-    /// With a clear.
+    /// Adds a clear.
     #[must_use]
     pub fn clear(self) -> BatchSize {
         BatchSize(self.0.saturating_add(CLEAR_BYTES))
     }
 
-    /// In an entry of a replicated log.
+    /// Adds the overhead of a Raft log entry.
     #[must_use]
     pub fn in_entry(self) -> BatchSize {
         BatchSize(self.0.saturating_add(ENTRY_BYTES))
     }
 
-    /// With the time.
+    /// Adds a timestamp.
     #[must_use]
     pub fn timed(self) -> BatchSize {
         BatchSize(self.0.saturating_add(TIME_BYTES))
     }
 
-    /// Whether [`Encoded::new`](crate::Encoded::new) takes it.
-    ///
-    /// # Errors
-    /// [`TooLarge`] otherwise.
+    /// Checks that [`Encoded::new`](crate::Encoded::new) accepts a batch of this size.
     pub fn check(self) -> Result<(), TooLarge> {
         if self.0 >= BATCH_BYTES_MAX { Err(TooLarge { max: BATCH_BYTES_MAX, actual: self.0 }) } else { Ok(()) }
     }
 
-    /// In bytes.
     pub fn bytes(self) -> usize {
         self.0
     }

@@ -1,98 +1,74 @@
-//! What the journal asks of a disk: files of one directory, and when what is written may be relied on. A seam for tests,
-//! which bring a disk that loses power; knows nothing of what is in the files.
+//! The file system interface that the journal uses, and its durability guarantees. Tests implement it with a simulated
+//! disk that can lose power.
 
 use std::io::{self, IoSlice};
 
-/// A directory of files. Names are relative to it, without `/`.
+/// A directory of files. File names are relative to it and contain no `/`.
 ///
-/// Making, renaming and removing a file is durable after [`sync_dir`](Disk::sync_dir), its bytes after
-/// [`DiskFile::sync`]; before that a power cut may lose each of them alone, in any order.
+/// Creating, renaming or removing a file is durable after [`sync_dir`](Disk::sync_dir), and its contents are durable
+/// after [`DiskFile::sync`]. Until then, a power failure can lose any of these changes independently.
 ///
-/// # Errors
-/// Each method has those of the file system, told by [`io::ErrorKind`]: `StorageFull`, `PermissionDenied` and so on.
+/// Callers distinguish errors by [`io::ErrorKind`], such as `StorageFull` and `PermissionDenied`.
 pub trait Disk: Send + Sync {
-    /// The directory, as people know it; for messages.
+    /// Returns the directory's path, for messages.
     fn location(&self) -> String;
 
-    /// Takes the directory for this process, until the lock is dropped.
-    ///
-    /// # Errors
-    /// `WouldBlock` when another one has it.
+    /// Locks the directory exclusively until the guard is dropped. Fails with `WouldBlock` if it is already locked.
     fn lock(&self) -> io::Result<Box<dyn DiskLock>>;
 
-    /// Keeps the directory from those who [`lock`](Disk::lock) it, until the lock is dropped; for a reader, also where
-    /// nothing can be written. Others may do the same at the same time.
-    ///
-    /// # Errors
-    /// `WouldBlock` when another one has it.
+    /// Takes a shared lock, which excludes [`lock`](Disk::lock) until the guard is dropped. Needs no write access.
+    /// Fails with `WouldBlock` if the directory is locked exclusively.
     fn lock_shared(&self) -> io::Result<Box<dyn DiskLock>>;
 
-    /// The names of all files.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Makes a file, to be read and written.
-    ///
-    /// # Errors
-    /// `AlreadyExists` when there is one.
+    /// Creates a file for reading and writing. Fails with `AlreadyExists` if it exists.
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Opens a file to read it.
+    /// Opens a file read-only.
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Opens a file to read and change it.
+    /// Opens a file for reading and writing.
     fn open_to_write(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Gives a file another name, and takes the place of what has it.
+    /// Renames a file, replacing `to` if it exists.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Bytes that files can still grow by; all ones where that is not known.
+    /// Returns the free disk space in bytes, or `u64::MAX` if it is unknown.
     fn free_bytes(&self) -> u64;
 
-    /// Makes the names of all files durable.
+    /// Fsyncs the directory, which makes its file names durable.
     fn sync_dir(&self) -> io::Result<()>;
 }
 
 /// An open file. Offsets and lengths are in bytes.
-///
-/// # Errors
-/// As for [`Disk`].
 pub trait DiskFile: Send + Sync {
-    /// Its length.
     fn size(&self) -> io::Result<u64>;
 
-    /// Fills `buffer` from `offset` on.
-    ///
-    /// # Errors
-    /// `UnexpectedEof` when the file ends before.
+    /// Fills `buffer` starting at `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
-    /// Writes the parts, one after the other, from `offset` on.
+    /// Writes `parts` consecutively, starting at `offset`.
     fn write_at(&self, offset: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()>;
 
-    /// Makes the file `len` bytes long, in zeros, with room on the disk for each of them.
+    /// Extends the file to `len` bytes of zeros and preallocates their disk space.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
-    /// Gives the room from `offset` on back to the disk. The length stays, and what was there reads as zeros.
-    ///
-    /// # Errors
-    /// `Unsupported` where the file system has no such call.
+    /// Frees the disk space from `offset` to the end by punching a hole, which reads as zeros. The length is unchanged.
+    /// Fails with `Unsupported` if the file system cannot do this.
     fn release(&self, offset: u64) -> io::Result<()>;
 
-    /// Cuts it to `len` bytes.
+    /// Truncates the file to `len` bytes.
     fn truncate(&self, len: u64) -> io::Result<()>;
 
-    /// Makes its bytes and its length durable.
+    /// Makes the file's contents and length durable.
     fn sync(&self) -> io::Result<()>;
 
-    /// Looks whether the file has a name.
-    ///
-    /// # Errors
-    /// Someone has removed it: nobody will find what is written to it.
+    /// Fails if the file has been unlinked, in which case anything written to it would be lost.
     fn check_name(&self) -> io::Result<()>;
 }
 
-/// Holds a directory for a process.
+/// A guard that releases a directory lock when dropped.
 pub trait DiskLock: Send + Sync {}

@@ -1,8 +1,6 @@
-//! An entry of a replicated log: what the members of a cluster tell each other, and any number of commits, as one batch. Its
-//! number is its index in the log; each commit in it has its own revision. Knows nothing of what the members say.
-//!
-//! # Source
-//! `docs/format.md`, "Entries of a replicated log".
+//! Encodes a Raft log entry as one batch: opaque control data (the note), followed by any number of commits. The batch
+//! is numbered by its log index, and each commit has its own revision. See "Entries of a replicated log" in
+//! `docs/format.md`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kvd_types::{Database, Effect, Revision};
@@ -10,33 +8,26 @@ use kvd_types::{Database, Effect, Revision};
 use crate::batch::{BATCH_HEAD_BYTES, COMMIT, Encoded, NOTE, RawBatch, Stamp, Values, database_of, take};
 use crate::batch_size::{BatchSize, TooLarge};
 
-/// An entry as the log has it.
+/// A Raft log entry with its index and term.
 #[derive(Clone, Debug)]
 pub struct LogEntry {
-    /// Its place in the log.
     pub index: Revision,
-    /// Of the leader whose it is.
     pub term: u32,
-    /// What it holds.
     pub encoded: Encoded,
 }
 
-/// A commit in an entry.
+/// A commit within a Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryCommit {
-    /// Its revision.
     pub revision: Revision,
-    /// As in [`Stamp`].
+    /// The wall-clock time in ms since the Unix epoch, if it was recorded.
     pub time_ms: Option<u64>,
-    /// What it changes.
     pub effects: Vec<Effect<'static>>,
 }
 
 impl Encoded {
-    /// An entry with this note and these commits. Small values are copied, large ones shared.
-    ///
-    /// # Errors
-    /// [`TooLarge`] at 2 GiB.
+    /// Encodes a Raft log entry from `note` and `commits`. Small values are copied and large ones are shared. Fails at
+    /// 2 GiB or more.
     pub fn entry<'a>(
         note: &[u8],
         commits: impl IntoIterator<Item = (Revision, &'a Encoded)>,
@@ -61,10 +52,8 @@ impl Encoded {
         Ok(Encoded::of_parts(bytes.freeze(), shared, len, count, has_databases))
     }
 
-    /// An entry as another member or this one's own disk has it: the bytes of [`to_bytes`](Encoded::to_bytes).
-    ///
-    /// # Errors
-    /// What is wrong with them.
+    /// Validates an entry in the form that [`to_bytes`](Encoded::to_bytes) produces, as read from disk or from another
+    /// member. Fails with a description if it is malformed.
     pub fn parse(bytes: &Bytes) -> Result<Encoded, &'static str> {
         let mut rest = &bytes[..];
         let batch = RawBatch::next(&mut rest)?.ok_or("an entry is empty")?;
@@ -72,7 +61,7 @@ impl Encoded {
             return Err("bytes follow an entry");
         }
         if !batch.is_entry {
-            return Err("an entry has no note");
+            return Err("an entry has no control data");
         }
         let (mut has_begun, mut has_databases) = (false, false);
         for item in batch.items(Values::Shared(bytes)) {
@@ -80,7 +69,7 @@ impl Encoded {
             has_begun |= effect.is_none();
             has_databases |= effect.is_some_and(|effect| database_of(&effect) != Database::ZERO);
             if !has_begun {
-                return Err("an effect of an entry is of no commit");
+                return Err("an effect in an entry belongs to no commit");
             }
         }
         let count = (&bytes[12..]).get_u32_le();
@@ -93,14 +82,14 @@ impl Encoded {
         ))
     }
 
-    /// All of it in one piece.
+    /// Copies the batch into one contiguous buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(self.len());
         self.parts().for_each(|part| bytes.put_slice(part));
         bytes.freeze()
     }
 
-    /// What the members tell each other; empty where that is nothing.
+    /// Returns the entry's control data, or an empty slice if there is none.
     pub fn note(&self) -> &[u8] {
         let mut from = &self.bytes[..];
         match take(&mut from, 4) {
@@ -111,13 +100,13 @@ impl Encoded {
         take(&mut from, len).unwrap_or_default()
     }
 
-    /// Its commits, in order.
+    /// Decodes the entry's commits, in order.
     pub fn commits(&self) -> Vec<EntryCommit> {
         let bytes = self.to_bytes();
         let mut commits: Vec<EntryCommit> = Vec::new();
-        let batch = RawBatch::next(&mut &bytes[..]).expect("it was checked").expect("it has a head");
+        let batch = RawBatch::next(&mut &bytes[..]).expect("the entry was validated").expect("an entry has a header");
         for item in batch.items(Values::Copied) {
-            let (Stamp { revision, time_ms }, effect) = item.expect("it was checked");
+            let (Stamp { revision, time_ms }, effect) = item.expect("the entry was validated");
             match effect.map(Effect::into_owned) {
                 None => commits.push(EntryCommit { revision, time_ms, effects: Vec::new() }),
                 Some(effect) => commits.last_mut().expect("a commit begins before its effects").effects.push(effect),

@@ -1,227 +1,212 @@
-//! Why the directory can't be used, why the journal can't go on, and why room was refused. Each error is a cause with a
-//! stable code, and says what to do; who is told, and how, is the caller's business.
+//! The errors of opening a data directory, writing the journal and reserving disk space. Each has a stable code and a
+//! message that says what to do.
 
 use std::io;
 
 use kvd_types::Revision;
 use rustix::io::Errno;
 
-/// What to do about a directory that is not whole.
-const MENDING: &str = "To go on, have kvd salvage save what it can into a new directory, which tells how much that is; an older \
-                       copy of the directory, or what kvcli export wrote, goes into an empty one";
+/// Advice that is appended to errors about a damaged directory.
+const MENDING: &str = "To recover, run kvd salvage, which copies the intact data to a new directory and reports how \
+     much was saved. Alternatively, restore a backup or a kvcli export into an empty directory";
 
-/// Something that stands in the way of the journal.
+/// An error of the journal or its data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another process has the directory.
-    #[error("{location} is in use by another kvd: stop that one first, or name another directory")]
+    #[error("{location} is in use by another kvd: stop that process, or use another directory")]
     InUse {
-        /// The directory.
         location: String,
     },
-    /// A file of a later version of kvd.
+    /// A file was written by a newer version of kvd.
     #[error(
-        "{file} has format {found}, this kvd reads up to {}: start it with the newer kvd that wrote it",
+        "{file} has format {found}, but this kvd reads formats up to {}: use the newer kvd that wrote it",
         crate::FORMAT
     )]
     NewerFormat {
-        /// Which.
         file: String,
-        /// Its version.
         found: u32,
     },
-    /// The directory is of a member of a cluster, and was opened as if it were not.
-    #[error("{location} is of a member of a cluster: alone it would forget its votes. Start it as that member")]
+    /// A cluster member's directory was opened as a standalone server's.
+    #[error("{location} belongs to a cluster member and would lose its Raft vote if run standalone: start it as \
+         that member")]
     Replicated {
-        /// The directory.
         location: String,
     },
-    /// The directory is of no member of a cluster, and was opened as if it were one.
+    /// A standalone server's directory was opened as a cluster member's.
     #[error(
-        "{location} is of a server that is no member of a cluster: start it alone, or have kvd cluster init make it one"
+        "{location} belongs to a standalone server: start it standalone, or convert it with kvd cluster init"
     )]
     NoMember {
-        /// The directory.
         location: String,
     },
-    /// A file does not hold what it was seen to hold, and no power cut can be the reason.
+    /// A file is corrupt in a way that a power failure cannot explain.
     #[error(
-        "{file} is damaged at byte {offset}: {what}. Acknowledged writes may be lost, so kvd does not go on, and has changed \
-         nothing. {MENDING}; kvd dump shows what is there"
+        "{file} is damaged at byte {offset}: {what}. Acknowledged writes may be lost, so kvd has stopped without \
+         changing anything. {MENDING}. Use kvd dump to inspect the file"
     )]
     Damaged {
-        /// Which.
         file: String,
-        /// Where, in bytes.
+        /// The byte offset of the damage.
         offset: u64,
-        /// What is wrong there.
         what: String,
     },
-    /// A file that others rely on is not there.
+    /// A file that recovery needs does not exist.
     #[error(
-        "{file} is missing: {what}. Acknowledged writes may be lost, so kvd does not go on, and has changed nothing. Put it back \
-         if it was moved. {MENDING}"
+        "{file} is missing: {what}. Acknowledged writes may be lost, so kvd has stopped without changing anything. \
+         If the file was moved, put it back. {MENDING}"
     )]
     Missing {
-        /// Which.
         file: String,
-        /// How that is known.
+        /// The evidence that the file is missing.
         what: String,
     },
-    /// Files were copied into the directory of another store.
+    /// The directory mixes files from two different stores.
     #[error(
-        "{location} has files of two stores: {newest} is of one, {} of another. kvd does not go on, and has changed nothing. \
-         Move the files of the one that does not belong there elsewhere",
+        "{location} contains files of two stores: {newest} belongs to one, and {} to another. kvd has stopped \
+         without changing anything. Move the files that do not belong there out of the directory",
         others.join(", ")
     )]
     TwoStores {
-        /// The directory.
         location: String,
-        /// The newest segment.
+        /// The name of the newest segment.
         newest: String,
-        /// Those that don't belong to it.
+        /// The files whose epoch differs from the newest segment's.
         others: Vec<String>,
     },
-    /// A damaged directory has nothing from which a store could be saved.
-    #[error("nothing can be saved from {location}: it has no whole snapshot, and not the begin of its journal")]
+    /// A damaged directory contains nothing from which a store could be salvaged.
+    #[error("nothing can be salvaged from {location}: it has no intact snapshot, and the start of its journal is \
+         missing or damaged")]
     NothingWhole {
-        /// The directory.
         location: String,
     },
-    /// Batches were asked for that the journal does not have any more.
+    /// The requested commits have been purged from the journal.
     #[error(
-        "the journal begins after revision {begins}: commits after {after} are no longer kept, begin with a snapshot"
+        "the journal starts after revision {begins}, so the commits after {after} are no longer available: start \
+         from a snapshot"
     )]
     Gone {
-        /// After which revision they were to come.
+        /// The revision after which commits were requested.
         after: Revision,
-        /// After which the journal begins.
+        /// The revision after which the journal starts.
         begins: Revision,
     },
-    /// Entries were to be taken back that are committed.
-    #[error("entries after {last} can't be taken back: the snapshot of revision {snapshot} has some of them")]
+    /// A truncation would have removed committed entries.
+    #[error("cannot truncate the log after entry {last}: the snapshot of revision {snapshot} includes later entries")]
     Committed {
-        /// The last one that was to stay.
+        /// The last entry that the truncation would have kept.
         last: Revision,
-        /// The newest snapshot's.
+        /// The revision of the newest snapshot.
         snapshot: Revision,
     },
-    /// No room for a file that is needed.
-    #[error("no space for {needed} bytes of {file}; nothing was changed. Free that much, then go on")]
+    /// There is not enough disk space for a required file.
+    #[error("no space for {needed} bytes of {file}; nothing was changed. Free at least that much disk space and \
+         retry")]
     DiskFull {
-        /// Which.
         file: String,
-        /// How large it was to become, in bytes.
+        /// The required size in bytes.
         needed: u64,
     },
-    /// The system has no open file or no memory for what was to be done.
-    #[error("can't {action} {file}: {cause}; nothing was changed. {}, then go on", supply(cause))]
+    /// The system is out of file descriptors or memory.
+    #[error("cannot {action} {file}: {cause}; nothing was changed. {}, then retry", supply(cause))]
     Shortage {
-        /// What was to be done.
         action: &'static str,
-        /// To which file.
         file: String,
-        /// What the operating system says. Part of the message, as in `Io`.
+        /// The OS error. It is part of the message, so it is not also exposed as `source`.
         cause: io::Error,
     },
-    /// The disk takes nothing where it had promised room: a thin volume that has run out, or a file system that writes each
-    /// change to another place. What was to be written waits in memory.
+    /// A write to preallocated space failed for lack of space, as on an exhausted thin volume or a copy-on-write file
+    /// system. The data is kept in memory and retried.
     #[error(
-        "can't write to {file}, although the disk had promised the room: {cause}. What was committed last is only in memory \
-         until there is space. Free {needed} bytes on the disk or its volume, then kvd goes on"
+        "cannot write to {file}, although its space was preallocated: {cause}. The latest commits are only in \
+         memory and can be lost until there is space. Free {needed} bytes on the disk or its volume, and kvd \
+         resumes automatically"
     )]
     Unwritten {
-        /// Which.
         file: String,
-        /// How much is to be written, in bytes.
+        /// The number of bytes waiting to be written.
         needed: u64,
-        /// What the operating system says.
         cause: String,
     },
-    /// Who loads the data has not the memory for it.
+    /// The data does not fit within the memory limit while it is being loaded.
     #[error(
-        "the data takes {needed} bytes of memory, if not more, and {max} are allowed; nothing was changed. Allow more, in doubt \
-         several times as many: kvcli stats then says what it takes"
+        "the data needs at least {needed} bytes of memory, but the limit is {max}; nothing was changed. Raise the \
+         limit, by several times if unsure, then check the actual usage with kvcli stats"
     )]
     MemoryFull {
-        /// What it takes, in bytes: as far as it was read, or as can be told beforehand.
+        /// A lower bound on the memory required, in bytes.
         needed: u64,
-        /// What is allowed, in bytes.
+        /// The memory limit in bytes.
         max: u64,
     },
-    /// The operating system refused.
-    #[error("can't {action} {file}: {cause}{}", advice(cause))]
+    /// Any other error from the operating system.
+    #[error("cannot {action} {file}: {cause}{}", advice(cause))]
     Io {
-        /// What was to be done.
         action: &'static str,
-        /// To which file.
         file: String,
-        /// What the operating system says. Part of the message, so that it is no source to be printed once more.
+        /// The OS error. It is part of the message, so it is not also exposed as `source`, which would print it twice.
         cause: io::Error,
     },
-    /// An earlier write or sync failed. What waits is of unknown outcome, what comes is refused.
+    /// An earlier write or fsync failed. Pending writes have an unknown outcome, and new writes are rejected.
     #[error(
-        "the journal has failed ({cause}): what is not on disk by now is of unknown outcome; mend the disk, then restart"
+        "the journal has failed ({cause}): writes that are not yet on disk have an unknown outcome and can be lost; \
+         fix the disk, then restart kvd"
     )]
     Failed {
-        /// The first failure.
+        /// The message of the first failure.
         cause: String,
     },
-    /// The journal was closed.
     #[error("the journal is closed")]
     Closed,
-    /// A batch has another revision than the next one.
-    #[error("revision {found} was to be appended where {expected} is next")]
+    /// A batch's revision is not the next one in sequence.
+    #[error("cannot append revision {found}: expected revision {expected}")]
     OutOfOrder {
-        /// The next revision.
         expected: Revision,
-        /// What came.
         found: Revision,
     },
-    /// A batch came without the reservation that was made for it.
-    #[error("the batch of revision {revision} came without room of its own")]
+    /// A batch was appended without a sufficient disk space reservation.
+    #[error("the batch of revision {revision} has no disk space reservation")]
     Unreserved {
-        /// Its revision.
         revision: Revision,
     },
-    /// A snapshot has commits that were never decided: another member leads.
-    #[error("another member of the cluster leads since the snapshot was begun: begin again")]
+    /// A snapshot includes writes that were discarded after a leadership change.
+    #[error("the cluster's leader changed while the snapshot was being taken: take it again")]
     TakenBack,
-    /// A snapshot was to be finished whose last batches are not durable in the journal.
-    #[error("the snapshot ends at revision {end}, but the journal is durable up to {durable}: sync it first")]
+    /// A snapshot cannot be finished because the journal has not yet fsynced its last commits.
+    #[error("the snapshot ends at revision {end}, but the journal is only durable up to {durable}: sync it first")]
     NotDurable {
-        /// The snapshot's R1.
+        /// The revision at which the snapshot ends.
         end: Revision,
-        /// How far the journal is durable.
         durable: Revision,
     },
 }
 
-/// Why a reservation was not granted. Nothing has happened.
+/// The reason why a disk space reservation was rejected. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// The flusher is to make room; ask again after its round, and once more if a larger wish was in the way.
-    #[error("{needed} bytes wait for room in the journal")]
+    /// The flusher must allocate more space first. Retry after its next cycle, and once more if a larger request took
+    /// precedence.
+    #[error("waiting for {needed} bytes of space in the journal")]
     Wait {
-        /// What the write takes, in bytes.
+        /// The size of the write in bytes.
         needed: u64,
     },
-    /// The disk has no more room.
-    #[error("no {needed} bytes beside what the next snapshot needs; nothing was changed. Free space, or delete keys")]
+    /// The disk is full.
+    #[error("no space for {needed} bytes in addition to the next snapshot; nothing was changed. Free disk space, or \
+         delete keys")]
     DiskFull {
-        /// What the write takes, in bytes.
+        /// The size of the write in bytes.
         needed: u64,
     },
-    /// Too many revisions are not on disk yet; ask again after a sync.
+    /// Too many revisions are not yet durable. Retry after an fsync.
     #[error("the journal's sync is too far behind; nothing was changed")]
     Behind,
     /// The journal has failed or is closed.
-    #[error("the journal takes no writes until restart; nothing was changed")]
+    #[error("the journal accepts no writes until kvd restarts; nothing was changed")]
     Failed,
 }
 
 impl Error {
-    /// A stable name for scripts to compare.
+    /// Returns a stable error code for use in scripts.
     pub fn code(&self) -> &'static str {
         match self {
             Error::InUse { .. } => "directory-in-use",
@@ -251,7 +236,7 @@ impl Error {
         }
     }
 
-    /// Whether it passes by itself: nothing is lost, and the same may be tried again.
+    /// Returns whether the error is transient: nothing was lost, and the operation can be retried.
     pub fn is_passing(&self) -> bool {
         matches!(self, Error::DiskFull { .. } | Error::Shortage { .. } | Error::Unwritten { .. })
     }
@@ -264,7 +249,8 @@ impl Error {
         move |cause| Error::Io { action, file: file.to_owned(), cause }
     }
 
-    /// As [`io`](Error::io), for what changes nothing when it fails: a shortage is told as such.
+    /// Wraps the I/O error of an operation that has no effect if it fails. A lack of file descriptors or memory becomes
+    /// `Shortage`.
     pub(crate) fn trying(action: &'static str, file: &str) -> impl FnOnce(io::Error) -> Error {
         move |cause| {
             if is_shortage(&cause) {
@@ -274,18 +260,17 @@ impl Error {
         }
     }
 
-    /// As [`trying`](Error::trying), but what the disk can't read any more, or reads with a wrong checksum of its own, is
-    /// damaged.
+    /// Like [`trying`](Error::trying), but reports media errors and file system checksum errors as damage.
     pub(crate) fn reading(action: &'static str, file: &str, offset: u64) -> impl FnOnce(io::Error) -> Error {
         move |cause| match Errno::from_io_error(&cause) {
             Some(Errno::IO | Errno::NODATA | Errno::BADMSG | Errno::UCLEAN) => {
-                Error::damaged(file, offset, format!("the disk can't {action} it ({cause})"))
+                Error::damaged(file, offset, format!("the disk cannot {action} it ({cause})"))
             }
             _ => Error::trying(action, file)(cause),
         }
     }
 
-    /// As [`trying`](Error::trying), but that a full disk is told as such.
+    /// Like [`trying`](Error::trying), but reports a full disk as `DiskFull`.
     pub(crate) fn growing(action: &'static str, file: &str, needed: u64) -> impl FnOnce(io::Error) -> Error {
         move |cause| {
             if is_full(&cause) {
@@ -295,8 +280,8 @@ impl Error {
         }
     }
 
-    /// Of an append to a segment, which has room for it: a disk that takes nothing all the same leaves no more than a torn
-    /// record, and what was to be written can be written again.
+    /// Wraps the I/O error of an append to preallocated space. A full disk leaves at most a torn record there, so the
+    /// append can be retried.
     pub(crate) fn appending(file: &str, needed: u64) -> impl FnOnce(io::Error) -> Error {
         move |cause| {
             if is_full(&cause) {
@@ -308,7 +293,7 @@ impl Error {
 }
 
 impl Refused {
-    /// A stable name for scripts to compare.
+    /// Returns a stable error code for use in scripts.
     pub fn code(&self) -> &'static str {
         match self {
             Refused::Wait { .. } => "wait",
@@ -327,20 +312,21 @@ fn is_shortage(cause: &io::Error) -> bool {
     matches!(Errno::from_io_error(cause), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
 }
 
-/// What to do about a shortage.
+/// Returns advice for a shortage of file descriptors or memory.
 fn supply(cause: &io::Error) -> &'static str {
     match Errno::from_io_error(cause) {
-        Some(Errno::MFILE) => "Allow kvd more open files (`ulimit -n`, LimitNOFILE of systemd), or close connections",
-        Some(Errno::NFILE) => "Allow the system more open files (`sysctl fs.file-max`)",
+        Some(Errno::MFILE) => "Raise kvd's open file limit (`ulimit -n`, or LimitNOFILE in systemd), or close \
+             connections",
+        Some(Errno::NFILE) => "Raise the system's open file limit (`sysctl fs.file-max`)",
         _ => "Free memory",
     }
 }
 
 fn advice(source: &io::Error) -> &'static str {
     match source.kind() {
-        io::ErrorKind::ReadOnlyFilesystem => ". Mount it for writing, or use another directory",
-        io::ErrorKind::PermissionDenied => ". Give the directory and its files to the user that kvd runs as",
-        io::ErrorKind::NotFound => ". Create the directory first, and don't touch its files",
+        io::ErrorKind::ReadOnlyFilesystem => ". Mount the file system read-write, or use another directory",
+        io::ErrorKind::PermissionDenied => ". Make the user that runs kvd the owner of the directory and its files",
+        io::ErrorKind::NotFound => ". Create the directory first, and do not move or delete its files",
         _ => "",
     }
 }

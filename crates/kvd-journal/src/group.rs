@@ -1,5 +1,5 @@
-//! The commits of one record, as they were read: bytes whose checksum is right, to be decoded by whichever thread likes. Knows
-//! which file they are from, for messages; applies nothing.
+//! The commits of one journal record. Their checksum has been verified, and decoding is deferred so that any thread can
+//! do it.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -12,35 +12,33 @@ use crate::entry::LogEntry;
 use crate::error::Error;
 use crate::record::Head;
 
-/// Commits that were written at once, in the order of their revisions, which have no gaps.
+/// Commits that were written as one record, with consecutive revisions.
 #[derive(Clone, Debug)]
 pub struct Group {
     file: Arc<str>,
-    /// Of the record, in the file.
+    /// The record's offset in the file.
     offset: u64,
     first: Revision,
     count: u32,
     term: u32,
-    /// Those before are known, those after were taken back.
+    /// The revisions to yield. The caller already has earlier ones, and later ones were truncated.
     wanted: RangeInclusive<Revision>,
     body: Bytes,
 }
 
-/// What one commit did, as the journal tells it.
+/// A decoded commit from the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Commit {
-    /// Its revision.
     pub revision: Revision,
-    /// Of the leader whose it is; 0 without replication.
+    /// The Raft term, or 0 on a standalone server.
     pub term: u32,
-    /// As in [`Stamp`].
+    /// The wall-clock time in ms since the Unix epoch, if it was recorded.
     pub time_ms: Option<u64>,
-    /// What it changed.
     pub effects: Vec<Effect<'static>>,
 }
 
 impl Group {
-    /// Of a record and its body, without the commits that are not `wanted`.
+    /// Wraps a record's body. Commits outside `wanted` are skipped.
     pub(crate) fn new(
         file: &Arc<str>,
         offset: u64,
@@ -52,29 +50,27 @@ impl Group {
         Group { file: Arc::clone(file), offset, first, count, term, wanted, body }
     }
 
-    /// How many commits are wanted.
+    /// Returns the number of commits in the wanted range.
     pub fn commits_count(&self) -> u64 {
         let end = (self.first.0 + u64::from(self.count)).min(self.wanted.end().0.saturating_add(1));
         end.saturating_sub(self.first.max(*self.wanted.start()).0)
     }
 
-    /// Bytes of all commits.
+    /// Returns the encoded size of all commits.
     pub fn bytes(&self) -> u64 {
         self.body.len() as u64
     }
 
-    /// Whether one of them is a clear: who applies keys by several threads has to wait for all of them there.
+    /// Returns whether the group contains a clear, which is a barrier for all threads during parallel replay.
     pub fn has_clear(&self) -> bool {
         let mut body = &self.body[..];
-        // What can't be read is an error of `effects`.
+        // `effects` reports malformed data.
         std::iter::from_fn(|| RawBatch::next(&mut body).ok().flatten()).any(RawBatch::has_clear)
     }
 
-    /// Shows each effect with its commit's stamp, in order. A value that is kept may keep all of the group's bytes, but for
-    /// one of [`COPIED_BYTES_MIN`](crate::COPIED_BYTES_MIN) or more.
-    ///
-    /// # Errors
-    /// Damage, after some effects were shown; or what `visit` returns.
+    /// Calls `visit` for each effect with its commit's stamp, in order. Retaining a value smaller than
+    /// [`COPIED_BYTES_MIN`](crate::COPIED_BYTES_MIN) keeps the group's entire buffer alive. Damage may be found after
+    /// some effects were visited.
     pub fn effects<'a>(&'a self, mut visit: impl FnMut(Stamp, Effect<'a>) -> Result<(), Error>) -> Result<(), Error> {
         self.batches(|batch| {
             let is_wanted = self.wanted.contains(&batch.stamp.revision);
@@ -85,7 +81,7 @@ impl Group {
         })
     }
 
-    /// Whether some effect is of another database than 0.
+    /// Returns whether any effect is on a database other than 0.
     pub(crate) fn has_databases(&self) -> Result<bool, Error> {
         let mut has_databases = false;
         self.effects(|_, effect| {
@@ -95,15 +91,12 @@ impl Group {
         Ok(has_databases)
     }
 
-    /// Reads all of it, and keeps nothing.
+    /// Validates the group by decoding all of it.
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.effects(|_, _| Ok(()))
     }
 
-    /// Shows each commit, in order.
-    ///
-    /// # Errors
-    /// As for [`effects`](Group::effects).
+    /// Calls `visit` for each commit, in order. Stops at damage or at the first error from `visit`.
     pub fn commits(&self, visit: &mut dyn FnMut(Commit) -> Result<(), Error>) -> Result<(), Error> {
         self.batches(|batch| {
             let Stamp { revision, time_ms } = batch.stamp;
@@ -114,23 +107,17 @@ impl Group {
         })
     }
 
-    /// Whose leader's they are; 0 without replication.
+    /// Returns the Raft term of the commits, or 0 on a standalone server.
     pub fn term(&self) -> u32 {
         self.term
     }
 
-    /// Shows the bytes of each commit, in order.
-    ///
-    /// # Errors
-    /// Damage, or what `visit` returns.
+    /// Calls `visit` with the encoded bytes of each commit, in order.
     pub(crate) fn raw(&self, mut visit: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<(), Error> {
         self.batches(|batch| if self.wanted.contains(&batch.stamp.revision) { visit(batch.whole) } else { Ok(()) })
     }
 
-    /// Shows each entry of a replicated log, in order.
-    ///
-    /// # Errors
-    /// Damage, or what `visit` returns.
+    /// Calls `visit` for each Raft log entry, in order. Stops at damage or at the first error from `visit`.
     pub fn entries(&self, visit: &mut dyn FnMut(LogEntry) -> Result<(), Error>) -> Result<(), Error> {
         self.batches(|batch| {
             let index = batch.stamp.revision;
@@ -142,13 +129,14 @@ impl Group {
         })
     }
 
-    /// All batches, revisions from the first on without gaps, and as many as the record says.
+    /// Calls `visit` for each batch, and checks that the revisions are consecutive and that the count matches the
+    /// record header.
     fn batches<'a>(&'a self, mut visit: impl FnMut(RawBatch<'a>) -> Result<(), Error>) -> Result<(), Error> {
         let (mut body, mut expected, mut count) = (&self.body[..], self.first, 0);
         while let Some(batch) = RawBatch::next(&mut body).map_err(|what| self.damaged(what))? {
             if batch.stamp.revision != expected {
                 let found = batch.stamp.revision;
-                return Err(self.damaged(format!("a batch is of revision {found} where {expected} comes next")));
+                return Err(self.damaged(format!("expected a batch of revision {expected}, found revision {found}")));
             }
             visit(batch)?;
             expected.0 += 1;
@@ -157,7 +145,7 @@ impl Group {
         if count == self.count {
             Ok(())
         } else {
-            Err(self.damaged(format!("a group has {count} batches, and says {}", self.count)))
+            Err(self.damaged(format!("a group has {count} batches, but its header says {}", self.count)))
         }
     }
 

@@ -1,5 +1,5 @@
-//! Looking at a file record by record, for people: what stands where, and what is wrong there. Goes on after what is
-//! wrong, changes nothing, and takes no lock, which is the caller's; judges no directory as a whole, which is recovery's.
+//! Lists the records of one file for `kvd dump`, continuing past damage. It changes nothing, and the caller is
+//! responsible for locking. Only recovery can decide whether a directory as a whole is usable.
 
 use bytes::Bytes;
 use kvd_types::Revision;
@@ -12,95 +12,89 @@ use crate::record::{ALIGN, Head, Kind, Salt};
 use crate::segment::{self, HEADER_BYTES, Header};
 use crate::snapshot::{self, Entry, History, Past, Sums};
 
-/// A part of a file.
+/// A byte range of a file and its contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspected {
-    /// Where it begins.
     pub offset: u64,
-    /// How long it is.
     pub bytes: u64,
-    /// What it is.
     pub what: What,
 }
 
-/// What stands in a part of a file.
+/// The contents of a byte range of a segment or snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
     /// The header of a segment.
     Segment {
-        /// Its number.
         number: u64,
-        /// Bytes of the file.
+        /// The size of the file in bytes.
         size: u64,
-        /// Written and synced before it got its name, up to here.
+        /// The end of the data that was written and fsynced before the file got its final name.
         filled: u64,
-        /// Where the segment before ends.
+        /// The offset at which the previous segment ends.
         previous_end: u64,
-        /// The newest revision before it.
+        /// The last revision before this segment.
         base: Revision,
     },
     /// The header of a snapshot.
     Snapshot {
-        /// R0.
+        /// The revision at which the snapshot's scan started (R0).
         begin: Revision,
     },
-    /// Batches.
+    /// A group of commits.
     Group {
-        /// How far the journal was durable.
+        /// The offset up to which the segment was durable when this record was written.
         synced: u64,
-        /// The time by the system clock, in ms.
+        /// The wall-clock time in ms since the Unix epoch.
         now_ms: u64,
-        /// In order.
         batches: Vec<Commit>,
     },
-    /// A mark.
+    /// A record that only reports how much of the segment is durable.
     Mark {
-        /// How far the journal was durable.
+        /// The offset up to which the segment was durable when this record was written.
         synced: u64,
-        /// The time by the system clock, in ms.
+        /// The wall-clock time in ms since the Unix epoch.
         now_ms: u64,
-        /// The newest revision.
+        /// The last revision before this record.
         last: Revision,
-        /// The store was stopped in order.
+        /// Whether the record marks a clean shutdown.
         clean: bool,
     },
-    /// What a member of a cluster must not forget.
+    /// A cluster member's Raft hard state.
     HardState(Bytes),
-    /// The begin of a run.
+    /// The record written at each startup.
     Resume {
-        /// The time by the system clock, in ms.
+        /// The wall-clock time in ms since the Unix epoch.
         now_ms: u64,
-        /// Revisions go on after this one.
+        /// The revision after which new commits continue.
         last: Revision,
     },
-    /// A chunk of a snapshot.
+    /// A snapshot chunk of keys and values.
     Entries(Vec<Entry<'static>>),
-    /// A chunk of a snapshot with older versions.
+    /// A snapshot chunk of keys with their older versions.
     Histories(Vec<History<'static>>),
-    /// What a snapshot with older versions says of revisions.
+    /// The revision metadata of a snapshot with history.
     Past(Past),
-    /// A snapshot's end.
+    /// The last record of a snapshot.
     Trailer {
-        /// R1.
+        /// The revision at which the snapshot ends (R1).
         end: Revision,
-        /// The time by the system clock, in ms.
+        /// The wall-clock time in ms since the Unix epoch.
         now_ms: u64,
-        /// Keys in it.
+        /// The number of keys in the snapshot.
         entries: u64,
-        /// Batches of its tail.
+        /// The number of batches in the snapshot's tail.
         batches: u64,
     },
-    /// No record, up to the next one or to the end of what was written.
+    /// Invalid bytes, up to the next valid record or the end of the written data.
     Bad(String),
-    /// Zeros up to the file's end: room.
+    /// Preallocated zeros up to the end of the file.
     Unused,
 }
 
-/// Shows every part of the segment or snapshot `name`, from its begin to its end. Whether a bad part may be what a power
-/// cut left is told by `synced` of those after it, and by [`Recovery`](crate::Recovery).
+/// Calls `visit` for every part of the segment or snapshot `name`, in file order. Whether an invalid part is a torn
+/// write or damage follows from the `synced` field of later records; see [`Recovery`](crate::Recovery).
 ///
-/// # Errors
-/// It can't be read, or has no header, or one of a newer format.
+/// Fails if the file is unreadable, has no valid header, or has a newer format.
 pub fn inspect(disk: &dyn Disk, name: &str, visit: &mut dyn FnMut(Inspected)) -> Result<(), Error> {
     let mut source = Source::open(disk, name)?;
     let (salt, mut offset, what) = if let Some(number) = segment::number_in(name, ".journal") {
@@ -111,7 +105,7 @@ pub fn inspect(disk: &dyn Disk, name: &str, visit: &mut dyn FnMut(Inspected)) ->
         let (salt, begin) = snapshot::Header::read(source.file(), name)?.describe();
         (salt, snapshot::HEADER_BYTES, What::Snapshot { begin })
     } else {
-        return Err(Error::damaged(name, 0, "its name is neither a segment's nor a snapshot's"));
+        return Err(Error::damaged(name, 0, "the name is not that of a segment or a snapshot"));
     };
     visit(Inspected { offset: 0, bytes: offset, what });
     while offset < source.len() {
@@ -122,7 +116,7 @@ pub fn inspect(disk: &dyn Disk, name: &str, visit: &mut dyn FnMut(Inspected)) ->
     Ok(())
 }
 
-/// What stands at `offset`.
+/// Decodes the part of the file that starts at `offset`.
 fn part(source: &mut Source, salt: Salt, offset: u64) -> Result<Inspected, Error> {
     let flaw = match source.record(salt, offset) {
         Ok(Ok((head, body))) => {
@@ -167,7 +161,7 @@ fn decode(head: &Head, body: Bytes) -> Result<What, String> {
         Kind::Histories => What::Histories(snapshot::decode_histories(&body, head.count)?),
         Kind::Past => What::Past(Past::parse(&body, head.count)?),
         Kind::Trailer => {
-            let Sums { entries, batches } = Sums::parse(&body).ok_or("a trailer has another length")?;
+            let Sums { entries, batches } = Sums::parse(&body).ok_or("the trailer has the wrong length")?;
             What::Trailer { end: last, now_ms, entries, batches }
         }
     })

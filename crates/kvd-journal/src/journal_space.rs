@@ -1,5 +1,5 @@
-//! How much may still be written: the preallocated, synced bytes that nobody has taken yet. Committers take from it
-//! without I/O and without a lock; the flusher adds to it. Knows nothing of files.
+//! Accounts for the journal's preallocated disk space. Committing threads reserve from it without I/O or locks, and the
+//! flusher replenishes it.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -11,47 +11,48 @@ use crate::error::{Error, Refused};
 use crate::planted::{self, Bug};
 use crate::record::record_bytes;
 
-/// LAST may run this far ahead of the last sync. The other half of the jump is for those who passed the check together.
+/// How far the last assigned revision may run ahead of the last fsync. The other half of `REVISION_JUMP` is a margin
+/// for threads that pass the check concurrently.
 pub(crate) const AHEAD_MAX: u64 = crate::REVISION_JUMP / 2;
 
-/// Writes are taken where there is room,
+/// Writes are accepted if there is space.
 const OPEN: u8 = 0;
-/// none for now: the disk does not take what is committed already,
+/// Writes are rejected until the disk accepts the data that is already committed.
 const STALLED: u8 = 1;
-/// or none any more.
+/// Writes are rejected permanently.
 const SHUT: u8 = 2;
 
-/// What a reservation is for.
+/// The kind of commit that a reservation is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// A commit that only deletes, which may use the last of the room: how else would a full disk get empty?
+    /// A commit that only deletes. It may use the last of the space, so that a full disk can be emptied.
     Delete,
-    /// Any other.
+    /// Any other commit.
     Write,
 }
 
-/// The room in the journal. Committers share it with the flusher.
+/// The journal's available disk space, shared by the committing threads and the flusher.
 #[derive(Debug)]
 pub struct Room {
-    /// Bytes that are preallocated and that nobody has taken.
+    /// The preallocated bytes that are not reserved.
     free: AtomicU64,
-    /// What only deletes may take of them.
+    /// The part of `free` that only deletes may reserve.
     headroom: AtomicU64,
-    /// The newest revision on disk.
+    /// The last fsynced revision.
     durable: AtomicU64,
-    /// Most bytes that were refused since room was last made.
+    /// The largest reservation rejected since space was last allocated, in bytes.
     wanted: AtomicU64,
-    /// The disk has no room for batches from this size on; all ones while it has.
+    /// Reservations of at least this size fail as disk-full. `u64::MAX` while the disk has space.
     refused: AtomicU64,
     /// `OPEN`, `STALLED` or `SHUT`. Only the writer changes it.
     state: AtomicU8,
-    /// Why it is `STALLED`. Set before the state, so that a refused client finds the reason.
+    /// The reason for `STALLED`. It is set before the state, so that a rejected client always finds it.
     stall_reason: Mutex<Option<String>>,
-    /// Why it is `SHUT`, likewise. None if the writer has only ended.
+    /// The reason for `SHUT`, set before the state. Empty if the writer was closed normally.
     failure: OnceLock<String>,
 }
 
-/// Room that was taken. Goes back when dropped, but for what was written.
+/// Reserved journal space. The unwritten part is released on drop.
 #[derive(Debug)]
 pub struct Reservation {
     room: Arc<Room>,
@@ -72,18 +73,15 @@ impl Room {
         }
     }
 
-    /// Takes room for a batch that becomes at most this long, before anything of its commit has happened. `last` is the
-    /// newest revision given. What is not needed in the end goes back.
-    ///
-    /// # Errors
-    /// [`Refused`]; nothing was taken.
+    /// Reserves space for a batch of at most this size, before its commit has any effect. `last` is the last assigned
+    /// revision. Unused space is released later.
     pub fn reserve(
         self: &Arc<Room>,
         batch: BatchSize,
         purpose: Purpose,
         last: Revision,
     ) -> Result<Reservation, Refused> {
-        // At worst it is a group of its own.
+        // In the worst case, the batch is alone in its record.
         let needed = record_bytes(batch.bytes() as u64);
         if planted::is(Bug::UnreservedRoom) {
             return Ok(Reservation { room: Arc::clone(self), bytes: 0 });
@@ -94,7 +92,7 @@ impl Room {
             STALLED => return Err(Refused::DiskFull { needed }),
             _ => return Err(Refused::Failed),
         }
-        // Pairs with the store in `synced`; an older value only refuses too much.
+        // Pairs with the store in `synced`. A stale value can only cause a needless rejection.
         if last.0.saturating_sub(self.durable.load(Ordering::Acquire)) >= AHEAD_MAX {
             return Err(Refused::Behind);
         }
@@ -109,23 +107,23 @@ impl Room {
         Err(if full { Refused::DiskFull { needed } } else { Refused::Wait { needed } })
     }
 
-    /// Bytes that nobody has taken.
+    /// Returns the preallocated bytes that are not reserved.
     pub fn free_bytes(&self) -> u64 {
-        self.free.load(Ordering::Relaxed) // a figure that stands for nothing else
+        self.free.load(Ordering::Relaxed) // no partner: the count guards no other data
     }
 
-    /// Whether the last try to make room found none, or the last write no space.
+    /// Returns whether the last preallocation or the last write failed for lack of space.
     pub fn is_full(&self) -> bool {
         self.refused.load(Ordering::Acquire) != u64::MAX // pairs with the stores in `refuse_from` and `refuse_none`
             || self.state.load(Ordering::Acquire) == STALLED // pairs with the stores in `stall` and `go_on`
     }
 
-    /// Why the disk does not take what is committed already, if it does not.
+    /// Returns why committed data cannot currently be written, if the journal is stalled.
     pub fn stall_reason(&self) -> Option<String> {
         self.locked_stall_reason().clone()
     }
 
-    /// Why nothing is written any more, if the journal has failed.
+    /// Returns the error that stopped the journal, if it has failed.
     pub fn failure(&self) -> Option<&String> {
         self.failure.get()
     }
@@ -134,37 +132,37 @@ impl Room {
         self.stall_reason.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What only deletes may take.
+    /// Returns the bytes that only deletes may reserve.
     pub(crate) fn headroom(&self) -> u64 {
-        self.headroom.load(Ordering::Relaxed) // a figure that stands for nothing else
+        self.headroom.load(Ordering::Relaxed) // no partner: the count guards no other data
     }
 
     pub(crate) fn set_headroom(&self, bytes: u64) {
-        self.headroom.store(bytes, Ordering::Relaxed); // as above
+        self.headroom.store(bytes, Ordering::Relaxed); // no partner: the count guards no other data
     }
 
-    /// Takes `bytes` if `kept` remain.
+    /// Reserves `bytes` if at least `kept` bytes remain afterwards.
     pub(crate) fn take(&self, bytes: u64, kept: u64) -> bool {
         let less = |free: u64| free.checked_sub(bytes).filter(|rest| *rest >= kept);
-        // Only the number itself matters: the space it stands for was synced before it was counted.
+        // Relaxed is enough: the space was fsynced before it was added to the count.
         self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
     pub(crate) fn give(&self, bytes: u64) {
-        self.free.fetch_add(bytes, Ordering::Relaxed); // as in `take`
+        self.free.fetch_add(bytes, Ordering::Relaxed); // no partner: see `take`
     }
 
-    /// What was refused since the last call.
+    /// Returns and resets the size of the largest rejected reservation.
     pub(crate) fn wanted(&self) -> u64 {
         self.wanted.swap(0, Ordering::AcqRel) // pairs with `fetch_max` in `reserve`
     }
 
-    /// The disk has no room for batches from this size on; with 0, for none that does not fit what is free.
+    /// Makes reservations of at least `bytes` fail as disk-full if they do not fit the free space.
     pub(crate) fn refuse_from(&self, bytes: u64) {
         self.refused.store(bytes, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
     }
 
-    /// Whether the disk has room is to be seen.
+    /// Clears the disk-full state, so that reservations wait for the next preallocation.
     pub(crate) fn refuse_none(&self) {
         self.refused.store(u64::MAX, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
     }
@@ -173,13 +171,13 @@ impl Room {
         self.durable.store(durable.0, Ordering::Release); // pairs with the load in `reserve`
     }
 
-    /// Takes nothing until the disk has taken what is committed already.
+    /// Rejects all reservations until the data that is already committed has been written.
     pub(crate) fn stall(&self, reason: String) {
         *self.locked_stall_reason() = Some(reason);
         self.state.store(STALLED, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
     }
 
-    /// The disk has taken it.
+    /// Accepts reservations again after a stall.
     pub(crate) fn go_on(&self) {
         self.state.store(OPEN, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
         *self.locked_stall_reason() = None;
@@ -196,12 +194,12 @@ impl Room {
 }
 
 impl Reservation {
-    /// Takes over what another holds: what is left of many goes back at once.
+    /// Merges `other` into this reservation, so that their unused space is released in one step.
     pub fn join(&mut self, mut other: Reservation) {
         self.bytes += std::mem::take(&mut other.bytes);
     }
 
-    /// Of what was taken, `bytes` were written.
+    /// Consumes `bytes` of the reservation and releases the rest.
     pub(crate) fn spend(mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_sub(bytes);
     }

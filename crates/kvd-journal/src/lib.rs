@@ -1,91 +1,91 @@
-//! The durable half of the store: a journal of effects in the order of their revisions, snapshots that make its
-//! beginning unnecessary, and recovery, which finds out what a directory holds. Knows effects and revisions; knows
-//! nothing of the index, of clients, of clocks or of threads.
+//! kvd's storage layer: a write-ahead journal of commits in revision order, snapshots that allow the journal to be
+//! purged, and crash recovery. The crate starts no threads and reads no clock.
 //!
-//! The bytes are in `docs/format.md`; what is told here is why they are enough.
+//! `docs/format.md` specifies the file formats. This page explains why they are crash-safe.
 //!
-//! # The road of a commit
+//! # The commit path
 //!
-//! | step | who | what |
+//! | Step | Thread | Purpose |
 //! |---|---|---|
-//! | [`Room::reserve`] | the committer | takes preallocated, synced space, by a [`BatchSize`]; the last step that can refuse |
-//! | [`Encoded::new`] | the committer | effects to bytes, before the commit has a revision |
-//! | [`Writer::append`] | the flusher | stamps revisions, frames a *group*, writes it |
-//! | [`Writer::sync_if_due`] | the flusher | by [`Policy`]; then [`Writer::durable`] says what is on disk |
-//! | [`Writer::make_room`] | the flusher | begins the next segment before the room in this one runs out |
-//! | [`Writer::mark`], [`Writer::close`] | the flusher | says how far the journal is durable when no group follows that would |
+//! | [`Room::reserve`] | committer | reserves preallocated space for a [`BatchSize`]; the last step that can reject the write |
+//! | [`Encoded::new`] | committer | encodes the effects, before the commit has a revision |
+//! | [`Writer::append`] | flusher | fills in the revisions and writes the batches as one record, a *group* |
+//! | [`Writer::sync_if_due`] | flusher | fsyncs according to the [`Policy`], which advances [`Writer::durable`] |
+//! | [`Writer::make_room`] | flusher | starts the next segment before the current one is full |
+//! | [`Writer::mark`], [`Writer::close`] | flusher | records how much of the journal is durable when no group follows |
 //!
-//! A write is *done*, *refused* (nothing has happened), or *of unknown outcome* (appended, and then a write or a sync
-//! failed). A failed write or sync is final: the kernel may have thrown the pages away and call the next sync a success,
-//! so nothing is retried and every later call fails until the process starts again.
+//! A write either succeeds, is rejected without any effect, or has an unknown outcome because a write or fsync failed
+//! after it was appended. Such a failure is permanent: the kernel may have dropped the dirty pages and report the next
+//! fsync as successful. So nothing is retried, and every later call fails until the process restarts.
 //!
-//! What has changed nothing is tried again ([`Error::is_passing`]): the next segment, for which there is no space, no open file
-//! or no memory; and an append for which the disk has no space, although it had promised that. Of such an append the disk has a
-//! torn record at most, as after a power cut, and the next try writes over it.
+//! Failures that change nothing are retried ([`Error::is_passing`]). These are a lack of space, file descriptors or
+//! memory when creating a segment, and a lack of space when appending to preallocated space. The latter leaves at most
+//! a torn record, which the retry overwrites.
 //!
-//! # What may be cut, and what is damage
+//! # Torn writes and damage
 //!
-//! A power cut may lose, tear or reorder everything written since the last sync. So the journal may end in the middle,
-//! with valid records after the hole. That looks like rot in the middle of the file; what tells them apart is `synced`:
-//! each record says how far the journal was durable when it was written.
+//! A power failure can lose, tear or reorder anything written since the last fsync, so valid records can follow an
+//! invalid one. To distinguish this from corruption, each record has a `synced` field: how much of the journal was
+//! durable when the record was written.
 //!
 //! ```text
-//!   | 41 synced=40 | 42 synced=40 |  bad  | 44 synced=40 |    nobody says that 43 was durable: cut, it was not acknowledged
-//!   | 41 synced=40 | 42 synced=40 |  bad  | 44 synced=43 |    44 says so: damage, the start is refused
+//!   | 41 synced=40 | 42 synced=40 |  bad  | 44 synced=40 |    43 is not known to have been durable: truncate there
+//!   | 41 synced=40 | 42 synced=40 |  bad  | 44 synced=43 |    44 proves that 43 was durable: damage, refuse to start
 //! ```
 //!
-//! What stands before a segment's successor was synced before the successor got its name, so there everything bad is
-//! damage. After the last group, when idle and at a clean stop, a *mark* follows, which protects that group as well.
+//! A segment is fsynced before its successor gets its final name, so any invalid record in an older segment is damage.
+//! When the journal is idle and at a clean shutdown, a *mark* record follows the last group to protect that group too.
 //!
-//! Every start begins a new segment, or makes the last one anew if nothing was appended to it: a sync of the directory may have
-//! failed on its name, which later processes see all the same and can't make durable. One that was appended to had its name on
-//! the disk before. What the last one holds beyond what is known to be durable is copied into it, and
-//! all of it is synced before it gets its name: what was read from the kernel's cache and not from the disk becomes
-//! durable before anybody relies on it, and no leftover of the old tail can ever follow a new record. After an unclean
-//! stop, revisions jump by [`REVISION_JUMP`]: some may have been given, seen and lost, and none is given twice.
+//! Every startup creates a new segment, or recreates the last one if nothing was appended to it. That is because a
+//! directory fsync may have failed for its name, which later processes can see but cannot make durable. A segment that
+//! was appended to already had a durable name.
+//!
+//! Records of the last segment that are not known to be durable are copied into the new segment, which is fsynced
+//! before it gets its final name. So data that was only in the page cache is durable before anything relies on it, and
+//! remains of the old tail can never follow a new record. After an unclean shutdown, revisions jump by
+//! [`REVISION_JUMP`], so that a revision that clients saw and the crash lost is never reused.
 //!
 //! # Snapshots
 //!
-//! A snapshot is *fuzzy*: it pins nothing. R0 = LAST; the caller walks its index and adds each key's newest version with
-//! its revision; R1 = LAST; the journal is synced to R1 and its batches R0+1 to R1 are appended, the *tail*. Entries,
-//! then the tail by the rule below, are exactly the state at R1.
+//! Snapshots are *fuzzy* and pin no versions. The writer notes the last revision as R0, and the caller scans its index
+//! and adds each key's newest version with its revision. The writer then notes the last revision as R1, waits until the
+//! journal is durable up to R1, and appends the batches R0+1 to R1 as the snapshot's *tail*. Loading the entries and
+//! replaying the tail yields exactly the state at R1.
 //!
-//! Where history is kept ([`Recovery::keep_history`]), a snapshot has each key's older versions too, newest first, and deleted
-//! keys of which some are kept; and commits have their time, so that it comes back with them. Such files are of format 2. What a
-//! snapshot can't tell from its keys is in its [`Past`].
+//! With [`Recovery::keep_history`], a snapshot also holds each key's older versions, newest first, including those of
+//! deleted keys, and commits carry timestamps. Such files have format 2. [`Past`] holds the history metadata that the
+//! keys do not imply.
 //!
 //! # The rule of replay
 //!
-//! The caller's, since it holds the keys. A batch names each key at most once, or it is one clear. In the order in which
-//! batches come:
+//! The caller applies the batches in order. A batch either names each key at most once, or is a single clear.
 //!
-//! | effect, in a batch of revision r | |
+//! | Effect in a batch of revision r | Rule |
 //! |---|---|
-//! | put, delete | applies unless the key is there with a revision of r or higher |
-//! | clear | removes every key whose revision is lower than r, and no other |
+//! | put, delete | applies unless the key exists with revision r or higher |
+//! | clear | removes exactly the keys whose revision is lower than r |
 //!
-//! A key's entry may be newer than the first batches of the tail, and then they must not touch it. A clear is no
-//! exception: a fuzzy snapshot has keys that were written after a clear in its tail, and they must survive it. It is a
-//! barrier for all keys: who replays in parallel by key waits there. A deleted key needs no tombstone: a batch older
-//! than a deletion comes before it.
+//! A key's snapshot entry may be newer than the first batches of the tail, which must then leave it unchanged. This
+//! includes clears: a fuzzy snapshot can contain keys that were written after a clear in its tail. A clear is a barrier
+//! for parallel replay. Deleted keys need no tombstones, because older batches are replayed before the deletion.
 //!
 //! # A replicated log
 //!
-//! No server uses this yet. Opened with [`Recovery::replicate`], the journal is a cluster member's log. What is called a revision
-//! elsewhere in this crate is then an entry's index, and an [entry](Encoded::entry) holds any number of commits with revisions
-//! of their own. After a crash indexes go on without a jump, since nobody has seen an entry before most members had it on disk.
+//! With [`Recovery::replicate`], the journal is a cluster member's Raft log. A "revision" in this crate is then a log
+//! index, and an [entry](Encoded::entry) holds any number of commits with their own revisions. Indexes do not jump
+//! after a crash, because an entry becomes visible only after a quorum has it on disk.
 //!
-//! | a log's | here |
+//! | Raft log operation | Method |
 //! |---|---|
-//! | append | [`Writer::append`]: each [`Batch`] has index and term |
+//! | append | [`Writer::append`]; each [`Batch`] has an index and a term |
 //! | read | [`entries_between`] |
 //! | truncate a suffix | [`Writer::truncate_after`] |
 //! | purge a prefix | [`Snapshots::purge`] |
-//! | save the vote | [`Writer::save_hard_state`], in the order of the entries |
-//! | save what is committed | [`Writer::keep_hard_state`], with the next entry |
-//! | take another member's snapshot | [`Snapshots::receive`]; the next start goes on behind it |
+//! | save the vote | [`Writer::save_hard_state`], ordered with the entries |
+//! | save the commit index | [`Writer::keep_hard_state`], written with the next entry |
+//! | install a snapshot | [`Snapshots::receive`]; the next startup continues after it |
 //!
-//! How that fits an existing library, and what is left to whoever joins them, is in `docs/decisions/0018-replicated-log.md`.
+//! `docs/decisions/0018-replicated-log.md` records the design.
 
 mod batch;
 mod batch_size;
@@ -132,20 +132,21 @@ pub use snapshot::{
 pub use walk::Place;
 pub use writer::{Policy, Writer};
 
-/// The newest version of the format that this crate reads.
+/// The newest file format version that this crate can read.
 pub const FORMAT: u32 = 6;
 
-/// What is written where no history is kept: every kvd reads it.
+/// The format without history, which every version of kvd can read.
 const FORMAT_PLAIN: u32 = 1;
 
-/// What is written where history is kept: commits have their times, snapshots have older versions.
+/// The format with history, which adds commit timestamps and older versions in snapshots.
 const FORMAT_HISTORY: u32 = 2;
 
-/// What a member of a cluster writes: terms, votes, and segments that take back the end of those before.
+/// The format of a cluster member, which adds terms, votes, and segments that truncate earlier ones.
 const FORMAT_REPLICATED: u32 = 3;
 
-/// Added to each of these in a file that may have other databases than 0, so that an older kvd refuses it.
+/// Added to the format of a file that may contain databases other than 0, so that an older kvd rejects it.
 const FORMAT_DATABASES_STEP: u32 = 3;
 
-/// How far revisions jump after an unclean stop, and so how far LAST may run ahead of the disk.
+/// How far revisions jump after an unclean shutdown. It also bounds how far assigned revisions may run ahead of the
+/// disk.
 pub const REVISION_JUMP: u64 = 1 << 24;

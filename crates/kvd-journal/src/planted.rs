@@ -1,45 +1,45 @@
-//! Mistakes that the tests must find: each is planted by name in a build with the feature `planted`, and a test shows
-//! that it is caught. In every other build there are none, and the code that asks compiles to nothing.
+//! Injected bugs that the tests must detect. They exist only with the `planted` feature; in other builds the checks
+//! compile to nothing.
 
-/// A mistake from the protocol's list, or a neighbour of one.
+/// A durability bug that a test can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "exported for tests alone"))]
+#[cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "exported only for tests"))]
 pub enum Bug {
-    /// What was appended is called durable before the sync.
+    /// Appended data is reported as durable before the fsync.
     DurableBeforeSync,
-    /// Batches are taken in any order.
+    /// Batches are accepted out of revision order.
     AnyOrder,
-    /// A bad record followed by a valid one is always damage.
+    /// An invalid record followed by a valid one is always treated as damage.
     NaiveTail,
-    /// The journal is cut at the first bad record, whatever `synced` says.
+    /// The journal is truncated at the first invalid record, ignoring `synced`.
     CutAnyway,
-    /// A new segment begins before the old one is synced.
+    /// A new segment is started before the old one is fsynced.
     SegmentTooEarly,
-    /// Revisions go on where they were after an unclean stop.
+    /// Revisions do not jump after an unclean shutdown.
     NoJump,
-    /// What was not known to be durable stays in the old segment.
+    /// Records not known to be durable are not copied to the new segment at startup.
     TailStays,
-    /// What was not known to be durable is shown to readers where the disk has no room for a new segment.
+    /// Records not known to be durable become visible when there is no space for a new segment.
     TailNotSettled,
-    /// A start goes on behind a segment whose name it has only seen.
+    /// Startup continues after a segment whose name may not be durable.
     SeenNameTrusted,
-    /// What a replicated log took back stands in older segments.
+    /// Truncated Raft entries in older segments are still replayed.
     SuffixStays,
-    /// A new segment begins without the vote.
+    /// The vote is not copied to a new segment.
     VoteStays,
     /// A snapshot is finished before its last batches are durable.
     SnapshotTooEarly,
-    /// A purge relies on a snapshot whose name this process has only seen.
+    /// A purge relies on a snapshot whose name may not be durable.
     SeenSnapshotTrusted,
-    /// A snapshot's name is not made durable before others are removed.
+    /// Old files are removed before a snapshot's name is durable.
     SnapshotNameNotSynced,
-    /// A snapshot has no tail.
+    /// A snapshot is written without its tail.
     NoTail,
     /// Only the newest snapshot is kept.
     PurgeToNewest,
-    /// Room is granted without having it.
+    /// Reservations succeed without available space.
     UnreservedRoom,
-    /// A failed sync is tried again.
+    /// A failed fsync is retried.
     SyncRetried,
 }
 
@@ -48,13 +48,13 @@ std::thread_local! {
     static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
-/// Plants a mistake into everything that this thread runs.
+/// Injects `bug` on the current thread, or clears it with `None`.
 #[cfg(feature = "planted")]
 pub fn plant(bug: Option<Bug>) {
     PLANTED.with(|planted| planted.set(bug));
 }
 
-/// Whether `bug` is planted.
+/// Returns whether `bug` is injected.
 #[inline(always)]
 pub(crate) fn is(bug: Bug) -> bool {
     #[cfg(feature = "planted")]

@@ -1,6 +1,5 @@
-//! What may go from a directory: everything that the two newest whole snapshots don't need. Reads each of them once, since
-//! one that is not on the disk as it was made is no way back; what a start has loaded is known already. Nor is one whose name
-//! this process has only seen.
+//! Removes the files that the two newest intact snapshots make unnecessary. A snapshot is only a usable fallback if it
+//! is intact and its name is durable, so each one is verified once, unless startup has already loaded it.
 
 use kvd_types::Revision;
 
@@ -10,17 +9,17 @@ use crate::planted::{self, Bug};
 use crate::segment::{self, Header};
 use crate::snapshot::{self, Snapshot, Snapshots};
 
-/// What a purge removed.
+/// The result of a purge.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Purged {
-    /// Names of files, oldest first.
+    /// The names of the removed files, oldest first.
     pub removed: Vec<String>,
-    /// Files that were found damaged, each with what is wrong. They stay until two newer whole snapshots are there.
+    /// The damaged files, each with a description. They are kept until two newer intact snapshots exist.
     pub damaged: Vec<(String, String)>,
 }
 
-/// `known` are the snapshots that were read and found whole, here or at the start. Nothing goes that a snapshot after `through`
-/// has made unnecessary.
+/// Purges the directory. `known` caches the snapshots that have been verified. Nothing is removed if the older of the
+/// two kept snapshots is after `through`.
 pub(crate) fn purge(
     directory: &Snapshots,
     disk: &dyn Disk,
@@ -50,8 +49,9 @@ pub(crate) fn purge(
     }
     known.clone_from(&whole);
     let Some(oldest) = whole.get(keep - 1).copied().filter(|oldest| *oldest <= through) else { return Ok(purged) };
-    // A name that was only seen may be gone after a power cut, and no sync mends one on which an earlier sync has failed: it is
-    // given anew. Should the power go meanwhile, it is missing: so not without a newer snapshot of this process.
+    // A name from an earlier process can vanish in a power failure, and if an fsync of it once failed, another fsync
+    // does not help. So it is renamed again. A power failure during that can lose the snapshot, so first require a
+    // newer one from this process.
     if !planted::is(Bug::SeenSnapshotTrusted) {
         if directory.has_only_seen(whole[0]) {
             return Ok(purged);
@@ -61,7 +61,7 @@ pub(crate) fn purge(
         }
     }
     if !planted::is(Bug::SnapshotNameNotSynced) {
-        directory.sync_dir("make the names durable of", &location)?;
+        directory.sync_dir("fsync the directory", &location)?;
     }
     let mut remove = |name: String| {
         disk.remove(&name).map_err(Error::trying("remove", &name))?;
@@ -71,7 +71,7 @@ pub(crate) fn purge(
     for revision in snapshots.iter().filter(|revision| **revision < oldest) {
         remove(snapshot::name(*revision))?;
     }
-    // What comes after the snapshot begins in the newest segment that begins before its end.
+    // Keep the newest segment that starts at or before the older snapshot, and all later segments.
     let segments = segment::numbers(&names);
     for (older, number) in segments.iter().enumerate().rev() {
         match begin(disk, *number) {
@@ -87,18 +87,18 @@ pub(crate) fn purge(
             Err(error) => return Err(error),
         }
     }
-    directory.sync_dir("make the names durable of", &location)?;
+    directory.sync_dir("fsync the directory", &location)?;
     Ok(purged)
 }
 
-/// After which revision a segment begins.
+/// Returns the revision after which a segment starts.
 fn begin(disk: &dyn Disk, number: u64) -> Result<Revision, Error> {
     let name = segment::name(number);
     let file = disk.open(&name).map_err(Error::reading("open", &name, 0))?;
     Ok(Header::read(&*file, number)?.base)
 }
 
-/// Reads all of a snapshot.
+/// Verifies a snapshot by reading all of it.
 fn check(disk: &dyn Disk, revision: Revision) -> Result<(), Error> {
     Snapshot::open(disk, revision)?.check()
 }

@@ -1,5 +1,5 @@
-//! Reading records in order: of one segment with the rule for its end, and of a journal that is in use. Owns the
-//! decision between what a power cut may lose and what is damage; knows nothing of snapshots, and writes nothing.
+//! Reads records sequentially, from one segment or from a journal that is in use. This module decides whether an
+//! invalid record is a torn write or damage.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -17,25 +17,26 @@ use crate::planted::{self, Bug};
 use crate::record::{ALIGN, HEAD_BYTES, Head, Kind, Salt};
 use crate::segment::{self, HEADER_BYTES, Header};
 
-/// Bytes that are read from a file at once. Less of a small file: a node reads one for each replica, and the memory stays.
+/// The maximum size of the read buffer. Small files use less, because a node reads one file per replica and the memory
+/// stays allocated.
 const WINDOW_BYTES: u64 = 1 << 20;
 
-/// Where one byte can't be read, others of so many can't be either: a page of the kernel's.
+/// The granularity of read errors, which is one kernel page.
 const UNREADABLE_BYTES: u64 = 4 << 10;
 
-/// What was never written.
+/// A block to compare against when skipping unwritten space.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// A file that is read from front to back, through a window.
+/// A buffered sequential file reader.
 pub(crate) struct Source {
     file: Box<dyn DiskFile>,
     name: String,
     len: u64,
-    /// Shared with the bodies of records that were read.
+    /// The read buffer, shared with the record bodies that were sliced from it.
     window: Bytes,
-    /// Where in the file the window begins.
+    /// The file offset of the buffer.
     window_at: u64,
-    /// Up to here no more is read than is asked for: only what lies where the disk can't read is lost.
+    /// Read-ahead is disabled up to this offset after a read error, so that only the unreadable bytes are lost.
     narrow_until: u64,
 }
 
@@ -58,7 +59,7 @@ impl Source {
         self.len
     }
 
-    /// These bytes; none where the file ends before.
+    /// Returns `count` bytes at `offset`, or `None` if the file is too short.
     pub(crate) fn bytes(&mut self, offset: u64, count: u64) -> Result<Option<&[u8]>, Error> {
         if offset.checked_add(count).is_none_or(|end| end > self.len) {
             return Ok(None);
@@ -72,7 +73,7 @@ impl Source {
             self.window.clear();
             if let Err(error) = self.file.read_at(offset, &mut window) {
                 let len = self.file.size().map_err(Error::trying("measure", &self.name))?;
-                // A segment that is in use is cut to its end when the next one begins.
+                // The active segment is truncated to its used length when the next one starts.
                 if error.kind() == ErrorKind::UnexpectedEof && len < self.len {
                     self.len = len;
                     return self.bytes(offset, count);
@@ -90,22 +91,22 @@ impl Source {
         Ok(Some(&self.window[at..at + count as usize]))
     }
 
-    /// The head at `offset`.
+    /// Returns the record header at `offset`, or `None` if there is no valid one.
     pub(crate) fn head(&mut self, salt: Salt, offset: u64) -> Result<Option<Head>, Error> {
         let bytes = self.bytes(offset, HEAD_BYTES as u64)?;
-        Ok(bytes.and_then(|bytes| Head::parse(bytes.try_into().expect("asked for as many"), salt, offset)))
+        Ok(bytes.and_then(|bytes| Head::parse(bytes.try_into().expect("the slice has the requested length"), salt, offset)))
     }
 
-    /// The record at `offset`; what is wrong where there is none.
+    /// Returns the record at `offset`, or a description of why it is invalid.
     pub(crate) fn record(&mut self, salt: Salt, offset: u64) -> Result<Result<(Head, Bytes), &'static str>, Error> {
         let Some(head) = self.head(salt, offset)? else {
-            return Ok(Err("the checksum of a record's head is wrong"));
+            return Ok(Err("a record's header has a wrong checksum"));
         };
         let body_at = offset + HEAD_BYTES as u64;
         let padded = head.record_bytes() - HEAD_BYTES as u64;
         Ok(match self.bytes(body_at, padded)? {
-            None => Err("a record reaches beyond the file's end"),
-            Some(body) if salt.sum(offset, [body]) != head.body_sum => Err("the checksum of a record's body is wrong"),
+            None => Err("a record extends past the end of the file"),
+            Some(body) if salt.sum(offset, [body]) != head.body_sum => Err("a record's body has a wrong checksum"),
             Some(_) => {
                 let at = (body_at - self.window_at) as usize;
                 Ok((head, self.window.slice(at..at + head.body_len as usize)))
@@ -113,8 +114,8 @@ impl Source {
         })
     }
 
-    /// How many bytes from `at` on are zero, in whole words, as far as one look goes: most of a segment may never have been
-    /// written.
+    /// Returns the number of zero bytes at `at`, in aligned words and at most one block. This skips the unwritten part
+    /// of a segment quickly.
     fn zeros(&mut self, at: u64) -> Result<u64, Error> {
         let count = (ZEROS.len() as u64).min(self.len - at);
         let Some(bytes) = readable(self.bytes(at, count))?.flatten() else { return Ok(0) };
@@ -124,7 +125,8 @@ impl Source {
         Ok(bytes.iter().position(|byte| *byte != 0).map_or(0, |first| first as u64 / ALIGN * ALIGN))
     }
 
-    /// Looks from `from` on, to the end: the first head that `wanted` accepts, and the end of what is not zero.
+    /// Scans from `from` to the end of the file. Returns the offset of the first header that `wanted` accepts, and the
+    /// end of the nonzero data.
     pub(crate) fn search(
         &mut self,
         salt: Salt,
@@ -135,14 +137,14 @@ impl Source {
         while at < self.len {
             let count = ALIGN.min(self.len - at);
             let Some(word) = readable(self.bytes(at, count))? else {
-                // Each try may take the disk seconds.
+                // Skip the whole page, because each failed read can take seconds.
                 at = (at + 1).next_multiple_of(UNREADABLE_BYTES);
                 used_end = at.min(self.len);
                 continue;
             };
             if word.expect("inside the file").iter().any(|byte| *byte != 0) {
                 used_end = at + count;
-                // A head has its kind in its first word.
+                // A header's first word contains its kind, so it is never zero.
                 if found.is_none() && readable(self.head(salt, at))?.flatten().is_some_and(|head| wanted(at, &head)) {
                     found = Some(at);
                 }
@@ -155,7 +157,7 @@ impl Source {
     }
 }
 
-/// None for what the disk can't read.
+/// Maps a media error to `None`.
 fn readable<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
         Err(Error::Damaged { .. }) => Ok(None),
@@ -163,34 +165,31 @@ fn readable<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
-/// How a segment ended.
+/// The state of the end of a segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct End {
-    /// Behind the last record that counts.
+    /// The offset after the last valid record.
     pub(crate) offset: u64,
-    /// Behind the last record that is known to be durable, and the newest revision there.
+    /// The offset after the last record known to be durable, and the last revision at that point.
     pub(crate) durable: (u64, Revision),
-    /// Bytes behind the last record that were written and do not count.
+    /// The number of written bytes after the last valid record, which are discarded.
     pub(crate) cut_bytes: u64,
-    /// The last record is that of a stop in order.
+    /// Whether the last record marks a clean shutdown.
     pub(crate) clean: bool,
 }
 
 impl End {
-    /// Whether the segment has nothing but what it was made with.
+    /// Returns whether nothing was appended to the segment after it was created.
     pub(crate) fn is_as_made(&self, header: &Header) -> bool {
         self.offset == header.filled && self.cut_bytes == 0
     }
 }
 
-/// Is given a record with its offset; may end the walk.
+/// A callback that receives each record with its offset, and can stop the scan.
 type Visit<'a> = dyn FnMut(u64, &Head, Bytes) -> Result<ControlFlow<()>, Error> + 'a;
 
-/// Reads one segment, from the record at `from` on. `last` is the newest revision before, and then the newest in it; `until` is
-/// where the segment's successor says that it ends.
-///
-/// # Errors
-/// Damage, or a file that can't be read.
+/// Reads a segment's records, starting at offset `from`. `last` is the last revision before that offset, and is
+/// advanced as records are read. `until` is the end offset recorded by the next segment, if there is one.
 pub(crate) fn segment(
     source: &mut Source,
     header: &Header,
@@ -202,7 +201,7 @@ pub(crate) fn segment(
     let salt = header.salt();
     let name = source.name().to_owned();
     let mut end = End { offset: from, durable: (from, *last), cut_bytes: 0, clean: false };
-    // Where records end, and the newest revision there, from the last one on that is known to be durable.
+    // The end offset and last revision of each record that is not yet proven durable.
     let mut unproven = VecDeque::new();
     let mut synced = header.filled;
     while until.is_none_or(|until| end.offset < until) {
@@ -232,39 +231,37 @@ pub(crate) fn segment(
     }
     match until {
         Some(until) if end.offset > until => {
-            Err(Error::damaged(&name, until, "a record reaches beyond where the next segment says that this one ends"))
+            Err(Error::damaged(&name, until, "a record extends past the end offset recorded by the next segment"))
         }
         _ => Ok(end),
     }
 }
 
-/// The newest revision after this record.
+/// Checks that a record may follow revision `last`, and returns the last revision after it.
 fn follow(head: &Head, last: Revision) -> Result<Revision, String> {
     let expected = match head.kind {
         Kind::Group => Revision(last.0 + 1),
         Kind::Mark | Kind::HardState => last,
         Kind::Resume if head.revision >= last => return Ok(head.revision),
         Kind::Resume | Kind::Entries | Kind::Trailer | Kind::Histories | Kind::Past => {
-            return Err(format!("a {:?} has no place here", head.kind));
+            return Err(format!("unexpected {:?} record", head.kind));
         }
     };
     if head.revision != expected {
-        return Err(format!("a record is of revision {} where {expected} comes next", head.revision));
+        return Err(format!("expected a record of revision {expected}, found revision {}", head.revision));
     }
     if head.kind == Kind::Group { Ok(Revision(last.0 + u64::from(head.count))) } else { Ok(last) }
 }
 
-/// Whether everything from the bad record at `offset` on may be what a power cut left; then its length.
-///
-/// # Errors
-/// A record behind it says that it was durable.
+/// Returns the length of the torn tail that starts with the invalid record at `offset`. Fails with damage if a later
+/// record proves that this one was durable.
 fn cut(source: &mut Source, salt: Salt, offset: u64, flaw: &str) -> Result<u64, Error> {
-    // The head alone is enough: it was written when `offset` was durable, whatever became of its body.
+    // A valid header is proof enough, even if its body is torn: it was written after `offset` became durable.
     let says_durable = |_, head: &Head| head.synced > offset || planted::is(Bug::NaiveTail);
     let (evidence, used_end) = source.search(salt, offset + ALIGN, says_durable)?;
     match evidence {
         Some(at) if !planted::is(Bug::CutAnyway) => {
-            let what = format!("{flaw}, and a record at byte {at} says that it was on disk");
+            let what = format!("{flaw}, and the record at byte {at} shows that it had been fsynced");
             Err(Error::damaged(source.name(), offset, what))
         }
         _ if used_end > offset + ALIGN => Ok(used_end - offset),
@@ -275,8 +272,8 @@ fn cut(source: &mut Source, salt: Salt, offset: u64, flaw: &str) -> Result<u64, 
     }
 }
 
-/// Up to which revision the commits of each segment stand. Where a replicated log took back its end, the next segment begins at a
-/// lower revision, and what is above is void in all before.
+/// Returns the last valid revision for each segment. After a Raft log is truncated, the next segment starts at a lower
+/// revision, which invalidates all higher revisions in earlier segments.
 pub(crate) fn standing<'a>(chain: impl DoubleEndedIterator<Item = &'a Header>) -> Vec<Revision> {
     let (mut standing, mut newest) = (Vec::new(), Revision(u64::MAX));
     for header in chain.rev() {
@@ -289,11 +286,10 @@ pub(crate) fn standing<'a>(chain: impl DoubleEndedIterator<Item = &'a Header>) -
     standing
 }
 
-/// The batches after `after` up to `through`, in order, of a journal that may be in use. `through` was appended; it need not be
-/// durable.
+/// Calls `visit` for each commit after `after` up to `through`, in order. The journal may be in use. `through` must
+/// have been appended, but need not be durable.
 ///
-/// # Errors
-/// [`Error::Gone`] when not all of them are there any more, damage, or what `visit` returns.
+/// Fails with [`Error::Gone`] if some of the commits have been purged.
 pub fn between(
     disk: &dyn Disk,
     after: Revision,
@@ -303,10 +299,7 @@ pub fn between(
     groups_between(disk, after, through, &mut |group| group.commits(visit))
 }
 
-/// The same of a replicated log: its entries after the one of index `after`, up to `through`.
-///
-/// # Errors
-/// As for [`between`].
+/// Like [`between`], for the entries of a Raft log. `after` and `through` are log indexes.
 pub fn entries_between(
     disk: &dyn Disk,
     after: Revision,
@@ -316,7 +309,7 @@ pub fn entries_between(
     groups_between(disk, after, through, &mut |group| group.entries(visit))
 }
 
-/// The same, many at once.
+/// Like `between`, but calls `visit` once per group of commits.
 pub(crate) fn groups_between(
     disk: &dyn Disk,
     after: Revision,
@@ -340,8 +333,8 @@ pub(crate) fn groups_between(
     }
     let mut standing = standing(chain.iter().rev().map(|(_, header)| header)).into_iter();
     while let Some((mut source, header)) = chain.pop() {
-        let stands_to = standing.next().expect("one of each").min(through);
-        // One that was just begun may have its first record by halves.
+        let stands_to = standing.next().expect("one limit per segment").min(through);
+        // A segment that was just created may have a partly written first record.
         if last >= through && header.filled == HEADER_BYTES {
             break;
         }
@@ -373,7 +366,7 @@ mod tests {
     use crate::RealDisk;
 
     #[test]
-    fn a_file_that_is_cut_while_it_is_read_ends_there() {
+    fn file_truncated_during_a_read_ends_at_its_new_length() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(dir.path()).unwrap();
         disk.create("a").unwrap().write_at(0, &mut [IoSlice::new(&[7; 100])]).unwrap();

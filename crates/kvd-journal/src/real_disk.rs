@@ -1,5 +1,5 @@
-//! A directory of the operating system: std for files, rustix for what std has no call for. Nothing here retries a sync. The
-//! directory is held open, and files are found in it: whoever moves it and puts another in its place moves the store too.
+//! Implements `Disk` on the real file system, using rustix where std has no equivalent. A failed fsync is never
+//! retried. Files are opened relative to a directory handle, so the store follows its directory if that is moved.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
@@ -17,22 +17,18 @@ use rustix::process::geteuid;
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::Error;
 
-/// Held for as long as a process has the directory.
+/// The file that is locked while a process uses the directory.
 const LOCK: &str = "journal.lock";
 
-/// A directory on a real disk.
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     dir: Arc<File>,
-    /// Where it was, for messages.
+    /// The path at which the directory was opened, for messages.
     path: PathBuf,
 }
 
 impl RealDisk {
-    /// The directory that is at `path` now.
-    ///
-    /// # Errors
-    /// There is none, or none that may be read.
+    /// Opens the directory at `path`. Fails if it does not exist or is not readable.
     pub fn open(path: impl AsRef<Path>) -> Result<RealDisk, Error> {
         let path = path.as_ref().to_owned();
         let mut options = OpenOptions::new();
@@ -40,7 +36,8 @@ impl RealDisk {
         Ok(RealDisk { dir: Arc::new(dir.map_err(Error::trying("open", &path.display().to_string()))?), path })
     }
 
-    /// A file in it; a new one is for its owner alone, since all data is in it, and the directory may be open to others.
+    /// Opens a file in the directory. New files get mode 0600, because they hold all the data and other users may have
+    /// access to the directory.
     fn file(&self, name: &str, flags: OFlags) -> io::Result<File> {
         let opened = retry_on_intr(|| openat(&*self.dir, name, flags | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR));
         let file = opened?.into();
@@ -51,11 +48,8 @@ impl RealDisk {
     }
 }
 
-/// Makes a file, if root is to use one that isn't there yet: in the directory of another user it becomes that user's, whose
-/// server could not go on with it otherwise. What is there stays as it is: a link may lead to a file of root's.
-///
-/// # Errors
-/// What the operating system says of the file or of the directory.
+/// When running as root, creates `path` if it is missing and gives it to the directory's owner, so that the owner's
+/// server can use it later. An existing file is left unchanged, because it could be a link to one of root's files.
 pub fn make_for_owner(path: &Path, mode: u32) -> io::Result<()> {
     let (Some(name), true) = (path.file_name(), geteuid().is_root()) else { return Ok(()) };
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
@@ -71,11 +65,12 @@ fn make_in(dir: &File, name: &Path, mode: Mode) -> io::Result<()> {
     }
 }
 
-/// Only for a file that this process has made: see [`make_for_owner`].
+/// Changes a file's owner to the directory's owner. Only call this for a file that this process created; see
+/// [`make_for_owner`].
 fn give_to_owner(made: &File, dir: &File) -> io::Result<()> {
     let dir = dir.metadata()?;
     if geteuid().is_root() && dir.uid() != 0 {
-        // Where root may not do that, as in some containers, the file stays root's.
+        // If chown is not permitted, as in some containers, root keeps the file.
         let _ = fchown(made, Some(Uid::from_raw(dir.uid())), Some(Gid::from_raw(dir.gid())));
     }
     Ok(())
@@ -96,7 +91,7 @@ impl Disk for RealDisk {
     fn lock_shared(&self) -> io::Result<Box<dyn DiskLock>> {
         let file = match self.file(LOCK, OFlags::RDONLY) {
             Ok(file) => file,
-            // A copy of what a kvd has left: nobody has ever had it, and who comes now makes the file.
+            // A copied directory may have no lock file, which means that no process has it locked.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Box::new(RealLock { _file: None })),
             Err(error) => return Err(error),
         };
@@ -107,7 +102,7 @@ impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in Dir::read_from(&*self.dir)? {
-            // A name that is no UTF-8 is none of ours.
+            // kvd's file names are UTF-8, so skip any others.
             names
                 .extend(entry?.file_name().to_str().ok().filter(|name| ![".", ".."].contains(name)).map(str::to_owned));
         }
@@ -135,7 +130,7 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self) -> u64 {
-        // Some file systems don't know how large they are.
+        // Some file systems do not report their size.
         let disk = fstatvfs(&*self.dir).ok().filter(|disk| disk.f_blocks > 0);
         disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
@@ -152,7 +147,7 @@ fn locked(tried: Result<(), TryLockError>) -> io::Result<()> {
     })
 }
 
-/// The kernel gives the lock back when the file closes, also when the process is killed.
+/// Holds the locked file. The kernel releases the lock when the file is closed, even if the process is killed.
 struct RealLock {
     _file: Option<File>,
 }
@@ -171,7 +166,7 @@ impl DiskFile for RealFile {
     }
 
     fn write_at(&self, mut offset: u64, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        // Takes empty parts off the front, so that nothing written means that the disk takes nothing.
+        // Drop leading empty slices, so that a write of 0 bytes really means that the disk accepts nothing.
         IoSlice::advance_slices(&mut parts, 0);
         while !parts.is_empty() {
             match rustix::io::pwritev(&self.0, parts, offset) {
@@ -188,11 +183,11 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        // btrfs writes anew to another place, for which no room was promised, unless it is told not to before there is anything.
-        // Others know no such flag, and need none.
+        // Disable copy-on-write on btrfs, which would otherwise write outside the preallocated space. The flag must be
+        // set while the file is empty. Other file systems neither support nor need it.
         let _ = ioctl_getflags(&self.0).and_then(|flags| ioctl_setflags(&self.0, flags | IFlags::NOCOW));
         match retry_on_intr(|| fallocate(&self.0, FallocateFlags::empty(), 0, len)) {
-            // Some file systems can't promise room without bytes: give them the bytes.
+            // Without fallocate support, preallocate by writing zeros.
             Err(Errno::OPNOTSUPP) => write_zeros(self, len),
             done => Ok(done?),
         }
@@ -217,7 +212,7 @@ impl DiskFile for RealFile {
 
     fn check_name(&self) -> io::Result<()> {
         if self.0.metadata()?.nlink() == 0 {
-            return Err(io::Error::other("someone has removed it while it was in use"));
+            return Err(io::Error::other("the file was deleted while in use"));
         }
         Ok(())
     }
@@ -239,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_reads_back_what_was_written_in_parts() {
+    fn vectored_write_reads_back() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(dir.path()).unwrap();
         let file = disk.create("a").unwrap();
@@ -258,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn room_that_is_released_is_free_and_leaves_zeros() {
+    fn released_space_is_freed_and_reads_as_zeros() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(dir.path()).unwrap();
         let file = disk.create("a").unwrap();
@@ -276,9 +271,9 @@ mod tests {
     }
 
     #[test]
-    fn what_root_makes_in_the_directory_of_another_user_is_theirs() {
+    fn files_created_by_root_belong_to_the_directory_owner() {
         if !geteuid().is_root() {
-            return kvd_testkit::not_tested("files that root makes for another user: only root can");
+            return kvd_testkit::not_tested("ownership of files created by root: requires root");
         }
         let dir = tempfile::tempdir().unwrap();
         let of_root = tempfile::NamedTempFile::new().unwrap();
@@ -292,11 +287,11 @@ mod tests {
         }
         let owner = |name: &str| std::fs::metadata(dir.path().join(name)).map(|made| (made.uid(), made.gid())).unwrap();
         assert_eq!(["a", "b"].map(owner), [(4_321, 4_322); 2]);
-        assert_eq!(["link", LOCK].map(owner), [(0, 0); 2], "a link gives nobody a file of root's");
+        assert_eq!(["link", LOCK].map(owner), [(0, 0); 2], "a symlink must not change the owner of root's file");
     }
 
     #[test]
-    fn a_directory_that_is_moved_takes_its_files_along() {
+    fn open_directory_is_followed_when_moved() {
         let parent = tempfile::tempdir().unwrap();
         let [here, moved] = ["here", "moved"].map(|name| parent.path().join(name));
         std::fs::create_dir(&here).unwrap();
@@ -316,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_for_their_owner_alone() {
+    fn new_files_are_private_to_their_owner() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
         let _file = RealDisk::open(dir.path()).unwrap().create("a").unwrap();
@@ -325,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_written_where_room_can_not_be_promised() {
+    fn preallocation_fallback_writes_zeros() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealFile(File::create_new(dir.path().join("a")).unwrap());
         write_zeros(&file, (64 << 10) + 5).unwrap();
@@ -333,11 +328,11 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_has_one_holder() {
+    fn exclusive_lock_excludes_all_other_locks() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(dir.path()).unwrap();
         drop(disk.lock_shared().unwrap());
-        assert!(disk.list().unwrap().is_empty(), "who only reads leaves nothing");
+        assert!(disk.list().unwrap().is_empty(), "a shared lock must not create a file");
         let lock = disk.lock().unwrap();
         let other = RealDisk::open(dir.path()).unwrap();
         for tried in [other.lock(), other.lock_shared()] {

@@ -1,76 +1,72 @@
-//! The frame around everything in a journal or a snapshot: what it is, how long it is, and two checksums that only fit
-//! this place in this file. Knows nothing of what the body says, nor of which record may follow which.
+//! The framing of records in segments and snapshots: a type, a length, and two checksums that are valid only at this
+//! offset of this file. See "Records" in `docs/format.md`.
 //!
-//! The head has a checksum of its own, so that what it says of the journal's durable part counts even when a power cut
-//! took its body.
-//!
-//! # Source
-//! `docs/format.md`, "Records".
+//! The header has its own checksum, so its `synced` field remains usable even if a power failure tore the body.
 
 use bytes::{Buf, BufMut};
 use kvd_types::{Epoch, Revision};
 
-/// Bytes of a head.
+/// The size of a record header.
 pub(crate) const HEAD_BYTES: usize = 48;
 
-/// Records begin at multiples of this; what is between is zeros.
+/// The alignment of records. Gaps are padded with zeros.
 pub(crate) const ALIGN: u64 = 8;
 
 const ZEROS: [u8; ALIGN as usize] = [0; ALIGN as usize];
 
 const CLEAN: u8 = 1;
 
-/// What a record is.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
-    /// Batches of consecutive revisions.
+    /// Batches with consecutive revisions.
     Group = 1,
-    /// Says how far the journal is durable, and nothing else.
+    /// Only records how much of the journal is durable.
     Mark = 2,
-    /// The beginning of a run: revisions go on after this one's.
+    /// Written at startup. New commits continue after this record's revision.
     Resume = 3,
-    /// Keys of a snapshot.
+    /// A chunk of a snapshot's keys and values.
     Entries = 4,
-    /// The end of a snapshot, with its sums.
+    /// The last record of a snapshot, with its totals.
     Trailer = 5,
-    /// Keys of a snapshot, with older versions. From format 2 on.
+    /// A chunk of a snapshot's keys with their older versions. Since format 2.
     Histories = 6,
-    /// What a snapshot says of revisions. From format 2 on.
+    /// The revision metadata of a snapshot with history. Since format 2.
     Past = 7,
-    /// What a member of a cluster must not forget; in a snapshot what all members share. From format 3 on.
+    /// A member's Raft hard state or, in a snapshot, the cluster's replicated metadata. Since format 3.
     HardState = 8,
 }
 
-/// What a record says before its body.
+/// A record header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) kind: Kind,
-    /// Of a mark: nothing follows, the store was stopped in order.
+    /// Set on the mark that is written at a clean shutdown.
     pub(crate) clean: bool,
-    /// Bytes of the body, without its padding.
+    /// The length of the body, excluding padding.
     pub(crate) body_len: u32,
-    /// Of the body and its padding.
+    /// The checksum of the body and its padding.
     pub(crate) body_sum: u32,
-    /// Up to this offset of the file everything was durable when the record was written.
+    /// The file offset up to which everything was durable when this record was written.
     pub(crate) synced: u64,
-    /// A group's first revision; else the newest one so far.
+    /// For a group, its first revision. For other records, the last revision so far.
     pub(crate) revision: Revision,
-    /// The time by the system clock.
+    /// The wall-clock time in ms since the Unix epoch.
     pub(crate) now_ms: u64,
-    /// Batches, or entries.
+    /// The number of batches or snapshot entries in the body.
     pub(crate) count: u32,
-    /// Whose leader's a group is; 0 without replication. From format 3 on.
+    /// The Raft term of a group, or 0 on a standalone server. Since format 3.
     pub(crate) term: u32,
 }
 
 impl Head {
-    /// A record without a body.
+    /// Creates the header of a record without a body.
     pub(crate) fn bare(kind: Kind, synced: u64, revision: Revision, now_ms: u64) -> Head {
         Head { kind, clean: false, body_len: 0, body_sum: 0, synced, revision, now_ms, count: 0, term: 0 }
     }
 
-    /// The head as bytes, for this offset of this file.
+    /// Encodes the header with a checksum for this file and offset.
     pub(crate) fn seal(&self, salt: Salt, offset: u64) -> [u8; HEAD_BYTES] {
         let mut bytes = [0; HEAD_BYTES];
         let mut to = &mut bytes[4..];
@@ -89,9 +85,9 @@ impl Head {
         bytes
     }
 
-    /// The head at this offset of this file, if there is one.
+    /// Decodes a header, or returns `None` if it is not valid for this file and offset.
     pub(crate) fn parse(bytes: &[u8; HEAD_BYTES], salt: Salt, offset: u64) -> Option<Head> {
-        // The cheap looks first: a search for heads asks at every place.
+        // Do the cheap checks first, because a search for headers calls this at every offset.
         let kind = match bytes[4] {
             1 => Kind::Group,
             2 => Kind::Mark,
@@ -127,29 +123,29 @@ impl Head {
         })
     }
 
-    /// Bytes from the head's begin to the next record's.
+    /// Returns the record's total size, including header and padding.
     pub(crate) fn record_bytes(&self) -> u64 {
         record_bytes(u64::from(self.body_len))
     }
 }
 
-/// Bytes of a record with a body of `body_len` bytes.
+/// Returns the total size of a record with a body of `body_len` bytes.
 pub(crate) fn record_bytes(body_len: u64) -> u64 {
     HEAD_BYTES as u64 + body_len.next_multiple_of(ALIGN)
 }
 
-/// The zeros after a body of `body_len` bytes.
+/// Returns the padding that follows a body of `body_len` bytes.
 pub(crate) fn padding(body_len: u64) -> &'static [u8] {
     &ZEROS[..(body_len.next_multiple_of(ALIGN) - body_len) as usize]
 }
 
-/// What makes a file's checksums its own: a value that looks like a record, or a record of another file, never passes
-/// for one.
+/// A per-file checksum seed. It prevents a stored value that looks like a record, or a record from another file, from
+/// being accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Salt(u32);
 
 impl Salt {
-    /// Of a file: its store, its number among files of its kind, and a number that nobody outside can know.
+    /// Derives a file's salt from the store's epoch, the file's number and a secret that clients cannot know.
     pub(crate) fn of(epoch: Epoch, number: u64, secret: u32) -> Salt {
         let mut bytes = [0; 16];
         let mut to = &mut bytes[..];
@@ -163,16 +159,14 @@ impl Salt {
         crc32c::crc32c_append(self.0, &offset.to_le_bytes())
     }
 
-    /// The checksum of a body, whose record begins at `offset`.
+    /// Computes the body checksum of the record at `offset`.
     pub(crate) fn sum<'a>(self, offset: u64, parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
         parts.into_iter().fold(self.at(offset), crc32c::crc32c_append)
     }
 }
 
-/// A secret for the file `number`, from what the caller brought.
-///
-/// # Source
-/// The output function of SplitMix64 (Steele, Lea, Flood 2014).
+/// Derives the secret of file `number` from `entropy`, using the output function of SplitMix64 (Steele, Lea, Flood
+/// 2014).
 pub(crate) fn secret(entropy: u64, number: u64) -> u32 {
     let mut z = entropy.wrapping_add(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -199,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_fits_its_place_alone() {
+    fn header_is_valid_only_at_its_offset_and_file() {
         let salt = Salt::of(Epoch(1), 2, 3);
         let bytes = head().seal(salt, 64);
         assert_eq!(Head::parse(&bytes, salt, 64), Some(head()));
@@ -210,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_bit_is_seen() {
+    fn any_flipped_header_bit_is_detected() {
         let salt = Salt::of(Epoch(1), 2, 3);
         for bit in 0..8 * HEAD_BYTES {
             let mut bytes = head().seal(salt, 64);

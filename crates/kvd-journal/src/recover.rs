@@ -1,9 +1,8 @@
-//! From a directory to a store that can go on: lock, snapshot, replay, a new segment. Owns what is needed of which
-//! files, and in which order things become durable at a start; knows nothing of keys. Each step is a type, so that none
-//! can be left out:
+//! Crash recovery: locks the directory, loads a snapshot, replays the journal and starts a new segment. Each stage is a
+//! separate type, so none can be skipped:
 //!
 //! ```text
-//! Recovery::open -> load: the newest whole snapshot, then the journal, each read once -> Replayed::resume -> Writer
+//! Recovery::open -> load (newest intact snapshot, then the journal) -> Replayed::resume -> Writer
 //! ```
 
 use std::ops::ControlFlow;
@@ -24,112 +23,102 @@ use crate::snapshot::{self, Snapshot, Snapshots};
 use crate::start::Start;
 use crate::writer::{Policy, Writer};
 
-/// How to open a directory.
+/// Options for opening a data directory.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The store's epoch, where the directory is empty.
+    /// The epoch for a new store, used if the directory is empty.
     pub epoch: Epoch,
-    /// 64 random bits, new at each start: they make checksums that nobody can foretell.
+    /// 64 random bits, different at each startup, which make the checksums unpredictable.
     pub entropy: u64,
-    /// Bytes of a segment; it grows for what is larger. Less than 4 KiB counts as that.
+    /// The segment size in bytes, at least 4 KiB. A segment is made larger if a record requires it.
     pub segment_bytes: u64,
-    /// When to sync.
+    /// When to fsync.
     pub policy: Policy,
 }
 
-/// Who is given what a directory holds.
-///
-/// # Errors
-/// Each call's ends the loading, and is what [`Recovery::load`] returns.
+/// Receives the contents of a directory during recovery. An error from either method aborts [`Recovery::load`], which
+/// returns it.
 pub trait Load {
-    /// An empty store of this epoch, then the snapshot's entries if there is one. When it comes again the snapshot before was
-    /// damaged, and everything that was taken is void.
+    /// Starts an empty store with this epoch and loads the snapshot's entries, if there is a snapshot. A repeated call
+    /// means that the previous snapshot was damaged, and everything loaded so far must be discarded.
     fn begin(&mut self, epoch: Epoch, snapshot: Option<&Snapshot>) -> Result<(), Error>;
 
-    /// The next commits, to be applied by the [rule](crate#the-rule-of-replay).
+    /// Applies the next commits according to the [replay rule](crate#the-rule-of-replay).
     fn group(&mut self, group: Group, replayed: Share) -> Result<(), Error>;
 }
 
-/// A part of the journal's bytes. The last segment counts with the room that it has left.
+/// The progress of a replay in journal bytes. The total includes the unused space of the last segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// Up to here.
+    /// The bytes replayed so far.
     pub bytes: u64,
-    /// All of them.
     pub bytes_total: u64,
 }
 
-/// A directory whose files have been chosen; nothing was changed in it.
+/// A locked directory whose snapshot and segments have been selected. Nothing has been modified yet.
 pub struct Recovery {
     disk: Arc<dyn Disk>,
     lock: Arc<dyn DiskLock>,
     options: Options,
     names: Vec<String>,
-    /// Snapshots that were not looked at, rising.
+    /// The revisions of the snapshots not yet tried, in ascending order.
     older: Vec<Revision>,
     plan: Plan,
     report: Report,
-    /// Of which version the next files are.
+    /// The format version for new files.
     format: u32,
 }
 
-/// What is needed of a directory.
+/// The files that recovery will read.
 struct Plan {
     epoch: Epoch,
     snapshot: Option<Snapshot>,
-    /// The segments that are needed, oldest first; none in a new directory.
+    /// The segments to replay, oldest first. Empty in a new directory.
     chain: Vec<Header>,
 }
 
-/// A directory that was read to its end; nothing was changed in it.
+/// A directory that has been fully replayed. Nothing has been modified yet.
 pub struct Replayed {
     disk: Arc<dyn Disk>,
     lock: Arc<dyn DiskLock>,
     options: Options,
     epoch: Epoch,
-    /// The last segment, and how it ended.
+    /// The last segment and the state of its end.
     tail: Option<(Header, End)>,
-    /// It ends before the snapshot, which is another member's.
+    /// Whether the log ends before the snapshot, because the snapshot came from another member.
     is_replaced: bool,
     report: Report,
-    /// As in `Recovery`.
+    /// The format version for new files.
     format: u32,
-    /// What a member of a cluster must not forget.
+    /// A cluster member's Raft hard state.
     hard_state: Option<HardState>,
 }
 
-/// What a start would find.
+/// The result of checking a directory without starting from it.
 pub struct Checked {
-    /// The store's.
     pub epoch: Epoch,
-    /// What is there.
     pub report: Report,
-    /// Older snapshots that are damaged, each with what is wrong. No start reads them while the newest is whole, and they are the
-    /// way back from it.
+    /// Damaged older snapshots, each with a description. Startup does not read them while the newest is intact, but
+    /// they are its fallback.
     pub older_damaged: Vec<(String, String)>,
     /// The ID and vote of a cluster member.
     pub hard_state: Option<Bytes>,
 }
 
-/// What a start would find, and whether there could be one. Changes nothing, and needs no right to write.
-///
-/// # Errors
-/// As for [`Recovery::open`] and [`Recovery::load`].
+/// Checks whether a server could start from the directory, and reports what it would load. Changes nothing and needs no
+/// write access.
 pub fn check(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<Checked, Error> {
     check_as(disk, target, |recovery| recovery)
 }
 
 /// Like [`check`], for the directory of a cluster member.
-///
-/// # Errors
-/// As for [`check`].
 pub fn check_member(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<Checked, Error> {
     check_as(disk, target, Recovery::replicate)
 }
 
 fn check_as(disk: Arc<dyn Disk>, target: &mut dyn Load, kind: fn(Recovery) -> Recovery) -> Result<Checked, Error> {
     let lock = lock_shared(&*disk)?;
-    // Only for a directory that is to be written to.
+    // The options only matter for writing, so these are placeholders.
     let options = Options { epoch: Epoch(0), entropy: 0, segment_bytes: 0, policy: Policy::Off };
     let Replayed { epoch, report, hard_state, .. } =
         kind(Recovery::of(Arc::clone(&disk), lock, options)?).load(target)?;
@@ -144,37 +133,32 @@ fn check_as(disk: Arc<dyn Disk>, target: &mut dyn Load, kind: fn(Recovery) -> Re
     Ok(Checked { epoch, report, older_damaged, hard_state: hard_state.map(|(_, state)| state) })
 }
 
-/// Takes the directory to look at it: no kvd can start there meanwhile, and none may be running.
-///
-/// # Errors
-/// In use, or what the operating system says.
+/// Locks the directory for reading, which keeps a server from starting there. Fails if a server is already using it.
 pub fn lock_shared(disk: &dyn Disk) -> Result<Arc<dyn DiskLock>, Error> {
     locked(disk, disk.lock_shared())
 }
 
-/// Takes the directory to change it.
+/// Locks the directory exclusively, for writing.
 pub(crate) fn lock(disk: &dyn Disk) -> Result<Arc<dyn DiskLock>, Error> {
     locked(disk, disk.lock())
 }
 
 impl Recovery {
-    /// Locks the directory and finds the newest snapshot that may be whole, and the journal after it.
-    ///
-    /// # Errors
-    /// In use, newer format, damage, or what the operating system says. Nothing was changed.
+    /// Locks the directory, and selects the newest snapshot that appears intact and the segments after it. Fails
+    /// without changing anything if the directory is in use, damaged or of a newer format.
     pub fn open(disk: Arc<dyn Disk>, options: Options) -> Result<Recovery, Error> {
         let lock = lock(&*disk)?;
         Recovery::of(disk, lock, options)
     }
 
-    /// From now on commits are written with their time, and snapshots with older versions.
+    /// Makes new files keep history: commits get timestamps, and snapshots include older versions.
     #[must_use]
     pub fn keep_history(mut self) -> Recovery {
         self.format = self.format.max(crate::FORMAT_HISTORY);
         self
     }
 
-    /// From now on the journal is a [replicated log](crate#a-replicated-log).
+    /// Makes the journal a [Raft log](crate#a-replicated-log).
     #[must_use]
     pub fn replicate(mut self) -> Recovery {
         self.format = crate::FORMAT_REPLICATED;
@@ -188,11 +172,10 @@ impl Recovery {
         Ok(Recovery { disk, lock, options, names, older, plan, report, format: crate::FORMAT_PLAIN })
     }
 
-    /// Gives the newest snapshot that is whole, and then everything after it in the order of revisions.
+    /// Passes the newest intact snapshot to `target`, followed by all later commits in revision order.
     ///
-    /// # Errors
-    /// Damage, a file that can't be read, a member of a cluster that is to start alone, or what `target` returns: what it was
-    /// given is void. Nothing was changed on disk.
+    /// Fails on damage, on an I/O error, or if a member's directory is opened as standalone. The caller must then
+    /// discard what `target` received. Nothing is changed on disk.
     pub fn load(mut self, target: &mut dyn Load) -> Result<Replayed, Error> {
         if is_replicated(&self.plan.chain) && self.format < crate::FORMAT_REPLICATED {
             return Err(Error::Replicated { location: self.disk.location() });
@@ -211,14 +194,14 @@ impl Recovery {
         self.replay(target)
     }
 
-    /// Entries and tail. Returns how many batches the tail has.
+    /// Loads the snapshot's entries and tail, and returns the number of batches in the tail.
     fn load_snapshot(&self, target: &mut dyn Load) -> Result<u64, Error> {
         let Plan { epoch, snapshot, .. } = &self.plan;
         target.begin(*epoch, snapshot.as_ref())?;
         let mut batches = 0;
         for group in snapshot.iter().flat_map(Snapshot::tail) {
             let group = group?;
-            // Before anyone has it: who applies it later could not say any more that an older snapshot is to be taken.
+            // Validate now: `target` may decode the group later, when it is too late to fall back to an older snapshot.
             group.check()?;
             batches += group.commits_count();
             target.group(group, Share::default())?;
@@ -226,7 +209,7 @@ impl Recovery {
         Ok(batches)
     }
 
-    /// The journal, from the snapshot's revision on.
+    /// Replays the journal, starting after the snapshot's revision.
     fn replay(mut self, target: &mut dyn Load) -> Result<Replayed, Error> {
         let Plan { epoch, snapshot, chain } = self.plan;
         let report = &mut self.report;
@@ -246,20 +229,20 @@ impl Recovery {
         let standing = read::standing(chain.iter());
         for ((header, until), stands_to) in chain.iter().zip(ends().map(Some).chain([None])).zip(standing) {
             if header.base > stands_to {
-                // All of it was taken back.
+                // The entire segment was truncated.
                 bytes_before += until.unwrap_or_default();
                 continue;
             }
             let name: Arc<str> = header.name().into();
             let mut source = Source::open(&*self.disk, &name)?;
             if last != header.base {
-                let what = format!("it begins after revision {}, the segment before ends at {last}", header.base);
+                let what = format!("it starts after revision {}, but the previous segment ends at {last}", header.base);
                 return Err(Error::damaged(&name, 0, what));
             }
             if until.is_none() {
                 header.check_end(source.len())?;
             }
-            // The newest revision before a record that is looked at.
+            // The last revision before the current record.
             let mut before = last;
             let end = read::segment(&mut source, header, HEADER_BYTES, until, &mut last, &mut |offset, head, body| {
                 report.now_ms = head.now_ms;
@@ -271,13 +254,13 @@ impl Recovery {
                     target.group(group, Share { bytes: bytes_before + offset, bytes_total })?;
                 } else if head.kind == Kind::Resume && head.revision > before {
                     let jump = Jump { from: before, to: head.revision };
-                    // The snapshot may know it already.
+                    // The snapshot may already list this jump.
                     if report.jumps.last().is_none_or(|known| known.to < jump.to) {
                         report.jumps.push(jump);
                     }
                     before = jump.to;
                 } else if head.kind == Kind::HardState {
-                    // Not as a part of what was read with it.
+                    // Copy the body so that it does not pin the read buffer.
                     hard_state = Some((*head, Bytes::copy_from_slice(&body)));
                 }
                 Ok(ControlFlow::Continue(()))
@@ -286,7 +269,7 @@ impl Recovery {
             bytes_before += end.offset;
             tail = Some((*header, end));
         }
-        // A log that a newer snapshot has come to from another member goes on behind that.
+        // A Raft log continues after a newer snapshot that was received from another member.
         let is_replaced = last < start && is_replicated(&chain);
         if is_replaced {
             last = start;
@@ -307,7 +290,7 @@ impl Recovery {
     }
 }
 
-/// Whether the journal is that of a cluster's member.
+/// Returns whether the journal belongs to a cluster member.
 fn is_replicated(chain: &[Header]) -> bool {
     chain.last().is_some_and(|header| header.format >= crate::FORMAT_REPLICATED)
 }
@@ -319,22 +302,20 @@ impl Plan {
 }
 
 impl Replayed {
-    /// What was found.
     pub fn report(&self) -> &Report {
         &self.report
     }
 
-    /// Begins a new segment with what was not known to be durable, and only then can something be acknowledged.
-    /// [`Writer::last`] is the revision to go on after. Where the disk has no room for the
-    /// segment, what was found can be read, and the writer takes nothing until [`Writer::make_room`] has found some.
+    /// Starts a new segment containing the records not known to be durable. Nothing may be acknowledged before this.
+    /// New commits continue after [`Writer::last`].
     ///
-    /// # Errors
-    /// No room in a new directory, or what the operating system says. The directory is as good as before.
+    /// If there is no space for the segment, the data can be read, but writes are rejected until [`Writer::make_room`]
+    /// succeeds. In a new directory, a lack of space is an error. After an error, the directory is still recoverable.
     pub fn resume(self, now_ms: u64) -> Result<Writer, Error> {
         let Replayed { disk, lock, options, epoch, tail, is_replaced, report, format, hard_state } = self;
         let was_replicated = tail.is_some_and(|(header, _)| header.format >= crate::FORMAT_REPLICATED);
         snapshot::remove_leftover(&*disk)?;
-        // Of a replicated log nobody has seen an entry before most members had it on disk.
+        // A Raft log needs no jump, because an entry becomes visible only after a quorum has it on disk.
         let jump = if report.clean || was_replicated || planted::is(Bug::NoJump) { 0 } else { crate::REVISION_JUMP };
         let (entropy, found, last) = (options.entropy, report.last, Revision(report.last.0 + jump));
         let start = Start { epoch, entropy, format, tail, is_replaced, found, last, now_ms };
@@ -350,7 +331,8 @@ fn locked(disk: &dyn Disk, lock: std::io::Result<Box<dyn DiskLock>>) -> Result<A
     })
 }
 
-/// The newest snapshot of `older` that may be whole, and what follows it. `epoch` is a new store's.
+/// Selects the newest snapshot in `older` that appears intact, and the segments after it. `epoch` is used only for a
+/// new store.
 fn plan(
     disk: &dyn Disk,
     names: &[String],
@@ -374,7 +356,7 @@ fn plan(
     Ok(Plan { epoch, snapshot, chain })
 }
 
-/// An error where files are of another store than the newest segment.
+/// Fails if any file has a different epoch from the newest segment, and so belongs to another store.
 pub(crate) fn one_store(location: &str, segments: &[Header], snapshot: Option<&Snapshot>) -> Result<(), Error> {
     let Some(newest) = segments.last() else { return Ok(()) };
     let snapshot = snapshot.map(|snapshot| (snapshot.epoch(), snapshot.name().to_owned()));
@@ -386,7 +368,7 @@ pub(crate) fn one_store(location: &str, segments: &[Header], snapshot: Option<&S
     Err(Error::TwoStores { location: location.to_owned(), newest: newest.name(), others })
 }
 
-/// The newest snapshot whose heads are right. Those that were looked at are taken out of `older`.
+/// Opens the newest snapshot whose record headers are valid, removing every snapshot tried from `older`.
 fn choose(disk: &dyn Disk, older: &mut Vec<Revision>, report: &mut Report) -> Result<Option<Snapshot>, Error> {
     while let Some(revision) = older.pop() {
         match Snapshot::open(disk, revision) {
@@ -398,12 +380,9 @@ fn choose(disk: &dyn Disk, older: &mut Vec<Revision>, report: &mut Report) -> Re
     Ok(None)
 }
 
-/// Whether a start would find the files that it needs, by their names and headers; the journal may be in use.
-///
-/// # Errors
-/// What is missing or damaged, or what the operating system says.
+/// Checks, using only file names and headers, that the files needed for a restart exist. The journal may be in use.
 pub fn check_files(disk: &dyn Disk) -> Result<(), Error> {
-    // Twice: the list of a directory that changes meanwhile may lack a file that is there.
+    // Try twice, because listing a directory while it changes can miss an existing file.
     look_for_files(disk).or_else(|_| look_for_files(disk))
 }
 
@@ -420,14 +399,14 @@ fn look_for_files(disk: &dyn Disk) -> Result<(), Error> {
     if chain(disk, &names, newest, &Report::default())?.is_empty() {
         return Err(Error::Missing {
             file: format!("the journal of {location}"),
-            what: "no segment is there".to_owned(),
+            what: "there are no segments".to_owned(),
         });
     }
     Ok(())
 }
 
-/// The segments from the one with the first revision after `start` on. Older ones may be there, and may have gaps
-/// between them: an interrupted purge leaves them.
+/// Returns the segments from the one that contains the first revision after `start`. Older segments are ignored,
+/// because an interrupted purge can leave them with gaps.
 fn chain(disk: &dyn Disk, names: &[String], start: Revision, report: &Report) -> Result<Vec<Header>, Error> {
     let mut chain: Vec<Header> = Vec::new();
     for number in segment::numbers(names).into_iter().rev() {
@@ -445,10 +424,10 @@ fn chain(disk: &dyn Disk, names: &[String], start: Revision, report: &Report) ->
     if let Some(first) = chain.last().filter(|header| header.base > start) {
         let lost = format!("revisions {} to {} are missing", start.0 + 1, first.base);
         return Err(match report.snapshots_damaged.first() {
-            // What a snapshot made unnecessary is rightly gone.
+            // The missing segments were legitimately purged, so report the damaged snapshot.
             Some((file, flaw)) => Error::damaged(file, 0, format!("{flaw}, and without it {lost}")),
             None if start == Revision(0) && segment::numbers(names).first() == Some(&first.number) => {
-                Error::Missing { file: "each snapshot, or the journal's begin".to_owned(), what: lost }
+                Error::Missing { file: "every snapshot, or the start of the journal,".to_owned(), what: lost }
             }
             None => {
                 let what = format!("some of the revisions up to {} are missing", first.base);

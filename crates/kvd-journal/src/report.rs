@@ -1,66 +1,64 @@
-//! What recovery found, for a log line, a metric and a person. Decides nothing.
+//! The results of recovery, for logs, metrics and command output.
 
 use kvd_types::Revision;
 
-/// What a directory held.
+/// A summary of the data that recovery found in a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// The revision of the snapshot that was loaded, its R1.
+    /// The end revision (R1) of the snapshot that was loaded.
     pub snapshot: Option<Revision>,
-    /// Entries in it.
+    /// The number of entries in the snapshot.
     pub snapshot_entries: u64,
-    /// Newer snapshots that were damaged, each with what is wrong. Nothing was lost: the journal from the older one on
-    /// is whole.
+    /// Newer snapshots that were damaged, each with a description. No data was lost, because the journal after the
+    /// older snapshot is intact.
     pub snapshots_damaged: Vec<(String, String)>,
-    /// Older versions of keys are in the files, or were until lately.
+    /// Whether the files contain older versions of keys, or did until recently.
     pub has_history: bool,
-    /// Segments that were read.
+    /// The number of segments read.
     pub segments: u64,
-    /// Bytes of records in them.
+    /// The total size of the records read from the segments.
     pub journal_bytes: u64,
-    /// Batches that were replayed, those of the snapshot's tail too.
+    /// The number of batches replayed, including the snapshot's tail.
     pub batches: u64,
     /// The newest revision found.
     pub last: Revision,
-    /// What the system clock said when the last record was written, in ms.
+    /// The wall-clock time of the last record, in ms since the Unix epoch.
     pub now_ms: u64,
-    /// What was written at the end and did not count.
+    /// The torn tail that was discarded, if any.
     pub cut: Option<Cut>,
-    /// The store was stopped in order, or is new.
+    /// Whether the store was shut down cleanly or is new.
     pub clean: bool,
-    /// Where revisions went on after a stop that was not in order, as far as that is known; oldest first.
+    /// The known revision jumps after unclean shutdowns, oldest first.
     pub jumps: Vec<Jump>,
 }
 
-/// Revisions that no commit has that is left: some may have been given and lost. One that goes nowhere, with both ends the same,
-/// says that those before it are not known.
+/// A range of revisions that was skipped after a crash. Some of them may have been assigned to commits that were lost.
+/// If `from` equals `to`, the jumps before that revision are unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Jump {
-    /// The newest revision that was found.
+    /// The last revision that recovery found.
     pub from: Revision,
-    /// The one after which they went on.
+    /// The revision after which new commits continued.
     pub to: Revision,
 }
 
 impl Jump {
-    /// Which revisions before this one were passed over is not known.
+    /// Returns a marker that says that jumps before `revision` are unknown.
     pub fn unknown_before(revision: Revision) -> Jump {
         Jump { from: revision, to: revision }
     }
 
-    /// Whether it may pass over this revision.
+    /// Returns whether this jump may have skipped `revision`.
     pub fn is_over(&self, revision: Revision) -> bool {
         revision < self.to && (self.from < revision || self.from == self.to)
     }
 }
 
-/// The unsynced end of a journal, which nobody was told of.
+/// The torn tail of a journal, which was never known to be durable and is discarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// In which segment.
+    /// The name of the segment.
     pub file: String,
-    /// Where it begins.
     pub offset: u64,
-    /// How long it is.
     pub bytes: u64,
 }

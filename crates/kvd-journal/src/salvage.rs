@@ -1,5 +1,5 @@
-//! Saving what is whole of a damaged directory into a new one: the newest whole snapshot, and the commits after it up to the
-//! first that is not. Judges the files as a start does; changes nothing in the old directory.
+//! Copies the intact data of a damaged directory to a new one: the newest intact snapshot, and the commits after it up
+//! to the first damaged one. Files are validated as at startup, and the old directory is not modified.
 
 mod member;
 
@@ -19,26 +19,25 @@ use crate::recover::{lock, lock_shared, one_store};
 use crate::segment::{self, Draft, HEADER_BYTES, Header, Place};
 use crate::snapshot::{self, Snapshot, Snapshots};
 
-/// Bytes that are copied at once.
+/// The chunk size for copying a file.
 const COPIED_BYTES: u64 = 1 << 20;
 
-/// What was saved.
+/// The result of a salvage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Salvaged {
-    /// The new directory has the store of this revision.
+    /// The last revision that was saved.
     pub last: Revision,
-    /// There may have been later ones.
+    /// Whether later commits may have been lost.
     pub is_cut: bool,
-    /// Files that are damaged, each with what is wrong.
+    /// The damaged files, each with a description.
     pub damaged: Vec<(String, String)>,
 }
 
-/// Saves what a start could use, were it not for the damage, from one directory to another, which is empty, and is so again
-/// after an error. The next start there gives no revision that the damaged store may have given.
+/// Copies the intact data from `from` to the empty directory `to`, which is emptied again after an error. The new store
+/// never reuses a revision that the damaged store may have assigned.
 ///
-/// # Errors
-/// Nothing is whole that a store could begin with; a directory is in use, is a member's of a cluster, or has files of two stores;
-/// no room, or what the operating system says.
+/// Fails if nothing usable is intact, a directory is in use, `from` belongs to a cluster member or mixes two stores, or
+/// an I/O error occurs.
 pub fn salvage(from: &dyn Disk, to: Arc<dyn Disk>, entropy: u64) -> Result<Salvaged, Error> {
     let (_reading, writing) = (lock_shared(from)?, lock(&*to)?);
     or_empty(&*to, save(from, &to, writing, entropy))
@@ -83,7 +82,8 @@ fn save(from: &dyn Disk, to: &Arc<dyn Disk>, lock: Arc<dyn DiskLock>, entropy: u
     if last == Revision(0) && !damaged.is_empty() {
         return Err(Error::NothingWhole { location: from.location() });
     }
-    // Each start after a crash has jumped, and behind the damage it is not known how many there were: enough for 65,536.
+    // Each restart after a crash made revisions jump, and the damage hides how many restarts there were. Allow for
+    // 65,536.
     let given = headers.iter().map(|header| header.base).fold(last, Revision::max);
     let next = Revision(given.0 + (crate::REVISION_JUMP << 16));
     let Target { mut draft, now_ms, .. } = target;
@@ -101,7 +101,7 @@ fn chain(headers: &[Header], start: Revision) -> &[Header] {
 /// segment that a later segment has not replaced.
 type Take<'a> = dyn FnMut(&Header, u64, &Head, Bytes, (Revision, Revision)) -> Result<(), Error> + 'a;
 
-/// The new journal: one segment, with what comes after the snapshot.
+/// The new journal, which is a single segment with the commits after the snapshot.
 struct Target<'a> {
     draft: Draft<'a>,
     /// The snapshot's revision.
@@ -111,7 +111,7 @@ struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// Takes a record if it has anything new; the newest revision before is `last`.
+    /// Copies a record unless the snapshot covers it. `last` is the last revision before the record.
     fn take(&mut self, head: &Head, body: &[u8], last: Revision) -> Result<(), Error> {
         self.now_ms = head.now_ms;
         let newest = head.revision.0 + u64::from(head.count.saturating_sub(1));
@@ -125,8 +125,8 @@ impl Target<'_> {
     }
 }
 
-/// Reads the journal up to the first commit that is damaged and not in the snapshot. Returns the newest revision, and whether
-/// there may have been later ones.
+/// Reads the journal up to the first damaged commit that the snapshot does not cover. Returns the last revision, and
+/// whether later ones may have been lost.
 fn journal(
     disk: &dyn Disk,
     chain: &[Header],
@@ -163,7 +163,7 @@ fn journal(
                 // Only replaced entries are damaged.
                 break;
             }
-            // A group behind it may go on from here, or from what the snapshot has.
+            // Look for a later group that continues without a gap from the last revision read or from the snapshot.
             let goes_on = |at, head: &Head| {
                 until.is_none_or(|until| at < until)
                     && head.kind == Kind::Group
@@ -172,17 +172,17 @@ fn journal(
             let Some(found) = source.search(header.salt(), offset + ALIGN, goes_on)?.0 else {
                 return Ok((last.max(start), true));
             };
-            let head = source.head(header.salt(), found)?.expect("it was found");
+            let head = source.head(header.salt(), found)?.expect("the search found a header here");
             (at, last) = (found, Revision(head.revision.0 - 1));
         }
         last = last.min(stands_to);
         match next {
-            // What a start would cut, too, may have been acknowledged and damaged since.
+            // Even a tail that startup would discard as torn may have been acknowledged and damaged later.
             None => is_cut = cut_bytes > 0,
             Some(next) if until.is_none() || next.base.min(stands_to) != last => {
                 let missing = segment::name(next.number - 1);
                 if until.is_some() {
-                    let what = format!("it begins after revision {}, the segment before ends at {last}", next.base);
+                    let what = format!("it starts after revision {}, but the previous segment ends at {last}", next.base);
                     damaged.push((next.name(), what));
                 } else if damaged.iter().all(|(file, _)| *file != missing) {
                     damaged.push((missing, format!("some of the revisions up to {} are missing", next.base)));
@@ -214,7 +214,7 @@ fn newest_whole(
     Ok(None)
 }
 
-/// Of all segments that have one, oldest first.
+/// Returns the headers of all segments whose header is valid, oldest first.
 fn headers(disk: &dyn Disk, names: &[String], damaged: &mut Vec<(String, String)>) -> Result<Vec<Header>, Error> {
     let mut headers = Vec::new();
     for number in segment::numbers(names) {
@@ -228,7 +228,7 @@ fn headers(disk: &dyn Disk, names: &[String], damaged: &mut Vec<(String, String)
     Ok(headers)
 }
 
-/// Copies a file whose name becomes durable with the next one.
+/// Copies and fsyncs a file. Its name becomes durable with the next directory fsync.
 fn copy(from: &dyn Disk, to: &dyn Disk, name: &str) -> Result<(), Error> {
     let mut source = Source::open(from, name)?;
     let len = source.len();

@@ -1,8 +1,5 @@
-//! A segment: one file of the journal. Its name, its header, and how it comes to be: whole and synced, before it has its
-//! name. Knows nothing of batches, nor of when a segment is full.
-//!
-//! # Source
-//! `docs/format.md`, "Segments".
+//! Names, headers and creation of segments, the files of the journal. A segment is written and fsynced under a
+//! temporary name, and then renamed. See "Segments" in `docs/format.md`.
 
 use std::io::IoSlice;
 
@@ -15,37 +12,37 @@ use crate::planted::{self, Bug};
 use crate::record::{self, Head, Salt};
 use crate::snapshot::Snapshots;
 
-/// Bytes of a header; the first record follows.
+/// The size of a segment header, which the first record follows.
 pub(crate) const HEADER_BYTES: u64 = 64;
 
 const MAGIC: &[u8; 8] = b"kvdjrnl\0";
 
-/// A segment that is not ready yet.
+/// The temporary name of a segment that is being created.
 const DRAFT: &str = "journal.new";
 
-/// Where the header of a segment or a snapshot has the lowest byte of its version.
+/// The offset of the format version's low byte in a segment or snapshot header.
 const VERSION_AT: usize = 8;
 
-/// What a segment says of itself.
+/// A segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// The store it belongs to.
+    /// The epoch that identifies the segment's store.
     pub(crate) epoch: Epoch,
-    /// Counted from 1, without gaps.
+    /// The segment's sequence number, starting at 1.
     pub(crate) number: u64,
-    /// Bytes of the file, preallocated.
+    /// The preallocated size of the file in bytes.
     pub(crate) size: u64,
-    /// Up to here everything was written and synced before the segment got its name.
+    /// The end of the data that was written and fsynced before the segment got its final name.
     pub(crate) filled: u64,
-    /// Where the segment before ends; what it holds beyond is void. 0 for the first.
+    /// The offset at which the previous segment ends; any data after it is ignored. 0 for the first segment.
     pub(crate) previous_end: u64,
-    /// The newest revision before this segment.
+    /// The last revision before this segment.
     pub(crate) base: Revision,
-    /// A number that only the file tells.
+    /// A random number that salts the file's checksums.
     pub(crate) secret: u32,
-    /// Of which version of the format its records are, databases aside: 1 to 3.
+    /// The format version of the records, from 1 to 3, without the increment for databases.
     pub(crate) format: u32,
-    /// It may have effects of other databases than 0.
+    /// Whether the segment may contain effects on databases other than 0.
     pub(crate) has_databases: bool,
 }
 
@@ -78,10 +75,7 @@ impl Header {
         bytes
     }
 
-    /// Reads the header of segment `number`.
-    ///
-    /// # Errors
-    /// It is damaged, of a newer format, or can't be read.
+    /// Reads the header of segment `number`. Fails if it is unreadable, damaged or of a newer format.
     pub(crate) fn read(file: &dyn DiskFile, number: u64) -> Result<Header, Error> {
         let name = name(number);
         let (format, has_databases, bytes): (_, _, [u8; HEADER_BYTES as usize]) = read_header(file, &name, MAGIC)?;
@@ -98,18 +92,17 @@ impl Header {
             secret: from.get_u32_le(),
         };
         if header.number != number {
-            return Err(Error::damaged(&name, 16, format!("it says that it is segment {}", header.number)));
+            return Err(Error::damaged(&name, 16, format!("its header identifies it as segment {}", header.number)));
         }
         Ok(header)
     }
 
-    /// # Errors
-    /// The newest segment is as long as it was made, and this one has `len` bytes.
+    /// Checks that the newest segment, whose file has `len` bytes, still has its preallocated size.
     pub(crate) fn check_end(&self, len: u64) -> Result<(), Error> {
         if len == self.size {
             return Ok(());
         }
-        let what = format!("it was made with {}: its end is missing, or the segment after it", self.size);
+        let what = format!("it was created with {} bytes, so its end or the next segment is missing", self.size);
         Err(Error::damaged(&self.name(), len, what))
     }
 }
@@ -118,14 +111,14 @@ fn with_databases(format: u32) -> u8 {
     (format + crate::FORMAT_DATABASES_STEP) as u8
 }
 
-/// Says in the header of a file of this format that it may have other databases than 0. The checksum stays that of the header
-/// before. So one byte changes, and neither a power cut nor a reader can find half of the change.
+/// Marks a file's header as possibly containing databases other than 0. The checksum is left as it is, so only one byte
+/// changes, and neither a power failure nor a concurrent reader can see a partial update.
 pub(crate) fn raise_version(file: &dyn DiskFile, format: u32) -> std::io::Result<()> {
     file.write_at(VERSION_AT as u64, &mut [IoSlice::new(&[with_databases(format)])])
 }
 
-/// A file's format, whether it may have other databases than 0, and its first bytes, with magic, version and checksum looked at.
-/// The checksum is in the last four bytes.
+/// Reads a file header and verifies its magic number, version and trailing checksum. Returns the format, whether the
+/// file may contain databases other than 0, and the header bytes.
 pub(crate) fn read_header<const N: usize>(
     file: &dyn DiskFile,
     name: &str,
@@ -137,9 +130,9 @@ pub(crate) fn read_header<const N: usize>(
     }
     file.read_at(0, &mut bytes).map_err(Error::reading("read", name, 0))?;
     if bytes[..8] != magic[..] {
-        return Err(Error::damaged(name, 0, "it does not begin as this kind of file does"));
+        return Err(Error::damaged(name, 0, "it does not start with the expected magic number"));
     }
-    // Before the checksum: a newer format may have its own in another place.
+    // Check the version first, because a newer format may store its checksum elsewhere.
     let found = (&bytes[VERSION_AT..]).get_u32_le();
     if found > crate::FORMAT {
         return Err(Error::NewerFormat { file: name.to_owned(), found });
@@ -149,61 +142,59 @@ pub(crate) fn read_header<const N: usize>(
     bytes[VERSION_AT] = format as u8; // see `raise_version`
     let (said, sum) = ((&bytes[N - 4..]).get_u32_le(), crc32c::crc32c(&bytes[..N - 4]));
     if found == 0 || said != sum {
-        return Err(Error::damaged(name, 0, "the checksum of its header is wrong"));
+        return Err(Error::damaged(name, 0, "its header has a wrong checksum"));
     }
     Ok((format, has_databases, bytes))
 }
 
-/// The name of segment `number`.
+/// Returns the file name of segment `number`.
 pub(crate) fn name(number: u64) -> String {
     format!("{number:020}.journal")
 }
 
-/// The number in a name of this kind of file, spelt as we spell it.
+/// Parses a file name that consists of exactly 20 digits and `suffix`.
 pub(crate) fn number_in(name: &str, suffix: &str) -> Option<u64> {
     let digits = name.strip_suffix(suffix)?;
     let is_ours = digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit());
     digits.parse().ok().filter(|_| is_ours)
 }
 
-/// The numbers of the segments in a directory, rising.
+/// Returns the numbers of the segments among `names`, in ascending order.
 pub(crate) fn numbers(names: &[String]) -> Vec<u64> {
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_in(name, ".journal")).collect();
     numbers.sort_unstable();
     numbers
 }
 
-/// A segment that is being made.
+/// A segment that is being created under a temporary name.
 pub(crate) struct Draft<'a> {
     disk: &'a dyn Disk,
     file: Box<dyn DiskFile>,
     header: Header,
 }
 
-/// What a member of a cluster must not forget, with its record's head.
+/// A cluster member's Raft hard state, with its record header.
 pub(crate) type HardState = (Head, Bytes);
 
-/// Where a draft comes in the journal, and what it begins with.
+/// The position of a new segment in the journal, and its initial contents.
 pub(crate) struct Place<'a> {
     pub(crate) epoch: Epoch,
     pub(crate) number: u64,
     pub(crate) previous_end: u64,
     pub(crate) base: Revision,
-    /// The caller's randomness.
+    /// Random bits from which the segment's secret is derived.
     pub(crate) entropy: u64,
-    /// Of which version of the format its records may be.
+    /// The format version of the segment's records.
     pub(crate) format: u32,
-    /// As in [`Header`].
+    /// Whether the segment may contain effects on databases other than 0.
     pub(crate) has_databases: bool,
-    /// Of a replicated log: so it never goes with an older segment.
+    /// A Raft log's hard state. Every segment starts with a copy, so that purging older segments cannot lose it.
     pub(crate) hard_state: Option<&'a HardState>,
 }
 
 impl<'a> Draft<'a> {
-    /// Makes the file, with room on the disk for `size` bytes beside what it begins with.
-    ///
-    /// # Errors
-    /// A full disk is told as such; what was made then is gone again.
+    /// Creates the file and preallocates `size` bytes in addition to the hard state. On a full disk, it removes the
+    /// file and returns `DiskFull`.
     pub(crate) fn new(disk: &'a dyn Disk, place: Place<'_>, size: u64) -> Result<Draft<'a>, Error> {
         remove_leftover(disk, DRAFT)?;
         let Place { epoch, number, previous_end, base, entropy, format, has_databases, hard_state } = place;
@@ -218,19 +209,19 @@ impl<'a> Draft<'a> {
         } else {
             draft.file.allocate(size)
         };
-        draft.cleared(allocated.map_err(Error::growing("make room for", &header.name(), size)))?;
+        draft.cleared(allocated.map_err(Error::growing("allocate space for", &header.name(), size)))?;
         if let Some((head, state)) = hard_state.filter(|_| !planted::is(Bug::VoteStays)) {
             draft.fill(Head { revision: base, ..*head }, state)?;
         }
         Ok(draft)
     }
 
-    /// It comes after this revision, not after that of its place.
+    /// Overrides the revision after which the segment starts.
     pub(crate) fn set_base(&mut self, base: Revision) {
         self.header.base = base;
     }
 
-    /// Writes a record, which is durable when the segment is.
+    /// Writes a record, which becomes durable when the segment is finished.
     pub(crate) fn fill(&mut self, head: Head, body: &[u8]) -> Result<(), Error> {
         let (offset, salt) = (self.header.filled, self.header.salt());
         let padding = record::padding(body.len() as u64);
@@ -243,16 +234,14 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// Syncs the segment and gives it its name, durably. The one before gives back the room that it does not need.
-    ///
-    /// # Errors
-    /// As in `new` up to the name; an error after that is final.
+    /// Fsyncs the segment, renames it durably, and truncates the previous segment to its used length. An error after
+    /// the rename is fatal.
     pub(crate) fn finish(self, directory: &Snapshots) -> Result<(Header, Box<dyn DiskFile>), Error> {
         let (name, size) = (self.header.name(), self.header.size);
         let before_name = self::name(self.header.number - 1);
-        // Opened while all can still be as it was.
+        // Open the previous segment now, while a failure still changes nothing.
         let before = match self.disk.open_to_write(&before_name) {
-            // There was none, or it was not needed any more.
+            // This is the first segment, or the previous one was purged.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             opened => Some(self.cleared(opened.map_err(Error::trying("open", &before_name)))?),
         };
@@ -260,24 +249,24 @@ impl<'a> Draft<'a> {
         self.cleared(written.map_err(Error::growing("write", &name, size)))?;
         self.cleared(self.file.sync().map_err(Error::growing("sync", &name, size)))?;
         self.cleared(self.disk.rename(DRAFT, &name).map_err(Error::growing("name", &name, size)))?;
-        directory.sync_dir("make the name durable of", &name)?;
+        directory.sync_dir("fsync the directory entry of", &name)?;
         if let Some(before) = before {
             before.truncate(self.header.previous_end).map_err(Error::io("cut", &before_name))?;
         }
         Ok((self.header, self.file))
     }
 
-    /// Frees what a draft has taken that will not be finished: the room may be needed to get out of this.
+    /// Removes the temporary file if `result` is an error, because its space may be needed to recover from a full disk.
     pub(crate) fn cleared<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         if result.is_err() {
-            // The first error is the one to tell. Should this fail too, the next draft tries again, and tells.
+            // Report the original error. If the removal fails too, the next draft retries it and reports that.
             let _ = self.disk.remove(DRAFT);
         }
         result
     }
 }
 
-/// Removes what an interrupted process left unfinished.
+/// Removes a temporary file left by an interrupted process, if it exists.
 pub(crate) fn remove_leftover(disk: &dyn Disk, name: &str) -> Result<(), Error> {
     match disk.remove(name) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::trying("remove", name)(error)),
@@ -290,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_our_own_names_are_segments() {
+    fn only_well_formed_names_are_segments() {
         let names = [3, 1, 12].map(name);
         let other = ["1.journal", "journal.new", "00000000000000000001.snapshot", "0000000000000000000x.journal", "a"];
         let all: Vec<String> = names.into_iter().chain(other.map(str::to_owned)).collect();

@@ -1,14 +1,12 @@
-//! The segment with which a start goes on, and what can be done where the disk has no room for it. Owns what that segment begins
-//! with; knows nothing of what is in the groups, nor of when another try is due.
+//! Creates the first segment after startup.
 //!
-//! A full disk must not keep a store from being read. What is tried, until there is room:
+//! A full disk must not prevent reads, so these steps are tried until there is enough space:
 //!
-//! | | |
-//! |---|---|
-//! | a segment as usual | |
-//! | [`release`](Start::release) | the unused end of the last segment is still allocated, and nothing comes there any more |
-//! | [`settle`](Start::settle) | what would be copied is made durable where it is: the segment then needs a few KiB |
-//! | wait | the writer is there without room, and begins the segment as soon as there is some |
+//! 1. Create a segment of the usual size.
+//! 2. [`release`](Start::release) the unused, preallocated end of the last segment.
+//! 3. [`settle`](Start::settle) the unsynced records in place instead of copying them, so that the new segment needs
+//!    only a few KiB.
+//! 4. Start without a segment. The writer rejects writes, and creates the segment as soon as there is space.
 
 use std::io::{ErrorKind, IoSlice};
 use std::ops::Range;
@@ -23,37 +21,33 @@ use crate::record::{self, Head, Kind};
 use crate::segment::{Draft, HEADER_BYTES, HardState, Header, Place};
 use crate::snapshot::Snapshots;
 
-/// What the first segment of a process is made of.
+/// The inputs for creating the first segment after startup.
 pub(crate) struct Start {
-    /// The store's.
     pub(crate) epoch: Epoch,
-    /// The caller's randomness.
+    /// Random bits from which the segment's secret is derived.
     pub(crate) entropy: u64,
-    /// Of which version of the format records may be.
+    /// The format version for new records.
     pub(crate) format: u32,
-    /// The last segment that was found, and how it ended; none in a new directory.
+    /// The last existing segment and the state of its end. `None` in a new directory.
     pub(crate) tail: Option<(Header, End)>,
-    /// Nothing of it is needed: a snapshot of another member is newer.
+    /// Whether a newer snapshot from another member has superseded the existing log.
     pub(crate) is_replaced: bool,
-    /// The newest revision that was found,
+    /// The last revision that recovery found.
     pub(crate) found: Revision,
-    /// and the one to go on after.
+    /// The revision after which new commits continue, including any jump.
     pub(crate) last: Revision,
-    /// What the system clock says, in ms.
+    /// The wall-clock time in ms since the Unix epoch.
     pub(crate) now_ms: u64,
 }
 
 impl Start {
-    /// Bytes that are copied into it.
+    /// Returns the number of bytes to copy from the last segment into the new one.
     pub(crate) fn copied_bytes(&self) -> u64 {
         let (_, copied) = self.place(None);
         copied.end - copied.start
     }
 
-    /// Makes a segment of `size` bytes with all that was not known to be durable, durably.
-    ///
-    /// # Errors
-    /// As of [`Draft`].
+    /// Durably creates a segment of `size` bytes that contains all records not known to be durable.
     pub(crate) fn begin(
         &self,
         disk: &dyn Disk,
@@ -73,7 +67,7 @@ impl Start {
         draft.finish(directory)
     }
 
-    /// Where the segment comes, and what of the last one is copied into it.
+    /// Returns the new segment's position, and the byte range of the last segment to copy into it.
     fn place<'a>(&self, hard_state: Option<&'a HardState>) -> (Place<'a>, Range<u64>) {
         let Start { epoch, entropy, format, found, .. } = *self;
         let first = Place {
@@ -100,29 +94,30 @@ impl Start {
             (Place { number: header.number + 1, previous_end, base, ..first }, previous_end..end.offset)
         };
         if place.base < found {
-            // Groups are copied, and stay of their version.
+            // The copied groups keep their format, so the new segment must allow it.
             place.format = place.format.max(header.format);
             place.has_databases = header.has_databases;
         }
         (place, copied)
     }
 
-    /// Whether the last segment is to be replaced. If nothing was appended to it, its name may only have been seen: a sync of the
-    /// directory may have failed, which no later one mends.
+    /// Returns whether the last segment must be recreated. If nothing was appended to it, its name may not be durable:
+    /// the directory fsync may have failed, and a later fsync would not fix that.
     pub(crate) fn is_made_anew(&self) -> bool {
         !self.is_replaced
             && self.tail.is_some_and(|(header, end)| end.is_as_made(&header))
             && !planted::is(Bug::SeenNameTrusted)
     }
 
-    /// Gives back the room behind the last segment's records. It keeps its length, by which a start sees that none is missing
-    /// after it.
+    /// Frees the disk space after the last segment's records. The file keeps its length, which shows a later startup
+    /// that no segment is missing after it.
     pub(crate) fn release(&self, disk: &dyn Disk) -> Result<(), Error> {
         let Some((header, end)) = &self.tail else { return Ok(()) };
         let name = header.name();
         let file = disk.open_to_write(&name).map_err(Error::trying("open", &name))?;
         match file.release(end.offset) {
-            // Not each file system can, nor a full one that writes changes elsewhere: then the room has to come from others.
+            // Hole punching may be unsupported, or may itself need space on a copy-on-write file system. Then space
+            // must be freed elsewhere.
             Err(error)
                 if matches!(
                     error.kind(),
@@ -135,8 +130,8 @@ impl Start {
         }
     }
 
-    /// Makes the last segment's records durable where they are, so that readers may see them. All of them are written once more:
-    /// the kernel may take for clean what an earlier process has failed to sync.
+    /// Makes the last segment's unsynced records durable in place, so that they can be served. They are rewritten
+    /// first, because the kernel may have marked pages as clean after an earlier process's fsync failed.
     pub(crate) fn settle(&mut self, disk: &dyn Disk) -> Result<(), Error> {
         let Some((header, end)) = &mut self.tail else { return Ok(()) };
         let unproven = end.durable.0..end.offset;
@@ -155,7 +150,7 @@ impl Start {
     }
 }
 
-/// Reads the records of a segment that lie in `range` once more.
+/// Reads the records in `range` of a segment again.
 fn records(
     disk: &dyn Disk,
     header: &Header,
@@ -168,7 +163,8 @@ fn records(
     let mut source = Source::open(disk, &header.name())?;
     let mut offset = range.start;
     while offset < range.end {
-        let damaged = |flaw: &str| Error::damaged(&header.name(), offset, format!("{flaw}, which was right before"));
+        let damaged = |flaw: &str| Error::damaged(&header.name(), offset, format!("{flaw}, although it was valid \
+             when first read"));
         let (head, body) = source.record(header.salt(), offset)?.map_err(damaged)?;
         visit(offset, &head, &body)?;
         offset += head.record_bytes();

@@ -1,22 +1,21 @@
-//! From the bytes of a commit back to its effects, one at a time, where they lie: for readers of commits that are in the
-//! journal already. Knows nothing of that reader.
+//! Iterates over the effects of an encoded commit in place, for readers of commits that are already in the journal.
 
 use bytes::{Buf as _, Bytes};
 use kvd_types::Effect;
 
 use crate::batch::{EffectHead, Encoded, decode_effect_head, take};
 
-/// Where one is among the effects of a batch; at first before all of them.
+/// A cursor into a batch's effects. The default is the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Place {
-    /// Where the next effect begins.
+    /// The offset of the next effect.
     at: usize,
-    /// Which of the large values comes next.
+    /// The index of the next large value.
     shared: usize,
 }
 
 impl Encoded {
-    /// The effects that were encoded.
+    /// Decodes all effects.
     pub fn effects(&self) -> Vec<Effect<'static>> {
         let mut place = Place::default();
         std::iter::from_fn(|| self.next_effect(&mut place, |_| true).map(Effect::into_owned)).collect()
@@ -28,23 +27,23 @@ impl Encoded {
         Some((&self.bytes[start..]).get_u64_le())
     }
 
-    /// The next effect that is on a key that is `wanted`, or on all keys; none after the last. Of what it passes over it looks at
-    /// the keys alone; of what it finds it copies small values.
+    /// Returns the next clear or the next effect whose key is `wanted`, or `None` at the end. The values of skipped
+    /// effects are not read, and a returned small value is copied.
     pub fn next_effect(&self, place: &mut Place, wanted: impl Fn(&[u8]) -> bool) -> Option<Effect<'_>> {
         place.at = place.at.max(self.time_bytes());
         let mut from = &self.bytes[place.at..];
         while !from.is_empty() {
-            let effect = decode_effect_head(&mut from).expect("it was encoded here");
+            let effect = decode_effect_head(&mut from).expect("this process encoded the batch");
             let value = self.take_value(&effect, &mut from, &mut place.shared);
             place.at = self.bytes.len() - from.len();
             if effect.key().is_none_or(&wanted) {
-                return Some(effect.with_value(|_| Ok(value.bytes())).expect("it was encoded here"));
+                return Some(effect.with_value(|_| Ok(value.bytes())).expect("this process encoded the batch"));
             }
         }
         None
     }
 
-    /// Takes the value that follows the head of `effect`, if it is one that has a value.
+    /// Consumes the value that follows `effect`, which is empty unless the effect is a put.
     fn take_value<'a>(&'a self, effect: &EffectHead<'_>, from: &mut &'a [u8], shared: &mut usize) -> Value<'a> {
         let EffectHead::Put { value_len, .. } = effect else { return Value::Small(&[]) };
         let at = self.bytes.len() - from.len();
@@ -53,12 +52,12 @@ impl Encoded {
                 *shared += 1;
                 Value::Large(value)
             }
-            _ => Value::Small(take(from, *value_len).expect("it was encoded here")),
+            _ => Value::Small(take(from, *value_len).expect("this process encoded the batch")),
         }
     }
 }
 
-/// A value where it lies.
+/// A borrowed value, either inline in the batch or shared.
 enum Value<'a> {
     Small(&'a [u8]),
     Large(&'a Bytes),

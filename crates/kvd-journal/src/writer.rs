@@ -1,5 +1,5 @@
-//! The end of the journal: appends groups, syncs them, and begins the next segment in time. One thread owns it, the
-//! flusher; it reads no clock and waits for nobody. Knows what is durable; not who waits for it.
+//! Appends groups of commits to the journal, fsyncs them, and rotates segments. A single thread, the flusher, drives
+//! the writer and supplies the time.
 
 mod gather;
 mod replicated;
@@ -24,75 +24,75 @@ use crate::segment::{self, HEADER_BYTES, HardState, Header};
 use crate::snapshot::Snapshots;
 use crate::start::Start;
 
-/// Bytes of batches from which on the next batch begins a group of its own.
+/// The size limit of a group that has more than one batch.
 const GROUP_BYTES: usize = 8 << 20;
 
-/// What is kept of the memory in which groups are put together.
+/// The capacity that the buffer for assembling groups retains between writes.
 const GATHERED_BYTES_KEPT: usize = 1 << 20;
 
-/// What only deletes may use: an eighth of a segment, within these bounds if the segment's usual size allows.
+/// The bounds of the space reserved for deletes, which is normally an eighth of a segment.
 const HEADROOM_BYTES: RangeInclusive<u64> = 128 << 10..=1 << 20;
 
-/// Room that nobody can take: for the mark of a stop in order.
+/// The space set aside in each segment for the clean shutdown mark.
 const SET_ASIDE_BYTES: u64 = HEAD_BYTES as u64;
 
 const SEGMENT_BYTES_MIN: u64 = 4 << 10;
 
-/// When the journal is synced.
+/// The fsync policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// After each append.
+    /// Fsync after every append.
     Always,
-    /// When the last sync is as long ago as this, in milliseconds.
+    /// Fsync when this many milliseconds have passed since the last fsync.
     Interval(u64),
-    /// When the operating system likes; and before revisions run too far ahead.
+    /// Leave flushing to the operating system, except before revisions would run too far ahead of the disk.
     Off,
 }
 
-/// The end of the journal.
+/// The append end of the journal.
 pub struct Writer {
     disk: Arc<dyn Disk>,
-    /// Holds the directory's lock too, until the writer goes and those who make snapshots; and the first failure of either.
+    /// Shared with snapshot writers. It holds the directory lock and the first fatal error.
     snapshots: Snapshots,
     options: Options,
     segment: Header,
     file: Box<dyn DiskFile>,
     room: Arc<Room>,
-    /// Where the next record comes, in bytes.
+    /// The file offset of the next record.
     end: u64,
-    /// Up to here the segment is durable.
+    /// The offset up to which the segment is durable.
     synced: u64,
-    /// Where `end` was after the last mark.
+    /// The value of `end` after the last mark record.
     marked: u64,
-    /// The newest revision appended.
+    /// The last revision appended.
     last: Revision,
-    /// The newest revision on disk.
+    /// The last revision fsynced.
     durable: Revision,
-    /// What `lost` returns.
+    /// The last revision in a segment that was deleted while in use, or 0.
     lost: Revision,
-    /// The time, as the last record has it.
+    /// The wall-clock time of the last record, in ms.
     now_ms: u64,
-    /// When the last sync was.
+    /// The monotonic time of the last policy-driven fsync, in ms.
     synced_at_ms: u64,
-    /// Where groups are put together; empty between them.
+    /// The buffer for assembling a group. It is empty between writes.
     gathered: Vec<u8>,
-    /// Of a replicated log.
+    /// The latest hard state of a Raft log.
     hard_state: Option<HardState>,
-    /// The journal does not have it yet.
+    /// Whether `hard_state` has yet to be written.
     is_state_kept: bool,
-    /// What the first segment is made of, where the disk had no room for it yet: `segment` is the last one of the process before,
-    /// without room.
+    /// Set while the first segment could not be created for lack of space. `segment` is then the previous process's
+    /// last segment, treated as full.
     start: Option<Start>,
-    /// What the disk did not take.
+    /// The batches whose write failed for lack of space.
     unwritten: Option<Unwritten>,
 }
 
-/// Commits that are to be written before any other. The disk had no space for them where it had promised room.
+/// Commits whose write to preallocated space failed because the disk was full. They must be written before any others.
 struct Unwritten {
     batches: Vec<Batch>,
-    /// Of the record that it did not take.
+    /// The size of the record that could not be written.
     bytes: u64,
-    /// What the operating system said.
+    /// The OS error message.
     cause: String,
 }
 
@@ -133,44 +133,42 @@ impl Writer {
         }
     }
 
-    /// Where committers take room.
+    /// Returns the handle through which committing threads reserve space.
     pub fn room(&self) -> Arc<Room> {
         Arc::clone(&self.room)
     }
 
-    /// Makes snapshots beside the journal, on any thread.
+    /// Returns a handle for taking snapshots on any thread.
     pub fn snapshots(&self) -> Snapshots {
         self.snapshots.clone()
     }
 
-    /// The store's epoch.
     pub fn epoch(&self) -> Epoch {
         self.segment.epoch
     }
 
-    /// The newest revision appended; at first the one to go on after.
+    /// Returns the last revision appended. After startup, this is the revision after which commits continue.
     pub fn last(&self) -> Revision {
         self.last
     }
 
-    /// The newest revision on disk.
+    /// Returns the last revision that has been fsynced.
     pub fn durable(&self) -> Revision {
         self.durable
     }
 
-    /// The time that it was told last, in ms.
+    /// Returns the wall-clock time that the caller last supplied, in ms.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// Appends batches, in order; `now_ms` is what the system clock says. Gives back what was appended.
+    /// Appends `batches` in order, and returns those that were written. `now_ms` is the wall-clock time.
     ///
-    /// Where the disk has no space for a write, although that has room in the segment, the batches wait in the writer, and no
-    /// room is given to others. The next call begins with them, and may bring no more; [`make_room`](Writer::make_room) tells why
-    /// they wait.
+    /// If a write to preallocated space finds the disk full, the remaining batches are kept and new reservations are
+    /// rejected. The next call, whose `batches` may be empty, retries them first, and [`make_room`](Writer::make_room)
+    /// returns the cause.
     ///
-    /// # Errors
-    /// All are final: what was to be appended is of unknown outcome.
+    /// Every error is fatal and leaves the outcome of the batches unknown.
     pub fn append(&mut self, mut batches: Vec<Batch>, now_ms: u64) -> Result<Vec<(Revision, Encoded)>, Error> {
         self.check()?;
         self.now_ms = now_ms;
@@ -200,11 +198,12 @@ impl Writer {
                 bytes += batch.encoded.len();
                 bytes <= GROUP_BYTES && batch.term == term
             };
-            // At least one, however large.
+            // A group has at least one batch, however large.
             let count = batches.iter().map(fits).take_while(|fits| *fits).count().max(1);
             let mut rest = batches.split_off(count);
             match self.append_group(&mut batches, &mut appended) {
-                // What has come to the disk of this group is overwritten by the next try: that has at least the same batches.
+                // The retry starts with the same batches, so it overwrites any part of this group that reached the
+                // disk.
                 Err(ref error @ Error::Unwritten { needed, ref cause, .. }) => {
                     batches.append(&mut rest);
                     self.unwritten = Some(Unwritten { batches, bytes: needed, cause: cause.clone() });
@@ -221,18 +220,19 @@ impl Writer {
         Ok(appended)
     }
 
-    /// Whether there is a segment of this process: where a start found no room for one, [`make_room`](Writer::make_room) begins
-    /// it.
+    /// Returns whether this process has created its first segment. If startup had no space for it,
+    /// [`make_room`](Writer::make_room) creates it later.
     pub fn has_begun(&self) -> bool {
         self.start.is_none()
     }
 
-    /// Whether batches wait for the disk to have space: then [`append`](Writer::append) is to be called without others, too.
+    /// Returns whether batches are waiting for disk space. If so, keep calling [`append`](Writer::append), even without
+    /// new batches.
     pub fn has_unwritten(&self) -> bool {
         self.unwritten.is_some()
     }
 
-    /// Writes them as one record, and takes them out of `batches`.
+    /// Writes `batches` as one record and moves them to `appended`.
     fn append_group(&mut self, batches: &mut Vec<Batch>, appended: &mut Vec<(Revision, Encoded)>) -> Result<(), Error> {
         assert!(batches[0].term == 0 || self.is_replicated(), "only a replicated log has terms");
         if !self.segment.has_databases && batches.iter().any(|batch| batch.encoded.has_databases) {
@@ -243,7 +243,7 @@ impl Writer {
         let body_len: usize = body.iter().map(|part| part.len()).sum();
         let head = Head {
             body_len: u32::try_from(body_len).expect("a group is one batch or at most 8 MiB"),
-            count: u32::try_from(batches.len()).expect("each has at least 16 bytes"),
+            count: u32::try_from(batches.len()).expect("each batch has at least 16 bytes, so the count fits"),
             term: batches[0].term,
             ..Head::bare(Kind::Group, self.synced, batches[0].revision, self.now_ms)
         };
@@ -269,11 +269,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Says in the segment's header, durably, that other databases than 0 follow. A new segment would take room that no
-    /// commit has reserved.
-    ///
-    /// # Errors
-    /// As `write`.
+    /// Durably marks the current segment as containing databases other than 0. It is updated in place, because a new
+    /// segment would need space that no commit has reserved.
     fn raise_version(&mut self) -> Result<(), Error> {
         let raised = Header { has_databases: true, ..self.segment };
         if let Err(error) = segment::raise_version(&*self.file, raised.format) {
@@ -285,10 +282,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Syncs if the policy asks for it; `now_ms` is elapsed time. Returns whether it did.
-    ///
-    /// # Errors
-    /// A failed sync is final.
+    /// Fsyncs if the policy requires it, and returns whether it did. `now_ms` is monotonic time. A failed fsync is
+    /// fatal.
     pub fn sync_if_due(&mut self, now_ms: u64) -> Result<bool, Error> {
         self.check()?;
         let due = match self.options.policy {
@@ -296,7 +291,7 @@ impl Writer {
             Policy::Interval(ms) => now_ms.saturating_sub(self.synced_at_ms) >= ms,
             Policy::Off => false,
         };
-        // Long before committers have to wait for it.
+        // Fsync well before reservations would be rejected for running too far ahead.
         let behind = self.last.0 - self.durable.0 >= AHEAD_MAX / 2;
         if self.end == self.synced || !(due || behind) {
             return Ok(false);
@@ -306,7 +301,7 @@ impl Writer {
         Ok(true)
     }
 
-    /// When the policy asks for the next sync, in elapsed time; none if everything is on disk, or nobody waits for it.
+    /// Returns the monotonic time at which the next interval fsync is due, or `None` if none is pending.
     pub fn sync_due_ms(&self) -> Option<u64> {
         match self.options.policy {
             Policy::Interval(ms) if self.end > self.synced => Some(self.synced_at_ms.saturating_add(ms)),
@@ -314,10 +309,8 @@ impl Writer {
         }
     }
 
-    /// Puts everything that was appended on disk. See [`lost`](Writer::lost) for where that is not enough.
-    ///
-    /// # Errors
-    /// A failed sync is final.
+    /// Fsyncs everything that was appended. A failure is fatal. This does not restore commits in a deleted segment; see
+    /// [`lost`](Writer::lost).
     pub fn sync(&mut self) -> Result<(), Error> {
         self.check()?;
         if self.end > self.synced {
@@ -332,12 +325,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Says on disk how far the journal is durable, and the time; syncs before and after. For when the store is
-    /// idle: until then nothing protects the last group from being taken for a power cut's leftover when it rots.
-    /// Returns whether there was something to say and room for it.
+    /// Writes a mark record with the durable offset and the time, fsyncing before and after. Call this when the store
+    /// is idle: without a later record, corruption of the last group would look like a torn write.
     ///
-    /// # Errors
-    /// All are final.
+    /// Returns false if no mark was needed or there was no space. Every error is fatal.
     pub fn mark(&mut self, now_ms: u64) -> Result<bool, Error> {
         self.sync()?;
         if self.end == self.marked && now_ms == self.now_ms || self.has_unwritten() {
@@ -363,35 +354,30 @@ impl Writer {
         Ok(true)
     }
 
-    /// Looks whether the segment in use is still in the directory, and goes on in another one where somebody has removed it. Not
-    /// for each write: with that look after each sync they were a fifth slower.
-    ///
-    /// # Errors
-    /// There is no place for another one, which is final.
+    /// Checks that the current segment has not been deleted, and continues in a new one if it has. The check is too
+    /// slow to run after every write. Failing to create the new segment is fatal.
     pub fn check_name(&mut self) -> Result<(), Error> {
         self.check()?;
         let Err(removed) = self.file.check_name() else { return Ok(()) };
         let name = self.segment.name();
-        // Told is why there has to be another, not why there can't be.
+        // Report the deletion, which is the root cause, instead of the failure to create a segment.
         self.leave_segment().map_err(|_| self.fail(Error::io("find", &name)(removed)))
     }
 
-    /// Up to this revision commits were in segments that somebody has removed while they were in use: a start needs a snapshot
-    /// that has them, and until then nothing later is durable either. 0 where that has not happened.
+    /// Returns the last revision in a segment that was deleted while in use, or 0. Until a snapshot covers that
+    /// revision, no later commit can be recovered either.
     pub fn lost(&self) -> Revision {
         self.lost
     }
 
-    /// Ends the journal in order: the next start has nothing to cut and no revision to skip.
-    ///
-    /// # Errors
-    /// As for [`sync`](Writer::sync): then the stop was not in order.
+    /// Shuts the journal down cleanly, so that the next startup needs no truncation and no revision jump. After an
+    /// error, the shutdown counts as unclean.
     pub fn close(mut self, now_ms: u64) -> Result<(), Error> {
         self.sync()?;
         self.room.shut();
         self.check_written()?;
         if self.start.is_some() {
-            // All is as the start has found it.
+            // No segment was created, so the directory is as startup found it.
             return Ok(());
         }
         self.write_kept_state()?;
@@ -399,10 +385,8 @@ impl Writer {
         self.sync()
     }
 
-    /// Writes one record, for which there is room.
-    ///
-    /// # Errors
-    /// [`Error::Unwritten`]: the disk has no space, and the record may be written again. All others are final.
+    /// Writes one record to reserved space. After [`Error::Unwritten`] the write can be retried; any other error is
+    /// fatal.
     fn write(&mut self, head: Head, body: &[&[u8]]) -> Result<u64, Error> {
         let salt = self.segment.salt();
         let padding = record::padding(u64::from(head.body_len));
@@ -418,18 +402,18 @@ impl Writer {
         Ok(head.record_bytes())
     }
 
-    /// Whether the disk has taken all that was to be appended.
+    /// Fails if any batches are still waiting for disk space.
     fn check_written(&self) -> Result<(), Error> {
         let Some(Unwritten { bytes, cause, .. }) = &self.unwritten else { return Ok(()) };
         Err(Error::Unwritten { file: self.segment.name(), needed: *bytes, cause: cause.clone() })
     }
 
     fn check(&self) -> Result<(), Error> {
-        // Not by the thread that makes a snapshot, should its failure be the first.
+        // If a snapshot failed first, reservations have not been stopped yet, so stop them here.
         self.snapshots.check().inspect_err(|error| self.room.fail(error))
     }
 
-    /// From here on nothing is tried any more.
+    /// Records a fatal error, after which every operation fails.
     fn fail(&mut self, error: Error) -> Error {
         self.room.fail(&error);
         self.snapshots.fail(error)

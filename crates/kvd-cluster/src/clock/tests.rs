@@ -155,7 +155,7 @@ fn a_leader_starts_at_the_agreed_time_after_a_long_outage() {
 #[test]
 fn a_quorum_of_clocks_must_agree() {
     assert_eq!(agreed(vec![5_000], 1), Some(5_000));
-    assert_eq!(agreed(vec![5_000, 1], 3), None, "one of two is wrong, and nobody knows which");
+    assert_eq!(agreed(vec![5_000, 1], 3), None, "two clocks that disagree are not a quorum");
     assert_eq!(agreed(vec![5_000, 9_000_000, 5_900], 3), Some(5_900));
     assert_eq!(agreed(vec![1, 5_000, 5_100, 5_200, 9_000], 5), Some(5_100));
     assert_eq!(agreed(vec![5_000], 3), None);

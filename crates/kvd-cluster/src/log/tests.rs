@@ -1,4 +1,4 @@
-//! openraft's own tests of a log, on this one; and that a vote is on disk before anyone is told of it.
+//! Runs openraft's storage test suite against the log, and checks that a vote is fsynced before it is acknowledged.
 
 use std::fmt::Debug;
 use std::io;
@@ -20,7 +20,7 @@ use crate::log_writer::Store;
 use crate::note::{At, Ballot, Remembered, from_bytes};
 use crate::types::{Entry, LogId, Outcome, StoredMembership, Types, Vote};
 
-/// No store beside the log.
+/// A stub store for testing the log on its own.
 struct Alone;
 
 impl Store for Alone {
@@ -39,16 +39,16 @@ fn open(disk: &SimDisk) -> Log {
     let options = Options { epoch: Epoch(1), entropy: 1, segment_bytes: 1 << 16, policy: Policy::Off };
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let writer = join(&disk, options, 1, 1).unwrap();
-    // Its thread ends with the last who can tell it something.
+    // The writer thread exits when the last sender of commands is dropped.
     Log::start(writer, disk, None, 16 << 20, Box::new(Alone)).unwrap().0
 }
 
-/// A log as openraft's tests want it. Their indexes begin with 0, and their logs anywhere; those of a cluster begin behind a
-/// snapshot, and so with 1 at least.
+/// Adapts the log to openraft's test suite. The suite counts indexes from 0 and may start a log anywhere, whereas a
+/// real log follows a snapshot and starts at 1 or later.
 #[derive(Clone)]
 struct Shifted {
     log: Log,
-    /// What was appended before the first entry, since a journal has no gap.
+    /// The number of filler entries before the first real entry, because a journal cannot have gaps.
     fillers: u64,
 }
 
@@ -127,7 +127,7 @@ impl RaftLogStorage<Types> for Shifted {
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        // What a snapshot would bring beyond the log's end.
+        // Append fillers for the entries that a snapshot would cover beyond the end of the log.
         let At { term, index } = At::from(&log_id);
         let next = self.log.get_log_state().await?.last_log_id.map_or(0, |last| last.index());
         self.log.append((next..=index).map(|index| filler(term, index + 1)), IOFlushed::noop()).await?;
@@ -135,12 +135,12 @@ impl RaftLogStorage<Types> for Shifted {
     }
 }
 
-/// A store that only knows how far it is.
+/// A state machine that only tracks the last applied entry and the membership.
 #[derive(Clone, Default)]
 struct Counter {
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// Shared with those who make it.
+    /// Shared with the snapshot builders.
     snapshot: Arc<Mutex<Option<SnapshotMetaOf<Types>>>>,
 }
 
@@ -203,25 +203,25 @@ impl StoreBuilder<Types, Shifted, Counter> for Builder {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn openraft_finds_nothing_wrong() {
+async fn openraft_storage_suite_passes() {
     Suite::test_all(Builder).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vote_is_on_disk_before_anyone_is_told() {
+async fn vote_is_fsynced_before_it_is_acknowledged() {
     assert_eq!(votes_after_power_cuts().await, [Some(VOTE); 10]);
     #[cfg(feature = "planted")]
     {
         crate::planted::plant(Some(crate::planted::Bug::VoteNotSynced));
         let found = votes_after_power_cuts().await;
         crate::planted::plant(None);
-        assert!(found.contains(&None), "a vote that is not synced is found: {found:?}");
+        assert!(found.contains(&None), "the test must detect a vote that was not fsynced: {found:?}");
     }
 }
 
 const VOTE: Ballot = Ballot { term: 3, member: 2, is_committed: false };
 
-/// What a member remembers of a vote whose power is cut right after others could hear of it.
+/// Returns the vote that survives each of ten simulated power failures right after the vote was acknowledged.
 async fn votes_after_power_cuts() -> [Option<Ballot>; 10] {
     let disk = SimDisk::new();
     let mut log = open(&disk);

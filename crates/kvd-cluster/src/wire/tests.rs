@@ -1,4 +1,5 @@
-//! Fixes the bytes of the messages between members. A rolling upgrade depends on them, so an existing line must never change.
+//! Golden tests for the encoding of messages between members. Rolling upgrades depend on these bytes, so an existing
+//! line must never change.
 
 use super::*;
 use crate::halt::Halt;

@@ -1,19 +1,16 @@
-//! From the bytes of one effect back to the effect. Knows nothing of the batch or the snapshot around it.
+//! Decodes a single effect from a batch or a snapshot.
 
 use bytes::{Buf, Bytes};
 use kvd_types::{ContentType, Database, Effect, Key, Reason};
 
 use super::{CLEAR, DELETE, HAS_EXPIRY, PUT, TYPE, Values, take};
 
-/// The next effect.
-///
-/// # Errors
-/// What is wrong with it, although its checksum is right.
+/// Decodes the next effect. Fails with a description if it is malformed.
 pub(crate) fn decode_effect<'a>(values: Values<'_>, from: &mut &'a [u8]) -> Result<Effect<'a>, &'static str> {
     decode_effect_head(from)?.with_value(|len| take(from, len).map(|value| values.of(value)))
 }
 
-/// An effect as it lies in its batch, but for the value of a put, which follows.
+/// An effect that borrows from its batch. A put's value follows in the batch and is not included.
 pub(crate) enum EffectHead<'a> {
     Put { database: Database, key: &'a [u8], content_type: &'a [u8], expires_at_ms: Option<u64>, value_len: usize },
     Delete { database: Database, key: &'a [u8], reason: Reason },
@@ -21,7 +18,7 @@ pub(crate) enum EffectHead<'a> {
 }
 
 impl<'a> EffectHead<'a> {
-    /// None for what is on all keys.
+    /// Returns the key, or `None` for a clear.
     pub(crate) fn key(&self) -> Option<&'a [u8]> {
         match self {
             EffectHead::Put { key, .. } | EffectHead::Delete { key, .. } => Some(key),
@@ -29,7 +26,7 @@ impl<'a> EffectHead<'a> {
         }
     }
 
-    /// The whole effect; `value` is asked for a put's, by its length.
+    /// Completes the effect. For a put, `value` is called with the value's length.
     pub(crate) fn with_value(
         self,
         value: impl FnOnce(usize) -> Result<Bytes, &'static str>,
@@ -42,7 +39,7 @@ impl<'a> EffectHead<'a> {
                 let key = decode_key(database, key)?;
                 let content_type = match content_type {
                     [] => None,
-                    text => Some(ContentType::new(text).map_err(|_| "a content type can't be one")?),
+                    text => Some(ContentType::new(text).map_err(|_| "a content type is invalid")?),
                 };
                 Ok(Effect::Put { key, value: value(value_len)?, content_type, expires_at_ms })
             }
@@ -54,13 +51,13 @@ impl<'a> EffectHead<'a> {
     }
 }
 
-/// As `decode_effect`, but for a put's value, which is not looked at.
+/// Decodes the next effect without reading a put's value.
 pub(crate) fn decode_effect_head<'a>(from: &mut &'a [u8]) -> Result<EffectHead<'a>, &'static str> {
     let (kind, flags, content_type_len, database) = {
         let head = take(from, 4)?;
         (head[0], head[1], head[2] as usize, head[3])
     };
-    let database = Database::new(database).ok_or("an effect is of a database above 15, which only a newer kvd has")?;
+    let database = Database::new(database).ok_or("an effect is on a database above 15, which requires a newer kvd")?;
     match kind {
         PUT => {
             let mut lengths = take(from, 8)?;
@@ -68,7 +65,7 @@ pub(crate) fn decode_effect_head<'a>(from: &mut &'a [u8]) -> Result<EffectHead<'
             let expires_at_ms = match flags {
                 0 => None,
                 HAS_EXPIRY => Some(take(from, 8)?.get_u64_le()),
-                other if other & TYPE != 0 => return Err("a value is no string, which only a newer kvd has"),
+                other if other & TYPE != 0 => return Err("a value is not a string, which requires a newer kvd"),
                 _ => return Err("a put has an unknown flag"),
             };
             let (key, content_type) = (take(from, key_len)?, take(from, content_type_len)?);
@@ -85,6 +82,6 @@ pub(crate) fn decode_effect_head<'a>(from: &mut &'a [u8]) -> Result<EffectHead<'
             Ok(EffectHead::Delete { database, key: take(from, key_len)?, reason })
         }
         CLEAR if flags == 0 && content_type_len == 0 => Ok(EffectHead::Clear(database)),
-        _ => Err("an effect is of an unknown kind"),
+        _ => Err("an effect has an unknown type"),
     }
 }

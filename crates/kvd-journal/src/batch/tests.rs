@@ -1,4 +1,4 @@
-//! Batches of any effects come back as they were, also when they are found piece by piece; whatever else is read is an error.
+//! Tests that batches round-trip, also when searched by key, and that malformed input is an error.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -14,7 +14,7 @@ fn database() -> impl Strategy<Value = Database> {
     prop_oneof![Just(0), 0u8..16].prop_map(|number| Database::new(number).unwrap())
 }
 
-/// Some are so large that they are not copied.
+/// Generates values, some of them large enough to be shared instead of copied.
 fn value() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         9 => vec(any::<u8>(), 0..300),
@@ -38,7 +38,7 @@ pub(crate) fn effect() -> impl Strategy<Value = Effect<'static>> {
 }
 
 #[test]
-fn short_commits_share_memory_and_long_ones_leave_none() {
+fn small_commits_share_a_buffer_and_large_ones_do_not_grow_it() {
     let mut space = Space::default();
     let mut encode = |value_bytes| {
         let value = vec![7; value_bytes].into();
@@ -70,7 +70,7 @@ fn a_database_above_15_is_an_error() {
 
 proptest! {
     #[test]
-    fn batches_come_back_as_they_were(
+    fn batches_round_trip(
         batches in vec((any::<u64>(), any::<Option<u64>>(), vec(effect(), 0..5)), 0..4),
     ) {
         let mut bytes = Vec::new();
@@ -94,7 +94,7 @@ proptest! {
     }
 
     #[test]
-    fn the_size_told_before_is_enough_and_hardly_more(
+    fn size_estimate_is_a_tight_upper_bound(
         time_ms in any::<Option<u64>>(),
         effects in vec(effect(), 0..5),
     ) {
@@ -114,7 +114,7 @@ proptest! {
     }
 
     #[test]
-    fn effects_are_found_by_their_keys_from_any_place(
+    fn effects_are_found_by_key_from_any_position(
         effects in vec(effect(), 0..6),
         wanted in any::<u8>(),
     ) {
@@ -129,14 +129,14 @@ proptest! {
             let mut again = place;
             let found = encoded.next_effect(&mut place, is_wanted);
             prop_assert_eq!(found.as_ref(), Some(&effect));
-            // A place can be come back to.
+            // Resuming from a saved position finds the same effect.
             prop_assert_eq!(encoded.next_effect(&mut again, is_wanted), found);
         }
         prop_assert_eq!(encoded.next_effect(&mut place, is_wanted), None);
     }
 
     #[test]
-    fn any_bytes_are_a_batch_or_an_error(bytes in vec(any::<u8>(), 0..100)) {
+    fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..100)) {
         if let Ok(Some(batch)) = RawBatch::next(&mut &bytes[..]) {
             batch.has_clear();
             batch.effects(Values::Copied).for_each(drop);
@@ -144,7 +144,7 @@ proptest! {
     }
 
     #[test]
-    fn a_batch_that_is_cut_is_an_error(effects in vec(effect(), 1..4), cut in any::<prop::sample::Index>()) {
+    fn truncated_batch_is_an_error(effects in vec(effect(), 1..4), cut in any::<prop::sample::Index>()) {
         let encoded = Encoded::new(&effects).unwrap();
         let len = 1 + cut.index(encoded.len() - 1);
         let bytes: Vec<u8> = encoded.parts().flatten().copied().collect();

@@ -1,4 +1,4 @@
-//! Entries come back as they were, from the memory of their leader and from bytes; whatever else is read is an error.
+//! Tests that Raft log entries round-trip, both in memory and through bytes, and that malformed input is an error.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -23,7 +23,7 @@ fn entry(note: &[u8], commits: &[EntryCommit]) -> Encoded {
 
 proptest! {
     #[test]
-    fn entries_come_back_as_they_were(note in vec(any::<u8>(), 0..40), commits in vec(commit(), 0..4)) {
+    fn entries_round_trip(note in vec(any::<u8>(), 0..40), commits in vec(commit(), 0..4)) {
         let entry = entry(&note, &commits);
         let bytes = entry.to_bytes();
         let read = Encoded::parse(&bytes).unwrap();
@@ -37,7 +37,7 @@ proptest! {
     }
 
     #[test]
-    fn the_room_of_its_commits_is_enough_for_an_entry(commits in vec(commit(), 1..4)) {
+    fn reservations_of_the_commits_cover_the_entry(commits in vec(commit(), 1..4)) {
         let note = [0; NOTE_BYTES_MAX];
         let reserved: usize = commits
             .iter()
@@ -47,12 +47,12 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_an_entry_or_an_error(bytes in vec(any::<u8>(), 0..100)) {
+    fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..100)) {
         let _ = Encoded::parse(&bytes.into());
     }
 
     #[test]
-    fn an_entry_that_is_changed_is_another_or_an_error(
+    fn corrupted_entry_never_panics(
         commits in vec(commit(), 0..3),
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
@@ -69,7 +69,8 @@ proptest! {
 }
 
 #[test]
-fn a_commit_without_entry_is_none() {
+fn plain_commit_is_not_an_entry() {
     let effect = Effect::Clear(kvd_types::Database::ZERO);
-    assert_eq!(Encoded::parse(&Encoded::new([&effect]).unwrap().to_bytes()).err(), Some("an entry has no note"));
+    assert_eq!(Encoded::parse(&Encoded::new([&effect]).unwrap().to_bytes()).err(), Some("an entry has no control \
+         data"));
 }

@@ -14,10 +14,8 @@ use crate::recover::{lock, lock_shared, one_store};
 use crate::segment::{Draft, HEADER_BYTES, Header, Place};
 use crate::snapshot::{self, Snapshot, SnapshotWriter, Snapshots};
 
-/// Returns whether a directory belongs to a cluster member. One intact segment header or snapshot is enough.
-///
-/// # Errors
-/// The directory or one of its files cannot be read, or has a newer format.
+/// Returns whether a directory belongs to a cluster member. One intact segment header or snapshot is enough. Fails if a
+/// file is unreadable or has a newer format.
 pub fn is_member(disk: &dyn Disk) -> Result<bool, Error> {
     let names = disk.list().map_err(Error::io("list", &disk.location()))?;
     if headers(disk, &names, &mut Vec::new())?.iter().any(|header| header.format >= crate::FORMAT_REPLICATED) {
@@ -66,10 +64,8 @@ pub fn read_member<T>(
     Ok((target, Salvaged { last, is_cut, damaged }))
 }
 
-/// Creates a standalone store at `revision` in an empty directory. `fill` adds its keys. After an error the directory is empty.
-///
-/// # Errors
-/// The directory is in use or has no space, or `fill` failed.
+/// Creates a standalone store at `revision` in an empty directory. `fill` adds its keys. After an error the directory
+/// is empty.
 pub fn create_store(
     to: &Arc<dyn Disk>,
     (epoch, entropy): (Epoch, u64),

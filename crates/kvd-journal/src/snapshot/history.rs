@@ -1,8 +1,5 @@
-//! What a snapshot has where history is kept: each key with its older versions, and what can't be told from the keys. Here is
-//! the form of both; knows nothing of how many versions are kept, nor for how long.
-//!
-//! # Source
-//! `docs/format.md`, "Snapshots with history".
+//! The encoding of snapshots with history: each key with its older versions, and metadata about the revisions. See
+//! "Snapshots with history" in `docs/format.md`.
 
 use bytes::{Buf, BufMut, Bytes};
 use kvd_types::{ContentType, Database, Key, Reason, Revision};
@@ -14,66 +11,60 @@ use crate::report::Jump;
 const PUT: u8 = 1;
 const GONE: u8 = 2;
 
-/// All versions of a key lie in one record, whose length has 32 bits: older ones than fit into this are left out, and the history
-/// is then cut.
+/// The size limit of one key's versions, which must fit in a record with a 32-bit length. Older versions are omitted,
+/// and the history is marked as truncated.
 const HISTORY_BYTES_MAX: usize = 1 << 30;
 
-/// The flag of a key of which versions before the oldest here were dropped.
+/// The flag bit of a key whose older versions were dropped.
 const IS_CUT: u8 = 1;
 
-/// The flags of a version: it has an expiry, it has its time.
+/// The flag bits of a version that has an expiry time or a timestamp.
 const HAS_EXPIRY: u8 = 1;
 const HAS_TIME: u8 = 2;
 
-/// A key and the versions that are kept of it.
+/// A key with its retained versions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History<'a> {
-    /// The key.
     pub key: Key<'a>,
-    /// Newest first, at least one. The newest may say that the key is gone.
+    /// At least one version, newest first. The newest may be a deletion.
     pub versions: Vec<Version>,
-    /// Whether there were older ones, which are not kept.
+    /// Whether older versions existed and were dropped.
     pub is_cut: bool,
 }
 
-/// A version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// The commit it comes from.
+    /// The revision of the commit that wrote this version.
     pub revision: Revision,
-    /// The time then by the system clock, in milliseconds since 1970, where it was kept.
+    /// The commit's wall-clock time in ms since the Unix epoch, if it was recorded.
     pub time_ms: Option<u64>,
-    /// What the key has.
     pub content: Content,
 }
 
-/// What a key has at a version.
+/// The state of a key in one version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// A value.
     Put {
-        /// Its bytes.
         value: Bytes,
-        /// Stored with it.
         content_type: Option<ContentType>,
-        /// When it goes by itself, in milliseconds since 1970; none for never.
+        /// The expiry time in ms since the Unix epoch, if any.
         expires_at_ms: Option<u64>,
     },
-    /// None, for this reason.
+    /// The key was deleted for this reason.
     Gone(Reason),
 }
 
-/// What is known of revisions, beside the keys.
+/// The revision metadata of a snapshot with history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Past {
-    /// What keys that have no version at or before it had before this revision is not known.
+    /// The revision at which the history starts. A key's earlier state is unknown unless it has a version at or before
+    /// this revision.
     pub begins: Revision,
-    /// Oldest first.
     pub jumps: Vec<Jump>,
 }
 
 impl History<'static> {
-    /// Its newest version, if that is a value.
+    /// Converts the newest version to an entry, or returns `None` if it is a deletion.
     pub(super) fn into_entry(self) -> Option<Entry<'static>> {
         let Version { revision, content, .. } = self.versions.into_iter().next()?;
         match content {
@@ -90,7 +81,7 @@ impl History<'_> {
         self.encode_up_to(HISTORY_BYTES_MAX, to);
     }
 
-    /// At least the newest version, and as many older ones as fit.
+    /// Encodes the newest version, and as many older ones as fit in `bytes_max`.
     fn encode_up_to(&self, bytes_max: usize, to: &mut Vec<u8>) {
         let mut bytes = 0;
         let fits = |version: &&Version| {
@@ -101,8 +92,8 @@ impl History<'_> {
         let count = self.versions.iter().take_while(fits).count();
         let is_cut = self.is_cut || count < self.versions.len();
         to.put_slice(&[if is_cut { IS_CUT } else { 0 }, self.key.database().number(), 0, 0]);
-        to.put_u32_le(u32::try_from(self.key.len()).expect("a key is short"));
-        to.put_u32_le(u32::try_from(count).expect("each has more than one byte"));
+        to.put_u32_le(u32::try_from(self.key.len()).expect("a key's length fits in 32 bits"));
+        to.put_u32_le(u32::try_from(count).expect("the size limit bounds the number of versions"));
         to.put_slice(self.key.as_bytes());
         self.versions[..count].iter().for_each(|version| version.encode(to));
     }
@@ -114,7 +105,7 @@ impl History<'_> {
             _ => return Err("a history has an unknown flag"),
         };
         let database =
-            Database::new(database).ok_or("a history is of a database above 15, which only a newer kvd has")?;
+            Database::new(database).ok_or("a history is in a database above 15, which requires a newer kvd")?;
         let mut lengths = take(from, 8)?;
         let (key_len, count) = (lengths.get_u32_le() as usize, lengths.get_u32_le());
         let key = Key::new(take(from, key_len)?.to_vec()).map_err(|_| "a key is too long")?.in_database(database);
@@ -131,7 +122,7 @@ impl History<'_> {
 }
 
 impl Version {
-    /// What it comes to at most.
+    /// Returns an upper bound on the encoded size.
     fn bytes_max(&self) -> usize {
         const HEAD: usize = 32;
         match &self.content {
@@ -152,7 +143,7 @@ impl Version {
                 let expiry = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
                 to.put_slice(&[PUT, time | expiry, content_type_len, 0]);
                 to.put_u32_le(
-                    u32::try_from(value.len()).expect("it came through a journal, whose batches are shorter"),
+                    u32::try_from(value.len()).expect("a value is smaller than the batch size limit"),
                 );
                 [self.time_ms, *expires_at_ms].into_iter().flatten().for_each(|at| to.put_u64_le(at));
                 to.put_slice(content_type);
@@ -182,9 +173,9 @@ impl Version {
                 let (time_ms, expires_at_ms) = (optional(HAS_TIME, from)?, optional(HAS_EXPIRY, from)?);
                 let content_type = match take(from, usize::from(third))? {
                     [] => None,
-                    text => Some(ContentType::new(text).map_err(|_| "a content type can't be one")?),
+                    text => Some(ContentType::new(text).map_err(|_| "a content type is invalid")?),
                 };
-                // Copied, as in a batch.
+                // Copy the value so that it does not pin the chunk's buffer.
                 let value = Bytes::copy_from_slice(take(from, value_len)?);
                 Ok(Version { revision, time_ms, content: Content::Put { value, content_type, expires_at_ms } })
             }
@@ -197,7 +188,7 @@ impl Version {
                 };
                 Ok(Version { revision, time_ms: optional(HAS_TIME, from)?, content: Content::Gone(reason) })
             }
-            _ => Err("a version is of an unknown kind"),
+            _ => Err("a version has an unknown type"),
         }
     }
 }
@@ -213,11 +204,10 @@ impl Past {
         bytes
     }
 
-    /// # Errors
-    /// What is wrong with it, although its checksum is right.
+    /// Decodes a record body with `count` jumps. Fails with a description if it is malformed.
     pub(crate) fn parse(mut from: &[u8], count: u32) -> Result<Past, &'static str> {
         if from.len() as u64 != 8 + 16 * u64::from(count) {
-            return Err("the past has another length than it says");
+            return Err("the history metadata has the wrong length");
         }
         let begins = Revision(from.get_u64_le());
         let jumps = (0..count).map(|_| Jump { from: Revision(from.get_u64_le()), to: Revision(from.get_u64_le()) });
@@ -225,10 +215,7 @@ impl Past {
     }
 }
 
-/// The histories of a chunk, one after the other.
-///
-/// # Errors
-/// What is wrong with it, although its checksum is right.
+/// Decodes the `count` histories of a chunk. Fails with a description if it is malformed.
 pub(crate) fn decode_histories(mut body: &[u8], count: u32) -> Result<Vec<History<'static>>, &'static str> {
     let mut histories = Vec::new();
     while !body.is_empty() {
@@ -237,7 +224,7 @@ pub(crate) fn decode_histories(mut body: &[u8], count: u32) -> Result<Vec<Histor
     if histories.len() == count as usize {
         Ok(histories)
     } else {
-        Err("a chunk has another number of keys than it says")
+        Err("a chunk's key count does not match its header")
     }
 }
 
@@ -277,19 +264,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn histories_come_back_as_they_were(histories in vec(history(), 0..4)) {
+        fn histories_round_trip(histories in vec(history(), 0..4)) {
             let count = histories.len() as u32;
             prop_assert_eq!(decode_histories(&encoded(&histories), count), Ok(histories));
         }
 
         #[test]
-        fn a_history_that_is_cut_is_an_error(history in history(), cut in any::<prop::sample::Index>()) {
+        fn truncated_encoding_is_an_error(history in history(), cut in any::<prop::sample::Index>()) {
             let bytes = encoded(&[history]);
             prop_assert!(decode_histories(&bytes[..1 + cut.index(bytes.len() - 1)], 1).is_err());
         }
 
         #[test]
-        fn any_bytes_are_histories_or_an_error(bytes in vec(any::<u8>(), 0..100)) {
+        fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..100)) {
             let _ = decode_histories(&bytes, 1);
         }
     }
@@ -306,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_cut() {
+    fn versions_over_the_size_limit_are_dropped() {
         let content = || Content::Put { value: vec![7; 100].into(), content_type: None, expires_at_ms: None };
         let version = |revision| Version { revision: Revision(revision), time_ms: None, content: content() };
         let history = History { key: Key::empty(), versions: vec![version(3), version(2), version(1)], is_cut: false };
@@ -320,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_past_comes_back_as_it_was() {
+    fn history_metadata_round_trips() {
         let jump = |from, to| Jump { from: Revision(from), to: Revision(to) };
         let past = Past { begins: Revision(3), jumps: vec![jump(5, 9), jump(11, 20)] };
         let bytes = past.to_bytes();

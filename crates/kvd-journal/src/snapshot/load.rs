@@ -1,6 +1,7 @@
-//! Reading a snapshot: first its heads, which say where everything is; then its chunks, each by itself and once, by as many
-//! threads as the caller likes. A snapshot has no torn end, since it has its name only when it is whole: whatever is wrong is
-//! damage, and shows at the latest when the chunk that has it is read.
+//! Reads a snapshot: first the record headers, and then the chunks, which any number of threads can load in parallel.
+//!
+//! A snapshot gets its final name only when it is complete, so it cannot have a torn tail. Any invalid data is damage,
+//! and is detected at the latest when its chunk is read.
 
 use std::sync::Arc;
 
@@ -13,44 +14,44 @@ use crate::error::Error;
 use crate::group::Group;
 use crate::record::{HEAD_BYTES, Head, Kind};
 
-/// A snapshot whose heads are all right.
+/// An open snapshot whose record headers have been validated.
 #[derive(Clone)]
 pub struct Snapshot {
     file: Arc<dyn DiskFile>,
     name: Arc<str>,
     header: Header,
-    /// The chunks of entries, each with where it is.
+    /// The offset and header of each chunk of entries.
     chunks: Vec<(u64, Head)>,
-    /// The groups of the tail.
+    /// The offset and header of each group in the tail.
     groups: Vec<(u64, Head)>,
-    /// R1.
+    /// The revision at which the snapshot ends (R1).
     end: Revision,
     now_ms: u64,
     sums: Sums,
-    /// Of one with history.
+    /// Present if the snapshot has history.
     past: Option<Past>,
-    /// Of a member's.
+    /// Present if the snapshot belongs to a cluster member.
     shared: Option<SharedState>,
 }
 
-/// Keys of a snapshot, as they were read: their checksum is right.
+/// A chunk of a snapshot's keys whose checksum has been verified.
 pub struct Chunk {
     file: Arc<str>,
-    /// Of the record, in the file.
+    /// The record's offset in the file.
     offset: u64,
     count: u32,
-    /// Whether its keys have their older versions.
+    /// Whether the keys include their older versions.
     has_history: bool,
     body: Bytes,
 }
 
 impl Snapshot {
-    /// Opens the snapshot that ends at `revision`, and reads all of it but the bodies.
+    /// Opens the snapshot that ends at `revision` and validates its structure, without reading the chunks.
     pub(crate) fn open(disk: &dyn Disk, revision: Revision) -> Result<Snapshot, Error> {
         Snapshot::open_as(disk, &name(revision), revision)
     }
 
-    /// The same under another name.
+    /// Opens the snapshot that ends at `revision` from the file `name`.
     pub(super) fn open_as(disk: &dyn Disk, name: &str, revision: Revision) -> Result<Snapshot, Error> {
         let name = name.to_owned();
         let file = disk.open(&name).map_err(Error::reading("open", &name, 0))?;
@@ -83,12 +84,12 @@ impl Snapshot {
                     found.batches += u64::from(head.count);
                 }
                 Kind::Trailer => break head,
-                _ => return Err(damaged(offset, "a record has no place here")),
+                _ => return Err(damaged(offset, "a record has an unexpected type or position")),
             }
             offset += head.record_bytes();
         };
         if size != offset + trailer.record_bytes() {
-            return Err(damaged(offset, "bytes follow its end"));
+            return Err(damaged(offset, "there are extra bytes after its trailer"));
         }
         let (file, name) = (Arc::from(file), Arc::from(name));
         let (now_ms, sums) = (trailer.now_ms, found);
@@ -112,23 +113,23 @@ impl Snapshot {
         if is_whole && trailer.revision == revision {
             Ok(snapshot)
         } else {
-            Err(snapshot.damaged(offset, "its sums are not those of what it holds"))
+            Err(snapshot.damaged(offset, "its trailer does not match its contents"))
         }
     }
 
-    /// Reads all of it, and keeps nothing.
+    /// Verifies the snapshot by decoding all of it.
     pub(crate) fn check(&self) -> Result<(), Error> {
         (0..self.chunks_count())
             .try_for_each(|index| self.chunk(index)?.entries().try_for_each(|entry| entry.map(drop)))?;
         self.tail().try_for_each(|group| group?.check())
     }
 
-    /// R1: the revision whose state it is, once its tail is replayed.
+    /// Returns the revision (R1) that the store has after loading the entries and replaying the tail.
     pub fn revision(&self) -> Revision {
         self.end
     }
 
-    /// The time at R1, in ms.
+    /// Returns the time at the snapshot's end, in ms since the Unix epoch.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
@@ -137,18 +138,12 @@ impl Snapshot {
         self.header.epoch
     }
 
-    /// Bytes of the file, for another member that is to have it.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Returns the size of the file, for a transfer to another member.
     pub fn file_bytes(&self) -> Result<u64, Error> {
         self.file.size().map_err(Error::reading("measure", &self.name, 0))
     }
 
-    /// Reads some of them.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Reads raw bytes of the file at `offset`, for a transfer to another member.
     pub fn read_file(&self, offset: u64, to: &mut [u8]) -> Result<(), Error> {
         self.file.read_at(offset, to).map_err(Error::reading("read", &self.name, offset))
     }
@@ -157,44 +152,40 @@ impl Snapshot {
         &self.name
     }
 
-    /// Whether it has keys or effects of other databases than 0.
+    /// Returns whether the snapshot has keys or effects in databases other than 0.
     pub fn has_databases(&self) -> bool {
         self.header.has_databases
     }
 
-    /// Keys in it.
+    /// Returns the number of keys.
     pub fn entries_count(&self) -> u64 {
         self.sums.entries
     }
 
-    /// Bytes of the entries: of each its key, value and content type, and [some more](crate::ENTRY_BYTES).
+    /// Returns the encoded size of the entries: their keys, values, content types and [overhead](crate::ENTRY_BYTES).
     pub fn entries_bytes(&self) -> u64 {
         self.chunks.iter().map(|(_, head)| u64::from(head.body_len)).sum()
     }
 
-    /// Chunks of entries. Each can be loaded for itself, on any thread and in any order; no key is in two.
+    /// Returns the number of chunks. Each key is in exactly one chunk, so chunks can be loaded on any thread and in any
+    /// order.
     pub fn chunks_count(&self) -> usize {
         self.chunks.len()
     }
 
-    /// What is known of revisions beside the keys; none where no history was kept.
+    /// Returns the history metadata, or `None` if the snapshot has no history.
     pub fn past(&self) -> Option<&Past> {
         self.past.as_ref()
     }
 
-    /// What the members of a cluster know at its end; none where the store was no member. Its own revision is then an index of
-    /// the log.
+    /// Returns the cluster's replicated metadata, or `None` for a standalone server. In a member's snapshot, `revision`
+    /// is a log index.
     pub fn shared(&self) -> Option<&SharedState> {
         self.shared.as_ref()
     }
 
-    /// Reads and checks one chunk.
-    ///
-    /// # Errors
-    /// Damage, or it can't be read.
-    ///
-    /// # Panics
-    /// From [`chunks_count`](Snapshot::chunks_count) on.
+    /// Reads a chunk and verifies its checksum. Panics unless `index` is below
+    /// [`chunks_count`](Snapshot::chunks_count).
     pub fn chunk(&self, index: usize) -> Result<Chunk, Error> {
         let record = &self.chunks[index];
         let body = self.body(record)?;
@@ -202,7 +193,7 @@ impl Snapshot {
         Ok(Chunk { file: Arc::clone(&self.name), offset: record.0, count: record.1.count, has_history, body })
     }
 
-    /// The batches after R0 up to R1, in order; to be applied after all entries are loaded.
+    /// Iterates over the batches committed during the scan (after R0, up to R1). Apply them after loading all entries.
     pub fn tail(&self) -> impl Iterator<Item = Result<Group, Error>> {
         self.groups.iter().map(|record| {
             let (offset, head) = record;
@@ -210,13 +201,13 @@ impl Snapshot {
         })
     }
 
-    /// The body of a record, without its padding.
+    /// Reads and verifies a record's body, and returns it without padding.
     fn body(&self, (offset, head): &(u64, Head)) -> Result<Bytes, Error> {
         let mut body = vec![0; head.record_bytes() as usize - HEAD_BYTES];
         let read = self.file.read_at(offset + HEAD_BYTES as u64, &mut body);
         read.map_err(Error::reading("read", &self.name, *offset))?;
         if self.header.salt().sum(*offset, [&body[..]]) != head.body_sum {
-            return Err(self.damaged(*offset, "the checksum of a record's body is wrong"));
+            return Err(self.damaged(*offset, "a record's body has a wrong checksum"));
         }
         let mut body = Bytes::from(body);
         body.truncate(head.body_len as usize);
@@ -229,20 +220,14 @@ impl Snapshot {
 }
 
 impl Chunk {
-    /// The keys with their older versions; none where they have been stored without.
-    ///
-    /// # Errors
-    /// Damage.
+    /// Decodes the keys with their older versions, or returns `None` if the snapshot has no history.
     pub fn histories(&self) -> Result<Option<Vec<History<'static>>>, Error> {
         let decode = || decode_histories(&self.body, self.count).map_err(|what| self.damaged(what));
         self.has_history.then(decode).transpose()
     }
 
-    /// The keys that have a value, without older versions, one after the other. A value that is kept may keep all of the chunk's
-    /// bytes, but for one of [`COPIED_BYTES_MIN`](crate::COPIED_BYTES_MIN) or more.
-    ///
-    /// # Errors
-    /// Damage, which ends them.
+    /// Iterates over the newest version of each key that has a value, stopping at the first damage. Retaining a value
+    /// smaller than [`COPIED_BYTES_MIN`](crate::COPIED_BYTES_MIN) may keep the chunk's entire buffer alive.
     pub fn entries(&self) -> impl Iterator<Item = Result<Entry<'_>, Error>> {
         let (histories, failure) = match self.histories() {
             Ok(histories) => (histories.unwrap_or_default(), None),
@@ -259,10 +244,10 @@ impl Chunk {
     }
 }
 
-/// The head at `offset` of a file of `size` bytes, which has room for its body too.
+/// Reads the record header at `offset`, and checks that the record fits in a file of `size` bytes.
 fn read_head(file: &dyn DiskFile, name: &str, size: u64, header: &Header, offset: u64) -> Result<Head, Error> {
     let damaged = |what: &str| Error::damaged(name, offset, what);
-    let too_long = || damaged("a record reaches beyond the file's end");
+    let too_long = || damaged("a record extends past the end of the file");
     let body_at = offset.saturating_add(HEAD_BYTES as u64);
     if body_at > size {
         return Err(too_long());
@@ -270,6 +255,6 @@ fn read_head(file: &dyn DiskFile, name: &str, size: u64, header: &Header, offset
     let mut bytes = [0; HEAD_BYTES];
     file.read_at(offset, &mut bytes).map_err(Error::reading("read", name, offset))?;
     let head = Head::parse(&bytes, header.salt(), offset)
-        .ok_or_else(|| damaged("the checksum of a record's head is wrong"))?;
+        .ok_or_else(|| damaged("a record's header has a wrong checksum"))?;
     if offset + head.record_bytes() > size { Err(too_long()) } else { Ok(head) }
 }

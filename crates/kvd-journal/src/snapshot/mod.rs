@@ -1,9 +1,5 @@
-//! A snapshot: one file with the newest version of each key, and the batches that went on meanwhile. Here is its format,
-//! with that of older versions in `history`; `write` makes it, `load` reads it. Knows nothing of where entries come from or go
-//! to.
-//!
-//! # Source
-//! `docs/format.md`, "Snapshots".
+//! The snapshot format: one file with the newest version of each key, followed by the batches that were committed
+//! during the scan. See "Snapshots" in `docs/format.md`.
 
 mod history;
 mod load;
@@ -27,33 +23,30 @@ use crate::error::Error;
 use crate::record::Salt;
 use crate::segment;
 
-/// Bytes of a header; the first record follows.
+/// The size of a snapshot header, which the first record follows.
 pub(crate) const HEADER_BYTES: u64 = 32;
 
 const MAGIC: &[u8; 8] = b"kvdsnap\0";
 
-/// What an entry takes beside its key, its value and what few have: its revision, its kind and two lengths.
+/// The fixed overhead of a snapshot entry: its revision, its type and two lengths.
 pub const ENTRY_BYTES: u64 = 20;
 
-/// A snapshot that is not finished yet.
+/// The temporary name of a snapshot that is being written.
 const DRAFT: &str = "snapshot.new";
 
 /// The temporary name of a snapshot whose directory entry is being rewritten. It differs from `DRAFT`, because a member of a
 /// cluster purges while it writes the next snapshot.
 const RENAMING: &str = "renamed.new";
 
-/// One key of a snapshot: its newest version.
+/// The newest version of a key, as stored in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// The key.
     pub key: Key<'a>,
-    /// Its value.
     pub value: Bytes,
-    /// Stored with it.
     pub content_type: Option<ContentType>,
-    /// When it goes by itself, in milliseconds since 1970; none for never.
+    /// The expiry time in ms since the Unix epoch, if any.
     pub expires_at_ms: Option<u64>,
-    /// The commit it comes from.
+    /// The revision of the commit that wrote this version.
     pub revision: Revision,
 }
 
@@ -63,7 +56,6 @@ impl Entry<'_> {
         encode_put(to, &self.key, &self.value, self.content_type.as_ref(), self.expires_at_ms);
     }
 
-    /// The same entry, owning its key.
     pub(crate) fn into_owned(self) -> Entry<'static> {
         let Entry { key, value, content_type, expires_at_ms, revision } = self;
         Entry { key: key.into_owned(), value, content_type, expires_at_ms, revision }
@@ -77,22 +69,22 @@ impl<'a> Entry<'a> {
             Effect::Put { key, value, content_type, expires_at_ms } => {
                 Ok(Entry { key, value, content_type, expires_at_ms, revision })
             }
-            _ => Err("an entry is no put"),
+            _ => Err("an entry is not a put"),
         }
     }
 }
 
-/// What a snapshot says of itself at its begin.
+/// A snapshot header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     epoch: Epoch,
-    /// R0: the newest revision when the walk began.
+    /// The last revision when the scan started (R0).
     begin: Revision,
-    /// A number that only the file tells.
+    /// A random number that salts the file's checksums.
     secret: u32,
-    /// Of which version of the format its records are, databases aside: 1 to 3.
+    /// The format version of the records, from 1 to 3, without the increment for databases.
     format: u32,
-    /// It has keys or effects of other databases than 0.
+    /// Whether the snapshot has keys or effects in databases other than 0.
     has_databases: bool,
 }
 
@@ -122,18 +114,18 @@ impl Header {
         Ok(Header { epoch, begin, secret: from.get_u32_le(), format, has_databases })
     }
 
-    /// The file's salt and R0, for readers of its records.
+    /// Returns the file's checksum salt and the revision at which the scan started.
     pub(crate) fn describe(&self) -> (Salt, Revision) {
         (self.salt(), self.begin)
     }
 }
 
-/// The sums at a snapshot's end.
+/// The totals in a snapshot's trailer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sums {
-    /// Keys, those included that only have older versions.
+    /// The number of keys, including deleted keys that only have history.
     pub(crate) entries: u64,
-    /// Batches of the tail.
+    /// The number of batches in the tail.
     pub(crate) batches: u64,
 }
 
@@ -150,14 +142,14 @@ impl Sums {
     }
 }
 
-/// The entries of a chunk, one after the other; the first thing that is wrong, although the checksum is right, ends them.
+/// Iterates over the `count` entries of a chunk, stopping after the first error.
 pub(crate) fn decode_entries(whole: &Bytes, count: u32) -> impl Iterator<Item = Result<Entry<'_>, &'static str>> {
     let (mut body, mut left) = (&whole[..], count);
     std::iter::from_fn(move || {
         if body.is_empty() || left == 0 {
             let is_right = body.is_empty() && left == 0;
             (body, left) = (&[], 0);
-            return (!is_right).then_some(Err("a chunk has another number of entries than it says"));
+            return (!is_right).then_some(Err("a chunk's entry count does not match its header"));
         }
         left -= 1;
         let entry = Entry::decode(Values::Shared(whole), &mut body);
@@ -168,10 +160,8 @@ pub(crate) fn decode_entries(whole: &Bytes, count: u32) -> impl Iterator<Item = 
     })
 }
 
-/// Whether the snapshot is there and begins as one: it may have been cut to nothing since it was read.
-///
-/// # Errors
-/// A shortage, which says nothing of the file.
+/// Returns whether the snapshot still exists with a valid header; it may have been truncated since it was verified.
+/// Fails only on a lack of file descriptors or memory.
 pub(crate) fn has_header(disk: &dyn Disk, revision: Revision) -> Result<bool, Error> {
     let name = name(revision);
     let file = disk.open(&name).map_err(Error::reading("open", &name, 0));
@@ -181,12 +171,12 @@ pub(crate) fn has_header(disk: &dyn Disk, revision: Revision) -> Result<bool, Er
     }
 }
 
-/// The name of the snapshot that ends at `revision`.
+/// Returns the file name of the snapshot that ends at `revision`.
 pub(crate) fn name(revision: Revision) -> String {
     format!("{:020}.snapshot", revision.0)
 }
 
-/// The revisions of the snapshots in a directory, rising.
+/// Returns the revisions of the snapshots among `names`, in ascending order.
 pub(crate) fn revisions(names: &[String]) -> Vec<Revision> {
     let mut revisions: Vec<Revision> =
         names.iter().filter_map(|name| segment::number_in(name, ".snapshot")).map(Revision).collect();
@@ -194,7 +184,7 @@ pub(crate) fn revisions(names: &[String]) -> Vec<Revision> {
     revisions
 }
 
-/// Removes what an interrupted process left unfinished.
+/// Removes the temporary snapshot files left by an interrupted process.
 pub(crate) fn remove_leftover(disk: &dyn Disk) -> Result<(), Error> {
     segment::remove_leftover(disk, DRAFT)?;
     segment::remove_leftover(disk, RENAMING)?;

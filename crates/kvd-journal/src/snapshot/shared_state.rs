@@ -1,19 +1,16 @@
-//! What the snapshot of a cluster's member has beside the keys. Here is its form; what the members know is theirs.
-//!
-//! # Source
-//! `docs/format.md`, "Snapshots of members".
+//! The cluster metadata in a member's snapshot. See "Snapshots of members" in `docs/format.md`.
 
 use bytes::{Buf, Bytes};
 use kvd_types::Revision;
 
 use crate::batch::take;
 
-/// What all members of a cluster know at one index of their log, beside the keys.
+/// The replicated state other than keys, as of one Raft log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedState {
-    /// The newest commit's: a log's index counts entries, each with any number of commits.
+    /// The revision of the last commit. It differs from the log index, because an entry holds any number of commits.
     pub revision: Revision,
-    /// What the members say.
+    /// The cluster's metadata, which is opaque to the journal.
     pub note: Bytes,
 }
 

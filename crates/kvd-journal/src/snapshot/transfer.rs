@@ -1,5 +1,5 @@
-//! A snapshot on its way from one member of a cluster to another: the bytes of its file. Owns that it gets its name only when it
-//! is whole and on disk; knows nothing of what carries it.
+//! Receives a snapshot file from another cluster member. The file gets its final name only after it has been fsynced
+//! and verified.
 
 use std::io::IoSlice;
 
@@ -10,24 +10,21 @@ use super::{Snapshot, Snapshots, name, revisions};
 use crate::disk::DiskFile;
 use crate::error::Error;
 
-/// One that is not whole yet. Another name than that of a snapshot being made here.
+/// The temporary name of a snapshot that is being received. It differs from the name of one being written locally.
 pub(super) const ARRIVING: &str = "received.new";
 
-/// A snapshot that another member sends. Dropped before its end, it is gone.
+/// A snapshot that is being received from another member. Dropping it unfinished removes the file.
 pub struct Arriving {
     snapshots: Snapshots,
     file: Box<dyn DiskFile>,
-    /// Bytes that have come, and those of them that are on disk.
+    /// The number of bytes received, of which `synced` have been fsynced.
     bytes: u64,
     synced: u64,
     is_finished: bool,
 }
 
 impl Snapshots {
-    /// The newest snapshot that is whole, if there is one.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Opens the newest snapshot whose structure is valid, if there is one.
     pub fn newest(&self) -> Result<Option<Snapshot>, Error> {
         let names = self.disk().list().map_err(Error::trying("list", &self.disk().location()))?;
         for revision in revisions(&names).into_iter().rev() {
@@ -39,10 +36,7 @@ impl Snapshots {
         Ok(None)
     }
 
-    /// Begins to take a snapshot from another member, one at a time.
-    ///
-    /// # Errors
-    /// No room, or what the operating system says.
+    /// Starts receiving a snapshot from another member. Only one transfer may run at a time.
     pub fn receive(&self) -> Result<Arriving, Error> {
         self.check()?;
         crate::segment::remove_leftover(self.disk(), ARRIVING)?;
@@ -52,10 +46,7 @@ impl Snapshots {
 }
 
 impl Arriving {
-    /// The next bytes of the file.
-    ///
-    /// # Errors
-    /// No room, or what the operating system says: drop it.
+    /// Appends the next bytes of the file. After an error, drop the transfer.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         let written = self.file.write_at(self.bytes, &mut [IoSlice::new(bytes)]);
         written.map_err(Error::growing("write", ARRIVING, self.bytes + bytes.len() as u64))?;
@@ -67,33 +58,32 @@ impl Arriving {
         Ok(())
     }
 
-    /// All has come: from the next start on the store is what the snapshot holds, and the log goes on behind `end`, its index.
+    /// Verifies the snapshot and installs it. The next startup loads it and continues the log after index `end`.
     ///
-    /// # Errors
-    /// It is damaged, of another store or no member's; no room, or what the operating system says. Then there is none. If its
-    /// name can't be made durable, the journal has failed too.
+    /// Fails without installing it if it is damaged, belongs to another store or to a standalone server, or an I/O
+    /// error occurs. If the directory fsync fails, the journal fails too.
     pub fn finish(mut self, end: Revision) -> Result<(), Error> {
         let disk = self.snapshots.disk();
         self.file.sync().map_err(Error::growing("sync", ARRIVING, self.bytes))?;
         let snapshot = Snapshot::open_as(disk, ARRIVING, end)?;
         snapshot.check()?;
         if snapshot.epoch() != self.snapshots.epoch() {
-            return Err(Error::damaged(ARRIVING, 0, "it is of another store"));
+            return Err(Error::damaged(ARRIVING, 0, "it belongs to another store"));
         }
         if snapshot.shared().is_none() {
-            return Err(Error::damaged(ARRIVING, 0, "it is of a store that is no member of a cluster"));
+            return Err(Error::damaged(ARRIVING, 0, "it belongs to a standalone server, not to a cluster member"));
         }
         let name = name(end);
         disk.rename(ARRIVING, &name).map_err(Error::growing("name", &name, self.bytes))?;
         self.is_finished = true;
-        self.snapshots.sync_dir("make the name durable of", &name)
+        self.snapshots.sync_dir("fsync the directory entry of", &name)
     }
 }
 
 impl Drop for Arriving {
     fn drop(&mut self) {
         if !self.is_finished {
-            // As for one that is made here: the next one and the next start try again, and say why they can't.
+            // If this fails, the next transfer or startup retries the removal and reports the error.
             let _ = self.snapshots.disk().remove(ARRIVING);
         }
     }

@@ -1,5 +1,5 @@
-//! Making a snapshot: entries in chunks, the journal's batches since it began, the sums; then a name, durably. Reads the
-//! tail from the journal's own files; walks no index and waits for no sync.
+//! Writes a snapshot: the entries in chunks, the tail copied from the journal's files, and a trailer. The file is then
+//! fsynced and renamed. The caller scans the keys and waits for the journal's fsync.
 
 use std::io::IoSlice;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -14,68 +14,69 @@ use crate::purge::{self, Purged};
 use crate::record::{self, Head, Kind};
 use crate::{read, recover, segment};
 
-/// Bytes of a chunk from which on the next entry begins another.
+/// The size at which a chunk is written out and a new one is started.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Bytes after which what was written is put on disk. All of it at the end would keep the disk busy at full speed for seconds,
-/// and everyone else waiting: `docs/bench/tables.md`, "Gets during a snapshot".
+/// A snapshot is fsynced each time this many bytes were written. One fsync at the end would saturate the disk for
+/// seconds and stall other I/O; see "Gets during a snapshot" in `docs/bench/tables.md`.
 pub(super) const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 
-/// Makes snapshots beside a journal that is in use, one at a time.
+/// Creates and purges the snapshots of a directory whose journal is in use. Only one snapshot may be written at a time.
 #[derive(Clone)]
 pub struct Snapshots {
     disk: Arc<dyn Disk>,
-    /// Keeps the directory from others for as long as something may be written.
+    /// Keeps the directory locked for as long as anything may be written.
     _lock: Arc<dyn DiskLock>,
     epoch: Epoch,
     entropy: u64,
-    /// Snapshots that this process has read and found whole: a purge need not read them again.
+    /// The snapshots that this process has verified, which a purge need not read again.
     whole: Arc<Mutex<Vec<Revision>>>,
-    /// The newest revision that the start found. Snapshots up to it are of earlier processes.
+    /// The last revision found at startup. Snapshots up to it were written by earlier processes.
     found: Revision,
-    /// One of them whose name this process has made durable.
+    /// A snapshot from an earlier process whose name this process has made durable.
     named_anew: Arc<Mutex<Option<Revision>>>,
-    /// Held while a purge renames and removes files, so that no other purge or check sees it half done.
+    /// Held while a purge renames and removes files, so that no other purge or check sees a partial result.
     purging: Arc<Mutex<()>>,
-    /// One at a time: who syncs after one that has failed must know of it.
+    /// Serializes directory fsyncs, so that each one sees whether an earlier one failed.
     syncing_dir: Arc<Mutex<()>>,
-    /// The first failure in the directory, the journal's or a snapshot's: the kernel may take what was not synced for clean, so
-    /// nothing is tried after it.
+    /// The first fatal error of the journal or a snapshot. Nothing is attempted after it, because the kernel may have
+    /// marked unwritten pages as clean.
     failed: Arc<OnceLock<String>>,
 }
 
-/// A snapshot that is being made. Dropped before its end, it is gone.
+/// A snapshot that is being written. Dropping it unfinished removes the file.
 pub struct SnapshotWriter {
-    /// As in `Snapshots`, with its lock.
+    /// Also keeps the directory locked.
     snapshots: Snapshots,
     file: Box<dyn DiskFile>,
     header: Header,
-    /// Where the next record comes, in bytes.
+    /// The file offset of the next record.
     offset: u64,
-    /// Up to here it is on disk.
+    /// The offset up to which the file has been fsynced.
     synced: u64,
     /// The body of the next record.
     chunk: Vec<u8>,
-    /// Entries or batches in it.
+    /// The number of entries or batches in `chunk`.
     count: u32,
-    /// The first revision in it, of batches,
+    /// The revision of the first batch in `chunk`.
     first: Revision,
-    /// and their term.
+    /// The Raft term of the batches in `chunk`.
     term: u32,
     sums: Sums,
     has_history: bool,
-    /// It is of another store: the journal beside it has no tail for it.
+    /// Whether this is a copy of another store, so that the local journal has no tail for it.
     is_copy: bool,
-    /// What goes before the sums, of one with history,
+    /// The history metadata, written before the trailer if the snapshot has history.
     past: Past,
-    /// and of a member's.
+    /// The cluster metadata, written before the trailer of a member's snapshot.
     shared: Option<SharedState>,
-    /// It has its name: nothing is to be removed.
+    /// Whether the file has its final name and must not be removed on drop.
     finished: bool,
 }
 
 impl Snapshots {
-    /// `loaded` is the snapshot that the store was loaded from, `found` the newest revision that was there.
+    /// Creates the handle. `loaded` is the snapshot that startup loaded, and `found` is the last revision that it
+    /// found.
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         lock: Arc<dyn DiskLock>,
@@ -89,35 +90,24 @@ impl Snapshots {
         Snapshots { disk, _lock: lock, epoch, entropy, whole, found, named_anew, purging, syncing_dir, failed }
     }
 
-    /// Begins a snapshot. `begin` is R0: the newest revision given, loaded before the walk over the keys.
-    ///
-    /// # Errors
-    /// No room, or what the operating system says.
+    /// Starts a snapshot. `begin` is the last assigned revision (R0), read before the keys are scanned.
     pub fn begin(&self, begin: Revision) -> Result<SnapshotWriter, Error> {
         self.begin_of(begin, crate::FORMAT_PLAIN, false)
     }
 
-    /// The same for one with older versions: keys are added by [`add_history`](SnapshotWriter::add_history).
-    ///
-    /// # Errors
-    /// As `begin`.
+    /// Starts a snapshot with history. Add keys with [`add_history`](SnapshotWriter::add_history).
     pub fn begin_with_history(&self, begin: Revision) -> Result<SnapshotWriter, Error> {
         self.begin_of(begin, crate::FORMAT_HISTORY, true)
     }
 
-    /// The same for a member of a cluster, where `begin` is an index of its log. Before the end it is told what the
-    /// [members share](SnapshotWriter::set_shared).
-    ///
-    /// # Errors
-    /// As `begin`.
+    /// Starts a cluster member's snapshot, where `begin` is a log index. Set the [cluster
+    /// metadata](SnapshotWriter::set_shared) before finishing it.
     pub fn begin_replicated(&self, begin: Revision, has_history: bool) -> Result<SnapshotWriter, Error> {
         self.begin_of(begin, crate::FORMAT_REPLICATED, has_history)
     }
 
-    /// The same of a store that is elsewhere, and stands still at `begin`.
-    ///
-    /// # Errors
-    /// As `begin`.
+    /// Starts a member's snapshot of a store from another directory. That store must not change after `begin`, because
+    /// the snapshot has no tail.
     pub fn begin_copy(&self, begin: Revision, has_history: bool) -> Result<SnapshotWriter, Error> {
         Ok(self.begin_replicated(begin, has_history)?.without_tail())
     }
@@ -134,7 +124,7 @@ impl Snapshots {
         self.check()?;
         segment::remove_leftover(&*self.disk, DRAFT)?;
         let file = self.disk.create(DRAFT).map_err(Error::growing("create", DRAFT, HEADER_BYTES))?;
-        // Other secrets than those of segments.
+        // Invert the entropy so that snapshots and segments get different secrets.
         let secret = record::secret(!self.entropy, begin.0);
         let header = Header { epoch: self.epoch, begin, secret, format, has_databases: false };
         let mut writer = SnapshotWriter {
@@ -158,20 +148,15 @@ impl Snapshots {
         Ok(writer)
     }
 
-    /// Removes what the two newest whole snapshots don't need. With fewer than two, nothing: a damaged newest one must
-    /// leave a way back. Nor before this process has made a newer one than it found.
+    /// Removes the files that the two newest intact snapshots make unnecessary. Nothing is removed until there are two,
+    /// so that a fallback always exists, and until this process has written a new one.
     ///
-    /// # Errors
-    /// What the operating system says; some files may be gone then, none that is needed. If the names can't be made durable, the
-    /// journal has failed too.
+    /// After an error, some unnecessary files may already be gone. If the directory fsync fails, the journal fails too.
     pub fn purge(&self) -> Result<Purged, Error> {
         self.purge_through(Revision(u64::MAX))
     }
 
-    /// The same of a replicated log, of which nothing after this entry may go: members may ask for it.
-    ///
-    /// # Errors
-    /// As `purge`.
+    /// Purges a Raft log, keeping every entry after `through`, which followers may still need.
     pub fn purge_through(&self, through: Revision) -> Result<Purged, Error> {
         let _purging = locked(&self.purging);
         self.check()?;
@@ -182,32 +167,26 @@ impl Snapshots {
         purged
     }
 
-    /// Bytes that snapshots need before anything goes: each has `data_bytes`, nothing goes before there are two, and a little
-    /// more is for what is written meanwhile, which is in them too.
+    /// Returns the disk space needed for snapshots before a purge can free any. That is `data_bytes` for each snapshot
+    /// still to be written, plus a margin for writes made in the meantime.
     pub(crate) fn needed_bytes(&self, data_bytes: u64) -> u64 {
         let snapshots = if locked(&self.whole).is_empty() { 2 } else { 1 };
         snapshots * data_bytes + data_bytes / 8
     }
 
-    /// Bytes that the disk has left; all ones where that is not known.
+    /// Returns the free disk space in bytes, or `u64::MAX` if it is unknown.
     pub fn disk_free_bytes(&self) -> u64 {
         self.disk.free_bytes()
     }
 
-    /// Looks whether a start would find the files that it needs: someone may have removed some, or cut them to nothing. Not while
-    /// a snapshot is being made.
-    ///
-    /// # Errors
-    /// What is missing or damaged, or what the operating system says.
+    /// Checks that the files needed for a restart have not been removed or truncated by another program. Do not call
+    /// this while a snapshot is being written.
     pub fn check_files(&self) -> Result<(), Error> {
         let _purging = locked(&self.purging);
         recover::check_files(&*self.disk)
     }
 
-    /// Whether anything may still be tried.
-    ///
-    /// # Errors
-    /// [`Error::Failed`] after the first failure that is final, here or in the journal.
+    /// Returns [`Error::Failed`] if a snapshot or the journal has had a fatal error.
     pub fn check(&self) -> Result<(), Error> {
         match self.failed.get() {
             Some(cause) => Err(Error::Failed { cause: cause.clone() }),
@@ -215,34 +194,33 @@ impl Snapshots {
         }
     }
 
-    /// From here on nothing is tried any more, here and in the journal.
+    /// Records a fatal error, which stops both snapshots and the journal.
     pub(crate) fn fail(&self, error: Error) -> Error {
         self.failed.get_or_init(|| error.to_string());
         error
     }
 
-    /// Whether the name of this snapshot was given by an earlier process, which may have failed to make it durable.
+    /// Returns whether an earlier process named this snapshot, in which case the name may not be durable.
     pub(crate) fn has_only_seen(&self, snapshot: Revision) -> bool {
         snapshot <= self.found && *locked(&self.named_anew) != Some(snapshot)
     }
 
-    /// Renames a snapshot of an earlier process away and back, and syncs the directory. A power failure in between loses the
-    /// snapshot, so a newer one must exist.
+    /// Makes the name of an earlier process's snapshot durable by renaming it away and back and fsyncing the directory.
+    /// A power failure in between loses the snapshot, so a newer one must exist.
     ///
-    /// # Errors
-    /// As in `sync_dir`, and as final; but for one that [passes](Error::is_passing), which has changed nothing.
+    /// Errors are fatal unless they are [transient](Error::is_passing).
     pub(crate) fn name_anew(&self, snapshot: Revision) -> Result<(), Error> {
         let name = super::name(snapshot);
         let taken = self.disk.rename(&name, RENAMING).map_err(Error::growing("name", RENAMING, 0));
         taken.map_err(|error| if error.is_passing() { error } else { self.fail(error) })?;
         self.disk.rename(RENAMING, &name).map_err(|error| self.fail(Error::io("name", &name)(error)))?;
-        self.sync_dir("make the name durable of", &name)?;
+        self.sync_dir("fsync the directory entry of", &name)?;
         *locked(&self.named_anew) = Some(snapshot);
         Ok(())
     }
 
-    /// Makes names durable, also those of segments. A failure is final: tried again it could succeed, and the names be lost all
-    /// the same.
+    /// Fsyncs the directory, for segments as well as snapshots. A failure is fatal, because a retry could succeed
+    /// although the names were lost.
     pub(crate) fn sync_dir(&self, action: &'static str, name: &str) -> Result<(), Error> {
         let _alone = locked(&self.syncing_dir);
         self.check()?;
@@ -250,50 +228,40 @@ impl Snapshots {
     }
 }
 
-/// What is guarded here is whole between any two statements.
+/// Locks a mutex, ignoring poisoning: the guarded data is consistent after every statement.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl SnapshotWriter {
-    /// Makes it the snapshot of another store, for which the journal in this directory has no tail.
+    /// Marks this as a copy of another store, so that no tail is read from the local journal.
     pub(crate) fn without_tail(mut self) -> SnapshotWriter {
         self.is_copy = true;
         self
     }
 
-    /// Adds a key's newest version. Each key at most once, in any order.
-    ///
-    /// # Errors
-    /// No room, or what the operating system says: drop it.
-    ///
-    /// # Panics
-    /// In one with older versions.
+    /// Adds a key's newest version. Add each key at most once, in any order. After an error, drop the writer. Panics if
+    /// the snapshot has history.
     pub fn add(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
-        assert_eq!(self.keys(), Kind::Entries, "a snapshot has older versions of all keys, or of none");
+        assert_eq!(self.keys(), Kind::Entries, "a snapshot with history requires add_history");
         entry.encode(&mut self.chunk);
         self.added(entry.key.database())
     }
 
-    /// Adds a key with its older versions, also one that has no value now. Each key at most once, in any order.
-    ///
-    /// # Errors
-    /// As `add`.
-    ///
-    /// # Panics
-    /// In one without older versions.
+    /// Adds a key, which may be deleted, with its older versions. Add each key at most once, in any order. After an
+    /// error, drop the writer. Panics if the snapshot has no history.
     pub fn add_history(&mut self, history: &History<'_>) -> Result<(), Error> {
-        assert_eq!(self.keys(), Kind::Histories, "a snapshot has older versions of all keys, or of none");
+        assert_eq!(self.keys(), Kind::Histories, "a snapshot without history requires add");
         history.encode(&mut self.chunk);
         self.added(history.key.database())
     }
 
-    /// What a snapshot with older versions says of revisions, at its end.
+    /// Sets the history metadata of a snapshot with history.
     pub fn set_past(&mut self, past: Past) {
         self.past = past;
     }
 
-    /// What the members of a cluster know at its end, beside the keys.
+    /// Sets the cluster metadata as of the snapshot's end.
     pub fn set_shared(&mut self, shared: SharedState) {
         self.shared = Some(shared);
     }
@@ -305,23 +273,22 @@ impl SnapshotWriter {
         if self.chunk.len() >= CHUNK_BYTES { self.flush(self.keys()) } else { Ok(()) }
     }
 
-    /// What its records of keys are.
+    /// Returns the record type that holds this snapshot's keys.
     fn keys(&self) -> Kind {
         if self.has_history { Kind::Histories } else { Kind::Entries }
     }
 
-    /// Appends the tail, and gives the snapshot its name. `end` is R1: the newest revision given, loaded after the walk.
-    /// `durable` is how far the journal is on disk, and must have reached R1. `now_ms` is the time at R1.
+    /// Appends the tail and gives the snapshot its final name. `end` is the last assigned revision (R1), read after the
+    /// scan, and `now_ms` is the time at that revision.
     ///
-    /// # Errors
-    /// [`Error::NotDurable`], no room, or what the operating system says; then there is no snapshot. If its name can't be made
-    /// durable, the journal has failed too.
+    /// Fails with [`Error::NotDurable`] unless `durable`, the journal's last fsynced revision, has reached `end`. After
+    /// an error there is no snapshot. If the directory fsync fails, the journal fails too.
     pub fn finish(mut self, end: Revision, durable: Revision, now_ms: u64) -> Result<(), Error> {
         let is_replicated = self.header.format == crate::FORMAT_REPLICATED;
         assert_eq!(
             self.shared.is_some(),
             is_replicated,
-            "a member's snapshot says what members share, and no other does"
+            "cluster metadata must be set for a member's snapshot, and only for that"
         );
         if durable < end && !planted::is(Bug::SnapshotTooEarly) {
             return Err(Error::NotDurable { end, durable });
@@ -348,13 +315,13 @@ impl SnapshotWriter {
         }
         if self.has_history {
             let past = self.past.to_bytes();
-            let body_len = u32::try_from(past.len()).expect("few jumps are kept");
-            let count = u32::try_from(self.past.jumps.len()).expect("few jumps are kept");
+            let body_len = u32::try_from(past.len()).expect("the number of jumps is bounded");
+            let count = u32::try_from(self.past.jumps.len()).expect("the number of jumps is bounded");
             self.record(Head { body_len, count, ..Head::bare(Kind::Past, 0, end, 0) }, &past)?;
         }
         if let Some(shared) = self.shared.take() {
             let bytes = shared.to_bytes();
-            let body_len = u32::try_from(bytes.len()).expect("members are few");
+            let body_len = u32::try_from(bytes.len()).expect("the cluster metadata is smaller than 4 GiB");
             self.record(Head { body_len, ..Head::bare(Kind::HardState, 0, end, 0) }, &bytes)?;
         }
         let sums = self.sums.to_bytes();
@@ -362,17 +329,17 @@ impl SnapshotWriter {
         self.record(trailer, &sums)?;
         let name = name(end);
         if self.header.has_databases {
-            // That was not known when the header was written.
+            // This was not yet known when the header was written.
             let written = segment::raise_version(&*self.file, self.header.format);
             written.map_err(Error::growing("write", DRAFT, HEADER_BYTES))?;
         }
         self.file.sync().map_err(Error::growing("sync", &name, self.offset))?;
-        // One that has this name already is replaced, and what was read of it says nothing of this one.
+        // The rename may replace a snapshot of the same revision, so the new file counts as unverified.
         locked(&self.snapshots.whole).retain(|revision| *revision != end);
         disk.rename(DRAFT, &name).map_err(Error::growing("name", &name, self.offset))?;
         self.finished = true;
         if !planted::is(Bug::SnapshotNameNotSynced) {
-            self.snapshots.sync_dir("make the name durable of", &name)?;
+            self.snapshots.sync_dir("fsync the directory entry of", &name)?;
         }
         Ok(())
     }
@@ -383,7 +350,8 @@ impl SnapshotWriter {
             return Ok(());
         }
         let body = std::mem::take(&mut self.chunk);
-        let body_len = u32::try_from(body.len()).expect("one entry or batch more than 1 MiB, each less than 2 GiB");
+        let body_len = u32::try_from(body.len()).expect("a chunk exceeds 1 MiB by at most one item, which is below \
+             2 GiB");
         let head = Head { body_len, count: self.count, term: self.term, ..Head::bare(kind, 0, self.first, 0) };
         self.record(head, &body)?;
         if kind == Kind::Group {
@@ -418,8 +386,8 @@ impl SnapshotWriter {
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if !self.finished {
-            // Gives the room back soon. Should it fail: the next snapshot and the next start remove it too, and say why
-            // they can't.
+            // Free the space promptly. If this fails, the next snapshot or startup retries the removal and reports the
+            // error.
             let _ = self.snapshots.disk.remove(DRAFT);
         }
     }
@@ -434,7 +402,7 @@ mod tests {
     use crate::snapshot::Snapshot;
     use crate::{Group, Load, Options, Policy, RealDisk, Recovery, Share};
 
-    /// Who loads an empty directory.
+    /// A loader for an empty directory.
     struct Nothing;
 
     impl Load for Nothing {
@@ -447,7 +415,7 @@ mod tests {
         }
     }
 
-    /// A snapshot after revision 0 whose tail has a batch of each of these revisions, whatever they are.
+    /// Writes and opens a snapshot whose tail has one batch for each of `revisions`, without validating their order.
     fn with_tail(revisions: &[u64]) -> Result<Snapshot, Error> {
         let dir = tempfile::tempdir().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(dir.path()).unwrap());

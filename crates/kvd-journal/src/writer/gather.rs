@@ -1,12 +1,13 @@
-//! What goes into one write: few long parts instead of many short ones. Knows nothing of records.
+//! Merges small buffers before a vectored write.
 
 use crate::batch::COPIED_BYTES_MIN;
 
-/// The same bytes in fewer parts: the system takes its time for each, so short ones that follow each other are copied into one.
+/// Returns the same bytes in fewer slices, by copying adjacent short ones into `gathered`. Each slice adds to the cost
+/// of the system call.
 pub(super) fn gather<'a>(parts: impl Iterator<Item = &'a [u8]>, gathered: &'a mut Vec<u8>) -> Vec<&'a [u8]> {
-    // Each long part, and where in `gathered` it comes.
+    // Each long slice, with the offset in `gathered` at which it belongs.
     let mut long = Vec::new();
-    // A `for` loop would step through the nested iterators for each part.
+    // `for_each` is faster than a `for` loop on nested iterators.
     parts.for_each(|part| {
         if part.len() < COPIED_BYTES_MIN {
             gathered.extend_from_slice(part);

@@ -1,5 +1,4 @@
-//! What a member of a cluster asks of its log beside appending: taking back its end, and keeping a vote in the same order. Knows
-//! neither members nor elections.
+//! The extra operations of a Raft log: truncating its end, and saving the hard state in order with the entries.
 
 use bytes::Bytes;
 use kvd_types::Revision;
@@ -15,17 +14,15 @@ impl Writer {
         self.segment.format >= crate::FORMAT_REPLICATED
     }
 
-    /// Takes back all entries after `last`, durably: the next one comes after that. After a crash meanwhile the log ends there,
-    /// or is as if this had not been asked for.
+    /// Durably removes all entries after `last`. After a crash during this call, the log is either truncated or
+    /// unchanged.
     ///
-    /// # Errors
-    /// [`Error::Committed`] when a snapshot has some of them, and what [passes](Error::is_passing): nothing was changed. All
-    /// others are final.
+    /// Fails without changing anything on a [transient](Error::is_passing) error, and with [`Error::Committed`] if a
+    /// snapshot includes any of the entries. Other errors are fatal.
     ///
-    /// # Panics
-    /// In a log that is not replicated: no other gives a revision twice.
+    /// Panics unless this is a Raft log, because other journals never reuse a revision.
     pub fn truncate_after(&mut self, last: Revision) -> Result<(), Error> {
-        assert!(self.is_replicated(), "no other log gives a revision twice");
+        assert!(self.is_replicated(), "only a Raft log can be truncated");
         self.check()?;
         self.check_written()?;
         if last >= self.last {
@@ -38,50 +35,44 @@ impl Writer {
         }
         self.sync()?;
         let taken_back = std::mem::replace(&mut self.last, last);
-        // The next segment begins after `last`, which makes void what is above in all before it.
+        // The new segment starts after `last`, which invalidates all later entries in earlier segments.
         self.rotate(0, segment_room(&self.options, &*self.disk), 0).inspect_err(|_| self.last = taken_back)?;
         self.durable = last;
         self.room.synced(last);
         Ok(())
     }
 
-    /// Saves the term and the vote of this member, and whatever else it must not forget, durably and after all that was appended.
-    /// Only the newest is kept.
+    /// Saves and fsyncs the member's Raft hard state, after all entries appended so far. It replaces the previous
+    /// state.
     ///
-    /// # Errors
-    /// One that [passes](Error::is_passing): the one before holds, and no vote may be given. All others are final.
-    ///
-    /// # Panics
-    /// In a log that is not replicated, where no start finds it.
+    /// After a [transient](Error::is_passing) error, the previous state remains and the vote must not be granted. Other
+    /// errors are fatal. Panics unless this is a Raft log.
     pub fn save_hard_state(&mut self, state: Bytes) -> Result<(), Error> {
-        assert!(self.is_replicated(), "no other start finds it");
+        assert!(self.is_replicated(), "only a Raft log has a hard state");
         self.check()?;
         self.check_written()?;
-        let body_len = u32::try_from(state.len()).expect("a vote is short");
+        let body_len = u32::try_from(state.len()).expect("the hard state is smaller than 4 GiB");
         let head = Head { body_len, ..Head::bare(Kind::HardState, self.synced, self.last, self.now_ms) };
         if self.room.take(head.record_bytes(), 0) {
             self.write(head, &[&state]).map_err(|error| self.fail(error))?;
             (self.hard_state, self.is_state_kept) = (Some((head, state)), false);
             return self.sync();
         }
-        // The next segment begins with it.
+        // There is no space left, so start a new segment, which begins with the hard state.
         let before = self.hard_state.replace((head, state));
         self.rotate(0, segment_room(&self.options, &*self.disk), 0).inspect_err(|_| self.hard_state = before)
     }
 
-    /// The same for what may be forgotten, as long as the one before is not: it comes to the disk with what is appended next, and
-    /// costs no sync.
-    ///
-    /// # Panics
-    /// As `save_hard_state`.
+    /// Updates the hard state without an fsync, for changes that are safe to lose. It is written with the next append.
+    /// Panics unless this is a Raft log.
     pub fn keep_hard_state(&mut self, state: Bytes) {
-        assert!(self.is_replicated(), "no other start finds it");
-        let body_len = u32::try_from(state.len()).expect("a vote is short");
+        assert!(self.is_replicated(), "only a Raft log has a hard state");
+        let body_len = u32::try_from(state.len()).expect("the hard state is smaller than 4 GiB");
         let head = Head { body_len, ..Head::bare(Kind::HardState, self.synced, self.last, self.now_ms) };
         (self.hard_state, self.is_state_kept) = (Some((head, state)), true);
     }
 
-    /// Writes what is kept, if there is room beside what others have taken.
+    /// Writes a pending hard state, if there is unreserved space for it.
     pub(super) fn write_kept_state(&mut self) -> Result<(), Error> {
         let Some((head, state)) = self.hard_state.clone().filter(|_| self.is_state_kept) else { return Ok(()) };
         if !self.room.take(head.record_bytes(), 0) {
@@ -99,7 +90,7 @@ impl Writer {
         Ok(())
     }
 
-    /// What was saved last, by this process or an earlier one.
+    /// Returns the latest hard state, which may come from an earlier process.
     pub fn hard_state(&self) -> Option<&Bytes> {
         self.hard_state.as_ref().map(|(_, state)| state)
     }

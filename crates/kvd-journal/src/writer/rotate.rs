@@ -1,5 +1,4 @@
-//! From one segment to the next: when, how large, and what is tried on a disk that is all but full. Knows nothing of what is in
-//! a group.
+//! Segment rotation: when to start a new segment, how large to make it, and what to do when the disk is nearly full.
 
 use std::sync::Arc;
 
@@ -13,26 +12,25 @@ use crate::segment::{Draft, HEADER_BYTES, HardState, Header, Place};
 use crate::snapshot::Snapshots;
 use crate::start::Start;
 
-/// Bytes of records that a segment has room for, at least. None can go while it is in use, so on a small disk it is small.
+/// Returns the usual capacity of a new segment. It is smaller on a small disk, because the current segment cannot be
+/// purged.
 pub(super) fn segment_room(options: &Options, disk: &dyn Disk) -> u64 {
     options.segment_bytes.min(disk.free_bytes() / 32).max(SEGMENT_BYTES_MIN)
 }
 
-/// Bytes of a segment with room for `journal_space` bytes of records.
+/// Returns the file size of a segment that holds `room` bytes of records.
 fn segment_size(room: u64) -> u64 {
     (HEADER_BYTES + room + SET_ASIDE_BYTES).next_multiple_of(record::ALIGN)
 }
 
-/// Bytes that only deletes may use, where a segment has room for `journal_space`.
+/// Returns the bytes reserved for deletes in a segment that holds `room` bytes of records.
 pub(super) fn headroom(options: &Options, room: u64) -> u64 {
     (room / 8).clamp(*HEADROOM_BYTES.start(), *HEADROOM_BYTES.end()).min(options.segment_bytes / 8)
 }
 
 impl Writer {
-    /// Goes on after a start: in a new segment, or without room until the disk has some.
-    ///
-    /// # Errors
-    /// As [`Replayed::resume`](crate::Replayed::resume).
+    /// Creates the writer after recovery, with a new segment. On a full disk, the writer starts without one and rejects
+    /// writes until there is space.
     pub(crate) fn start(
         disk: Arc<dyn Disk>,
         snapshots: Snapshots,
@@ -46,7 +44,7 @@ impl Writer {
         match (begun, start.tail) {
             (Err(Error::DiskFull { .. }), Some((header, end))) => {
                 start.release(&*disk)?;
-                // The last segment, as one that has no room. What is read of it is not changed any more.
+                // Use the last segment as a placeholder without free space. Its records are not modified.
                 let name = header.name();
                 let file = disk.open(&name).map_err(Error::trying("open", &name))?;
                 let size = end.offset + SET_ASIDE_BYTES;
@@ -61,11 +59,12 @@ impl Writer {
     }
 
     fn start_on_full_disk(&mut self) -> Result<(), Error> {
-        // Until a look finds that there is room for more.
+        // Report a full disk until a later check finds space.
         self.room.refuse_from(0);
         let is_full = |begun: &Result<(), Error>| matches!(begun, Err(Error::DiskFull { .. }));
         let mut begun = self.begin_small();
-        // One that is to be made anew may be gone after a power cut, and with it what readers were shown.
+        // Do not settle a segment that must be recreated: a power failure could remove it, along with data that readers
+        // have seen.
         if is_full(&begun)
             && let Some(start) = self.start.as_mut().filter(|start| !start.is_made_anew())
         {
@@ -76,32 +75,32 @@ impl Writer {
             }
         }
         begun?;
-        // With a record behind what it was made with it need not be made anew, for which there may be no room.
+        // Append a mark so that the next startup need not recreate this segment, for which there may be no space.
         self.write_mark().map(drop)
     }
 
-    /// Begins a segment that has room for deletes, if the disk has that, and leaves something for the log.
+    /// Creates a small segment, with the headroom for deletes if possible, while leaving some disk space for the
+    /// server's log file.
     fn begin_small(&mut self) -> Result<(), Error> {
         let usual = self.room.headroom().min(self.disk.free_bytes() / 8 * 7);
         self.rotate(SEGMENT_BYTES_MIN, usual, 0)
     }
 
-    /// Goes on in a new segment, whatever room this one has.
-    ///
-    /// # Errors
-    /// One that [passes](Error::is_passing): the journal goes on in this one. All others are final.
+    /// Starts a new segment, even if the current one has space. After a [transient](Error::is_passing) error, the
+    /// journal continues in the current segment. Other errors are fatal.
     pub fn leave_segment(&mut self) -> Result<(), Error> {
         self.check()?;
         self.rotate(0, segment_room(&self.options, &*self.disk), 0)
     }
 
-    /// Begins a new segment if the room in this one runs low, or if a reservation was refused for want of it. To be
-    /// called in each round of the flusher. Returns whether it did. The disk is left room for snapshots of `data_bytes`, without
-    /// which it would stay full of what they make unnecessary; only deletes may use that.
+    /// Starts a new segment if space is low or a reservation was rejected, and returns whether it did. The flusher
+    /// calls this in every cycle.
     ///
-    /// # Errors
-    /// One that [passes](Error::is_passing), for want of space, of open files or of memory: the journal goes on, in the room it
-    /// has, and the next call tries again. All others are final.
+    /// Disk space for snapshots of `data_bytes` is kept free, because the journal could never be purged without them.
+    /// Only deletes may use that space.
+    ///
+    /// After a [transient](Error::is_passing) error, the journal continues with the space it has and the next call
+    /// retries. Other errors are fatal.
     pub fn make_room(&mut self, data_bytes: impl FnOnce() -> u64) -> Result<bool, Error> {
         self.check()?;
         self.check_written()?;
@@ -109,10 +108,10 @@ impl Writer {
         let asked = if wanted > 0 { wanted + self.room.headroom() } else { 0 };
         let low = |usual: u64| (usual / 4).max(2 * self.room.headroom());
         let is_enough = |usual: u64| free >= low(usual).max(asked);
-        // In most rounds the first look does, and the system need not be asked what the disk has.
+        // The first test usually succeeds, which avoids a system call for the free disk space.
         if is_enough(self.options.segment_bytes) || is_enough(segment_room(&self.options, &*self.disk)) {
             if self.room.is_full() {
-                // Whether there is room for what was refused is seen when it is asked for again.
+                // A rejected reservation is evaluated again when it is retried.
                 self.room.refuse_none();
             }
             return Ok(false);
@@ -120,26 +119,26 @@ impl Writer {
         let usual = segment_room(&self.options, &*self.disk);
         let low = low(usual);
         let all = low.max(asked);
-        // What comes into the new segment comes into the snapshots, too.
+        // Data written to the new segment will enlarge the snapshots too.
         let kept_free = self.snapshots.needed_bytes(data_bytes() + usual);
         let mut more = all;
         loop {
             match self.rotate(more, usual, kept_free) {
                 Ok(()) => {
                     self.room.set_headroom(headroom(&self.options, usual));
-                    // Not before: while it is tried again the disk counts as full.
+                    // Clear the state only now, so that the disk counts as full during retries.
                     if more == all {
                         self.room.refuse_none();
                     }
                     return Ok(true);
                 }
                 Err(error @ Error::DiskFull { .. }) => {
-                    // One that is too large must not keep the others waiting: perhaps there is room for half as much.
+                    // One oversized reservation must not block the others, so retry with half the size.
                     let less = low.max(more / 2);
                     if less == more || less <= free {
                         self.room.refuse_from(0);
                         return match self.make_headroom(free) {
-                            // Told is what it takes for writes, too.
+                            // Report the original error, which gives the space that ordinary writes need.
                             Ok(false) | Err(Error::DiskFull { .. }) => Err(error),
                             made => made,
                         };
@@ -155,9 +154,9 @@ impl Writer {
         }
     }
 
-    /// On a full disk, of which this segment has `free` bytes: begins a small one if there is none yet, if deletes have used up
-    /// what was theirs, or if this one is large, since no snapshot makes the segment unnecessary that is in use. Returns whether
-    /// it did.
+    /// On a full disk, starts a small segment and returns whether it did. It does so if there is no segment yet, if
+    /// deletes have used up their headroom, or if the current segment is large, since only older segments can be
+    /// purged. `free` is the current segment's free space.
     fn make_headroom(&mut self, free: u64) -> Result<bool, Error> {
         if self.start.is_some() {
             return self.begin_small().map(|()| true);
@@ -170,11 +169,11 @@ impl Writer {
         Ok(is_due)
     }
 
-    /// Goes on in a new segment, with room for `more` bytes beyond what is reserved or free in this one, and for `usual` in all
-    /// where the disk has that and `kept_free` beside it.
+    /// Starts a new segment with `more` bytes in addition to the current one's reserved and free space. It is enlarged
+    /// to `usual` bytes if that leaves `kept_free` bytes on the disk.
     pub(super) fn rotate(&mut self, more: u64, usual: u64, kept_free: u64) -> Result<(), Error> {
         let remaining = self.segment.size - SET_ASIDE_BYTES - self.end;
-        // Looked at before: a try would take the room for a moment, perhaps from a snapshot that is being made.
+        // Check first: a failed attempt would briefly take the space, possibly from a snapshot in progress.
         let free = self.disk.free_bytes().saturating_sub(kept_free);
         let begins_with = self.start.as_ref().map_or(0, |start| start.copied_bytes() + HEAD_BYTES as u64);
         let least = segment_size(begins_with + remaining + more);
@@ -185,7 +184,7 @@ impl Writer {
         let size = if usual > free { least } else { usual };
         let mut begun = self.begin_segment(size);
         if matches!(begun, Err(Error::DiskFull { .. })) && size > least {
-            // A disk may have a little less than it says.
+            // The disk may have slightly less space than it reports.
             begun = self.begin_segment(least);
         }
         match begun {
@@ -195,7 +194,7 @@ impl Writer {
             }
             Err(error) if error.is_passing() => Err(error),
             Err(error) => {
-                // If the directory has gone with the segment in use, that is the cause to tell.
+                // If the current segment was deleted with its directory, report that as the cause.
                 let removed = self.file.check_name().err();
                 Err(self.fail(removed.map_or(error, Error::io("find", &self.segment.name()))))
             }
@@ -220,7 +219,8 @@ impl Writer {
                 hard_state: self.hard_state.as_ref(),
             };
             let draft = Draft::new(&*disk, place, size)?;
-            // Before the new segment has its name: it is the promise that this one is durable to its end.
+            // Fsync before the new segment gets its name, because that name implies that the previous segment is fully
+            // durable.
             if !planted::is(Bug::SegmentTooEarly) {
                 self.sync()?;
             }
@@ -234,7 +234,7 @@ impl Writer {
         self.end = self.segment.filled;
         self.synced = self.end;
         self.marked = self.end;
-        // It begins with the newest.
+        // The new segment starts with the latest hard state.
         self.is_state_kept = false;
         Ok(())
     }
