@@ -1,9 +1,7 @@
-//! mimalloc as the global allocator, without the detour that its Rust crate takes: there every allocation asks for its
-//! alignment, and mimalloc 3 answers that with a larger block unless the size is a power of 2, 112 bytes where 96 are asked for.
-//! Owns the choice of the call; knows nothing of its callers.
+//! A global allocator that calls mimalloc directly.
 //!
-//! # Source
-//! mimalloc 3, `src/alloc-aligned.c`; measured: docs/bench/tables.md, allocators.
+//! The `mimalloc` crate requests an explicit alignment for every allocation. mimalloc 3 then returns a larger block
+//! unless the size is a power of 2, for example 112 bytes instead of 96 (see its `src/alloc-aligned.c`).
 
 mod recent;
 
@@ -15,22 +13,22 @@ use libmimalloc_sys::{
 
 pub use recent::Reuse;
 
-/// What every block of mimalloc is aligned to, whatever its size.
+/// The alignment in bytes that mimalloc guarantees for blocks of any size.
 const ALWAYS_ALIGNED: usize = 8;
 
-/// mimalloc.
 pub struct Mimalloc;
 
-// SAFETY: mimalloc's functions do what `GlobalAlloc` asks: blocks of at least the size, aligned, disjoint; null when there is no
-// memory; freed and resized by the address alone. Blocks are aligned to a word without being asked.
+// SAFETY: mimalloc meets the `GlobalAlloc` contract. Blocks are disjoint, aligned and at least as large as requested, a
+// failed allocation returns null, and freeing or resizing needs only the address. Every block is word-aligned by
+// default.
 unsafe impl GlobalAlloc for Mimalloc {
-    // Not inlined, nor is `dealloc`: a copy at each allocation adds 1.2 MB to the server.
+    // `alloc` and `dealloc` are not inlined, because that would add 1.2 MB to the server binary.
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if let Some(block) = recent::take(layout) {
             return block;
         }
-        // SAFETY: both take any size, and a power of 2.
+        // SAFETY: both functions accept any size, and `Layout` guarantees a power-of-2 alignment.
         unsafe {
             if layout.align() <= ALWAYS_ALIGNED {
                 mi_malloc(layout.size()).cast()
@@ -54,7 +52,7 @@ unsafe impl GlobalAlloc for Mimalloc {
 
     #[inline(never)]
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's word: it came from here, with this layout.
+        // SAFETY: the caller guarantees that this allocator allocated the block with this layout.
         unsafe {
             if !recent::keep(pointer, layout) {
                 mi_free(pointer.cast());
@@ -64,7 +62,7 @@ unsafe impl GlobalAlloc for Mimalloc {
 
     #[inline]
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the caller's word: it came from here, with this alignment.
+        // SAFETY: the caller guarantees that this allocator allocated the block with this alignment.
         unsafe {
             if layout.align() <= ALWAYS_ALIGNED {
                 mi_realloc(pointer.cast(), size).cast()

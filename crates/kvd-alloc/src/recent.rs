@@ -1,6 +1,7 @@
-//! Small blocks that a thread has just freed, kept for its next allocations. Overwritten records lie all over the heap, so
-//! mimalloc finds one free block in each of many cold pages. Here the block freed last is used first, while the processor still
-//! has it. Knows nothing of what blocks hold.
+//! A thread-local LIFO cache of small freed blocks.
+//!
+//! Overwritten records are scattered over the heap, so mimalloc would reuse one free block in each of many cold pages.
+//! This cache reuses the most recently freed block first, while it is still in the CPU cache.
 
 use std::alloc::Layout;
 use std::cell::Cell;
@@ -11,41 +12,42 @@ use libmimalloc_sys::mi_free;
 
 use crate::ALWAYS_ALIGNED;
 
-/// Longest block that is kept, in bytes.
+/// The size of the largest block that is cached, in bytes.
 const BLOCK_BYTES_MAX: usize = 1 << 10;
 
-/// Most that a thread keeps, in bytes: twice what a writer of single keys frees at once.
+/// The cache capacity per thread, in bytes: twice the amount that a thread writing single keys frees at once.
 const KEPT_BYTES_MAX: usize = 512 << 10;
 
-/// mimalloc rounds every size up to whole words, so blocks of as many words can stand in for each other.
+/// mimalloc rounds sizes up to whole words, so blocks with the same word count are interchangeable.
 const WORD: usize = size_of::<usize>();
 
 struct Lists {
-    /// For each number of words the newest block, which begins with the address of the next one; null for none.
+    /// The head of an intrusive free list for each block size in words. Null means that the list is empty.
     newest: [Cell<*mut u8>; BLOCK_BYTES_MAX / WORD + 1],
-    /// Bytes that may still be kept; 0 on a thread without a [`Reuse`].
+    /// The remaining cache capacity in bytes. It is 0 on a thread without a [`Reuse`].
     room: Cell<usize>,
     is_on: Cell<bool>,
 }
 
 thread_local! {
-    // Without a destructor: to register one would allocate.
+    // `Lists` has no destructor, because registering one would allocate.
     static LISTS: Lists = const {
         Lists { newest: [const { Cell::new(ptr::null_mut()) }; _], room: Cell::new(0), is_on: Cell::new(false) }
     };
 }
 
-/// While this lives, its thread keeps up to 512 KiB of small freed blocks for its own next allocations. One for each thread.
+/// A guard that lets the current thread cache up to 512 KiB of small freed blocks. Create at most one per thread.
 pub struct Reuse(PhantomData<*const ()>);
 
 impl Reuse {
-    /// Begins on this thread.
+    /// Enables the cache on the current thread.
     pub fn begin() -> Reuse {
         release(true);
         Reuse(PhantomData)
     }
 
-    /// Frees what is kept. Call it now and then: each kept block keeps mimalloc from giving its page back to the system.
+    /// Frees all cached blocks. Call this periodically, because a cached block prevents mimalloc from returning its
+    /// page to the OS.
     pub fn release(&self) {
         release(true);
     }
@@ -57,14 +59,14 @@ impl Drop for Reuse {
     }
 }
 
-/// Frees all that is kept, and says whether the thread keeps blocks from now on.
+/// Frees all cached blocks, then enables or disables the cache.
 #[cold]
 fn release(is_on: bool) {
     LISTS.with(|lists| {
         for newest in &lists.newest {
             let mut block = newest.replace(ptr::null_mut());
             while !block.is_null() {
-                // SAFETY: `keep` was given the block, and has written the address of the next one into it.
+                // SAFETY: `keep` took ownership of the block and stored the next pointer at its start.
                 unsafe {
                     let next = block.cast::<*mut u8>().read();
                     mi_free(block.cast());
@@ -77,13 +79,13 @@ fn release(is_on: bool) {
     });
 }
 
-/// The number of words of a block, if such blocks are kept.
+/// Returns the block size in words, or `None` if blocks with this layout are not cached.
 #[inline(always)]
 fn words(layout: Layout) -> Option<usize> {
     (layout.size() <= BLOCK_BYTES_MAX && layout.align() <= ALWAYS_ALIGNED).then(|| layout.size().div_ceil(WORD))
 }
 
-/// A kept block for this layout.
+/// Takes a block for this layout from the cache.
 #[inline(always)]
 pub(crate) fn take(layout: Layout) -> Option<*mut u8> {
     let words = words(layout)?;
@@ -96,23 +98,24 @@ pub(crate) fn take(layout: Layout) -> Option<*mut u8> {
     })
 }
 
-/// Returns whether the block is kept.
+/// Tries to cache a freed block, and returns whether it did.
 ///
 /// # Safety
-/// mimalloc has allocated `block` for this layout, whose size is not 0, and nothing uses it any more.
+/// mimalloc must have allocated `block` with this layout, the size must not be 0, and the block must no longer be in
+/// use.
 #[inline(always)]
 pub(crate) unsafe fn keep(block: *mut u8, layout: Layout) -> bool {
     let Some(words) = words(layout) else { return false };
     LISTS.with(|lists| {
         let Some(room) = lists.room.get().checked_sub(words * WORD) else {
-            // Sizes that are freed more often than asked for would otherwise take all room for good.
+            // Flush the full cache, or sizes that are freed more often than allocated would fill it permanently.
             if lists.is_on.get() {
                 release(true);
             }
             return false;
         };
         lists.room.set(room);
-        // SAFETY: the caller's word; a block has a word at least, and is aligned to it.
+        // SAFETY: the caller gives up the block, which is word-aligned and at least one word long.
         unsafe { block.cast::<*mut u8>().write(lists.newest[words].replace(block)) };
         true
     })
@@ -125,13 +128,12 @@ mod tests {
     use super::*;
     use crate::Mimalloc;
 
-    /// A block that is filled with one byte.
     struct Block(*mut u8, Layout);
 
     impl Block {
         fn new(bytes: usize, byte: u8) -> Block {
             let layout = Layout::from_size_align(bytes, 1).unwrap();
-            // SAFETY: no test asks for 0 bytes, and the block has as many as are written.
+            // SAFETY: no test allocates 0 bytes, and the write stays within the block.
             unsafe {
                 let block = Mimalloc.alloc(layout);
                 block.write_bytes(byte, bytes);
@@ -140,7 +142,7 @@ mod tests {
         }
 
         fn is_all(&self, byte: u8) -> bool {
-            // SAFETY: `new` has filled it.
+            // SAFETY: `new` initialized the whole block.
             unsafe { std::slice::from_raw_parts(self.0, self.1.size()) }.iter().all(|own| *own == byte)
         }
     }
@@ -157,14 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn the_block_freed_last_is_used_first_and_no_more_is_kept_than_the_bound() {
+    fn cache_is_lifo_and_bounded() {
         let reuse = Reuse::begin();
         let blocks: Vec<_> = (0..3).map(|_| Block::new(90, 1)).collect();
         let last = blocks[2].0;
         drop(blocks);
         assert_eq!((kept_bytes(), Block::new(96, 2).0), (3 * 96, last));
         reuse.release();
-        // One more than fit frees all before it, and is freed itself.
+        // The first block that does not fit flushes the cache and is freed too.
         let fit = KEPT_BYTES_MAX / BLOCK_BYTES_MAX;
         drop((0..fit + 3).map(|_| Block::new(BLOCK_BYTES_MAX, 3)).collect::<Vec<_>>());
         assert_eq!(kept_bytes(), 2 * BLOCK_BYTES_MAX);
@@ -176,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_block_is_large_enough_for_each_size_that_gets_it() {
+    fn cached_block_fits_every_size_in_its_class() {
         let _reuse = Reuse::begin();
         for bytes in 1..=BLOCK_BYTES_MAX + WORD {
             drop((0..40).map(|byte| Block::new(bytes, byte)).collect::<Vec<_>>());

@@ -1,7 +1,7 @@
-//! Decides whether the partitions have memory for a write.
+//! Memory admission control for cross-partition writes.
 //!
-//! A partition takes its change if the change fits, or if it frees more than it takes. If the whole write frees more than it
-//! takes, a full partition may also grow within its overdraft.
+//! A partition accepts its change if the change fits, or if it frees more memory than it uses. If the write as a whole
+//! frees memory, a full partition may also grow within its overdraft.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ impl Offers {
     }
 }
 
-/// The bytes that a change takes, minus the bytes that it is known to free.
+/// Returns the bytes that a change uses, minus the bytes that it is known to free.
 fn net_growth(change: &Change, want: &Want, credit: Option<&Credit>) -> i64 {
     let (Change::Keys(keys), Some(credit)) = (change, credit) else { return change.room() as i64 };
     let stored: BTreeMap<_, _> = want.keys.keys().zip(&credit.value_lens).collect();

@@ -1,10 +1,10 @@
-//! Ages: of two requests for one key, the older one goes first. They are a Lamport clock, so no system clock matters.
+//! Lamport timestamps that order conflicting requests, oldest first, without relying on system clocks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use minicbor::{Decode, Encode};
 
-/// The smaller one is the older.
+/// A request's Lamport timestamp. A smaller value is older.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Age {
     #[n(0)]
@@ -13,25 +13,24 @@ pub struct Age {
     node: u64,
 }
 
-/// The ages that one node gives.
+/// A node's Lamport clock.
 pub struct Ages {
     node: u64,
     count: AtomicU64,
 }
 
 impl Ages {
-    /// For the node with this number.
     pub fn new(node: u64) -> Ages {
         Ages { node, count: AtomicU64::new(0) }
     }
 
-    /// Younger than every age that this node has seen.
+    /// Returns a timestamp later than every timestamp that this node has seen.
     pub(crate) fn next(&self) -> Age {
-        Age { count: self.count.fetch_add(1, Ordering::Relaxed) + 1, node: self.node } // no partner: a count alone
+        Age { count: self.count.fetch_add(1, Ordering::Relaxed) + 1, node: self.node } // no partner: only a counter
     }
 
-    /// Takes note of another node's count. Returns this one's.
+    /// Advances the clock to at least `count`, and returns its new value.
     pub(crate) fn saw(&self, count: u64) -> u64 {
-        self.count.fetch_max(count, Ordering::Relaxed).max(count) // no partner, as above
+        self.count.fetch_max(count, Ordering::Relaxed).max(count) // no partner: only a counter
     }
 }

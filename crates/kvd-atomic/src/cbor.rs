@@ -1,4 +1,4 @@
-//! Keys and bytes in the CBOR that nodes send each other.
+//! CBOR encodings of keys and byte strings for messages between nodes.
 
 use kvd_types::{Database, Key};
 use minicbor::encode::{self, Write};
@@ -17,26 +17,23 @@ impl<C> Encode<C> for SentKey {
 impl<C> Decode<'_, C> for SentKey {
     fn decode(from: &mut Decoder<'_>, _: &mut C) -> Result<Self, decode::Error> {
         from.array()?;
-        let database = Database::new(from.u8()?).ok_or_else(|| decode::Error::message("there is no such database"))?;
+        let database = Database::new(from.u8()?).ok_or_else(|| decode::Error::message("database number is out of \
+             range"))?;
         let key = Key::new(from.bytes()?.to_vec()).map_err(decode::Error::message)?;
         Ok(SentKey(key.in_database(database)))
     }
 }
 
-/// For `#[cbor(with = "bytes")]`.
+/// Encodes `Bytes` as a CBOR byte string. Use it with `#[cbor(with = "bytes")]`.
 pub mod bytes {
     use ::bytes::Bytes;
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
-    /// # Errors
-    /// The writer's.
     pub fn encode<C, W: Write>(bytes: &Bytes, to: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
         to.bytes(bytes).map(drop)
     }
 
-    /// # Errors
-    /// No bytes stand there.
     pub fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Bytes, minicbor::decode::Error> {
         from.bytes().map(Bytes::copy_from_slice)
     }

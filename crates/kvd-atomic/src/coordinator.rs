@@ -1,4 +1,5 @@
-//! The steps of a write and of a read over several partitions, on the client's node. Owns when they begin again.
+//! The two-phase commit coordinator, which runs on the client's node. It drives and retries cross-partition reads and
+//! writes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,36 +13,36 @@ use crate::age::{Age, Ages};
 use crate::message::{Answer, Applied, Change, Found, Message, Name, Network, Parts, Refusal, Seen, Unanswered, Want};
 use crate::planted::{self, Bug};
 
-/// No attempt begins after so long.
+/// The time after which a request is no longer retried.
 const TIME_MAX: Duration = Duration::from_secs(10);
 
-/// How long the first attempt waits for its holds, and how long home waits for a word of the coordinator.
+/// The initial lock timeout, which is also the coordinator's lease on the primary partition.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A request gets both of those timeouts once more for so many keys.
+/// `TIME_MAX` and `PATIENCE` are each extended by their base value for every this many keys.
 const KEYS_PER_TIMEOUT: usize = 25_000;
 
-/// Whole partitions stand still while they are held, so an attempt waits so many times less for a further one.
+/// The divisor of the lock timeout for whole-partition locks, which block all other requests while they are held.
 const WHOLE_HASTE: u32 = 4;
 
-/// Tries of a read before it holds its keys.
+/// The number of optimistic attempts before a read falls back to locking its keys.
 const READINGS: usize = 2;
 
-/// Partitions that are asked for values at one time. It bounds the memory of their answers.
+/// The maximum number of partitions that are read concurrently. It bounds the memory used by responses.
 const VALUES_AT_ONCE: usize = 16;
 
-/// What a request needs.
+/// The keys and options of a cross-partition request.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
-    /// Not empty.
+    /// The keys needed in each partition. Must not be empty.
     pub parts: Parts<Want>,
-    /// One of them, best one that this node leads.
+    /// The primary partition. It must be in `parts`, and ideally this node leads it.
     pub home: u16,
-    /// Of all values that are read.
+    /// The limit on the total size of the values read.
     pub bytes_max: usize,
-    /// Whether a write returns only when all its changes are made. Requests for its keys wait for them in any case.
+    /// Whether a write returns only after every partition has applied it. Other requests for its keys wait either way.
     pub waits: bool,
-    /// Whether a read may take each partition at a moment of its own.
+    /// Whether a read may see each partition at a different point in time.
     pub is_local: bool,
 }
 
@@ -53,31 +54,31 @@ impl Plan {
     }
 }
 
-/// Why a request was not carried out.
+/// The reason why a cross-partition request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// Other requests have held its keys all the time. Nothing was changed.
+    /// Other requests held the keys until the deadline. Nothing was changed.
     Busy,
-    /// This partition was not reached. Nothing was changed.
+    /// The leader of this partition was unreachable. Nothing was changed.
     NoLeader(u16),
-    /// Nothing was changed.
+    /// A partition rejected the request. Nothing was changed.
     Refused(Refusal),
-    /// Its values have at least so many bytes. Nothing was changed.
+    /// The values read total at least this many bytes, which exceeds the limit. Nothing was changed.
     TooLarge(usize),
-    /// All of it has happened, or none.
+    /// The write was either committed on all partitions or on none.
     OutcomeUnknown,
 }
 
-/// Why an attempt has ended without a decision.
+/// The reason why an attempt ended without a commit decision.
 enum Stop {
     Failed(Failure),
-    /// The next one begins in this partition, where it can wait without holding anything.
+    /// Retry with this partition as the primary, where the request can wait without holding any locks.
     Again(u16),
-    /// The same, with more patience.
+    /// Like `Again`, but with a longer timeout.
     Late(u16),
 }
 
-/// The partitions that may hold keys for an attempt. When this is dropped, they are told to let go.
+/// A guard for the partitions that may hold locks for an attempt. Dropping it asks them to unlock.
 struct Holders<N: Network> {
     network: N,
     name: Name,
@@ -88,17 +89,16 @@ impl<N: Network> Drop for Holders<N> {
     fn drop(&mut self) {
         for partition in std::mem::take(&mut self.partitions) {
             let (network, message) = (self.network.clone(), Message::Drop(self.name));
-            // A holder that does not hear this asks home.
+            // If this message is lost, the participant asks the primary partition for the outcome.
             spawn_local(async move { network.call(partition, message).await.is_ok() });
         }
     }
 }
 
-/// Holds the keys of a plan, has `run` say what becomes of them, and makes all those changes or none. `run` may be called several
-/// times, and only its last call counts. Returns what that has returned, and the changes that are known to be made.
+/// Locks the keys of `plan`, calls `run` to compute the changes, and commits them atomically.
 ///
-/// # Errors
-/// [`Failure`].
+/// `run` may be called several times, and only its last call counts. Returns the result of that call and the changes
+/// that are known to be applied.
 pub async fn write<T>(
     network: &impl Network,
     ages: &Ages,
@@ -107,7 +107,8 @@ pub async fn write<T>(
 ) -> Result<(T, Parts<Applied>), Failure> {
     let time_max = plan.scaled(TIME_MAX);
     let (mut age, mut patience, until) = (ages.next(), plan.scaled(PATIENCE), Instant::now() + time_max);
-    // Writes of the same keys from different nodes have different homes. After one refusal they all queue in one partition.
+    // Writes to the same keys from different nodes pick different primaries. After one conflict, they all queue in the
+    // lowest-numbered partition.
     let mut meeting = plan.parts.keys().next().copied().filter(|first| *first != plan.home);
     while Instant::now() < until {
         match attempt(network, ages, &mut plan, (age, patience, until), &mut run).await {
@@ -139,7 +140,8 @@ async fn attempt<T>(
     };
     let mut holders = Holders { network: network.clone(), name, partitions: plan.parts.keys().copied().collect() };
     let working = async {
-        // A change of a whole partition may take several commits, so home must log its hold as the others do.
+        // A whole-partition change may take several commits, so the primary must log its lock like any other
+        // participant.
         let is_logged = plan.parts[&home].is_whole;
         let others = plan.parts.iter().filter(|(partition, _)| is_logged || **partition != home);
         let holds = others.map(|(partition, want)| (*partition, Message::Hold(name, age, want.clone())));
@@ -149,12 +151,12 @@ async fn attempt<T>(
         let offers = Offers::take(&mut found);
         let (outcome, mut changes) = run(found).await;
         if !offers.admit(&changes, &mut plan.parts) {
-            // Each partition makes that room before the next attempt reads, or refuses.
+            // On the next attempt, each partition frees the required memory before reading, or rejects the write.
             return Err(Stop::Again(home));
         }
         let own = if is_logged { None } else { changes.remove(&home) };
         let unchanged = holders.partitions.iter().filter(|one| **one != home && !changes.contains_key(one)).copied();
-        // Until home has answered, only home knows what may be dropped.
+        // Until the primary responds, the outcome is unknown, so the coordinator must not release any locks.
         let (unchanged, all) = (unchanged.collect(), std::mem::take(&mut holders.partitions));
         let answer = network.call(home, Message::Decide(name, own, changes, plan.waits)).await;
         match answer {
@@ -173,7 +175,7 @@ async fn attempt<T>(
         let mut times = interval_at(Instant::now() + patience / 4, patience / 4);
         loop {
             times.tick().await;
-            // Home tells of a lease that has run out when it is to decide.
+            // Errors are ignored, because the primary reports an expired lease in its response to `Decide`.
             let _ = network.call(home, Message::Renew(name)).await;
         }
     };
@@ -184,7 +186,7 @@ async fn attempt<T>(
     }
 }
 
-/// What an answer means that is not the one hoped for.
+/// Converts an unsuccessful response into a failure or a retry.
 fn stop(partition: u16, answer: Result<Answer, Unanswered>) -> Stop {
     match answer {
         Ok(Answer::Refused(refusal)) => Stop::Failed(Failure::Refused(refusal)),
@@ -202,7 +204,7 @@ fn call_all(
     stream::iter(messages).map(call).buffer_unordered(at_once)
 }
 
-/// Adds to `found` what the partitions answer to these messages.
+/// Sends the messages and adds each partition's response to `found`.
 async fn gather(
     network: &impl Network,
     plan: &Plan,
@@ -230,10 +232,7 @@ async fn gather(
     Ok(found)
 }
 
-/// The keys of a plan, all at one moment between the call and its end.
-///
-/// # Errors
-/// [`Failure`], but never an unknown outcome.
+/// Reads the keys of `plan` at a single point in time during the call. Never fails with an unknown outcome.
 pub async fn read(network: &impl Network, ages: &Ages, plan: Plan) -> Result<Parts<Found>, Failure> {
     for _ in 0..READINGS {
         match read_twice(network, &plan).await {

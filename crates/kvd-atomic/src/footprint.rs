@@ -1,31 +1,28 @@
-//! The keys that a request needs in one partition, by their hashes. Two keys with one hash only wait for each other.
+//! Lock sets: the hashes of the keys that a request uses in one partition. A hash collision only causes extra waiting.
 
 use kvd_types::Key;
 use minicbor::{Decode, Encode};
 
-/// Logs have it, so the hash must never change.
+/// The set of keys to lock. It is stored in the Raft log, so the hash function must never change.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Footprint {
-    /// Some keys.
     #[n(0)]
     Keys(#[n(0)] Vec<u32>),
-    /// All keys, also absent ones.
+    /// Every key in the partition, including keys that do not exist.
     #[n(1)]
     Whole,
 }
 
 impl Footprint {
-    /// No key.
     pub const NONE: Footprint = Footprint::Keys(Vec::new());
 
-    /// Adds the key with these bytes in every database, since a pipeline may select another.
+    /// Adds a key. The hash ignores the database, because a pipeline may switch databases.
     pub fn add(&mut self, key: &[u8]) {
         if let Footprint::Keys(hashes) = self {
             hashes.push(crc32c::crc32c(key));
         }
     }
 
-    /// Of these keys.
     pub fn of<'k>(keys: impl IntoIterator<Item = &'k Key<'k>>) -> Footprint {
         let mut footprint = Footprint::NONE;
         keys.into_iter().for_each(|key| footprint.add(key.as_bytes()));
@@ -39,7 +36,7 @@ impl Footprint {
         self
     }
 
-    /// Both are sorted.
+    /// Returns whether the two sets intersect. Both must be sorted.
     pub(crate) fn overlaps(&self, other: &Footprint) -> bool {
         match (self, other) {
             (Footprint::Keys(one), Footprint::Keys(other)) => {

@@ -1,5 +1,6 @@
-//! What a partition's leader does for each message, and by itself. A step that commits runs in a task of its own, so it comes to
-//! its end when its caller has gone.
+//! The participant side of two-phase commit: a partition leader's message handlers and background recovery.
+//!
+//! Handlers that commit run in their own task, so they finish even if the caller is cancelled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,47 +19,48 @@ use crate::record::{Marks, Record};
 /// How often a leader must call [`Leader::tend`].
 pub const TEND_PERIOD: Duration = Duration::from_millis(100);
 
-/// How long a reading waits for holds, before its sender looks for the leader again.
+/// How long a read waits for prepared locks before its sender looks up the leader again.
 const READ_PATIENCE: Duration = Duration::from_secs(1);
 
-/// A partition's store and log, in one reign of its leader.
+/// A partition's store and Raft log during one leadership.
 pub trait Store: Clone + 'static {
-    /// Reads keys. Those that are held are read from the newest commits, any others as readers see them.
+    /// Reads keys. If `is_held` is set, reads the latest commits, including those not yet visible to readers.
     async fn read(&self, want: &Want, is_held: bool) -> Result<Found, Refusal>;
 
-    /// The present revision, unless one of the keys has changed since it was seen. A key that has come and gone has changed.
+    /// Returns the current revision, or `None` if any key changed since it was read. Creating and then deleting a key
+    /// counts as a change.
     async fn unchanged_at(&self, seen: &Seen) -> Option<u64>;
 
-    /// Commits a change together with marks, and waits until most members have it. Memory is no reason to refuse.
+    /// Commits a change together with transaction records, and waits for a quorum. Must not fail because of the memory
+    /// limit.
     async fn commit(&self, change: Option<&Change>, marks: Marks) -> Result<Applied, NotCommitted>;
 
-    /// Whether most members have all commits so far, and say that the reign goes on.
+    /// Returns whether a quorum has all commits so far and confirms that this member is still the leader.
     async fn confirm(&self) -> bool;
 }
 
-/// Why a commit does not count.
+/// The reason why a commit was not acknowledged.
 #[derive(Debug)]
 pub enum NotCommitted {
-    /// Nothing has happened.
+    /// The store rejected the commit. Nothing was changed.
     Refused(Refusal),
-    /// The reign was over before, and nothing has happened.
+    /// Leadership was lost before the commit. Nothing was changed.
     Deposed,
-    /// The reign has ended meanwhile, and the next leader may have the commit.
+    /// Leadership was lost during the commit, so the next leader may or may not have it.
     Unknown,
 }
 
-/// The leader of a partition, on one thread.
+/// A single-threaded handle to a partition's leader.
 #[derive(Clone)]
 pub struct Leader<S, N> {
-    /// Of this reign.
     pub ledger: Arc<Ledger>,
-    /// Of the same reign.
+    /// Must belong to the same leadership as `ledger`.
     pub store: S,
-    /// To all leaders, this one too.
+    /// Reaches the leader of every partition, including this one.
     pub network: N,
 }
 
-/// Ends an attempt whose name no coordinator has learnt.
+/// A guard that aborts an attempt if its ID is never returned to the coordinator.
 struct Unnamed<'l>(&'l Ledger, Option<Name>);
 
 impl Drop for Unnamed<'_> {
@@ -68,7 +70,7 @@ impl Drop for Unnamed<'_> {
 }
 
 impl<S: Store, N: Network> Leader<S, N> {
-    /// Answers a message. None if nothing was done, and another leader may do it.
+    /// Handles a message. Returns `None` if nothing was done and the message may be sent to another leader.
     pub async fn answer(self, message: Message) -> Option<Answer> {
         let task = match message {
             Message::Hold(name, age, want) => spawn_local(self.hold(name, age, want)),
@@ -93,7 +95,7 @@ impl<S: Store, N: Network> Leader<S, N> {
                 return Some(Answer::Over);
             }
             Message::Ask(name, partition) if self.ledger.needs(name, partition) => return Some(Answer::NotNow),
-            // A later leader may have named the attempt.
+            // Confirm leadership first, because a newer leader may have started the attempt.
             Message::Ask(..) => {
                 return (planted::is(Bug::DeposedSaysDrop) || self.store.confirm().await).then_some(Answer::Over);
             }
@@ -106,7 +108,7 @@ impl<S: Store, N: Network> Leader<S, N> {
         task.await.unwrap_or(Some(Answer::Unknown))
     }
 
-    /// Takes up what a lost message, a lost coordinator or an earlier leader has left.
+    /// Resumes work left unfinished by a lost message, a failed coordinator or a previous leader.
     pub fn tend(&self) {
         let Due { asks, releases, has_erased } = self.ledger.take_due();
         for name in asks {
@@ -124,7 +126,7 @@ impl<S: Store, N: Network> Leader<S, N> {
         }
         if has_erased {
             let leader = self.clone();
-            // After a refusal the next call tries again.
+            // If the commit fails, a later call retries it.
             spawn_local(async move { leader.commit(None, Marks::new()).await.is_ok() });
         }
     }
@@ -147,7 +149,8 @@ impl<S: Store, N: Network> Leader<S, N> {
         Some(Answer::Begun(name, Found { count, ..found }))
     }
 
-    /// Asks for the keys at once. A `Drop` that came first would leave them held until the hold asks its home.
+    /// Requests the locks before the future is first polled. Otherwise, a `Drop` message could overtake the request and
+    /// leave the keys locked until the participant queries the primary.
     fn hold(self, name: Name, age: Age, want: Want) -> impl Future<Output = Option<Answer>> {
         let (count, footprint) = (self.ledger.ages.saw(age.count), to_hold(&want));
         let marks = Record::Hold(name).put(&(age, &footprint));
@@ -178,7 +181,7 @@ impl<S: Store, N: Network> Leader<S, N> {
 
     async fn decide(self, name: Name, own: Option<Change>, others: Parts<Change>, waits: bool) -> Option<Answer> {
         let committed = match (&own, others.is_empty()) {
-            // The attempt has lasted until now, so all its keys were held at one moment.
+            // The attempt is still active, so all its keys were locked at the same time.
             (None, true) if self.store.confirm().await => Ok(Applied::default()),
             (None, true) => Err(NotCommitted::Deposed),
             (_, true) => self.commit(own.as_ref(), Marks::new()).await,
@@ -186,7 +189,7 @@ impl<S: Store, N: Network> Leader<S, N> {
         };
         let applied = match committed {
             Ok(applied) => applied,
-            // The attempt stays: only the next leader may say "drop".
+            // Keep the attempt active, because only the next leader can know whether it aborted.
             Err(NotCommitted::Unknown) => return Some(Answer::Unknown),
             Err(failed) => {
                 self.ledger.drop_attempt(name);
@@ -209,7 +212,7 @@ impl<S: Store, N: Network> Leader<S, N> {
         Some(Answer::Decided(all))
     }
 
-    /// One try, as a home.
+    /// Sends one `Release` from the primary to a participant, without retrying.
     async fn have_released(&self, name: Name, partition: u16, change: Change) -> Option<Applied> {
         let answer = self.network.call(partition, Message::Release(name, change)).await;
         self.ledger.release_ended(name, partition, matches!(answer, Ok(Answer::Applied(_) | Answer::Over)));
@@ -220,7 +223,7 @@ impl<S: Store, N: Network> Leader<S, N> {
         match self.ledger.begin_release(name) {
             Some(true) => {}
             Some(false) => return Some(Answer::NotNow),
-            // A later leader may have granted the hold.
+            // Confirm leadership first, because a newer leader may have granted the lock.
             None => {
                 return (planted::is(Bug::DeposedSaysReleased) || self.store.confirm().await).then_some(Answer::Over);
             }
@@ -230,7 +233,7 @@ impl<S: Store, N: Network> Leader<S, N> {
         match committed {
             Ok(applied) => Some(Answer::Applied(applied)),
             Err(NotCommitted::Refused(refusal)) => Some(Answer::Refused(refusal)),
-            // A release may be repeated.
+            // `Release` is idempotent, so the sender can retry it.
             Err(NotCommitted::Deposed | NotCommitted::Unknown) => None,
         }
     }
@@ -247,7 +250,7 @@ impl<S: Store, N: Network> Leader<S, N> {
         timeout(READ_PATIENCE, self.ledger.pass(footprint)).await.ok()?
     }
 
-    /// Takes the records along that are to go.
+    /// Commits a change, and deletes obsolete transaction records in the same commit.
     async fn commit(&self, change: Option<&Change>, marks: Marks) -> Result<Applied, NotCommitted> {
         let erased = self.ledger.take_erased();
         let committed = self.store.commit(change, erased.clone().into_iter().chain(marks).collect()).await;

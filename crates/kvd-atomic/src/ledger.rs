@@ -1,5 +1,5 @@
-//! What a partition's leader remembers in one reign: locks, logged holds, and as a home its attempts and decisions. Each step
-//! here is whole, and waits for nothing.
+//! A partition leader's in-memory two-phase commit state: its lock table, its prepared locks, and the attempts and
+//! decisions for which it is the primary. Every state transition is atomic and does not wait.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,13 +17,13 @@ use crate::message::{Change, Name, Parts};
 use crate::planted::{self, Bug};
 use crate::record::{Marks, Record};
 
-/// A hold that has stood for so long asks its home whether it is still needed.
+/// How long a prepared lock is held before the participant asks the primary whether it is still needed.
 const ASK_AFTER: Duration = Duration::from_millis(100);
 
-/// Records that no commit has taken along for so long get a commit of their own.
+/// How long record deletions wait to join another commit before they are committed separately.
 const ERASE_AFTER: Duration = Duration::from_millis(500);
 
-/// Shared by all threads of a node.
+/// The two-phase commit state of one partition during one leadership. All threads of a node share it.
 pub struct Ledger {
     pub(crate) partition: u16,
     reign: u64,
@@ -37,23 +37,23 @@ struct State {
     holds: BTreeMap<Name, Logged>,
     attempts: BTreeMap<Name, Attempt>,
     names: u64,
-    /// The partitions that are still to be released.
+    /// For each committed write, the partitions that have not yet applied it.
     decisions: BTreeMap<Name, Parts<Unreleased>>,
-    /// Records that go with the next commit. It does no harm if a later leader still finds them.
+    /// Obsolete records to delete in the next commit. It is harmless if a later leader still finds them.
     erased: Marks,
-    /// Since when a commit could have taken them along.
+    /// When pending record deletions were first noticed.
     erased_since: Option<Instant>,
 }
 
 struct Logged {
-    /// None while a question is under way.
+    /// When to ask the primary about this lock next. `None` while a query is in flight.
     asks_at: Option<Instant>,
     is_releasing: bool,
 }
 
 struct Attempt {
     lease: Duration,
-    /// None while it waits for its keys, or is being decided.
+    /// When the lease expires. `None` while the attempt waits for locks or is committing.
     ends_at: Option<Instant>,
 }
 
@@ -62,13 +62,13 @@ struct Unreleased {
     is_sent: bool,
 }
 
-/// The turn of a plain request: no hold has its keys until this is dropped.
+/// The latch of a single-partition request. No cross-partition write can lock its keys until it is dropped.
 pub struct Pass {
     ledger: Arc<Ledger>,
     number: u64,
 }
 
-/// Work that no message will bring about.
+/// Background work that is due: queries, retries and record deletions.
 #[derive(Default)]
 pub(crate) struct Due {
     pub(crate) asks: Vec<Name>,
@@ -77,10 +77,8 @@ pub(crate) struct Due {
 }
 
 impl Ledger {
-    /// At the beginning of a reign, with the records that the log has then.
-    ///
-    /// # Errors
-    /// A record is of a later version.
+    /// Restores the state from the logged records when leadership starts. Fails if a record was written by a newer
+    /// version.
     pub fn new(
         partition: u16,
         reign: u64,
@@ -104,23 +102,23 @@ impl Ledger {
         Ok(Arc::new(Ledger { partition, reign, ages: Arc::clone(ages), state: Mutex::new(state) }))
     }
 
-    /// The reign that it is of.
+    /// Returns the leadership ID.
     pub fn reign(&self) -> u64 {
         self.reign
     }
 
-    /// Whether [`Leader::tend`](crate::Leader::tend) has nothing to do.
+    /// Returns whether [`Leader::tend`](crate::Leader::tend) has nothing to do.
     pub fn is_idle(&self) -> bool {
         let State { holds, attempts, decisions, erased, .. } = &*self.state();
         holds.is_empty() && attempts.is_empty() && decisions.is_empty() && erased.is_empty()
     }
 
-    /// The reign is over: requests that wait here go elsewhere.
+    /// Rejects all waiting requests after leadership is lost, so that they retry on the new leader.
     pub fn end(&self) {
         self.state().locks.refuse_all();
     }
 
-    /// Waits until a plain request may use these keys. None if the reign is over.
+    /// Waits until a single-partition request may use these keys. Returns `None` if leadership is lost.
     pub async fn pass(self: &Arc<Self>, footprint: Footprint) -> Option<Pass> {
         let footprint = footprint.sorted();
         let (number, turn) = self.state().locks.enter(footprint, &self.ages);
@@ -131,12 +129,12 @@ impl Ledger {
         Some(pass)
     }
 
-    /// It is whole between any two steps.
+    /// Locks the state. Poisoning is ignored, because the state is consistent between any two steps.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Names an attempt, and asks for its keys here.
+    /// Assigns an ID to a new attempt, and requests its locks on this partition.
     pub(crate) fn begin(&self, age: Age, footprint: Footprint, lease: Duration) -> (Name, Receiver<()>) {
         let mut state = self.state();
         state.names += 1;
@@ -146,14 +144,15 @@ impl Ledger {
         (name, state.locks.ask(name, age, footprint, true))
     }
 
-    /// Begins the lease of an attempt that has got its keys, or extends one.
+    /// Starts the lease of an attempt that has acquired its locks, or extends an existing lease.
     pub(crate) fn renew(&self, name: Name, is_first: bool) {
         if let Some(attempt) = self.state().attempts.get_mut(&name).filter(|one| is_first || one.ends_at.is_some()) {
             attempt.ends_at = Some(Instant::now() + attempt.lease);
         }
     }
 
-    /// Whether an attempt is still under way. If so, only its commit ends it from now on.
+    /// Returns whether the attempt is still active. If so, stops its lease from expiring, so that only its commit can
+    /// end it.
     pub(crate) fn begin_deciding(&self, name: Name) -> bool {
         let mut state = self.state();
         let is_under_way = state.attempts.get_mut(&name).and_then(|attempt| attempt.ends_at.take()).is_some();
@@ -163,7 +162,7 @@ impl Ledger {
         is_under_way
     }
 
-    /// The decision is in the log, and the caller releases these partitions.
+    /// Records that the commit decision is logged. The caller must send `Release` to the partitions in `others`.
     pub(crate) fn decided(&self, name: Name, others: Parts<Change>) {
         let mut state = self.state();
         state.attempts.remove(&name);
@@ -175,7 +174,7 @@ impl Ledger {
         }
     }
 
-    /// A release has ended, with or without success.
+    /// Records the result of sending a `Release`. A failed release is retried later.
     pub(crate) fn release_ended(&self, name: Name, partition: u16, is_released: bool) {
         let mut state = self.state();
         let Some(parts) = state.decisions.get_mut(&name) else { return };
@@ -189,20 +188,20 @@ impl Ledger {
         }
     }
 
-    /// Whether a partition must keep its hold.
+    /// Returns whether `partition` must keep its prepared lock for this attempt.
     pub(crate) fn needs(&self, name: Name, partition: u16) -> bool {
         let state = self.state();
         state.attempts.contains_key(&name) && !planted::is(Bug::DropUnderWay)
             || state.decisions.get(&name).is_some_and(|parts| parts.contains_key(&partition))
     }
 
-    /// Asks for the keys of a hold. None if the attempt has them already.
+    /// Requests a prepared lock. Returns `None` if the attempt already has one.
     pub(crate) fn hold(&self, name: Name, age: Age, footprint: Footprint) -> Option<Receiver<()>> {
         let mut state = self.state();
         (!state.locks.has(name)).then(|| state.locks.ask(name, age, footprint, false))
     }
 
-    /// A hold is in the log. Returns false if it was dropped meanwhile.
+    /// Records that a prepared lock is logged. Returns false if it was dropped in the meantime.
     pub(crate) fn logged(&self, name: Name) -> bool {
         let mut state = self.state();
         let is_held = state.locks.has(name);
@@ -213,12 +212,13 @@ impl Ledger {
         is_held
     }
 
-    /// A hold's question has ended, and the hold stays.
+    /// Schedules another query to the primary for a lock that is still held.
     pub(crate) fn ask_again(&self, name: Name) {
         self.state().holds.get_mut(&name).into_iter().for_each(|hold| hold.asks_at = Some(Instant::now()));
     }
 
-    /// Whether the caller is the one to release a hold. None if there is no such hold.
+    /// Starts releasing a lock. Returns `Some(false)` if a release is already running, and `None` if the lock does not
+    /// exist.
     pub(crate) fn begin_release(&self, name: Name) -> Option<bool> {
         let mut state = self.state();
         let was_releasing = std::mem::replace(&mut state.holds.get_mut(&name)?.is_releasing, true);
@@ -226,7 +226,7 @@ impl Ledger {
         Some(!was_releasing)
     }
 
-    /// The commit of a release has ended.
+    /// Finishes a release, and unlocks the keys if its commit succeeded.
     pub(crate) fn end_release(&self, name: Name, is_committed: bool) {
         let mut state = self.state();
         if is_committed {
@@ -237,26 +237,26 @@ impl Ledger {
         }
     }
 
-    /// Ends all that this partition has of an attempt.
+    /// Removes an attempt and its locks from this partition.
     pub(crate) fn drop_attempt(&self, name: Name) {
         let mut state = self.state();
         state.attempts.remove(&name);
         state.drop_hold(name);
     }
 
-    /// The records that are to go, for the next commit.
+    /// Takes the pending record deletions, to include them in the next commit.
     pub(crate) fn take_erased(&self) -> Marks {
         let mut state = self.state();
         state.erased_since = None;
         std::mem::take(&mut state.erased)
     }
 
-    /// That commit was refused.
+    /// Requeues record deletions after a failed commit.
     pub(crate) fn erase_later(&self, erased: Marks) {
         self.state().erased.extend(erased);
     }
 
-    /// Ends attempts whose lease has run out. What is returned counts as under way from now on.
+    /// Aborts attempts whose lease has expired, and returns the work that is due. That work is marked as in flight.
     pub(crate) fn take_due(&self) -> Due {
         let (mut state, now, mut due) = (self.state(), Instant::now(), Due::default());
         let ended = state.attempts.extract_if(.., |_, attempt| attempt.ends_at.is_some_and(|end| end <= now));

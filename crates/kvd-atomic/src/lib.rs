@@ -1,32 +1,26 @@
-//! Reads and writes that are atomic across partitions. Owns the protocol; knows no store, no network and no command.
+//! Atomic reads and writes across partitions, using two-phase commit. Storage and networking are provided through
+//! traits.
 //!
-//! The *coordinator* is the client's node. One partition of a write is its *home*, and a commit there is the decision.
+//! The client's node is the *coordinator*. One partition of each write is the *primary* (`home` in the code), and a
+//! commit in its Raft log is the commit decision. The other partitions are *participants*.
 //!
 //! ```text
-//!  coordinator   begin --> hold ------------> run the request --> decide ------------> answer
-//!  home          lock, name, read                                 log: all changes --> release --> forget
-//!  others                  lock, log, read                                                  log: its change; unlock
+//! coordinator   begin --> prepare --> run the request --> decide --> respond
+//! primary       lock, assign ID, read; then log all changes --> release --> forget
+//! participants  lock, log the lock, read; on release, log own change and unlock
 //! ```
 //!
-//! | what fails | then |
+//! | Failure | Recovery |
 //! |---|---|
-//! | the coordinator | home ends the attempt when its lease runs out |
-//! | home's leader, before the decision | the next one does not know the attempt. The others ask it, and drop their holds |
-//! | home's leader, after the decision | the next one finds the decision, and releases |
-//! | another leader | the next one finds the hold |
+//! | Coordinator | The primary aborts the attempt when its lease expires |
+//! | Primary's leader, before the decision | The new leader does not know the attempt. Participants query it and unlock |
+//! | Primary's leader, after the decision | The new leader finds the decision in the log and releases the participants |
+//! | Participant's leader | The new leader restores the prepared lock from the log |
 //!
-//! A read of many keys locks nothing: it reads, and then asks whether anything has changed. After two tries it holds its keys.
-//!
-//! | file | what it owns |
-//! |---|---|
-//! | `message`, `cbor`, `footprint`, `age` | what nodes say to each other |
-//! | `coordinator` | the steps of a write and of a read, and when they begin again |
-//! | `leader` | what a partition's leader does for each message |
-//! | `ledger`, `record` | what that leader remembers, and what its log has of it |
-//! | `admission` | whether the partitions have memory for a write |
-//! | `locks` | which request waits for which |
+//! Reads are optimistic: they read without locking, then validate that nothing changed. After two failed tries, a read
+//! locks its keys.
 
-#![expect(async_fn_in_trait, reason = "no future of this crate leaves its thread")]
+#![expect(async_fn_in_trait, reason = "futures in this crate never move between threads")]
 
 mod admission;
 mod age;

@@ -1,11 +1,13 @@
-//! Which request waits for which, in one partition. A *hold* has its keys alone. *Plain* requests, those of one partition, share
-//! theirs: the store orders them.
+//! The lock table of one partition, with wait-die deadlock prevention.
 //!
-//! | rule | so that |
-//! |---|---|
-//! | a request waits for holds, and a hold for plain requests that run | no request sees or changes half of a write |
-//! | it also waits for older requests that wait | the oldest write gets its turn |
-//! | a hold that would wait for an older hold is refused, unless its write has nothing yet | waits form no circle |
+//! A prepared lock (`Hold`) is exclusive. Single-partition requests (`Plain`) share their keys, because the store
+//! orders them.
+//!
+//! - Every request waits for prepared locks, and a prepared lock waits for running single-partition requests. No
+//!   request can therefore see or modify a partly applied write.
+//! - A request also waits for older queued requests, so the oldest write never starves.
+//! - A lock request that would wait for an older lock is rejected, unless its write holds no locks yet. This prevents
+//!   deadlocks.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +18,14 @@ use crate::footprint::Footprint;
 use crate::message::Name;
 use crate::planted::{self, Bug};
 
-/// A request has its turn when its receiver gets a message. It is refused when the sender is dropped.
+/// The lock table. It grants a request by sending on the request's channel, and rejects it by dropping the sender.
 #[derive(Default)]
 pub(crate) struct Locks {
-    /// Plain requests, by their numbers.
+    /// Running single-partition requests, by request number.
     running: BTreeMap<u64, Footprint>,
     waiting: Vec<Plain>,
     numbers: u64,
-    /// The oldest first.
+    /// Granted and queued prepared locks, oldest first.
     holds: Vec<Hold>,
 }
 
@@ -44,11 +46,11 @@ struct Hold {
 enum Stage {
     Queued {
         turn: Sender<()>,
-        /// Its write holds nothing, so it can be in no circle.
+        /// Whether this is the write's first lock, in which case waiting cannot cause a deadlock.
         is_first: bool,
     },
     Held,
-    /// Its write is decided, and waits for no lock any more.
+    /// The write is decided and will not wait for any more locks.
     Ending,
 }
 
@@ -68,7 +70,8 @@ impl Plain {
 }
 
 impl Locks {
-    /// A plain request comes. Returns its number, and its turn if it must wait. The footprint is sorted.
+    /// Registers a single-partition request. Returns its number and, if it must wait, a receiver to wait on.
+    /// `footprint` must be sorted.
     pub(crate) fn enter(&mut self, footprint: Footprint, ages: &Ages) -> (u64, Option<Receiver<()>>) {
         self.numbers += 1;
         let number = self.numbers;
@@ -82,7 +85,7 @@ impl Locks {
         (number, Some(awaited))
     }
 
-    /// A plain request ends, or gives up.
+    /// Removes a single-partition request that has finished or was cancelled.
     pub(crate) fn leave(&mut self, number: u64) {
         if self.running.remove(&number).is_none() {
             self.waiting.retain(|plain| plain.number != number);
@@ -92,7 +95,7 @@ impl Locks {
         }
     }
 
-    /// A hold is asked for. Returns its turn.
+    /// Requests a prepared lock, and returns a receiver that completes when it is granted.
     pub(crate) fn ask(&mut self, name: Name, age: Age, footprint: Footprint, is_first: bool) -> Receiver<()> {
         let (turn, awaited) = channel();
         self.insert(Hold { name, age, footprint, stage: Stage::Queued { turn, is_first } });
@@ -100,7 +103,7 @@ impl Locks {
         awaited
     }
 
-    /// A hold that an earlier leader has granted.
+    /// Restores a prepared lock that a previous leader granted.
     pub(crate) fn inherit(&mut self, name: Name, age: Age, footprint: Footprint) {
         self.insert(Hold { name, age, footprint, stage: Stage::Held });
     }
@@ -114,25 +117,26 @@ impl Locks {
         self.holds.iter().any(|hold| hold.name == name)
     }
 
-    /// From now on younger holds may wait for this one.
+    /// Marks a lock's write as decided, which allows younger lock requests to wait for it.
     pub(crate) fn set_ending(&mut self, name: Name) {
         let held = self.holds.iter_mut().filter(|hold| hold.name == name && matches!(hold.stage, Stage::Held));
         held.for_each(|hold| hold.stage = Stage::Ending);
     }
 
-    /// Ends a hold, or the wait for it.
+    /// Releases a prepared lock, or cancels the request for it.
     pub(crate) fn remove(&mut self, name: Name) {
         self.holds.retain(|hold| hold.name != name);
         self.settle();
     }
 
-    /// Refuses all that wait.
+    /// Rejects all waiting requests.
     pub(crate) fn refuse_all(&mut self) {
         self.waiting.clear();
         self.holds.retain(|hold| !matches!(hold.stage, Stage::Queued { .. }));
     }
 
-    /// Gives every request its turn that can have it. A receiver that is gone leaves by itself.
+    /// Grants every request that is no longer blocked. Failed sends are ignored, because a cancelled waiter removes its
+    /// own entry.
     fn settle(&mut self) {
         loop {
             let is_free = |plain: &mut Plain| !self.holds.iter().any(|hold| hold.blocks(plain.age, &plain.footprint));
@@ -145,7 +149,7 @@ impl Locks {
         }
     }
 
-    /// Grants a queued hold if it can. Returns false if the hold must be refused.
+    /// Grants a queued lock if possible. Returns false if the request must be rejected to prevent a deadlock.
     fn advance(&mut self, at: usize) -> bool {
         let own = &self.holds[at];
         let Stage::Queued { is_first, .. } = own.stage else { return true };

@@ -1,4 +1,4 @@
-//! What a coordinator and the leaders of partitions say to each other. A number in CBOR is never used for another field.
+//! Messages between the coordinator and partition leaders. Never reuse a CBOR field number.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,26 +12,26 @@ use crate::cbor::{SentKey, bytes};
 use crate::footprint::Footprint;
 use crate::planted::{self, Bug};
 
-/// Something for each of some partitions, by their numbers.
+/// A map keyed by partition number.
 pub type Parts<T> = BTreeMap<u16, T>;
 
-/// The way to the leader of each partition.
+/// The transport that delivers messages to partition leaders.
 pub trait Network: Clone + 'static {
-    /// A message may be late or lost, and may reach a deposed leader. Only a [repeatable](Message::is_repeatable) one may be
-    /// answered twice.
+    /// Sends a message to a partition's leader. It may be delayed, lost or delivered to a deposed leader. Only a
+    /// [repeatable](Message::is_repeatable) message may be delivered twice.
     async fn call(&self, partition: u16, message: Message) -> Result<Answer, Unanswered>;
 }
 
-/// Why a message has no answer.
+/// The reason why a message got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unanswered {
-    /// No leader has taken it.
+    /// No leader accepted the message.
     NotDone,
-    /// The answer was lost.
+    /// The response was lost, so the message may have been processed.
     Unknown,
 }
 
-/// Of one attempt of a write. No other attempt ever has it.
+/// The unique ID of one attempt of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Name {
     #[n(0)]
@@ -42,57 +42,57 @@ pub struct Name {
     pub(crate) number: u64,
 }
 
-/// What a request needs of one partition.
+/// The keys and memory that a request needs in one partition.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub struct Want {
     /// For each key, whether the bytes of its value are needed.
     #[n(0)]
     pub keys: BTreeMap<SentKey, bool>,
-    /// All keys are held, and none is read.
+    /// Whether to lock the whole partition without reading any key.
     #[n(1)]
     pub is_whole: bool,
-    /// Bytes to make room for.
+    /// The memory to make available for the write, in bytes.
     #[n(2)]
     pub room: u64,
 }
 
-/// What a key holds.
+/// A value with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Value {
-    /// Empty where they were not needed.
+    /// Empty if the request did not ask for the value's bytes.
     #[cbor(n(0), with = "bytes")]
     pub bytes: Bytes,
-    /// None for the default.
+    /// `None` means the default content type.
     #[n(1)]
     pub content_type: Option<String>,
-    /// By the time of its partition.
+    /// The expiry time, on the clock of the key's partition.
     #[n(2)]
     pub expires_at_ms: Option<u64>,
 }
 
-/// A value and the revision that has written it.
+/// A value and the revision at which it was written.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct Version(#[n(0)] pub Value, #[n(1)] pub u64);
 
-/// What a partition has of a [`Want`].
+/// A partition's response to a [`Want`].
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub struct Found {
-    /// In the order of the keys.
+    /// One entry per requested key, in key order.
     #[n(0)]
     pub versions: Vec<Option<Version>>,
-    /// No key was read before this revision.
+    /// All keys were read at this revision or later.
     #[n(1)]
     pub revision: u64,
-    /// The partition's time. None while that stands, and then no key there has an expiry.
+    /// The partition's current time. `None` while its clock is stopped, in which case none of its keys has a TTL.
     #[n(2)]
     pub now_ms: Option<u64>,
-    /// Bytes that may be written there.
+    /// The number of bytes that may be written to the partition.
     #[n(3)]
     pub room: u64,
-    /// The count of the leader's ages.
+    /// The value of the leader's Lamport clock.
     #[n(4)]
     pub count: u64,
-    /// None without a memory limit, if the disk is full, and from older versions.
+    /// `None` if there is no memory limit, the disk is full, or the sender runs an older version.
     #[n(5)]
     pub credit: Option<Credit>,
 }
@@ -103,7 +103,7 @@ pub struct Credit {
     /// The length of each stored value, in the order of the keys.
     #[n(0)]
     pub value_lens: Vec<Option<u64>>,
-    /// Overwritten values stay in memory.
+    /// Whether overwritten values stay in memory.
     #[n(1)]
     pub keeps_history: bool,
     /// Bytes that the partition may grow if the write frees more than that elsewhere.
@@ -111,116 +111,120 @@ pub struct Credit {
     pub overdraft: u64,
 }
 
-/// What a first reading has found: the revision of each key, or its absence.
+/// The key revisions seen by the first phase of an optimistic read.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct Seen {
-    /// None for an absent key.
+    /// The revision of each key, or `None` if the key did not exist.
     #[n(0)]
     pub keys: BTreeMap<SentKey, Option<u64>>,
-    /// As in [`Found`].
+    /// The partition's revision, copied from [`Found`].
     #[n(1)]
     pub revision: u64,
 }
 
-/// What a write does to one partition. Logs have it.
+/// The changes that a write makes in one partition. This type is stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Change {
-    /// Each key gets its value, or goes.
+    /// Sets each key to its value, or deletes the key if the value is `None`.
     #[n(0)]
     Keys(#[n(0)] Vec<(SentKey, Option<Value>)>),
-    /// All keys of the databases with these numbers go.
+    /// Deletes all keys in these databases.
     #[n(1)]
     Clear(#[n(0)] Vec<u8>),
-    /// All keys with this prefix go. That may take several commits.
+    /// Deletes all keys with this prefix, possibly in several commits.
     #[n(2)]
     DeletePrefix(#[n(0)] SentKey),
 }
 
-/// What a change has come to.
+/// The result of applying a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Applied {
-    /// Of its commit.
+    /// The revision of the commit.
     #[n(0)]
     pub revision: u64,
-    /// Keys that a clear or a prefix has removed.
+    /// The number of keys removed by `Clear` or `DeletePrefix`.
     #[n(1)]
     pub deleted: u64,
 }
 
-/// Why a partition takes no part, in the words of each protocol.
+/// A partition's reason for rejecting a request, formatted for each client protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Refusal {
-    /// For REST: a problem in CBOR.
+    /// The REST problem details, encoded as CBOR.
     #[cbor(n(0), with = "bytes")]
     pub problem: Bytes,
-    /// For Redis clients.
+    /// The error text for Redis clients.
     #[n(1)]
     pub text: String,
 }
 
-/// For a partition's leader.
+/// A request to a partition's leader.
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum Message {
-    /// To home: lock and read these keys, and name the attempt. The last two are its lease, and how long it may wait.
+    /// Asks the primary to lock and read these keys, and to assign an attempt ID. The durations are the lease and the
+    /// lock timeout.
     #[n(0)]
     Begin(#[n(0)] Age, #[n(1)] Want, #[n(2)] Duration, #[n(3)] Duration),
-    /// To another partition: lock these keys, log that, and read them.
+    /// Asks a participant to prepare: lock these keys, log the lock, and read the keys.
     #[n(1)]
     Hold(#[n(0)] Name, #[n(1)] Age, #[n(2)] Want),
-    /// To home: the coordinator is still there.
+    /// Renews the coordinator's lease on the primary.
     #[n(2)]
     Renew(#[n(0)] Name),
-    /// To home: commit its own change together with those of the others. If true, answer only after their releases.
+    /// Asks the primary to commit its own change and log the participants' changes. If the flag is set, it responds
+    /// only after releasing them.
     #[n(3)]
     Decide(#[n(0)] Name, #[n(1)] Option<Change>, #[n(2)] Parts<Change>, #[n(3)] bool),
-    /// From home: commit this change, and unlock.
+    /// Sent by the primary to make a participant commit this change and unlock.
     #[n(4)]
     Release(#[n(0)] Name, #[n(1)] Change),
-    /// Unlock: the attempt changes nothing here.
+    /// Asks a partition to unlock without changing anything.
     #[n(5)]
     Drop(#[n(0)] Name),
-    /// To home, from this partition: is its hold still needed?
+    /// Asks the primary whether this participant must keep its prepared lock.
     #[n(6)]
     Ask(#[n(0)] Name, #[n(1)] u16),
-    /// The first reading.
+    /// Reads keys without locking, as the first phase of an optimistic read.
     #[n(7)]
     Look(#[n(0)] Want),
-    /// The second one: is all as it was?
+    /// Validates that the keys of an optimistic read have not changed.
     #[n(8)]
     Check(#[n(0)] Seen),
 }
 
-/// From a partition's leader.
+/// A response from a partition's leader.
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum Answer {
-    /// To `Begin`.
+    /// The response to `Begin`.
     #[n(0)]
     Begun(#[n(0)] Name, #[n(1)] Found),
-    /// To `Hold` and `Look`.
+    /// The response to `Hold` and `Look`.
     #[n(1)]
     Found(#[n(0)] Found),
-    /// To `Decide`: the changes that are known to be made.
+    /// The response to `Decide`, with the changes that are known to be applied.
     #[n(2)]
     Decided(#[n(0)] Parts<Applied>),
-    /// To `Release`; to `Check`, with the revision at which all is as it was.
+    /// The response to `Release`, or to `Check` with the revision at which the read was validated.
     #[n(3)]
     Applied(#[n(0)] Applied),
-    /// To `Release`: the hold was released before. To `Ask`: drop it. To `Renew` and `Drop`.
+    /// Acknowledges `Renew` and `Drop`. For `Release`, the lock was already released. For `Ask`, the lock must be
+    /// dropped.
     #[n(4)]
     Over,
-    /// Nothing was done, or not yet; a later try may succeed. To `Ask`: keep the hold.
+    /// Nothing was done, but a retry may succeed. For `Ask`, the lock must be kept.
     #[n(5)]
     NotNow,
-    /// Nothing was done.
+    /// The partition rejected the request and changed nothing.
     #[n(6)]
     Refused(#[n(0)] Refusal),
-    /// The leader was deposed while its commit was under way.
+    /// The leader was deposed while its commit was in flight.
     #[n(7)]
     Unknown,
 }
 
 impl Message {
-    /// Whether it may be sent again when its answer was lost. A second hold could outlast the first, and take its release again.
+    /// Returns whether the message may be resent after a lost response. `Hold` may not: a duplicate could lock again
+    /// after the release, and the change could then be applied twice.
     pub fn is_repeatable(&self) -> bool {
         match self {
             Message::Hold(..) => planted::is(Bug::HoldRepeated),
@@ -231,7 +235,7 @@ impl Message {
 }
 
 impl Want {
-    /// Whether the bytes of any value are needed.
+    /// Returns whether the bytes of any value are needed.
     pub fn has_values(&self) -> bool {
         self.keys.values().any(|needs_value| *needs_value)
     }
@@ -242,14 +246,14 @@ impl Want {
 }
 
 impl Found {
-    /// Bytes of its values.
+    /// Returns the total size of the values in bytes.
     pub fn bytes(&self) -> usize {
         self.versions.iter().flatten().map(|Version(value, _)| value.bytes.len()).sum()
     }
 }
 
 impl Change {
-    /// None unless the command is a clear.
+    /// Converts a clear command into a change. Returns `None` for any other command.
     pub fn clear(command: &Command<'_>) -> Option<Change> {
         match command {
             Command::Clear => Some(Change::Clear(vec![0])),
@@ -258,7 +262,7 @@ impl Change {
         }
     }
 
-    /// Bytes of memory that it needs.
+    /// Returns the memory that the change needs, in bytes.
     pub(crate) fn room(&self) -> u64 {
         let Change::Keys(keys) = self else { return 0 };
         let lens = keys.iter().filter_map(|(key, value)| Some(key.0.len() + value.as_ref()?.bytes.len()));

@@ -1,33 +1,32 @@
-//! Mistakes that the simulation must find. No other build has them.
+//! Failpoints that inject bugs for the simulation to detect. They are active only in test builds.
 
-/// A mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {
-    /// A hold may arrive twice, so its name no longer tells it from a later one.
+    /// `Hold` may be delivered twice, so an attempt ID no longer identifies a single lock.
     HoldRepeated,
-    /// A write keeps its name when it begins again.
+    /// A retried write reuses its attempt ID.
     NameUsedAgain,
-    /// The client is answered before the decision is in the log.
+    /// The client gets its response before the commit decision is logged.
     AnswerBeforeDecision,
-    /// Home says "drop" of an attempt that is under way.
+    /// The primary reports an active attempt as aborted.
     DropUnderWay,
-    /// A deposed leader says "drop".
+    /// A deposed leader reports an attempt as aborted.
     DeposedSaysDrop,
-    /// A deposed leader says "released" of a hold that it has never seen.
+    /// A deposed leader acknowledges the release of a lock that it never saw.
     DeposedSaysReleased,
-    /// A decision is forgotten after the first release.
+    /// The primary forgets a commit decision after releasing the first participant.
     ForgottenEarly,
-    /// A key whose value is read is not held.
+    /// Keys whose values are read are not locked.
     ComparedNotHeld,
-    /// Home reads its keys at the beginning, and does not keep them.
+    /// The primary reads its keys without locking them.
     HomeNotHeld,
-    /// The second reading passes holds.
+    /// Read validation ignores prepared locks.
     CheckPassesHolds,
-    /// A write gets a new age when it begins again.
+    /// A retried write gets a new timestamp.
     NewAge,
-    /// A request passes older ones that wait.
+    /// A request overtakes older queued requests.
     QueueOvertaken,
-    /// A request that waits keeps even older ones from its keys.
+    /// A queued request also blocks older requests.
     WaiterBlocksAll,
 }
 

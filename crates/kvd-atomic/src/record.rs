@@ -1,7 +1,5 @@
-//! What a partition's log has of holds and decisions: records, each under a key. Both are CBOR.
-//!
-//! # Source
-//! `docs/format.md`, "Records of writes across partitions".
+//! Transaction records, which persist prepared locks and commit decisions in a partition's log. Keys and values are
+//! CBOR; see `docs/format.md`.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +8,16 @@ use minicbor::{Decode, Encode};
 
 use crate::message::Name;
 
-/// Changes of records that are committed together with a change of keys: each gets its bytes, or goes.
+/// Updates to transaction records, committed atomically with a change to keys. `None` deletes a record.
 pub type Marks = BTreeMap<ByteVec, Option<ByteVec>>;
 
-/// The key of a record.
+/// The key of a transaction record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Record {
-    /// Its age and its footprint.
+    /// A prepared lock. The record's value is its timestamp and lock set.
     #[n(0)]
     Hold(#[n(0)] Name),
-    /// The change of each partition that is to be released.
+    /// A commit decision. The record's value is the change for each participant.
     #[n(1)]
     Decision(#[n(0)] Name),
 }
@@ -35,7 +33,7 @@ impl Record {
 }
 
 fn to_bytes(value: &impl Encode<()>) -> ByteVec {
-    minicbor::to_vec(value).expect("memory takes it").into()
+    minicbor::to_vec(value).expect("encoding to a Vec cannot fail").into()
 }
 
 #[cfg(test)]
@@ -47,7 +45,7 @@ mod tests {
     use crate::{Ages, Change, Footprint, Parts, Value};
 
     #[test]
-    fn records_have_fixed_bytes() {
+    fn record_encoding_is_stable() {
         let (name, key) = (Name { home: 1, reign: 2, number: 3 }, SentKey(Key::new(&b"k"[..]).unwrap()));
         let value = Value { bytes: "v".into(), content_type: Some("t".to_owned()), expires_at_ms: Some(9) };
         let changes = Parts::from([

@@ -1,4 +1,5 @@
-//! Clients that read and write a few keys, in one partition or in several. Each writes its request's number.
+//! Simulated clients that read and write a few keys in one or more partitions. Each write stores its request number as
+//! the value.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,17 +14,18 @@ use super::world::{PARTITIONS, World, pass};
 use crate::cbor::SentKey;
 use crate::*;
 
-/// Among a crowd, most requests take a tenth of this. A circle of waits lasts until an attempt's time is over, which is longer.
+/// The latency limit without faults. Most contended requests take a tenth of it, while a deadlock lasts until the
+/// longer lock timeout.
 const WAIT_MAX: Duration = Duration::from_millis(900);
 
-/// What happens in a run.
+/// The workload of a simulation run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Work {
-    /// Few clients, and everything fails.
+    /// A few clients, with all kinds of faults injected.
     WithFaults,
-    /// Many clients on the same few keys, and nothing fails.
+    /// Many clients contending for a few keys, without faults.
     Crowded,
-    /// The same on more keys, so that a partition is never at rest.
+    /// Many clients on more keys, so that no partition is ever idle.
     Spread,
     /// Each of two keys always has a queue of slow writes, and one write needs both.
     Queues,
@@ -42,7 +44,7 @@ fn number(value: &Value) -> usize {
     str::from_utf8(&value.bytes).unwrap().parse().unwrap()
 }
 
-/// Returns what was wrong.
+/// Runs a workload, and returns a description of any violation.
 pub(super) async fn run(work: Work, seed: u64) -> Result<(), String> {
     let (world, requests) = (World::start(seed, work == Work::WithFaults), RefCell::new(Vec::new()));
     let (clients, keys, seconds) = match work {
@@ -71,7 +73,7 @@ pub(super) async fn run(work: Work, seed: u64) -> Result<(), String> {
     for reign in (0..PARTITIONS).map(|partition| world.reign(partition)) {
         let data = reign.shown.borrow().clone();
         if !data.records.is_empty() || timeout(WAIT_MAX, reign.ledger.pass(Footprint::Whole)).await.is_err() {
-            return Err("a hold or a decision stays for ever".to_owned());
+            return Err("a prepared lock or a commit decision was never cleaned up".to_owned());
         }
         for (key, writes) in data.writes {
             let numbers = writes.iter().map(|Version(value, _)| number(value));
@@ -88,7 +90,7 @@ pub(super) async fn run(work: Work, seed: u64) -> Result<(), String> {
 
 async fn ask(world: &World, node: u16, keys: u64, requests: &RefCell<Vec<Request>>) {
     let some = |most| (0..=world.below(most)).map(|_| world.below(keys)).collect::<BTreeSet<_>>();
-    // One node holds whole partitions, and seldom.
+    // Only node 0 locks whole partitions, and it does so rarely.
     let (kind, one) = (world.below(20).max(u64::from(node > 0 || world.below(keys) >= 12)), world.below(keys));
     let near = || BTreeSet::from([one, (one + u64::from(PARTITIONS) * world.below(2)) % keys]);
     let (reads, writes) = match kind {
@@ -124,7 +126,7 @@ async fn ask(world: &World, node: u16, keys: u64, requests: &RefCell<Vec<Request
             _ => write(world, ages, plan, async |found| (found, changes.clone())).await.map(|(found, _)| found),
         }
     };
-    // A client may leave at any step.
+    // A client may disconnect at any step.
     let patience = Duration::from_millis(if world.fails(5) { world.below(30) } else { 60_000 });
     let answered = timeout(patience, asking).await.unwrap_or(Err(Failure::OutcomeUnknown));
 
@@ -165,7 +167,7 @@ async fn between_queues(world: &World) -> Result<(), String> {
     }
 }
 
-/// A request of one partition, as a server carries it out.
+/// Executes a single-partition request the way the server does.
 async fn plain(world: &World, partition: u16, want: &Want, change: Option<&Change>) -> Result<Found, Failure> {
     world.delay().await;
     let (Leader { ledger, store, .. }, refused) = (world.leader(partition), Failure::NoLeader(partition));

@@ -1,5 +1,5 @@
-//! Whether the answers of a run are strictly serialisable. The logs tell the order of each key's writes, so the graph of
-//! dependencies is known, and it must have no cycle.
+//! Checks that a history is strictly serializable. The logs give the order of each key's writes, which determines the
+//! dependency graph. That graph must be acyclic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,17 +12,17 @@ pub(super) enum Outcome {
     Unknown,
 }
 
-/// Its number is its place among all, which are in the order of their begins.
+/// A recorded request. Its ID is its index in the history, which is sorted by start time.
 pub(super) struct Request {
     pub(super) begin: Instant,
     pub(super) end: Instant,
     pub(super) outcome: Outcome,
-    /// Keys, each with the request whose value was read.
+    /// Each key that was read, with the ID of the request that wrote the value.
     pub(super) reads: Vec<(u64, Option<usize>)>,
     pub(super) writes: BTreeSet<u64>,
 }
 
-/// `writers` has for each key the requests that have written it, in order.
+/// Checks a history. `writers` lists, for each key, the requests that wrote it in commit order.
 pub(super) fn check(requests: &[Request], writers: &BTreeMap<u64, Vec<usize>>) -> Result<(), String> {
     let of = |key: &u64| writers.get(key).map_or(&[][..], Vec::as_slice);
     let mut edges: Vec<(usize, usize)> =
@@ -31,16 +31,17 @@ pub(super) fn check(requests: &[Request], writers: &BTreeMap<u64, Vec<usize>>) -
         let counts: BTreeSet<_> =
             request.writes.iter().map(|key| of(key).iter().filter(|one| **one == id).count()).collect();
         match (counts.first(), counts.last(), request.outcome) {
-            (_, Some(2..), _) => return Err(format!("write {id} is made twice")),
-            (Some(0), Some(1), _) => return Err(format!("write {id} is made in part")),
+            (_, Some(2..), _) => return Err(format!("write {id} was applied twice")),
+            (Some(0), Some(1), _) => return Err(format!("write {id} was applied only in part")),
             (Some(0), _, Outcome::Done) => return Err(format!("write {id} is lost")),
-            (Some(1), _, Outcome::Refused) => return Err(format!("write {id} was refused, and is made")),
+            (Some(1), _, Outcome::Refused) => return Err(format!("write {id} was rejected but applied")),
             _ => {}
         }
         for (key, writer) in &request.reads {
             let next = match writer {
                 Some(writer) => {
-                    1 + of(key).iter().position(|one| one == writer).ok_or("a read has seen what never was")?
+                    1 + of(key).iter().position(|one| one == writer).ok_or("a read returned a value that was never \
+                         committed")?
                 }
                 None => 0,
             };
@@ -48,7 +49,7 @@ pub(super) fn check(requests: &[Request], writers: &BTreeMap<u64, Vec<usize>>) -
             edges.extend(of(key).get(next).filter(|next| **next != id).map(|next| (id, *next)));
         }
         if request.outcome == Outcome::Done {
-            // A request that begins after one of these has ended follows by way of that one.
+            // Add real-time edges only to direct successors. Edges to later requests follow by transitivity.
             let later = || requests.iter().enumerate().skip(id + 1).filter(|(_, later)| later.begin >= request.end);
             let first_end =
                 later().filter(|(_, later)| later.outcome == Outcome::Done).map(|(_, later)| later.end).min();
@@ -71,5 +72,5 @@ pub(super) fn check(requests: &[Request], writers: &BTreeMap<u64, Vec<usize>>) -
     before
         .iter()
         .position(|count| *count > 0)
-        .map_or(Ok(()), |id| Err(format!("no order fits the answers from request {id} on")))
+        .map_or(Ok(()), |id| Err(format!("no order explains the responses from request {id} onward")))
 }

@@ -1,10 +1,8 @@
-//! The protocol's own code on simulated partitions, in simulated time. A seed decides all, so a failure can be repeated.
+//! Deterministic simulation tests that run the real protocol code on simulated partitions in simulated time. A seed
+//! reproduces any failure.
 //!
-//! | file | what it owns |
-//! |---|---|
-//! | `world` | logs that lose their end, leaders that don't know that they are deposed, and a network that is late and loses |
-//! | `clients` | what is asked |
-//! | `history` | whether the answers fit one order |
+//! `world` simulates lost log tails, deposed leaders and an unreliable network. `clients` generates requests, and
+//! `history` checks the responses.
 
 mod clients;
 mod history;
@@ -24,30 +22,29 @@ fn simulate<T>(future: impl Future<Output = T>) -> T {
     runtime.unwrap().block_on(future)
 }
 
-/// Returns what was wrong.
 fn run(work: Work, seed: u64) -> Result<(), String> {
     simulate(clients::run(work, seed))
 }
 
-/// `KVD_SEEDS` makes a run longer.
+/// Returns the seeds to test. Set `KVD_SEEDS` to change their number.
 fn seeds(default: u64) -> std::ops::Range<u64> {
     0..std::env::var("KVD_SEEDS").map_or(default, |seeds| seeds.parse().unwrap())
 }
 
 #[test]
-fn histories_are_strictly_serialisable_whatever_fails() {
+fn histories_are_strictly_serializable_under_faults() {
     seeds(150).for_each(|seed| assert_eq!(run(Work::WithFaults, seed), Ok(()), "seed {seed}"));
 }
 
 #[test]
-fn no_request_waits_long_among_a_stream_of_others() {
+fn no_request_starves_under_contention() {
     for work in [Work::Crowded, Work::Spread, Work::Queues] {
         seeds(5).for_each(|seed| assert_eq!(run(work, seed), Ok(()), "seed {seed}"));
     }
 }
 
 #[test]
-fn a_drop_just_behind_its_hold_frees_the_keys_at_once() {
+fn abort_right_after_prepare_unlocks_immediately() {
     simulate(async {
         let (world, name) = (World::start(0, false), Name { home: 0, reign: 0, number: 1 });
         let hold = Message::Hold(name, world.0.ages[0].next(), Want { is_whole: true, ..Want::default() });
@@ -57,7 +54,7 @@ fn a_drop_just_behind_its_hold_frees_the_keys_at_once() {
 }
 
 #[test]
-fn each_planted_mistake_is_found() {
+fn every_injected_bug_is_detected() {
     let (wrong, waits) = ("no order", "has waited");
     for (bug, work, symptoms) in [
         (Bug::HoldRepeated, Work::WithFaults, &["twice"][..]),
@@ -77,6 +74,6 @@ fn each_planted_mistake_is_found() {
         PLANTED.set(Some(bug));
         let mut flaws = (0..if work == Work::WithFaults { 1_000 } else { 10 }).filter_map(|seed| run(work, seed).err());
         let is_found = flaws.any(|flaw| symptoms.iter().any(|symptom| flaw.contains(symptom)));
-        assert!(is_found, "{bug:?} is not found");
+        assert!(is_found, "{bug:?} was not detected");
     }
 }

@@ -18,7 +18,7 @@ use crate::*;
 
 pub(super) const PARTITIONS: u16 = 3;
 
-/// A partition after some commit.
+/// A partition's state as of one commit.
 #[derive(Clone, Default)]
 pub(super) struct Data {
     revision: u64,
@@ -27,12 +27,12 @@ pub(super) struct Data {
     pub(super) records: BTreeMap<ByteVec, ByteVec>,
 }
 
-/// One leader in one reign. A deposed one goes on for a while, and commits nothing.
+/// One leadership of a partition. A deposed leader keeps running for a while, but cannot commit.
 pub(super) struct Reign {
     pub(super) ledger: Arc<Ledger>,
-    /// What most members have,
+    /// The state that a quorum has replicated.
     pub(super) shown: RefCell<Data>,
-    /// and the state after each later commit.
+    /// The state after each commit that is not yet replicated.
     pending: RefCell<VecDeque<Data>>,
     is_deposed: Cell<bool>,
     knows_it: Cell<bool>,
@@ -40,9 +40,9 @@ pub(super) struct Reign {
 
 pub(super) struct Whole {
     random: RefCell<SmallRng>,
-    /// Of each partition, the newest last.
+    /// The leaderships of each partition, oldest first.
     reigns: RefCell<Vec<Vec<Rc<Reign>>>>,
-    /// Node `n` leads partition `n`.
+    /// Each node's Lamport clock. Node `n` leads partition `n`.
     pub(super) ages: Vec<Arc<Ages>>,
     pub(super) has_faults: Cell<bool>,
 }
@@ -77,7 +77,7 @@ impl World {
         self.0.random.borrow_mut().random_range(0..end)
     }
 
-    /// Whether a fault happens that has this chance in 100.
+    /// Returns true with the given probability if faults are enabled.
     pub(super) fn fails(&self, percent: u64) -> bool {
         self.0.has_faults.get() && self.below(100) < percent
     }
@@ -90,7 +90,7 @@ impl World {
         Rc::clone(self.0.reigns.borrow()[usize::from(partition)].last().unwrap())
     }
 
-    /// The leader that a message reaches.
+    /// Returns the leader that receives a message, which may be a deposed one.
     pub(super) fn leader(&self, partition: u16) -> Leader<Replica, World> {
         let reigns = &self.0.reigns.borrow()[usize::from(partition)];
         let deposed = reigns.iter().find(|reign| !reign.knows_it.get()).filter(|_| self.fails(30));
@@ -122,7 +122,7 @@ impl World {
         });
     }
 
-    /// The next leader has some of the commits that were under way.
+    /// Elects a new leader, which keeps a random prefix of the in-flight commits.
     pub(super) fn change_leader(&self, partition: u16) {
         let old = self.reign(partition);
         let kept = old.pending.borrow().get(self.below(3) as usize).cloned();
@@ -135,7 +135,7 @@ impl World {
         });
     }
 
-    /// Goes on when the sender has gone.
+    /// Delivers a message after a delay. Callers spawn this, so that delivery survives the sender's cancellation.
     async fn deliver(self, partition: u16, message: Message) -> Option<Answer> {
         self.delay().await;
         self.leader(partition).answer(message).await
@@ -172,7 +172,7 @@ impl Replica {
         self.1.pending.borrow().back().unwrap_or(&self.1.shown.borrow()).clone()
     }
 
-    /// Whether most members come to have this commit.
+    /// Simulates replication, and returns whether a quorum received this revision.
     async fn reaches(&self, revision: u64) -> bool {
         self.0.delay().await;
         while !self.1.is_deposed.get() && self.1.shown.borrow().revision < revision {

@@ -1,4 +1,4 @@
-//! What is asked of the connection and of the server. Owns who answers what, and when: most at once, some by waiting.
+//! Executes Redis commands that act on the connection or the server rather than on keys.
 
 use std::io;
 use std::sync::Arc;
@@ -22,11 +22,11 @@ use crate::server::body::Counted;
 use crate::server::door;
 use crate::server::snapshots::Asked;
 
-/// The version of Redis whose behaviour is followed: client libraries ask for it. redis-py caches from 7.4 on.
+/// The Redis version that kvd emulates and reports to clients. redis-py enables client-side caching only from 7.4.
 pub(super) const REDIS_VERSION: &str = "7.4.0";
 
 impl<'s> Connection<'s> {
-    /// Notes what CLIENT LIST tells of the newest command.
+    /// Records the latest command and its time for CLIENT LIST.
     pub(super) fn note(&mut self) {
         let now = self.now();
         let mut about = self.client.about();
@@ -45,7 +45,7 @@ impl<'s> Connection<'s> {
         self.output.simple("OK");
     }
 
-    /// Does what a request asks for that is none of the store's commands.
+    /// Executes a request that does not map directly to a store command.
     pub(super) async fn act(&mut self, action: Action<'_>, request: Request<'_>) -> io::Result<()> {
         match action {
             Action::Multi => self.multi(),
@@ -86,7 +86,7 @@ impl<'s> Connection<'s> {
             Action::Messages(Messages::Subscribe(naming, names)) => self.subscribe(naming, &names).await,
             Action::Messages(Messages::Unsubscribe(naming, names)) => self.unsubscribe(naming, &names).await?,
             Action::ConfigSet(pairs) if self.session.shared.member().is_some() => self.configure_members(&pairs).await,
-            // Boxed: otherwise each idle connection would keep room for them.
+            // These futures are boxed so that they do not add to the size of every idle connection.
             Action::Bits(key, bits) if bits.written().is_none() => Box::pin(self.read_bits(key, bits)).await,
             Action::Bits(..)
             | Action::BitOp(..)
@@ -102,11 +102,11 @@ impl<'s> Connection<'s> {
             Action::Monitor => self.monitor(),
             Action::Save => Box::pin(self.save()).await?,
             Action::Shutdown if self.is_forwarded => self.refuse(
-                "ERR another member of the cluster serves this connection, and that one would end: use `kvd stop`",
+                "ERR this connection is forwarded, so SHUTDOWN would stop a different cluster member; use `kvd stop`",
             ),
             Action::Shutdown => {
                 match self.enter(&door::Request::Control("shutdown")) {
-                    // No answer: the end of the connection is one.
+                    // SHUTDOWN sends no response. Closing the connection signals success.
                     Ok(inside) => {
                         inside.ask_to_stop();
                         self.is_ending = true;
@@ -123,15 +123,14 @@ impl<'s> Connection<'s> {
         Ok(())
     }
 
-    /// Answers what can be answered at once, inside of EXEC too.
+    /// Executes an action that never waits, and writes its response. Also used inside EXEC.
     pub(super) fn tell_action(&mut self, action: &Action<'_>) {
         if let Err(refusal) = self.try_action(action) {
             self.output.error(&refusal);
         }
     }
 
-    /// # Errors
-    /// Nothing was written.
+    /// Executes an action that never waits. Writes no output if it fails.
     fn try_action(&mut self, action: &Action<'_>) -> Result<(), Refusal> {
         let shared = &*self.session.shared;
         let now = self.now();
@@ -218,7 +217,7 @@ impl<'s> Connection<'s> {
                 self.output.integer(0);
                 self.output.array(0);
             }
-            // To time commands would cost each of them two looks at a clock.
+            // The slow log is always empty, because timing would cost two clock reads per command.
             Action::SlowLogGet => self.output.array(0),
             Action::SlowLogLen => self.output.integer(0),
             Action::SlowLogReset => self.output.simple("OK"),
@@ -258,12 +257,12 @@ impl<'s> Connection<'s> {
             | Action::Multi
             | Action::Exec
             | Action::Discard
-            | Action::Watch(_) => unreachable!("carried out by `act`, or on an attempt"),
+            | Action::Watch(_) => unreachable!("handled by `act` or in an optimistic transaction"),
         }
         Ok(())
     }
 
-    /// Ends connections; this one when what it has asked for is answered.
+    /// Executes CLIENT KILL. If the current connection matches, it closes after sending its pending responses.
     fn kill(&mut self, kill: &Kill<'_>) -> Result<(), Refusal> {
         self.enter(&door::Request::Control("client kill"))?;
         let session = self.session;
@@ -283,7 +282,7 @@ impl<'s> Connection<'s> {
         Ok(())
     }
 
-    /// Finds what two values have in common: on a thread beside, since it takes as long as both lengths multiplied.
+    /// Executes LCS on a blocking thread, because its cost is the product of the two value lengths.
     async fn compare(&mut self, keys: [Key<'_>; 2], asked: Lcs) {
         self.note();
         if !self.has_store {
@@ -291,12 +290,12 @@ impl<'s> Connection<'s> {
         }
         match self.read(Command::MultiGet { keys: keys.into(), require_all: false }) {
             Ok((Reply::MultiGot { entries, .. }, position)) => self.compare_entries(entries, position, asked).await,
-            Ok(_) => unreachable!("a multi-get is answered by one"),
+            Ok(_) => unreachable!("MultiGet returns MultiGot"),
             Err(refusal) => self.refuse(&refusal),
         }
     }
 
-    /// The same once both are read.
+    /// Computes the LCS response from two values that have already been read.
     pub(super) async fn compare_entries(&mut self, entries: Vec<Option<Entry>>, position: Position, asked: Lcs) {
         let mut values = entries.into_iter().map(|entry| entry.map_or(Bytes::new(), |entry| entry.value));
         let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
@@ -308,7 +307,7 @@ impl<'s> Connection<'s> {
         let room = Arc::clone(&shared.comparisons).acquire_many_owned(bytes as u32).await;
         let counted = Counted::new(&shared.buffers, bytes);
         let compare = move |_| {
-            // Both until the end, whether or not a client still waits for it.
+            // Keep the permit and the accounting until the computation ends, even if the client disconnects.
             let _held = (room, counted);
             lcs::compare(&a, &b)
         };
@@ -353,13 +352,13 @@ impl<'s> Connection<'s> {
         Ok(())
     }
 
-    /// The snapshots, where one can be made; else why not.
+    /// Returns the handle for requesting snapshots, or an error if no snapshot can be taken.
     fn saving(&self) -> Result<&'s Asked, Refusal> {
         let inside = self.enter(&door::Request::Control("snapshot"))?;
         match inside.loaded().map(Engine::durability) {
             None => Err(error::LOADING.into()),
             Some(None) => {
-                Err("ERR kvd keeps everything in memory alone (--in-memory): there is nowhere to save it".into())
+                Err("ERR cannot take a snapshot because the server runs with --in-memory".into())
             }
             Some(Some(durability)) => match durability.failure {
                 Some(reason) => Err(format!("MISCONF the journal has failed: {reason}").into()),
@@ -376,7 +375,7 @@ impl<'s> Connection<'s> {
                 return Ok(());
             }
         };
-        // What was asked for before is answered before.
+        // Send earlier responses before waiting for the snapshot.
         self.send().await?;
         let mut made = snapshots.made(snapshots.ask()).await;
         for replica in self.session.shared.node().map(|node| node.replicas()).unwrap_or_default() {
@@ -386,20 +385,20 @@ impl<'s> Connection<'s> {
         }
         match made {
             Ok(()) => self.ok(),
-            Err(reason) => self.refuse(&format!("ERR no snapshot was made: {reason}")),
+            Err(reason) => self.refuse(&format!("ERR cannot take a snapshot: {reason}")),
         }
         Ok(())
     }
 }
 
-/// The answer to TIME, so long after 1970.
+/// Writes the TIME response for a duration since the Unix epoch.
 pub(super) fn tell_time(output: &mut Output, time: Duration) {
     output.array(2);
     output.bulk(time.as_secs().to_string().as_bytes());
     output.bulk(time.subsec_micros().to_string().as_bytes());
 }
 
-/// What was found to be printable.
+/// Converts an argument that has already been validated as printable.
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

@@ -1,5 +1,5 @@
-//! What has arrived together is run together: commands for the store in chunks, so that it asks for their memory ahead, and
-//! whatever is none in its place between them. Owns the order of answers and what each waits for.
+//! Executes pipelined requests in order. Consecutive store commands run in chunks, so that the store can prefetch their
+//! records.
 
 use std::{io, slice};
 
@@ -15,32 +15,32 @@ use super::pushes::Screened;
 use crate::server::execute::{LONG_WORK_BYTES, goes_by_time};
 use crate::server::{door, outbound};
 
-/// Commands of a chunk.
+/// The maximum number of commands in a chunk.
 pub(super) const CHUNK: usize = 16;
 
-/// Commands for the store that were not run yet: gets, or others.
+/// Store commands that are waiting to run: either only GETs or only other commands.
 struct Chunk<'r> {
     gets: Vec<Key<'r>>,
     commands: Vec<Command<'r>>,
     told: Vec<Told>,
-    /// The most that it will have.
+    /// The maximum number of commands that this chunk will hold.
     room: usize,
 }
 
-/// What is left to do for a request.
+/// The asynchronous work that remains for a request after `step`.
 enum Rest<'r> {
     Nothing,
-    /// The one command in the chunk takes long.
+    /// The chunk holds a single long-running command.
     Long,
     Action(Action<'r>),
 }
 
-/// What is told of a command's reply.
+/// How to format a command's reply.
 #[derive(Clone, Copy)]
 enum Told {
-    /// What the shape says.
+    /// Format a single reply.
     One(Shape),
-    /// The same of the replies to a transaction's commands.
+    /// Format the replies of a transaction's commands as one response.
     Several(Shape),
 }
 
@@ -54,7 +54,7 @@ impl<'r> Chunk<'r> {
     }
 
     fn push(&mut self, commands: Commands<'r>, shape: Shape) {
-        // Once, not by and by.
+        // Allocate the full capacity at once to avoid reallocations.
         self.commands.reserve_exact(self.room - self.commands.len());
         self.told.reserve_exact(self.room - self.told.len());
         let (command, told) = match commands {
@@ -65,15 +65,15 @@ impl<'r> Chunk<'r> {
         self.told.push(told);
     }
 
-    /// Gets become commands as others are.
+    /// Converts the pending GETs into ordinary commands.
     fn write_out_gets(&mut self) {
         self.told.extend(self.gets.iter().map(|_| Told::One(Shape::Value)));
         self.commands.extend(self.gets.drain(..).map(|key| Command::Get { key }));
     }
 }
 
-/// Whether it would hold up the thread's other connections: keys and short values by the thousand, or a value that is written at
-/// a far place. A large value alone is only handed on.
+/// Returns whether a request would stall the thread's other connections, because it has thousands of short arguments or
+/// writes at a large offset. A single large value is cheap, because it is not copied.
 fn is_long(request: &Request<'_>, commands: &Commands<'_>) -> bool {
     if let Commands::One(Command::Modify(Modify { rule: Rule::SetRange { offset, .. }, .. })) = commands {
         return *offset >= LONG_WORK_BYTES;
@@ -81,13 +81,13 @@ fn is_long(request: &Request<'_>, commands: &Commands<'_>) -> bool {
     request.len() > CHUNK && request.short_bytes() >= LONG_WORK_BYTES
 }
 
-/// Commands that take effect together, each answered by itself.
+/// Wraps commands in a transaction that returns a separate reply for each.
 fn together(commands: Vec<Command<'_>>) -> Command<'_> {
     Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue })
 }
 
 impl Connection<'_> {
-    /// Runs requests in order. Their answers are in the output then, or sent.
+    /// Executes requests in order. On return, their responses are buffered or sent.
     pub(super) async fn run(&mut self, requests: &Requests) -> io::Result<()> {
         self.session.traffic.requests.add(requests.len());
         let mut chunk = Chunk::new(requests.len());
@@ -123,7 +123,7 @@ impl Connection<'_> {
             }
             match self.step(&mut chunk, request) {
                 Rest::Nothing => {}
-                // Boxed, both: otherwise each connection would keep room for them.
+                // Both futures are boxed so that they do not add to the size of every connection.
                 Rest::Long => Box::pin(self.run_long(&mut chunk)).await,
                 Rest::Action(action) => {
                     Box::pin(self.act(action, request)).await?;
@@ -132,7 +132,7 @@ impl Connection<'_> {
             }
             if self.output.len() >= OUTPUT_BYTES_MAX {
                 self.send().await?;
-                // A slow reader may have lost its rights meanwhile.
+                // The client's permissions may have changed while the send was blocked.
                 self.look_again();
             }
             if self.is_ending {
@@ -154,7 +154,7 @@ impl Connection<'_> {
         }
     }
 
-    /// Whether a request may go by the time, while the store's time stands.
+    /// Returns whether a request must wait because it may depend on the TTL clock, which is currently stopped.
     pub(super) fn waits_for_time(&self, request: &Request<'_>) -> bool {
         if !self.session.executor.lacks_time() || self.login.is_stranger() {
             return false;
@@ -183,11 +183,12 @@ impl Connection<'_> {
                 return count;
             }
             match self.step(&mut chunk, request) {
-                // One by one: these answers are copied, so a chunk of large values would take much memory.
+                // Run commands one at a time. These responses are copied, so a chunk of large values would use a lot of
+                // memory.
                 Rest::Nothing => self.run_chunk(&mut chunk),
                 Rest::Long => Box::pin(self.run_long(&mut chunk)).await,
                 Rest::Action(action) => {
-                    Box::pin(self.act(action, request)).await.expect("only a socket fails");
+                    Box::pin(self.act(action, request)).await.expect("I/O cannot fail without a socket");
                     if outbound::is_refused() {
                         return count;
                     }
@@ -197,7 +198,7 @@ impl Connection<'_> {
         requests.len()
     }
 
-    /// One request more: all that needs no waiting.
+    /// Performs the synchronous part of a request, and returns the remaining work.
     fn step<'r>(&mut self, chunk: &mut Chunk<'r>, request: Request<'r>) -> Rest<'r> {
         let record = match commands::find(&request) {
             Ok(record) => record,
@@ -254,7 +255,7 @@ impl Connection<'_> {
         Rest::Nothing
     }
 
-    /// Refuses a request that has no record.
+    /// Rejects a request whose command lookup failed.
     pub(super) fn refuse_unknown(&mut self, request: &Request<'_>, refusal: &str) {
         if request.get(0).eq_ignore_ascii_case(b"exec") {
             self.abort_exec(refusal);
@@ -264,30 +265,30 @@ impl Connection<'_> {
         }
     }
 
-    /// An answer that is a refusal.
+    /// Writes an error response.
     pub(super) fn refuse(&mut self, text: &str) {
         self.begin_answer(Position::NONE);
         self.output.error(text);
     }
 
-    /// Runs a read that the answer is yet to be made of. It sees this client's own writes.
+    /// Runs a read command and returns its unformatted reply. The read sees this client's own writes.
     pub(super) fn read(&self, command: Command<'_>) -> Result<(Reply, Position), Refusal> {
         let (commands, mut read) = ([command], None);
         let engine = &self.enter(&door::Request::Run(&commands))?.opened().engine;
         self.session
             .executor
             .run_many(engine, &commands, self.unanswered, |result, position| read = Some((result, position)));
-        let (result, position) = read.expect("a command is answered");
+        let (result, position) = read.expect("every command has a result");
         Ok((result.map_err(|error| refusal(&error))?, position))
     }
 
-    /// Runs what is in the chunk, and empties it.
+    /// Executes the commands in the chunk, and empties it.
     fn run_chunk(&mut self, chunk: &mut Chunk<'_>) {
         if chunk.len() == 0 {
             return;
         }
         let session = self.session;
-        // What is read as readers see it must not be behind this client's own writes.
+        // The GET fast path reads visible data, so it is allowed only if it cannot miss this client's own writes.
         if chunk.commands.is_empty() && session.executor.may_leave(self.unanswered) {
             let mut keys: [&[u8]; CHUNK] = [&[]; CHUNK];
             keys.iter_mut().zip(&chunk.gets).for_each(|(place, key)| *place = key.as_bytes());
@@ -304,7 +305,7 @@ impl Connection<'_> {
         let session = self.session;
         let engine = match self.enter(&door::Request::Run(commands)) {
             Ok(inside) => &inside.opened().engine,
-            // Of several one may be refused, and the others not.
+            // Authorize the commands one by one, because only some of them may be denied.
             Err(_) if commands.len() > 1 => {
                 return commands.chunks(1).zip(told.chunks(1)).for_each(|(one, told)| self.run_commands(one, told));
             }
@@ -316,15 +317,15 @@ impl Connection<'_> {
             if let (Some(command), Ok(reply)) = (tracked.next(), &result) {
                 self.note_writes(command, reply, position);
             }
-            let told = *told.next().expect("there is one for each command");
-            // Not older than the time by which the command was carried out: no more may be left of a time to live than was given.
+            let told = *told.next().expect("every command has a reply format");
+            // Use a time no older than the command's, so that a reported TTL never exceeds the TTL that was set.
             let (read, now) = (*read.get_or_insert_with(|| session.executor.now()), engine.now());
             let newer = if now.elapsed_ms > read.elapsed_ms { now } else { read };
             self.answer_command(told, newer, result, position);
         });
     }
 
-    /// Runs the one command in the chunk, which takes long.
+    /// Executes the single long-running command in the chunk.
     async fn run_long(&mut self, chunk: &mut Chunk<'_>) {
         let (Some(command), Some(told)) = (chunk.commands.pop(), chunk.told.pop()) else { return };
         let executor = &self.session.executor;
@@ -348,7 +349,8 @@ impl Connection<'_> {
         match told {
             Told::One(shape) => {
                 let mut result = Some(result);
-                reply::write(&mut self.output, shape, now, || result.take().expect("one reply is asked for once"));
+                reply::write(&mut self.output, shape, now, || result.take().expect("this format uses exactly one \
+                     reply"));
             }
             Told::Several(shape) => match result {
                 Ok(Reply::Transaction { replies, .. }) => {
@@ -356,7 +358,7 @@ impl Connection<'_> {
                     let next = || replies.next().expect("a transaction has a reply to each of its commands");
                     reply::write(&mut self.output, shape, now, next);
                 }
-                Ok(_) => unreachable!("a transaction is answered as one"),
+                Ok(_) => unreachable!("a transaction returns Reply::Transaction"),
                 Err(error) => self.output.error(&refusal(&error)),
             },
         }

@@ -1,4 +1,5 @@
-//! Reads of bits outside a transaction. They need only a get, so any member of a cluster answers them. Writes run on an attempt.
+//! Bit reads outside a transaction. They need only a GET, so any cluster member can serve them. Bit writes use an
+//! optimistic transaction.
 
 use kvd_types::{Command, Key, Reply};
 use kvd_wire::resp::bits::Bits;
@@ -13,7 +14,7 @@ impl Connection<'_> {
     pub(super) async fn read_bits(&mut self, key: Key<'_>, bits: Bits) {
         let (value, position) = match self.read(Command::Get { key }) {
             Ok((Reply::Got { entry, .. }, position)) => (entry.map(|entry| entry.value), position),
-            Ok(_) => unreachable!("a get is answered as one"),
+            Ok(_) => unreachable!("Get returns Got"),
             Err(refusal) => return self.refuse(&refusal),
         };
         self.begin_answer(position);

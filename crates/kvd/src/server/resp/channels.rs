@@ -1,5 +1,7 @@
-//! The subscribers of each channel and pattern, shared by all threads. A message is posted under its channel's lock, so all
-//! subscribers see one order. Locks are taken in this order: channel, patterns, the list of clients, a mailbox.
+//! The pub/sub subscription tables, shared by all threads.
+//!
+//! A message is delivered under its channel's lock, so all subscribers see the same order. The lock order is channel,
+//! patterns, client list, mailbox.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -22,13 +24,13 @@ use crate::server::door::Principal;
 /// The number of independently locked tables for each kind of channel.
 const STRIPES: usize = 64;
 
-/// Waiting messages, subscriptions and tracked keys may each take this part of `memory.max`,
+/// The divisor of `memory.max` that gives each of the budgets for queued messages, subscriptions and tracked keys.
 const MEMORY_SHARE: u64 = 16;
 
-/// and never more than this.
+/// The upper limit on each of the budgets for queued messages, subscriptions and tracked keys.
 const SHARE_BYTES_MAX: u64 = 256 << 20;
 
-/// A connection that gets pushes, and its rights. The connection ends when they change.
+/// A connection that receives push messages, and its permissions. The connection is closed if they change.
 pub(super) struct Receiver {
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) principal: Principal,
@@ -43,24 +45,24 @@ pub(in crate::server) struct Channels {
     shard_channels: [Mutex<Table>; STRIPES],
     hasher: RandomState,
     patterns: RwLock<Table>,
-    /// Spares publishers the lock of an empty table.
+    /// Lets publishers skip the pattern lock when there are no patterns.
     has_patterns: AtomicBool,
-    /// Memory of all letters.
+    /// The memory used by all queued push messages.
     pub(super) letter_bytes: Buffers,
-    /// Memory of all subscriptions and tracked prefixes.
+    /// The memory used by all subscriptions and tracked prefixes.
     pub(super) subscription_bytes: Buffers,
     share_bytes: AtomicUsize,
     /// How many connections were closed because they would have missed a message.
     pub(super) disconnected: AtomicU64,
-    /// `notify-keyspace-events`.
+    /// The value of `notify-keyspace-events`.
     pub(super) events: Mutex<Events>,
-    /// Runs while a connection needs it.
+    /// The feed of committed changes, which runs only while a connection needs it.
     pub(super) feed: Mutex<Weak<Feed>>,
-    /// The same on a node. Locked while it begins.
+    /// The equivalent of `feed` on a partitioned node. The lock is held while the relay starts.
     pub(super) relay: tokio::sync::Mutex<Weak<Relay>>,
 }
 
-/// Whether a subscription can get keyspace notifications.
+/// Returns whether a subscription can receive keyspace notifications.
 pub(super) fn hears_events(naming: Naming, name: &[u8]) -> bool {
     naming != Naming::Shard && name.starts_with(events::CHANNEL_PREFIX)
         || naming == Naming::Pattern && events::CHANNEL_PREFIX.starts_with(glob::literal_prefix(name))
@@ -91,7 +93,7 @@ impl Channels {
         self.share_bytes.store(share as usize, Ordering::Relaxed); // no partner: a limit
     }
 
-    /// The most that waiting messages, subscriptions and tracked keys may each take.
+    /// Returns the memory budget that applies separately to queued messages, subscriptions and tracked keys.
     pub(super) fn share_bytes(&self) -> usize {
         self.share_bytes.load(Ordering::Relaxed) // no partner: a limit
     }
@@ -118,12 +120,12 @@ impl Channels {
         self.has_patterns.store(!patterns.is_empty(), Ordering::Release); // pairs with the load in `patterns`
     }
 
-    /// Adds a subscription that the receiver doesn't have yet.
+    /// Adds a subscription. The receiver must not already have it.
     pub(super) fn add(&self, naming: Naming, name: &[u8], receiver: &Arc<Receiver>) {
         self.change(naming, name, |table| table.entry(name.into()).or_default().push(Arc::clone(receiver)));
     }
 
-    /// When this returns, no more messages are posted for the subscription.
+    /// Removes a subscription. No more messages are delivered for it after this returns.
     pub(super) fn remove(&self, naming: Naming, name: &[u8], receiver: &Arc<Receiver>) {
         self.change(naming, name, |table| {
             let Some(receivers) = table.get_mut(name) else { return };
@@ -134,7 +136,7 @@ impl Channels {
         });
     }
 
-    /// Shows the subscribers of a channel, then those of each pattern that matches it.
+    /// Calls `see` with the subscribers of a channel, then with the subscribers of each matching pattern.
     fn matching(&self, naming: Naming, channel: &[u8], mut see: impl FnMut(Option<&[u8]>, &[Arc<Receiver>])) {
         let stripe = locked(self.stripe(naming, channel));
         if let Some(receivers) = stripe.get(channel) {
@@ -149,19 +151,19 @@ impl Channels {
         }
     }
 
-    /// What PUBLISH answers: how many subscriptions match the channel.
+    /// Returns the number of subscriptions that match a channel, as PUBLISH reports it.
     pub(super) fn receivers(&self, naming: Naming, channel: &[u8]) -> usize {
         let mut count = 0;
         self.matching(naming, channel, |_, receivers| count += receivers.len());
         count
     }
 
-    /// The same without patterns.
+    /// Returns the number of subscribers of a channel, excluding pattern subscriptions.
     pub(super) fn subscribers(&self, naming: Naming, channel: &[u8]) -> usize {
         locked(self.stripe(naming, channel)).get(channel).map_or(0, Vec::len)
     }
 
-    /// The wanted channels that have subscribers, sorted.
+    /// Returns the sorted names of the channels that have subscribers and pass the filter.
     pub(super) fn names(&self, naming: Naming, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<Box<[u8]>> {
         let mut names = Vec::new();
         for stripe in self.stripes(naming) {
@@ -171,7 +173,7 @@ impl Channels {
         names
     }
 
-    /// How many channels, or patterns, have subscribers.
+    /// Returns the number of channels or patterns that have subscribers.
     pub(super) fn count(&self, naming: Naming) -> usize {
         match naming {
             Naming::Channel | Naming::Shard => self.stripes(naming).iter().map(|stripe| locked(stripe).len()).sum(),
@@ -179,7 +181,7 @@ impl Channels {
         }
     }
 
-    /// Shows the receiver of each subscription that can get keyspace notifications.
+    /// Calls `see` with the receiver of each subscription that can receive keyspace notifications.
     pub(super) fn event_receivers(&self, see: impl Fn(&Receiver)) {
         let look = |naming, table: &Table| {
             let hearing = table.iter().filter(|(name, _)| hears_events(naming, name));
@@ -191,7 +193,7 @@ impl Channels {
 }
 
 impl Post<'_> {
-    /// Posts a message to the subscribers that may see it.
+    /// Delivers a message to the subscribers that are authorized to see it.
     pub(super) fn publish(
         &mut self,
         naming: Naming,

@@ -1,5 +1,5 @@
-//! Who is connected: what CLIENT LIST tells of every connection. A connection notes what it does in an entry of its own; the list
-//! of all is locked when one begins or ends, and when someone asks.
+//! The registry of open connections, used by CLIENT LIST and CLIENT KILL. Each connection updates its own entry, so
+//! ordinary commands do not lock the registry.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -21,50 +21,51 @@ use super::traffic::Traffic;
 use crate::server::shared::Shared;
 use crate::server::timeouts::ConnectionTimer;
 
-/// Each member of a cluster has so many IDs to itself: a REDIRECT to an ID of another member must not find a stranger.
+/// The size of each cluster member's client ID range. Ranges are disjoint so that a REDIRECT to an ID from another
+/// member cannot reach an unrelated client.
 const IDS_OF_MEMBER: u64 = 1_000_000_000_000;
 
-/// So many of these ranges fit the numbers of JavaScript.
+/// The number of ID ranges that fit in JavaScript's safe integers.
 const ID_RANGES: u64 = 9_000;
 
 /// All RESP connections of a server.
 #[derive(Default)]
 pub(in crate::server) struct Clients {
-    /// By their number.
+    /// The open connections, by client ID.
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
-    /// How many there ever were: numbers them.
+    /// The total number of connections accepted, which is also the source of client IDs.
     count: AtomicU64,
-    /// Where this member's IDs begin.
+    /// The start of this member's client ID range.
     first_id: OnceLock<u64>,
     pub(super) traffic: Traffic,
     pub(super) monitors: Monitors,
 }
 
-/// One connection, as others see it.
+/// The part of a connection's state that other connections can see.
 pub(super) struct Client {
-    /// None for a Unix socket.
+    /// The client's address, or `None` for a Unix socket.
     address: Option<SocketAddr>,
-    /// As above.
+    /// The server's address, or `None` for a Unix socket.
     local: Option<SocketAddr>,
     since: Instant,
-    /// Cuts it off, from any thread.
+    /// Aborts the connection's task from any thread.
     ending: Option<AbortHandle>,
     about: Mutex<About>,
-    /// Wakes its task.
+    /// Wakes the connection's task.
     waker: Waker,
-    /// Made when it is first needed.
+    /// Created on first use.
     mailbox: OnceLock<Arc<Mailbox>>,
 }
 
-/// What a connection subscribes to and tracks.
+/// A summary of a connection's subscriptions and key tracking.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Listening {
     pub(super) channels: usize,
     pub(super) patterns: usize,
     pub(super) shard_channels: usize,
-    /// Empty without tracking.
+    /// Empty if tracking is off.
     pub(super) tracking_flags: &'static str,
-    /// The ID of the connection that gets its invalidations, or 0.
+    /// The ID of the connection that receives this connection's invalidations, or 0.
     pub(super) redirect: i64,
 }
 
@@ -78,31 +79,29 @@ impl Listening {
     }
 }
 
-/// What changes while it is open.
+/// The mutable details of a connection that CLIENT LIST shows.
 pub(super) struct About {
-    /// Who the client is.
     pub(super) user: String,
-    /// Given by the client; empty without.
+    /// The name set by CLIENT SETNAME, or an empty string.
     pub(super) name: String,
     pub(super) lib_name: String,
     pub(super) lib_version: String,
     pub(super) protocol: Protocol,
     pub(super) listening: Listening,
     pub(super) database: Database,
-    /// The newest command.
+    /// The most recent command.
     pub(super) command: Option<&'static Record>,
-    /// When that was; as coarse as the clock of connections.
+    /// The time of the most recent command, on the coarse connection clock.
     pub(super) active: Instant,
-    /// Commands since MULTI.
+    /// The number of commands queued since MULTI.
     pub(super) queued: Option<usize>,
 }
 
-/// A connection in the list, until it is dropped.
+/// A connection's entry in the registry. Dropping it removes the entry.
 pub(super) struct Registered {
-    /// None for one that is in no list.
+    /// `None` if the connection is not in the registry.
     shared: Option<Arc<Shared>>,
     client: Arc<Client>,
-    /// Its number.
     pub(super) id: u64,
 }
 
@@ -141,7 +140,7 @@ impl Client {
         Arc::clone(self.mailbox.get_or_init(|| Arc::new(Mailbox::new(id, self.waker.clone(), self.ending.clone()))))
     }
 
-    /// As CLIENT LIST has it.
+    /// Formats the connection's line for CLIENT LIST.
     fn line(&self, id: u64, now: Instant) -> String {
         let about = locked(&self.about);
         let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
@@ -170,13 +169,14 @@ impl Client {
     }
 }
 
-/// An address as CLIENT LIST has it.
+/// Formats an address for CLIENT LIST.
 pub(super) fn shown(address: Option<SocketAddr>) -> String {
     address.map_or("unix:0".to_owned(), |address| address.to_string())
 }
 
 impl Clients {
-    /// Ends the connections that are meant, all but `own`, which ends itself. Returns the numbers of all.
+    /// Aborts the connections that match the filter, and returns their IDs. The connection `own` is not aborted,
+    /// because it closes itself.
     pub(super) fn kill(&self, kill: &Kill<'_>, own: u64) -> Vec<u64> {
         let is = |wanted: Option<&[u8]>, address| wanted.is_none_or(|wanted| shown(address).as_bytes() == wanted);
         let is_meant = |id: &u64, client: &mut Arc<Client>| {
@@ -188,22 +188,22 @@ impl Clients {
                 && is(kill.local, client.local)
                 && kill.user.is_none_or(|user| locked(&client.about).user.as_bytes() == user)
         };
-        // None is counted twice, though each takes a moment to end.
+        // Remove the entries now, so that a second CLIENT KILL does not count connections that are still closing.
         let meant: Vec<_> = locked(&self.open).extract_if(.., is_meant).collect();
-        // Not while the list is locked: who ends leaves it.
+        // Abort after releasing the registry lock, because a closing connection takes that lock too.
         for (_, client) in meant.iter().filter(|(id, _)| *id != own) {
             client.ending.iter().for_each(AbortHandle::abort);
         }
         meant.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// The IDs of the wanted connections.
+    /// Returns the IDs of the connections that pass the filter.
     pub(super) fn ids(&self, is_wanted: impl Fn(Listening) -> bool) -> Vec<i64> {
         let open = locked(&self.open);
         open.iter().filter(|(_, client)| is_wanted(locked(&client.about).listening)).map(|(id, _)| *id as i64).collect()
     }
 
-    /// The mailbox of a connection, if that is one of this user's.
+    /// Returns a connection's mailbox, provided that the connection belongs to `user`.
     pub(super) fn mailbox_of(&self, id: i64, user: &str) -> Option<Arc<Mailbox>> {
         let id = u64::try_from(id).ok()?;
         locked(&self.open).get(&id).filter(|client| locked(&client.about).user == user).map(|client| client.mailbox(id))
@@ -213,22 +213,22 @@ impl Clients {
         locked(&self.open).values().filter_map(|client| client.mailbox.get().cloned()).collect()
     }
 
-    /// Connections that were ever opened.
+    /// Returns the total number of connections accepted.
     pub(super) fn count(&self) -> u64 {
-        self.count.load(Ordering::Relaxed) // no partner: a count that stands for nothing but itself
+        self.count.load(Ordering::Relaxed) // no partner: only a counter
     }
 
-    /// How many are open.
+    /// Returns the number of open connections.
     pub(super) fn open(&self) -> usize {
         locked(&self.open).len()
     }
 
-    /// A line for each, in order of their numbers; of all, or of these.
+    /// Returns the CLIENT LIST text for all connections, or only for `ids`, in ID order.
     pub(super) fn list(&self, ids: Option<&[i64]>, now: Instant) -> String {
         let mut list = String::new();
         for (id, client) in locked(&self.open).iter() {
             if ids.is_none_or(|ids| ids.iter().any(|wanted| u64::try_from(*wanted) == Ok(*id))) {
-                writeln!(list, "{}", client.line(*id, now)).expect("a string takes everything");
+                writeln!(list, "{}", client.line(*id, now)).expect("writing to a String cannot fail");
             }
         }
         list
@@ -236,7 +236,7 @@ impl Clients {
 }
 
 impl Shared {
-    /// Puts a connection into the list.
+    /// Adds a connection to the registry and assigns its ID.
     pub(super) fn register(self: Arc<Self>, client: Client) -> Registered {
         let client = Arc::new(client);
         let first_id = self.member().map_or(0, |member| {
@@ -252,22 +252,21 @@ impl Shared {
 }
 
 impl Registered {
-    /// One that others don't see.
+    /// Creates a handle for a connection that is not in the registry.
     pub(super) fn unlisted(client: &Arc<Client>) -> Registered {
         Registered { shared: None, client: Arc::clone(client), id: 0 }
     }
 
-    /// None for a Unix socket.
+    /// Returns the client's address, or `None` for a Unix socket.
     pub(super) fn address(&self) -> Option<SocketAddr> {
         self.client.address
     }
 
-    /// The server's end of the connection. `None` for a Unix socket.
+    /// Returns the server's address, or `None` for a Unix socket.
     pub(super) fn local_address(&self) -> Option<SocketAddr> {
         self.client.local
     }
 
-    /// What changes.
     pub(super) fn about(&self) -> MutexGuard<'_, About> {
         locked(&self.client.about)
     }
@@ -281,12 +280,13 @@ impl Registered {
         self.client.mailbox.get().is_some_and(|mailbox| mailbox.has_letters())
     }
 
-    /// Waits for a letter. Only for the connection's own task, whose waker the mailbox has.
+    /// Waits for a push message. Only the connection's own task may await this, because the mailbox wakes only that
+    /// task.
     pub(super) fn letter(&self) -> impl Future<Output = ()> {
         poll_fn(|_| if self.has_letters() { Poll::Ready(()) } else { Poll::Pending })
     }
 
-    /// As CLIENT INFO has it.
+    /// Formats the connection's line for CLIENT INFO.
     pub(super) fn line(&self, now: Instant) -> String {
         self.client.line(self.id, now)
     }
@@ -295,7 +295,7 @@ impl Registered {
 impl Drop for Registered {
     fn drop(&mut self) {
         let Some(shared) = &self.shared else { return };
-        // Held to the end: a connection that is not listed takes no letters.
+        // Hold the lock until the mailbox is closed, so that an unregistered connection never accepts messages.
         let mut open = locked(&shared.clients.open);
         open.remove(&self.id);
         if let Some(mailbox) = self.client.mailbox.get() {
@@ -304,7 +304,7 @@ impl Drop for Registered {
     }
 }
 
-/// What is guarded here is whole between any two statements.
+/// Locks a mutex and ignores poisoning. The guarded data must be consistent between any two statements.
 pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,5 +1,8 @@
-//! Applies CONFIG SET. A cluster replicates the changed settings like tokens, so they hold on every member. Each entry has a name
-//! that no token can have and a TOML comment as its text, so an older member finds no token in it and keeps it.
+//! Applies CONFIG SET.
+//!
+//! A cluster replicates changed settings in the same map as tokens, so they apply on every member. Each entry has a
+//! name that is invalid for a token and a TOML comment as its text, so an older member keeps the entry without treating
+//! it as a token.
 
 use kvd_cluster::Tokens as Agreed;
 use kvd_wire::resp::error::{LOADING, Refusal};
@@ -26,7 +29,7 @@ impl Connection<'_> {
             return Ok(());
         }
         if shared.member().is_some() {
-            return Err("ERR all members have to agree on a new setting; send CONFIG SET outside of MULTI".into());
+            return Err("ERR changing a setting in a cluster requires replication; send CONFIG SET outside of MULTI".into());
         }
         shared.override_settings(&entries);
         Ok(())
@@ -55,7 +58,7 @@ mod tests {
     use crate::tokens::{check_name, parse};
 
     #[test]
-    fn a_setting_is_not_mistaken_for_a_token() {
+    fn setting_is_not_parsed_as_token() {
         for (name, value) in [(notify::ENTRY_NAME, "KEg$"), (MAX_ENTRY, "100mb"), (POLICY_ENTRY, "noeviction")] {
             assert!(check_name(name).is_err());
             assert_eq!(parse(&format!("{COMMENT}{value}")).unwrap(), []);

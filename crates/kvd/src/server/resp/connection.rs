@@ -1,5 +1,5 @@
-//! One RESP connection: bytes in, requests run as they arrived together, answers out in one write. Owns the order of these, what
-//! is held in memory for the client, and when it has had enough; what a request does is `batch`'s.
+//! The I/O loop of a RESP connection. It reads requests, executes them in batches, sends each batch's responses in one
+//! write, and enforces per-client memory limits. Command execution is in `batch`.
 
 use std::future::poll_fn;
 use std::io;
@@ -40,89 +40,93 @@ use crate::server::stopping::told_to_stop;
 use crate::server::stream::Stream;
 use crate::server::timeouts::ConnectionTimer;
 
-/// Bytes asked for in one read.
+/// The buffer space reserved for each socket read, in bytes.
 const READ_BYTES: usize = 16 << 10;
 
-/// Requests that are run before their answers are sent: what one client sends doesn't keep others waiting for longer.
+/// The maximum number of requests in a batch. It limits how long one client can delay the others.
 const REQUESTS_MAX: usize = 1_024;
 
-/// Answers that wait to be sent, in bytes, before more requests are run: a client that does not read is not served either.
+/// The amount of unsent output, in bytes, at which execution pauses until the client reads its responses.
 pub(super) const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
-/// What an idle client may have waiting for EXEC, in bytes. Who has more is to go on, as one amid a request.
+/// The transaction state, in bytes, that a client may keep while idle. A client with more is subject to the timeout for
+/// incomplete requests.
 const IDLE_BYTES_MAX: usize = 64 << 10;
 
-/// What a request under way may have in memory without being counted: what stands around a value that is as large as all may be.
+/// The bytes of an incomplete request that do not count against the inbound budget. They leave space for the framing
+/// around a maximum-size value.
 const UNCOUNTED_BYTES: usize = 4 << 10;
 
-/// What a connection is and remembers.
+/// The state of a RESP connection.
 pub(super) struct Connection<'s> {
     pub(super) session: &'s Session,
-    /// Of the client's certificate.
+    /// The names in the client's TLS certificate.
     pub(super) names: Vec<String>,
-    /// Who the client is.
     pub(super) login: Login,
-    /// None while it runs work for a client of a node.
+    /// `None` while executing requests that a node has routed to this partition.
     pub(super) socket: Option<Stream>,
     pub(super) timer: &'s Rc<ConnectionTimer>,
-    /// As others see it.
+    /// This connection's entry in the client registry.
     pub(super) client: Registered,
     pub(super) output: Output,
-    /// What SELECT has chosen.
+    /// The database chosen with SELECT.
     pub(super) database: Database,
-    /// The newest command.
+    /// The most recent command.
     pub(super) newest: Option<&'static Record>,
-    /// Between MULTI and EXEC.
+    /// The commands queued by MULTI. `None` outside a transaction.
     pub(super) queue: Option<Queue<'s>>,
-    /// What must be true for EXEC.
+    /// The WATCH conditions that must hold for EXEC.
     pub(super) watched: Watched<'s>,
-    /// What the answers wait for that were not sent.
+    /// The commit position that must be visible before the buffered responses are sent.
     pub(super) unanswered: Position,
-    /// The first answer that has to wait, if any.
+    /// The buffered responses that must wait for a commit, if any.
     pub(super) waiting: Option<Waiting>,
-    /// This server is a member of a cluster: no answer leaves before others have said that it leads.
+    /// Whether responses must wait until a quorum confirms this member's leadership.
     pub(super) is_member: bool,
-    /// The client is connected to another member.
+    /// Whether another member proxies this connection.
     pub(super) is_forwarded: bool,
     /// See [`Caller::is_tls`].
     pub(super) is_tls: Option<bool>,
-    /// The session's store is loaded, and has clients' keys. That of a node never has.
+    /// Whether the local store is loaded and holds client data. Always false on a partitioned node.
     pub(super) has_store: bool,
-    /// This server is a node, and ready: partitions answer for keys.
+    /// Whether this server is a partitioned node that is ready to route requests.
     pub(super) is_routed: bool,
-    /// How new reads must be in a cluster.
+    /// The read consistency level in a cluster.
     pub(super) reads: Reads,
-    /// Another member leads: all that it has to answer is left to it.
+    /// Whether this member is a follower, which must proxy requests that need the leader.
     pub(super) follows: bool,
-    /// It has whatever was answered before the newest requests came: reads of them need nobody else.
+    /// Whether this follower has reached a read index obtained after the current requests arrived, so that it can serve
+    /// their reads locally.
     pub(super) has_newest: bool,
-    /// The time in which this member decides, as it was before the store was looked at.
+    /// The leadership ID, sampled before the store is accessed.
     pub(super) since: Option<u64>,
-    /// Reads need not be the newest, until the first request that is no read.
+    /// Whether a weaker consistency level than linearizable applies. It ends at the first request that is not a read.
     pub(super) is_relaxed: bool,
     pub(super) left: Left,
-    /// None unless it subscribes or tracks keys.
+    /// `None` unless the connection subscribes, tracks keys or runs MONITOR.
     pub(super) listener: Option<Box<Listener<'s>>>,
-    /// What others are told when the answers leave.
+    /// Messages and invalidations to deliver to other connections when the responses are sent.
     pub(super) outbox: Outbox,
     pub(super) replies: Replies,
-    /// The partitions that WAIT asks.
+    /// The partitions that WAIT must query.
     pub(super) written: Written,
-    /// It follows, is relaxed, listens, is monitored, mutes replies or may wait for time: one flag, so others pay one branch.
+    /// Whether requests need the slow path: for a follower, relaxed reads, a listener, MONITOR, muted replies or a
+    /// stopped TTL clock. A single flag keeps the fast path to one branch.
     pub(super) is_unusual: bool,
-    /// It ends when what is to be sent was sent.
+    /// Whether to close the connection after sending the buffered output.
     pub(super) is_ending: bool,
-    /// What the request under way takes of the memory for all.
+    /// The incomplete request's reservation in the inbound budget.
     held: Reserved<'s>,
 }
 
-/// The socket of a client's connection.
+/// Returns the socket of a client connection. Panics if there is none.
 #[inline]
 pub(super) fn socket_of(socket: &mut Option<Stream>) -> &mut Stream {
-    socket.as_mut().expect("work for a node neither reads nor sends")
+    socket.as_mut().expect("routed requests do no socket I/O")
 }
 
-/// Serves until either side ends it, or the server stops: then what has arrived whole is answered.
+/// Serves a connection until either side closes it or the server stops. On shutdown, requests that have fully arrived
+/// still get responses.
 pub(super) async fn serve(
     session: &Session,
     socket: Stream,
@@ -147,7 +151,7 @@ pub(super) async fn serve(
     let mut parser = Parser::new(&session.shared.limits);
     let mut told_to_stop = pin!(told_to_stop(&stopping));
     loop {
-        // Who has sent something is served without a look at the other: that takes as long as a get.
+        // Poll the socket first, because polling the shutdown signal costs as much as a GET.
         tokio::select! {
             biased;
             ready = socket_of(&mut connection.socket).readable() => ready?,
@@ -156,7 +160,7 @@ pub(super) async fn serve(
         }
         let mut buffers = connection.lend();
         let mut is_amid_request = false;
-        // As long as part of a request has come, the buffers stay.
+        // Keep the buffers as long as they hold an incomplete request.
         loop {
             let read = async {
                 match parser.large() {
@@ -173,7 +177,7 @@ pub(super) async fn serve(
                 _ = &mut told_to_stop => return Ok(()),
                 () = connection.client.letter(), if !is_amid_request => None,
             };
-            // Before the requests, so that a PONG follows all that was posted before its PING.
+            // Deliver pushes first, so that a PONG follows every message published before its PING.
             if connection.client.has_letters() {
                 connection.deliver().await?;
                 if connection.is_ending {
@@ -195,7 +199,7 @@ pub(super) async fn serve(
                 connection.serve_input(&mut parser, &mut buffers).await?;
             }
             while !connection.left.is_empty() {
-                // Boxed: otherwise each connection would keep room for it.
+                // Boxed so that this future does not add to the size of every connection.
                 let is_handed_on = Box::pin(async {
                     let Some(leading) = connection.connect(&caller).await? else { return Ok(false) };
                     connection.hand_on(leading, &buffers.input, told_to_stop.as_mut()).await.map(|()| true)
@@ -203,7 +207,7 @@ pub(super) async fn serve(
                 if is_handed_on.await? {
                     return Ok(());
                 }
-                // It is for this member by now.
+                // This member has become the leader, so execute the requests locally.
                 let rest = std::mem::take(&mut buffers.input);
                 buffers.input.extend_from_slice(&connection.left.take());
                 buffers.input.extend_from_slice(&rest);
@@ -226,7 +230,7 @@ pub(super) async fn serve(
 }
 
 impl<'s> Connection<'s> {
-    /// One without a socket.
+    /// Creates a connection without a socket.
     pub(super) fn new(session: &'s Session, login: Login, timer: &'s Rc<ConnectionTimer>, client: Registered) -> Self {
         Connection {
             session,
@@ -263,7 +267,7 @@ impl<'s> Connection<'s> {
         }
     }
 
-    /// Gets what it needs to be awake.
+    /// Borrows I/O buffers from the worker's pool.
     pub(super) fn lend(&mut self) -> Buffers {
         let mut buffers = self.session.lend();
         let protocol = self.output.protocol();
@@ -272,17 +276,14 @@ impl<'s> Connection<'s> {
         buffers
     }
 
-    /// Goes back to sleep: nothing is in the buffers.
+    /// Returns the empty I/O buffers to the worker's pool when the connection becomes idle.
     pub(super) fn give_back(&mut self, mut buffers: Buffers) {
         let protocol = self.output.protocol();
         buffers.output = std::mem::replace(&mut self.output, Output::new(protocol));
         self.session.take_back(buffers);
     }
 
-    /// What is behind the door, for what the client asks.
-    ///
-    /// # Errors
-    /// It may not do that, in Redis' words.
+    /// Authorizes a request and returns the protected server state. A denial is returned as a Redis error.
     #[inline]
     pub(super) fn enter(&self, request: &door::Request<'_>) -> Result<&'s Inside, Refusal> {
         let entered = self.session.shared.enter(&self.login.principal, request);
@@ -294,39 +295,40 @@ impl<'s> Connection<'s> {
         self.timer.account(&self.session.shared.outbound)
     }
 
-    /// The time of connections: as coarse as their limits allow.
+    /// Returns the current time from the coarse clock used for connection timeouts.
     pub(super) fn now(&self) -> Instant {
         self.timer.now()
     }
 
-    /// The shapes that the client understands, from the next answer on.
+    /// Sets the protocol version for subsequent responses.
     pub(super) fn set_protocol(&mut self, protocol: Protocol) {
         self.output.set_protocol(protocol);
     }
 
-    /// Runs all that has arrived whole.
+    /// Executes all complete requests in the input buffer.
     async fn serve_input(&mut self, parser: &mut Parser, buffers: &mut Buffers) -> io::Result<()> {
         self.has_newest = false;
         for number in 1_u32.. {
             self.look_again();
             self.look_at_cluster();
-            // A client that is not known says who it is, and then what it wants may follow at once.
+            // Parse one request at a time before authentication, because AUTH changes the limits for the requests
+            // pipelined after it.
             let requests_max = if self.login.is_stranger() {
                 parser.distrust();
                 1
             } else {
                 parser.trust(&self.session.shared.limits);
-                // What is for another member goes there as it is.
+                // A follower parses one request at a time, so that the remaining input can be proxied unchanged.
                 if self.follows { 1 } else { REQUESTS_MAX }
             };
             let parsed = parser.parse(&buffers.input, requests_max);
             parser.take(&mut buffers.input, &mut buffers.requests);
             if !buffers.requests.is_empty() {
-                // It has arrived: a large value is the store's from here on, and what it needs is counted there.
+                // The request is complete. From here on, a large value counts as store memory instead.
                 self.held.hold(0);
             }
             if self.is_routed {
-                // Boxed: otherwise each connection would keep room for it.
+                // Boxed so that this future does not add to the size of every connection.
                 Box::pin(self.run_routed(&buffers.requests)).await?;
             } else {
                 self.run(&buffers.requests).await?;
@@ -337,7 +339,8 @@ impl<'s> Connection<'s> {
                 Box::pin(self.set_muted(self.replies.mode != ReplyMode::On)).await?;
             }
             if !self.left.is_empty() {
-                // A request that has begun behind them is read anew: all of it is in the input.
+                // Reset the parser. Any incomplete request is still entirely in the input buffer and will be parsed
+                // again.
                 *parser = Parser::new(&self.session.shared.limits);
                 return self.send().await;
             }
@@ -352,7 +355,7 @@ impl<'s> Connection<'s> {
                     self.is_ending = true;
                 }
             }
-            // One by one they are read here, but not sent.
+            // A follower parses requests one at a time, but still batches their responses.
             if self.follows && parsed == Ok(false) && number % 16 != 0 && !self.is_ending {
                 continue;
             }
@@ -364,15 +367,15 @@ impl<'s> Connection<'s> {
             if self.is_ending || parsed == Ok(true) {
                 return Ok(());
             }
-            // Others have their turn.
+            // Let other connections run.
             tokio::task::yield_now().await;
         }
         Ok(())
     }
 
-    /// Which member answers, and what its answers wait for. On a server by itself all of it is off.
+    /// Refreshes the connection's view of the cluster: whether this member leads, and what responses must wait for.
     pub(super) fn look_at_cluster(&mut self) {
-        // In this order: a store that is loaded between the two looks may be a node's.
+        // The order matters: a store that finishes loading between the two checks may belong to a partitioned node.
         let (is_loaded, is_node) = (self.session.executor.is_loaded(), self.session.shared.node().is_some());
         self.has_store = is_loaded && !is_node;
         self.is_routed = is_node && self.session.shared.state() != State::Loading;
@@ -393,8 +396,7 @@ impl<'s> Connection<'s> {
             || self.session.shared.clients.monitors.any();
     }
 
-    /// Counts what the request under way has in memory, if there is one. One that there will never be memory for is refused, and
-    /// passed over.
+    /// Counts the incomplete request against the inbound budget. A request that can never fit is rejected and skipped.
     fn hold_rest(&mut self, parser: &mut Parser, input: &[u8]) {
         if !parser.is_amid_request(input) {
             self.held.hold(0);
@@ -414,14 +416,14 @@ impl<'s> Connection<'s> {
         }
         if !self.held.hold(bytes) {
             self.refuse(
-                "ERR the requests of all clients together are more than limits.inbound_bytes_max, or than memory.max \
-                 leaves to them; the connection is closed, try again",
+                "ERR the requests of all clients together exceed limits.inbound_bytes_max or the memory left under \
+                 memory.max; closing the connection, try again",
             );
             self.is_ending = true;
         }
     }
 
-    /// Longest request that there would be memory for if no other was under way and no key stored, in bytes.
+    /// Returns the size in bytes of the largest request that would fit on an empty, idle server.
     fn request_bytes_max(&self) -> usize {
         let Session { shared, executor, .. } = self.session;
         let stored = executor.write_bytes_max().saturating_sub(RECORD_OVERHEAD_BYTES);
@@ -429,11 +431,10 @@ impl<'s> Connection<'s> {
         usize::try_from(stored).unwrap_or(usize::MAX).min(inbound)
     }
 
-    /// Does very long work, on a thread that serves no connections. It is to end early when it is no longer awaited: the client
-    /// is gone, or the server has waited long enough to stop.
+    /// Runs long work on a blocking thread. The work should stop early once it is no longer awaited, which happens when
+    /// the client disconnects or the shutdown timeout expires.
     ///
-    /// # Errors
-    /// The client is gone. Inside: the work panicked.
+    /// The outer error means that the client disconnected, and the inner error means that the work panicked.
     pub(super) async fn unless_gone<T: Send + 'static>(
         &self,
         work: impl FnOnce(Awaited) -> T + Send + 'static,
@@ -442,7 +443,8 @@ impl<'s> Connection<'s> {
         tokio::select! {
             biased;
             done = blocking::run(work) => Ok(done),
-            // Who has only said that nothing more will be sent still reads.
+            // Wait for an error rather than EOF, because a client that closed only its write side still reads
+            // responses.
             failed = socket.failed() => {
                 failed?;
                 Err(io::ErrorKind::ConnectionReset.into())

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursors_round_trip_in_14_digits_and_only_in_their_own_order() {
+    fn cursors_round_trip_in_14_digits_and_foreign_cursors_restart() {
         for step in 0..1_000_u64 {
             let next_hash = !step.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let start = Cursor { epoch: Epoch(next_hash as u32), next_hash: 0, is_keyed: step % 2 == 0 };

@@ -1,5 +1,5 @@
-//! The thread that turns commits into keyspace notifications and invalidations. It watches the store as a REST watch does, and
-//! runs only while a connection needs it.
+//! A background thread that turns commits into keyspace notifications and cache invalidations. It uses an ordinary
+//! store watch, and runs only while a connection needs it.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Weak};
@@ -18,10 +18,10 @@ use crate::server::shared::Shared;
 
 const COMMITS_AT_ONCE: usize = 256;
 
-/// Receivers begin to send after so many effects of a large commit.
+/// Receivers are woken after this many changes, so that they can start sending during a large commit.
 const EFFECTS_AT_ONCE: usize = 256;
 
-/// The thread ends when this is dropped.
+/// A handle to the feed thread, which stops when the handle is dropped.
 pub(super) struct Feed {
     pub(super) shared: Arc<Shared>,
     pub(super) engine: Engine,
@@ -30,7 +30,7 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// The feed that runs, or a new one. It sees every commit that becomes visible from now on.
+    /// Returns the running feed, or starts one. It sees every commit that becomes visible after this call.
     pub(super) fn join(shared: &Arc<Shared>, engine: &Engine) -> Arc<Feed> {
         let mut current = locked(&shared.channels.feed);
         if let Some(feed) = current.upgrade() {
@@ -73,10 +73,10 @@ impl Feed {
         }
     }
 
-    /// Some commits up to this one are gone unseen.
+    /// Handles a gap in the commits up to `revision`: flushes client caches and disconnects notification subscribers.
     fn missed(&self, revision: Revision) {
         const WHY: &str = "notifications and tracking fell behind the writes by more than watch.retain_bytes";
-        warn!("{WHY}: clients empty their caches");
+        warn!("{WHY}: flushing all client-side caches");
         self.keys.flush(&mut Post::new(&self.shared), None, revision);
         if self.shared.channels.events().is_on() {
             self.shared.channels.event_receivers(|receiver| receiver.mailbox.cut(&self.shared, WHY));
@@ -92,12 +92,12 @@ async fn follow(feed: Weak<Feed>, mut watch: Watch, mut dropped: oneshot::Receiv
         };
         let Some(feed) = feed.upgrade() else { return };
         if let Ok(commits) = commits {
-            // Without commits, the server stops.
+            // An empty batch means that the server is stopping.
             let Some(last) = commits.last() else { return };
             feed.tell(&commits);
             watch.saw(last.revision());
         } else {
-            // In this order: a client may fill its cache again at once.
+            // Restart the watch before flushing, because a client may refill its cache immediately.
             watch = feed.watch();
             feed.missed(watch.place());
         }

@@ -1,5 +1,5 @@
-//! GETs as readers see them: looked up in chunks, their values copied from the store to the output. Plain ones are also read
-//! here, past the parser and the table of commands, as long as the connection is in no state that gives them another meaning.
+//! The GET fast path. Keys are looked up in chunks, and values are copied directly from the store to the output. Simple
+//! GETs also bypass the parser and the command table, unless the connection's state requires special handling.
 
 use kvd_engine::Position;
 use kvd_wire::resp::parse::LARGE_BYTES;
@@ -9,11 +9,11 @@ use super::batch::CHUNK;
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
 use crate::server::door;
 
-/// Bytes of requests that are answered before the rest goes the usual way, which lets other connections have their turn.
+/// The request bytes handled on the fast path before switching to the normal path, which yields to other connections.
 const ANSWERED_BYTES_MAX: usize = 16 << 10;
 
 impl Connection<'_> {
-    /// Answers the plain GETs that `input` begins with, until the output is full. Returns how long they were.
+    /// Serves the simple GETs at the start of `input` until the output is full. Returns the number of bytes consumed.
     #[inline]
     pub(super) fn answer_plain_gets(&mut self, input: &[u8]) -> usize {
         if plain_get::read(input).is_none() || !self.takes_plain_gets() {
@@ -41,7 +41,7 @@ impl Connection<'_> {
         answered
     }
 
-    /// Whether `step` would do nothing with a GET but to look it up.
+    /// Returns whether the connection's state allows GETs to use the fast path.
     fn takes_plain_gets(&mut self) -> bool {
         self.look_again();
         self.look_at_cluster();
@@ -49,7 +49,7 @@ impl Connection<'_> {
         is_usual && self.has_store && self.session.executor.may_leave(self.unanswered)
     }
 
-    /// Small values are copied from the store to the output, and nowhere else.
+    /// Looks up keys and writes their responses. Small values are copied only once, from the store to the output.
     pub(super) fn run_gets(&mut self, keys: &[&[u8]]) {
         let session = self.session;
         let engine = match self.enter(&door::Request::Get(self.database, keys)) {

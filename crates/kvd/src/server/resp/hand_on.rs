@@ -1,6 +1,8 @@
-//! Connections to a member of a cluster that does not lead: it answers what is about the connection, and reads of named keys. At
-//! the first request that is for the leader the whole connection goes there, byte by byte, and so do the answers. When another
-//! member leads then, the connection ends: the client comes back, and begins anew.
+//! Proxies RESP connections from a follower to the leader.
+//!
+//! A follower serves connection commands and reads of named keys itself. At the first request that needs the leader, it
+//! starts proxying the whole connection byte for byte. If the leader changes after that, the connection is closed and
+//! the client must reconnect.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -20,24 +22,23 @@ use crate::server::caller::Caller;
 use crate::server::member::NoLeader;
 use crate::server::stream::Stream;
 
-/// What a client is told when no member leads.
 pub(super) const NO_LEADER: &str =
-    "CLUSTERDOWN no member of the cluster leads at the moment; nothing was done, try again";
+    "CLUSTERDOWN the cluster currently has no leader; nothing was done, try again";
 
-/// How long the leader may take to hear of a connection.
+/// How long the leader may take to acknowledge the replayed connection state.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What stands behind the answers that are not for the client.
+/// An ECHO payload that marks the end of the responses to the replayed connection state.
 const MARK: &[u8] = b"the client's own requests follow";
 
-/// What the leader is to have of a connection.
+/// The connection state that is passed to the leader when proxying starts.
 #[derive(Default)]
 pub(super) struct Left {
-    /// The first request that is for it.
+    /// The encoded requests that are waiting to be forwarded.
     requests: Vec<u8>,
-    /// How the client has said who it is, if it has.
+    /// The user name and password with which the client authenticated, if any.
     said: Option<(Option<Vec<u8>>, Vec<u8>)>,
-    /// The client has waited long enough for a member that leads.
+    /// Whether the client has already timed out waiting for a leader.
     is_late: bool,
 }
 
@@ -54,23 +55,23 @@ impl Left {
         std::mem::take(&mut self.requests)
     }
 
-    /// The client is nobody again.
+    /// Discards the saved credentials.
     pub(super) fn forget(&mut self) {
         self.said = None;
     }
 
-    /// The client is known by this.
+    /// Saves the client's credentials so that they can be replayed to the leader.
     pub(super) fn note(&mut self, Credentials { user, password }: Credentials<'_>) {
         self.said = Some((user.map(<[u8]>::to_vec), password.to_vec()));
     }
 }
 
-/// Whether it reads keys that it names.
+/// Returns whether a request only reads keys that it names.
 fn is_read(request: &Request<'_>) -> bool {
     commands::find(request).is_ok_and(|record| record.flags.has(Flags::READ) && record.keys.first != 0)
 }
 
-/// Writes a request down as clients do.
+/// Encodes a request as a RESP array.
 fn push<'a>(to: &mut Vec<u8>, arguments: impl ExactSizeIterator<Item = &'a [u8]>) {
     to.extend(format!("*{}\r\n", arguments.len()).into_bytes());
     for argument in arguments {
@@ -81,15 +82,17 @@ fn push<'a>(to: &mut Vec<u8>, arguments: impl ExactSizeIterator<Item = &'a [u8]>
 }
 
 impl Connection<'_> {
-    /// A request that this member can't answer as the connection is. A read waits until the member has the newest. Any other goes
-    /// to the leader, and all that follows does. If that is this member, reads are the newest from here on.
+    /// Handles a request that this member cannot serve yet.
+    ///
+    /// On a follower, a read waits for the read index, and any other request is queued for proxying. On the leader, the
+    /// connection switches to linearizable reads.
     pub(super) async fn turn_to_leader(&mut self, request: &Request<'_>) {
         if self.follows && is_read(request) {
             let catches_up = self.session.executor.catches_up().await;
             self.has_newest = catches_up == Ok(true);
             self.left.is_late = catches_up.is_err();
             if self.has_newest {
-                // The client's rights may be others by now.
+                // Catching up may have changed the client's permissions.
                 return self.look_again();
             }
             self.look_at_cluster();
@@ -97,30 +100,30 @@ impl Connection<'_> {
         if !self.follows {
             self.read_from_now_on(Reads::Linearizable).await;
         }
-        // Meanwhile another one may have begun to lead.
+        // Leadership may have moved during the wait.
         if self.follows && !self.is_for_here(request) {
             self.left.push(request);
         }
     }
 
-    /// What was answered before is judged by what was true then.
+    /// Changes the read consistency level, after confirming earlier responses under the old level.
     pub(super) async fn read_from_now_on(&mut self, reads: Reads) {
         self.reach().await;
         self.reads = reads;
         self.look_at_cluster();
     }
 
-    /// Whether this member can answer a request without anyone else.
+    /// Returns whether this member can serve a request without contacting another member.
     pub(super) fn is_for_here(&self, request: &Request<'_>) -> bool {
         let Ok(record) = commands::find(request) else { return true };
         match record.group {
             _ if self.is_refused(record) => true,
-            // Others may know a token that this member has not heard of yet.
+            // Forward unknown credentials, because the leader may have a token that is not replicated here yet.
             Group::Connection if !record.flags.has(Flags::ADMIN) => match record.plan(request) {
                 Ok(Plan::Action(Action::Auth(said) | Action::Hello(Hello { credentials: Some(said), .. }))) => {
                     self.knows(said)
                 }
-                // The leader tracks, and a REDIRECT names a connection by the ID that it has there.
+                // Tracking runs on the leader, and REDIRECT refers to a connection by its ID on the leader.
                 Ok(Plan::Action(Action::Tracking(Tracking::On(_)))) => !self.follows,
                 Ok(Plan::Action(Action::ClientId)) => !self.follows || self.reads.is_local(),
                 _ => true,
@@ -135,14 +138,12 @@ impl Connection<'_> {
         session.shared.gate.read(&session.gate, |gate, _| !gate.asks() || gate.find(&claim, now).is_some())
     }
 
-    /// Connects to the member that leads, and tells it what this connection has come to. None if that is this one.
-    ///
-    /// # Errors
-    /// No member leads for a while, which the client is told; or that connection has failed.
+    /// Connects to the leader and replays this connection's state. Returns `None` if this member is the leader. If no
+    /// leader is found in time, sends an error to the client and fails.
     pub(super) async fn connect(&mut self, caller: &Caller) -> io::Result<Option<(Peer, Outgoing)>> {
         let Some(member) = self.session.shared.member() else { return Ok(None) };
         if self.listener.is_some() {
-            return Err(io::Error::other("subscriptions and tracked keys can't move to another member"));
+            return Err(io::Error::other("cannot move subscriptions or tracked keys to another member"));
         }
         let connected = match self.left.is_late {
             true => Err(NoLeader),
@@ -150,7 +151,7 @@ impl Connection<'_> {
         };
         let Ok(connected) = connected else {
             refuse(socket_of(&mut self.socket)).await?;
-            return Err(io::Error::other("no member leads"));
+            return Err(io::Error::other("the cluster has no leader"));
         };
         let Some((leader, mut upstream)) = connected else { return Ok(None) };
         let mut before = self.state();
@@ -162,13 +163,13 @@ impl Connection<'_> {
             if let Some(refusal) = passed.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))? {
                 socket_of(&mut self.socket).write_all(&refusal).await?;
                 socket_of(&mut self.socket).shutdown().await?;
-                return Err(io::Error::other("the member that leads refuses the client's token or database"));
+                return Err(io::Error::other("the leader rejected the client's token or database"));
             }
         }
         Ok(Some((leader, upstream)))
     }
 
-    /// Requests that bring another connection to where this one is.
+    /// Returns the requests that recreate this connection's state on the leader.
     fn state(&self) -> Vec<u8> {
         let mut state = Vec::new();
         if let Some((user, password)) = &self.left.said {
@@ -200,11 +201,8 @@ impl Connection<'_> {
         state
     }
 
-    /// Has that member serve the client from here on, until another one leads or this server stops. `read` was read of what
-    /// follows.
-    ///
-    /// # Errors
-    /// One of the two connections has failed.
+    /// Proxies the connection to the leader until the leader changes, this server stops, or either side closes. `read`
+    /// is input that was received but not yet parsed.
     pub(super) async fn hand_on(
         &mut self,
         (leader, mut upstream): (Peer, Outgoing),
@@ -212,7 +210,7 @@ impl Connection<'_> {
         told_to_stop: Pin<&mut impl Future>,
     ) -> io::Result<()> {
         let Some(member) = self.session.shared.member() else { return Ok(()) };
-        // The client says its token to that member.
+        // The leader authenticates the client from now on.
         self.timer.is_known();
         self.timer.request_begins();
         let requests = [self.replies.restoring_request(), &self.left.take(), read].concat();
@@ -227,15 +225,15 @@ impl Connection<'_> {
     }
 }
 
-/// Reads answers that are not for the client, up to the mark; or up to the first refusal, which it returns.
+/// Discards the responses to the replayed state, up to the marker. Returns the first error response, if any.
 async fn pass(upstream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Vec<u8>>> {
     let mut read = Vec::new();
-    // Nothing follows it before more is asked.
+    // The marker is the last data received, because no further request has been sent.
     while !read.ends_with(&[MARK, b"\r\n"].concat()) {
         if upstream.read_buf(&mut read).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        // An older leader refuses SELECT. If that were passed over, the client would write to database 0.
+        // An older leader rejects SELECT. Ignoring that error would make the client write to database 0.
         let mut lines = read.split_inclusive(|byte| *byte == b'\n');
         if let Some(refusal) = lines.find(|line| line.starts_with(b"-") && line.ends_with(b"\n")) {
             return Ok(Some(refusal.to_vec()));
@@ -244,10 +242,7 @@ async fn pass(upstream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Vec<
     Ok(None)
 }
 
-/// Tells a client that nobody can serve it.
-///
-/// # Errors
-/// It is gone.
+/// Sends the no-leader error to a client and closes the connection.
 pub(super) async fn refuse(client: &mut Stream) -> io::Result<()> {
     client.write_all(format!("-{NO_LEADER}\r\n").as_bytes()).await?;
     client.shutdown().await
@@ -258,7 +253,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_refusal_behind_other_answers_is_not_passed_over() {
+    async fn error_after_other_responses_is_not_skipped() {
         let refusal = b"-ERR DB index is out of range\r\n".as_slice();
         for (answer, expected) in [(refusal, Some(refusal)), (b"+OK\r\n", None)] {
             let answers = [b"+OK\r\n", answer, b"$32\r\n", MARK, b"\r\n"].concat();

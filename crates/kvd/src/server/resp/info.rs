@@ -1,5 +1,5 @@
-//! INFO: what dashboards and client libraries read of a Redis server, as far as it has a meaning here. What is not counted is 0
-//! or left out; docs/redis.md says which.
+//! The INFO command. It reports the Redis fields that dashboards and client libraries read. Fields that kvd does not
+//! track are 0 or omitted; docs/redis.md lists them.
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering;
@@ -18,7 +18,7 @@ use crate::server::shared::Shared;
 use crate::server::snapshots::{Asked, Outcome};
 use crate::server::status;
 
-/// A section: its name, and what is in it.
+/// A section's name and the function that writes it.
 type Section = (&'static str, fn(&mut Lines, &About<'_>));
 
 const SECTIONS: [Section; 9] = [
@@ -33,10 +33,10 @@ const SECTIONS: [Section; 9] = [
     ("Keyspace", keyspace),
 ];
 
-/// What stands for several sections.
+/// The section names that select all sections.
 const ALL: [&str; 3] = ["all", "default", "everything"];
 
-/// What the sections tell of.
+/// The data from which sections are built.
 struct About<'s> {
     shared: &'s Shared,
     entered: &'s Inside,
@@ -44,7 +44,8 @@ struct About<'s> {
     stats: Option<StatsAnswer>,
 }
 
-/// The text of these sections, or of all. `whole`: the stats of a store with partitions.
+/// Returns the INFO text for the wanted sections, or for all if none is given. `whole` has the combined statistics of a
+/// partitioned store.
 pub(super) fn text(shared: &Shared, inside: &Inside, wanted: &[&[u8]], whole: Option<StatsAnswer>) -> String {
     let own = || inside.loaded().filter(|_| shared.node().is_none()).map(|engine| status::stats(shared, engine));
     let about = About { shared, entered: inside, stats: whole.or_else(own) };
@@ -60,13 +61,13 @@ pub(super) fn text(shared: &Shared, inside: &Inside, wanted: &[&[u8]], whole: Op
     lines.0
 }
 
-/// As HELLO and INFO say it.
+/// Returns the server mode that HELLO and INFO report.
 pub(super) fn mode(shared: &Shared) -> &'static str {
     if shared.node().is_some() { "cluster" } else { "standalone" }
 }
 
-/// The newest snapshot, and whether one is being made. On a node it is the one that has failed, or else the oldest, among those
-/// of its replicas.
+/// Returns the outcome of the last snapshot, and whether one is in progress. A partitioned node reports a replica whose
+/// snapshot failed, or else the replica with the oldest snapshot.
 pub(super) fn snapshots(inside: &Inside) -> (Outcome, bool) {
     let replicas = inside.node().map(|node| node.replicas()).unwrap_or_default();
     let all = replicas.iter().map(|replica| replica.snapshots());
@@ -88,7 +89,7 @@ impl Lines {
     }
 
     fn write(&mut self, line: std::fmt::Arguments<'_>) {
-        write!(self.0, "{line}\r\n").expect("a string takes everything");
+        write!(self.0, "{line}\r\n").expect("writing to a String cannot fail");
     }
 }
 
@@ -107,7 +108,7 @@ fn server(lines: &mut Lines, about: &About<'_>) {
     lines.field("uptime_in_days", uptime_s / (24 * 60 * 60));
 }
 
-/// Forty digits, as in Redis; the same until the store is another one.
+/// Returns a 40-digit ID like Redis's. It is derived from the store's epoch.
 fn run_id(inside: &Inside) -> String {
     let epoch = inside.loaded().map_or(0, |engine| engine.epoch().0);
     format!("{epoch:040x}")
@@ -163,7 +164,7 @@ fn persistence(lines: &mut Lines, about: &About<'_>) {
             durability.as_ref().is_none_or(|durability| durability.failure.is_none()) && store_error(about).is_none(),
         ),
     );
-    // The journal is never written anew: segments that a snapshot makes superfluous are removed.
+    // The journal is never rewritten. Segments are deleted once a snapshot covers them.
     lines.field("aof_rewrite_in_progress", 0);
     if let (Some(stats), Some(_)) = (&about.stats, durability) {
         lines.field("aof_current_size", stats.durability.journal_bytes);
@@ -182,7 +183,7 @@ fn stats(lines: &mut Lines, about: &About<'_>) {
     lines.field("total_net_output_bytes", totals.sent_bytes);
     lines.field("instantaneous_input_kbps", kib(in_a_second.received_bytes));
     lines.field("instantaneous_output_kbps", kib(in_a_second.sent_bytes));
-    // Those above the limit wait.
+    // Connections over the limit wait instead of being rejected.
     lines.field("rejected_connections", 0);
     let channels = &about.shared.channels;
     lines.field("pubsub_channels", channels.count(Naming::Channel));
@@ -206,10 +207,11 @@ fn replication(lines: &mut Lines, about: &About<'_>) {
     lines.field("master_repl_offset", 0);
 }
 
-/// In seconds, where the system tells it (Linux).
+/// Writes the CPU time in seconds. Only available on Linux.
 fn cpu(lines: &mut Lines, _: &About<'_>) {
     let Ok(stat) = fs::read_to_string("/proc/self/stat") else { return };
-    // The program's name, in brackets, may be anything; user and system time are the 12th and 13th field behind it.
+    // The process name in parentheses can contain any character. User and system time are the 12th and 13th fields
+    // after it.
     let mut behind = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(11);
     for name in ["used_cpu_user", "used_cpu_sys"] {
         let Some(Ok(ticks)) = behind.next().map(str::parse::<u64>) else { return };
@@ -217,7 +219,7 @@ fn cpu(lines: &mut Lines, _: &About<'_>) {
     }
 }
 
-/// What is wrong with a store that has partitions: a journal has failed, or some keys are not counted.
+/// Returns the error of a partitioned store, if a journal has failed or the key counts are incomplete.
 fn store_error<'a>(about: &'a About<'_>) -> Option<&'a str> {
     about.shared.node().and(about.stats.as_ref())?.durability.error.as_deref()
 }
@@ -232,7 +234,7 @@ fn cluster(lines: &mut Lines, about: &About<'_>) {
 fn keyspace(lines: &mut Lines, about: &About<'_>) {
     let Some(stats) = &about.stats else { return };
     let others = stats.databases.iter().map(|(number, one)| (*number, one.keys, one.expires));
-    // Database 0 has what the others don't.
+    // The counts for database 0 are the totals minus those of the other databases.
     let first = others.clone().fold((0, stats.keys, stats.expires), |(_, keys, expires), other| {
         (0, keys.saturating_sub(other.1), expires.saturating_sub(other.2))
     });

@@ -1,5 +1,5 @@
-//! Who the client of a connection is: AUTH and HELLO say it, once. What it may do is looked up again when tokens have changed,
-//! and once a minute.
+//! Authenticates RESP connections with AUTH, HELLO or a client certificate. Permissions are refreshed whenever tokens
+//! change, and once a minute.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use super::connection::Connection;
 use crate::server::door::{Known, Principal};
 use crate::server::gate::{Admitted, Gate};
 
-/// Where nothing ends by itself.
+/// The refresh interval for a connection without a token, where nothing can expire.
 const FOR_LONG: Duration = Duration::from_secs(60 * 60);
 
-/// Who a client is, and until when that holds without another look.
+/// A client's identity, and the time until which it is valid without a refresh.
 pub(super) struct Login {
     pub(super) principal: Rc<Principal>,
-    /// Of the gate that was asked.
+    /// The authenticator's change counter when this identity was looked up.
     changes: u64,
     until: Instant,
 }
 
 impl Login {
-    /// A client that has said nothing yet, and whose certificate has these names.
+    /// Returns the identity of a client that has not sent AUTH, based on the names in its certificate.
     pub(super) fn new(gate: &Gate, changes: u64, client: &Registered, names: &[String], now: Instant) -> Login {
         if let Some(admitted) = gate.certified(names, now) {
             return Login::admitted(admitted, changes, client);
@@ -35,7 +35,7 @@ impl Login {
         Login { principal: Rc::new(principal), changes, until: now + FOR_LONG }
     }
 
-    /// For one piece of work, which is over before anyone looks again.
+    /// Creates an identity for a single routed batch, which is never refreshed.
     pub(super) fn of(principal: Principal, now: Instant) -> Login {
         Login { principal: Rc::new(principal), changes: 0, until: now }
     }
@@ -45,7 +45,7 @@ impl Login {
         Login { principal, changes, until }
     }
 
-    /// Whether it has to say who it is before anything else.
+    /// Returns whether the client still has to authenticate.
     #[inline]
     pub(super) fn is_stranger(&self) -> bool {
         matches!(*self.principal, Principal::Stranger)
@@ -53,7 +53,7 @@ impl Login {
 }
 
 impl Connection<'_> {
-    /// Looks again who the client is, if that may have changed.
+    /// Refreshes the client's identity if tokens have changed or it has expired.
     #[inline]
     pub(super) fn look_again(&mut self) {
         let changes = self.session.shared.gate.changes();
@@ -74,7 +74,7 @@ impl Connection<'_> {
         self.set_login(login);
     }
 
-    /// The client is this one from now on; none for one that has said nothing.
+    /// Sets the client's identity. `None` resets it to that of a new connection.
     fn set_login(&mut self, login: Option<Login>) {
         let (session, now) = (self.session, self.now());
         let new = || {
@@ -87,16 +87,14 @@ impl Connection<'_> {
         self.client.about().user = self.login.principal.name().to_owned();
     }
 
-    /// Forgets who the client is.
+    /// Discards the client's credentials.
     pub(super) fn log_out(&mut self) {
         self.left.forget();
         self.set_login(None);
     }
 
-    /// AUTH, or that of HELLO. A client that is known stays who it is when this fails.
-    ///
-    /// # Errors
-    /// In Redis' words.
+    /// Checks the credentials of AUTH or HELLO. On failure, returns the Redis error text and keeps the current
+    /// identity.
     pub(super) fn authenticate(&mut self, credentials: Credentials<'_>) -> Result<(), &'static str> {
         let Credentials { user, password } = credentials;
         let (session, now) = (self.session, self.now());
@@ -106,14 +104,14 @@ impl Connection<'_> {
                 let admitted = gate.find(&claim, now).ok_or(error::WRONG_PASSWORD)?;
                 return Ok(Some(Login::admitted(admitted, changes, &self.client)));
             }
-            // The default user needs no password, and there is no other.
+            // Without tokens, only the default user exists, and it needs no password.
             match user {
                 None => Err(error::NO_PASSWORD),
                 Some(b"default") => Ok(None),
                 Some(_) => Err(error::WRONG_PASSWORD),
             }
         });
-        // Where there are no tokens a client may try all the same, and nothing is amiss.
+        // On a server without tokens, an AUTH attempt does not count as an authentication failure.
         if login.is_err() && !matches!(*self.login.principal, Principal::Anyone) {
             session.shared.failures.add(self.client.address());
         }
@@ -122,14 +120,14 @@ impl Connection<'_> {
             self.set_login(login);
             self.timer.is_known();
             if session.shared.member().is_some() {
-                // Another member may have to know it, too.
+                // Save the credentials in case the connection is later proxied to the leader.
                 self.left.note(credentials);
             }
         }
         Ok(())
     }
 
-    /// Whether the client has to say who it is before this.
+    /// Returns whether the client must authenticate before running this command.
     #[inline]
     pub(super) fn is_refused(&self, record: &Record) -> bool {
         self.login.is_stranger() && !record.flags.has(Flags::NO_AUTH)

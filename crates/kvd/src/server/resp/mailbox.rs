@@ -1,5 +1,5 @@
-//! What waits to be pushed to a connection. Any thread posts; only the connection takes. Owns the bounds on that memory: a
-//! connection that falls too far behind is closed, so no client misses a message without noticing.
+//! Per-connection queues of push messages. Any thread can enqueue, and only the connection dequeues. A connection that
+//! falls too far behind is closed, so a client never misses a message silently.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -16,41 +16,41 @@ use super::clients::locked;
 use crate::server::body::Counted;
 use crate::server::shared::Shared;
 
-/// A connection is closed when a letter comes while this much waits for it. It is Redis' default.
+/// The backlog in bytes above which the next message closes the connection. It matches the Redis default.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
-/// A letter's place in a queue, which may be half empty.
+/// The memory counted for one queue slot, doubled because a queue may be half empty.
 const PLACE_BYTES: usize = 2 * size_of::<usize>();
 
-/// Places that an empty queue keeps.
+/// The capacity that an empty queue retains.
 const KEPT_PLACES: usize = 32;
 
-/// What a connection is told. An invalidation without a key is of all keys.
+/// The payload of a push message. An invalidation without a key applies to all keys.
 pub(super) enum Content {
-    /// A message of a channel.
+    /// A pub/sub message.
     Message(Push),
-    /// A request, for a monitor.
+    /// A line of MONITOR output.
     Line(String),
-    /// An invalidation for a connection that tracks, with the commit that caused it, if any.
+    /// An invalidation for a tracking connection, with the revision that caused it, if any.
     Invalidation(Option<Box<[u8]>>, Option<Revision>),
     /// An invalidation that another connection has redirected.
     Redirected(Option<Box<[u8]>>),
 }
 
-/// Content that is stored and counted once for all its receivers.
+/// A push message, which is stored and counted once for all its receivers.
 pub(super) struct Letter {
     pub(super) content: Content,
     bytes: usize,
-    /// In the memory of the server, and in that of all letters.
+    /// Counts the message in both the server's buffer memory and the push message budget.
     _counted: [Counted; 2],
 }
 
-/// The letters for one connection.
+/// The queue of push messages for one connection.
 pub(super) struct Mailbox {
-    /// The connection's.
+    /// The connection's client ID.
     id: u64,
     queue: Mutex<Queue>,
-    /// Whether the queue has letters; written under its lock.
+    /// Whether the queue is non-empty. Written under the queue's lock.
     has_letters: AtomicBool,
     /// Written under the queue's lock.
     is_closed: AtomicBool,
@@ -61,15 +61,16 @@ pub(super) struct Mailbox {
 #[derive(Default)]
 struct Queue {
     letters: VecDeque<Arc<Letter>>,
-    /// Of these letters, and of those that are being sent.
+    /// The total size of the queued messages and the messages being sent.
     bytes: usize,
 }
 
-/// Posts letters, and wakes their receivers when it is dropped. So a receiver sends many letters by one write.
+/// Enqueues push messages, and wakes their receivers when dropped. Deferring the wakeups lets a receiver send many
+/// messages in one write.
 pub(super) struct Post<'s> {
     pub(super) shared: &'s Shared,
     to_wake: Vec<Waker>,
-    /// The most that waits for one of the receivers.
+    /// The largest backlog among the receivers so far.
     pub(super) backlog_bytes: usize,
 }
 
@@ -90,7 +91,8 @@ impl Mailbox {
         locked(&self.queue).letters.len()
     }
 
-    /// Takes the oldest letters, until they come to `bytes_min`. They count against the connection until they are `sent`.
+    /// Dequeues the oldest messages until they total at least `bytes_min`. They count toward the backlog until `sent`
+    /// is called.
     pub(super) fn take(&self, bytes_min: usize) -> Vec<Arc<Letter>> {
         let letters = &mut locked(&self.queue).letters;
         let mut bytes = 0;
@@ -110,12 +112,12 @@ impl Mailbox {
         locked(&self.queue).bytes -= letters.iter().map(|letter| letter.bytes).sum::<usize>();
     }
 
-    /// Drops the letters that wait.
+    /// Discards all queued messages.
     pub(super) fn clear(&self) {
         self.sent(&self.take(usize::MAX));
     }
 
-    /// Takes no more letters. Returns whether it was open.
+    /// Stops accepting messages. Returns whether the mailbox was open.
     pub(super) fn close(&self) -> bool {
         let queue = locked(&self.queue);
         let was_closed = self.is_closed.swap(true, Ordering::Relaxed); // under the queue's lock
@@ -124,7 +126,7 @@ impl Mailbox {
         !was_closed
     }
 
-    /// Ends the connection, because it would miss a letter.
+    /// Disconnects the client, because it would otherwise miss a message.
     pub(super) fn cut(&self, shared: &Shared, why: &str) {
         if self.close() {
             warn!(client = self.id, "a subscriber was disconnected: {why}");
@@ -139,7 +141,7 @@ impl<'s> Post<'s> {
         Post { shared, to_wake: Vec::new(), backlog_bytes: 0 }
     }
 
-    /// A letter for at most so many receivers.
+    /// Creates a push message for up to `receivers` connections.
     pub(super) fn letter(&self, content: Content, receivers: usize) -> Arc<Letter> {
         if self.excess_bytes() > 0 {
             self.cut_slowest();
@@ -165,7 +167,7 @@ impl<'s> Post<'s> {
         }
         if queue.bytes > WAITING_BYTES_MAX {
             drop(queue);
-            return mailbox.cut(self.shared, "more than 32 MiB of messages waited for it");
+            return mailbox.cut(self.shared, "its backlog of messages exceeded 32 MiB");
         }
         if queue.letters.is_empty() {
             mailbox.has_letters.store(true, Ordering::Release); // pairs with the load in `has_letters`
@@ -176,12 +178,12 @@ impl<'s> Post<'s> {
         self.backlog_bytes = self.backlog_bytes.max(queue.bytes);
     }
 
-    /// Posts a letter that has one receiver.
+    /// Enqueues a message for a single receiver.
     pub(super) fn send(&mut self, mailbox: &Mailbox, content: Content) {
         self.put(mailbox, self.letter(content, 1));
     }
 
-    /// Wakes the receivers so far.
+    /// Wakes the receivers of the messages enqueued so far.
     pub(super) fn wake(&mut self) {
         self.to_wake.drain(..).for_each(Waker::wake);
     }
@@ -196,13 +198,14 @@ impl<'s> Post<'s> {
         let bytes = |mailbox: &Mailbox| locked(&mailbox.queue).bytes;
         let mut mailboxes = self.shared.clients.mailboxes();
         mailboxes.sort_by_cached_key(|mailbox| Reverse((mailbox.is_closed(), bytes(mailbox))));
-        // A connection that was cut holds some letters until its task ends. No other one is cut for these.
+        // A disconnected client holds some messages until its task ends. Count them as freed, so that no other client
+        // is disconnected because of them.
         let mut soon_free = 0;
         for mailbox in mailboxes.iter().filter(|mailbox| bytes(mailbox) > 0) {
             if self.excess_bytes() <= soon_free {
                 break;
             }
-            mailbox.cut(self.shared, "the memory for waiting messages is full, and it was furthest behind");
+            mailbox.cut(self.shared, "the memory for queued messages is full, and it had the largest backlog");
             soon_free += bytes(mailbox);
         }
     }

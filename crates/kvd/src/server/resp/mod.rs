@@ -1,28 +1,25 @@
-//! The Redis protocol on connections: `kvd-wire` knows what the bytes mean, `execute` what they do; here is what a connection
-//! remembers, and what only a server can answer.
+//! The Redis protocol (RESP) server: connection state and command dispatch. `kvd-wire` parses requests and formats
+//! responses, and `execute` runs commands on the store.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `connection`, `sending` | one connection: its bytes in, and how long it waits for whom; when its answers leave |
-//! | `batch`, `gets` | what has arrived together, run together; GETs among it |
-//! | `transaction` | MULTI, EXEC, WATCH |
-//! | `attempt`, `scripts` | scripts, and other requests that may have to run again; the known scripts |
-//! | `walk`, `pages` | KEYS, SCAN, RANDOMKEY: where they run, and what they find |
-//! | `cursors` | the encoding of SCAN's cursors |
-//! | `bits` | reads of bits |
-//! | `sizes` | estimates of response sizes |
-//! | `rights` | what a command asks the door for |
-//! | `login` | AUTH: who the client is |
-//! | `actions`, `info`, `settings` | what is asked about the connection and the server |
-//! | `subscriptions`, `channels` | SUBSCRIBE and PUBLISH: of one connection, and of all |
-//! | `tracking`, `tracked` | CLIENT TRACKING, likewise |
-//! | `feed`, `notify` | from commits to invalidations and keyspace notifications; which of those are sent |
-//! | `configure`, `reply_mode`, `wait` | CONFIG SET, CLIENT REPLY and WAIT |
-//! | `monitor` | MONITOR |
-//! | `mailbox`, `pushes` | what waits to be pushed to a connection, and when it leaves |
-//! | `hand_on` | connections that another member of the cluster serves |
-//! | `routed` | connections to a node of a store with partitions |
-//! | `clients`, `traffic` | who is connected, and how much goes over the connections |
+//! | `connection`, `sending` | The I/O loop, and holding back responses until commits are visible |
+//! | `batch`, `gets` | Pipelined execution and the GET fast path |
+//! | `transaction` | MULTI, EXEC and WATCH |
+//! | `attempt`, `scripts` | Optimistic transactions and the script cache |
+//! | `walk`, `pages`, `cursors` | KEYS, SCAN and RANDOMKEY |
+//! | `bits` | Bit reads |
+//! | `sizes` | Response size estimates |
+//! | `login`, `rights` | Authentication and authorization |
+//! | `actions`, `info`, `settings` | Connection and server commands |
+//! | `subscriptions`, `channels` | Pub/sub state, per connection and shared |
+//! | `tracking`, `tracked` | Client-side caching state, per connection and shared |
+//! | `feed`, `notify` | Invalidations and keyspace notifications |
+//! | `configure`, `reply_mode`, `wait`, `monitor` | CONFIG SET, CLIENT REPLY, WAIT and MONITOR |
+//! | `mailbox`, `pushes` | Queuing and delivery of push messages |
+//! | `hand_on` | Proxying from a follower to the leader |
+//! | `routed` | Request routing in a partitioned store |
+//! | `clients`, `traffic` | The connection registry and traffic counters |
 
 mod actions;
 mod attempt;
@@ -83,35 +80,34 @@ pub(super) use clients::Clients;
 pub(super) use routed::{NextChanges, ScriptOrder, Unit};
 pub(super) use scripts::Scripts;
 
-/// What all RESP connections of one worker share.
+/// The state shared by all RESP connections of one worker.
 pub(super) struct Session {
     shared: Arc<Shared>,
     executor: Rc<Executor>,
-    /// Who may come in.
+    /// This worker's handle to the authenticator.
     gate: Held<Gate>,
-    /// What this worker counts.
+    /// This worker's traffic counters.
     traffic: Arc<traffic::Line>,
-    /// Buffers that no connection needs now.
+    /// A pool of unused connection buffers.
     buffers: RefCell<Vec<Buffers>>,
-    /// Where scripts run.
     jobs: attempt::Jobs,
-    /// What stands in for a client while work of a node runs here.
+    /// A placeholder timer and client for executing routed requests, which have no socket.
     stand_in: OnceCell<(Rc<ConnectionTimer>, Arc<clients::Client>)>,
 }
 
-/// What a connection needs while something of it is under way; an idle one has none.
+/// The I/O buffers of an active connection. Idle connections have none.
 #[derive(Default)]
 struct Buffers {
-    /// What was read and not parsed.
+    /// Received bytes that have not been parsed yet.
     input: BytesMut,
     requests: Requests,
     output: Output,
 }
 
-/// Buffers kept for connections that wake up: more than are awake at one time on one thread.
+/// The size of the buffer pool, which exceeds the usual number of active connections on one thread.
 const BUFFERS_MAX: usize = 64;
 
-/// What a kept buffer may have, in bytes.
+/// The largest capacity, in bytes, of a buffer that is kept for reuse.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
 impl Session {
@@ -127,7 +123,7 @@ impl Session {
         }
     }
 
-    /// Serves a connection until either side ends it, or the server stops.
+    /// Serves a connection until either side closes it or the server stops.
     pub(super) async fn connection(
         &self,
         socket: Stream,
@@ -136,7 +132,7 @@ impl Session {
         stopping: watch::Receiver<bool>,
     ) {
         if let Err(error) = self.serve(socket, caller, &timer, stopping).await {
-            debug!(%error, "a connection ended early");
+            debug!(%error, "connection closed with an error");
         }
     }
 
@@ -147,17 +143,18 @@ impl Session {
         timer: &Rc<ConnectionTimer>,
         stopping: watch::Receiver<bool>,
     ) -> io::Result<()> {
-        // A node's own clients don't depend on the leader of the nodes, until they subscribe.
+        // Direct clients of a partitioned node do not depend on the leader of the node group until they subscribe.
         let Some(member) = self.shared.member().filter(|_| caller.is_forwarded || self.shared.node().is_none()) else {
             return connection::serve(self, socket, caller, timer, stopping).await;
         };
-        // Another member takes this one for the leader, which it may be only soon.
+        // The forwarding member believes that this member is the leader. Wait, because it may be about to become the
+        // leader.
         if caller.is_forwarded && member.way(true).await.is_err() {
             return hand_on::refuse(&mut socket).await;
         }
         tokio::select! {
             served = connection::serve(self, socket, caller, timer, stopping) => served,
-            // What a connection remembers is of the time in which this member led.
+            // Close the connection when leadership is lost, because its state is valid only for that leadership.
             () = member.is_deposed() => Ok(()),
         }
     }
@@ -166,7 +163,7 @@ impl Session {
         self.buffers.borrow_mut().pop().unwrap_or_default()
     }
 
-    /// Takes buffers back that have nothing in them.
+    /// Returns empty buffers to the pool.
     fn take_back(&self, buffers: Buffers) {
         let mut kept = self.buffers.borrow_mut();
         if kept.len() < BUFFERS_MAX

@@ -1,4 +1,4 @@
-//! MONITOR: connections that are shown the requests of all clients. Owns what a line shows, and what it never does: a secret.
+//! The MONITOR command, which streams the requests of all clients. Credentials are never shown.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,19 +13,19 @@ use super::connection::Connection;
 use super::mailbox::{Content, Mailbox, Post};
 use crate::server::door;
 
-/// What a line shows of a request, in bytes.
+/// The length in bytes after which a MONITOR line is truncated.
 const SHOWN_BYTES_MAX: usize = 4 << 10;
 
-/// The monitors of a server.
+/// The connections that are running MONITOR.
 #[derive(Default)]
 pub(super) struct Monitors {
-    /// By connection ID.
+    /// The mailboxes of the monitors, by client ID.
     mailboxes: Mutex<BTreeMap<u64, Arc<Mailbox>>>,
-    /// Spares all connections that lock while there is no monitor.
+    /// Lets connections skip the lock while there are no monitors.
     any: AtomicBool,
 }
 
-/// A connection's place among them, until it is dropped.
+/// A connection's registration as a monitor. Dropping it unregisters the connection.
 pub(super) struct Monitor<'s>(&'s Monitors, u64);
 
 impl Monitors {
@@ -52,7 +52,8 @@ impl Connection<'_> {
             return self.refuse(&refusal);
         }
         if self.session.shared.node().is_some() {
-            return self.refuse("ERR MONITOR is not available in a store with partitions: no node sees all requests");
+            return self.refuse("ERR MONITOR is not available in a partitioned store, because no node sees all \
+                 requests");
         }
         let (monitors, id) = (&self.session.shared.clients.monitors, self.client.id);
         self.listen().monitor = Some(Monitor(monitors, id));
@@ -61,7 +62,7 @@ impl Connection<'_> {
         self.ok();
     }
 
-    /// Shows a request to the monitors. An unknown command may be a misspelt AUTH, and is left out.
+    /// Sends a request to the monitors. Unknown commands are omitted, because they may be a misspelled AUTH.
     #[cold]
     pub(super) fn show_to_monitors(&self, request: &Request<'_>) {
         let Some(record) = commands::find(request).ok().filter(|record| !record.flags.has(Flags::ADMIN)) else {
@@ -78,7 +79,7 @@ impl Connection<'_> {
         for (index, argument) in request.from(0).enumerate() {
             let argument = if index > 0 && record.flags.has(Flags::NO_AUTH) { b"(redacted)" } else { argument };
             let len = argument.len().min(SHOWN_BYTES_MAX.saturating_sub(line.len()));
-            // Redis leaves an apostrophe as it is.
+            // Redis does not escape apostrophes.
             line += &format!(" \"{}\"", argument[..len].escape_ascii()).replace("\\'", "'");
             if line.len() > SHOWN_BYTES_MAX {
                 line += " \"(truncated)\"";

@@ -16,12 +16,12 @@ impl Channels {
         *locked(&self.events)
     }
 
-    /// Takes the setting from what the members have agreed on, if it is there.
+    /// Applies `notify-keyspace-events` from the cluster's replicated settings, if it is set there.
     pub(in crate::server) fn agree(&self, agreed: &Agreed) {
         let Some(Some(text)) = agreed.get(ENTRY_NAME) else { return };
         match text.trim_start_matches(COMMENT).parse() {
             Ok(events) => *locked(&self.events) = events,
-            Err(why) => error!("this version can't follow the cluster's notify-keyspace-events: {why}"),
+            Err(why) => error!("this version cannot apply the cluster's notify-keyspace-events setting: {why}"),
         }
     }
 }

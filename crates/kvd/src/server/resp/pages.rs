@@ -7,13 +7,13 @@ use kvd_wire::resp::glob;
 
 use super::cursors::{self, Cursors};
 
-/// Where pages of keys come from.
+/// The source from which pages of keys are read.
 pub(super) enum Pages<'a> {
-    /// Each page is what readers see at its moment.
+    /// Reads each page from the data that is visible at that moment.
     Visible(&'a Engine, &'a mut Worker),
-    /// All pages are of one revision.
+    /// Reads all pages at one revision.
     View(&'a Engine, &'a mut Worker, View),
-    /// The same, with a long attempt's writes on top.
+    /// Reads all pages at one revision, including the transaction's own uncommitted writes.
     Attempt(&'a mut Attempt),
 }
 
@@ -29,7 +29,7 @@ impl Pages<'_> {
         match self {
             Pages::Visible(engine, worker) => match engine.execute(worker, &Command::List(list.clone()))? {
                 Reply::Page(page) => Ok(page),
-                _ => unreachable!("a list is answered by a page"),
+                _ => unreachable!("List returns a page"),
             },
             Pages::View(engine, worker, view) => view.list(engine, worker, list),
             Pages::Attempt(attempt) => attempt.list(list),
@@ -82,7 +82,7 @@ impl Pages<'_> {
         }
     }
 
-    /// All keys that a pattern describes; no more are looked for when nobody waits for them.
+    /// Returns all keys that match a pattern. Stops early with a partial result if `goes_on` returns false.
     pub(super) fn matching(
         &mut self,
         database: Database,
@@ -92,7 +92,7 @@ impl Pages<'_> {
     ) -> Result<Vec<Key<'static>>, Error> {
         let prefix = glob::literal_prefix(pattern);
         let mut list = List {
-            // A prefix that is no key is one that no key has.
+            // A prefix that is not a valid key cannot match any key.
             prefix: match Key::new(prefix) {
                 Ok(prefix) => prefix.in_database(database),
                 Err(_) => return Ok(Vec::new()),
@@ -116,7 +116,7 @@ impl Pages<'_> {
         }
     }
 
-    /// A key from about anywhere.
+    /// Returns a roughly random key, chosen by `hash`.
     pub(super) fn random(&mut self, database: Database, hash: u64) -> Result<Option<Key<'static>>, Error> {
         let (mut place, mut has_wrapped) = (Some(self.cursor(database, hash)), false);
         loop {
@@ -132,7 +132,7 @@ impl Pages<'_> {
             }
             match page.cursor {
                 Some(next) => place = Some(next),
-                // Nothing from there to the end: from the begin.
+                // There is no key after the random position, so wrap around to the start.
                 None if !has_wrapped => (place, has_wrapped) = (None, true),
                 None => return Ok(None),
             }
@@ -140,7 +140,7 @@ impl Pages<'_> {
     }
 }
 
-/// The keys among these that a pattern describes. None when nobody waits for them any more.
+/// Returns the keys that match a pattern, or `None` if `goes_on` cancels the matching.
 pub(super) fn described<'k>(pattern: &[u8], keys: Vec<Key<'k>>, goes_on: impl Fn() -> bool) -> Option<Vec<Key<'k>>> {
     let mut described = Vec::new();
     for key in keys {
@@ -171,7 +171,7 @@ mod tests {
 
     use super::*;
 
-    /// All that a walk shows from `cursor` on.
+    /// Scans from `cursor` to the end, and adds the keys to `shown`.
     fn rest(engine: &Engine, worker: &mut Worker, mut cursor: u64, shown: &mut BTreeSet<Key<'static>>) {
         loop {
             let (next, keys) =
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_begins_again_when_the_keys_are_put_into_another_order() {
+    fn scan_restarts_when_key_order_changes() {
         let engine = Engine::open(Config::default());
         let mut worker = engine.worker();
         for n in 0..1_000 {
@@ -199,7 +199,7 @@ mod tests {
         }
         let mut half = BTreeSet::new();
         rest(&engine, &mut worker, cursor, &mut half);
-        assert!((300..700).contains(&half.len()), "it goes on where it was: {}", half.len());
+        assert!((300..700).contains(&half.len()), "the scan should resume at its cursor: {}", half.len());
 
         engine.rekey(&mut worker);
         while engine.maintain(&mut worker) {}
@@ -216,7 +216,7 @@ mod tests {
         assert!(places.len() > 25 && !places.contains(&None), "{places:?}");
     }
 
-    /// Among so many keys, about 13 pairs share all the bits of their hash that a cursor has.
+    /// With this many keys, about 13 pairs share all the hash bits that a cursor stores.
     #[test]
     fn a_scan_returns_each_key_once_although_cursors_are_rounded() {
         const KEYS: usize = 60_000;

@@ -1,5 +1,5 @@
-//! Pushes between a connection's answers. Owns when they leave: what a connection tells others waits as its own answer does, and
-//! what it is told follows its answers.
+//! Orders push messages relative to responses. Messages that a connection publishes wait for the same commit as its
+//! response, and messages that it receives are sent after its pending responses.
 
 use std::io;
 use std::sync::Arc;
@@ -20,44 +20,44 @@ use super::routed::{Message, OnNode};
 use super::subscriptions::Subscriptions;
 use super::tracking::Tracking;
 
-/// Letters that are copied to the output for one write, in bytes.
+/// The amount of push messages copied to the output for one write, in bytes.
 const WRITE_BYTES: usize = 64 << 10;
 
 const RIGHTS_CHANGED: &str =
-    "ERR the rights of this connection changed while it subscribed or tracked keys; connect again";
+    "ERR this connection's permissions changed while it was subscribed or tracking keys; reconnect";
 
-/// What a connection has while it subscribes, tracks keys or monitors.
+/// The state of a connection that subscribes, tracks keys or runs MONITOR.
 pub(super) struct Listener<'s> {
     pub(super) receiver: Arc<Receiver>,
     pub(super) subscriptions: Subscriptions<'s>,
     pub(super) tracking: Option<Tracking>,
     pub(super) monitor: Option<Monitor<'s>>,
-    /// Of a subscriber on a node.
+    /// Extra state for a subscriber on a partitioned node.
     pub(super) on_node: OnNode,
 }
 
-/// What a connection has to tell others.
+/// A message or cache invalidation to deliver to other connections.
 pub(super) enum News {
     Message(Message),
     Changed(Key<'static>, Revision),
     Cleared(Database, Revision),
 }
 
-/// News, and whether it is dropped if the answers that wait are taken back.
+/// Outgoing notifications, each with a flag that says whether to drop it if the pending commit fails.
 pub(super) type Outbox = Vec<(News, bool)>;
 
-/// What is left to do for a request of a listener.
+/// How to handle a request from a subscribed or tracking connection.
 pub(super) enum Screened<'r> {
     Run,
     /// PING in subscribed mode.
     Pong(&'r [u8]),
-    /// This command is not for subscribed mode.
+    /// The named command is not allowed in subscribed mode.
     NotNow(&'static str),
     RightsChanged,
 }
 
 impl<'s> Connection<'s> {
-    /// The listener, made if need be. Call `listener_changed` afterwards.
+    /// Returns the listener state, creating it if necessary. Call `listener_changed` afterwards.
     pub(super) fn listen(&mut self) -> &mut Listener<'s> {
         let shared = &*self.session.shared;
         self.listener.get_or_insert_with(|| {
@@ -73,7 +73,7 @@ impl<'s> Connection<'s> {
         })
     }
 
-    /// Brings CLIENT LIST up to date, and drops a listener that has nothing to hear.
+    /// Updates the connection's CLIENT LIST entry, and drops the listener state if it is no longer used.
     pub(super) fn listener_changed(&mut self) {
         self.listener.take_if(|listener| {
             listener.subscriptions.total() == 0 && listener.tracking.is_none() && listener.monitor.is_none()
@@ -88,10 +88,10 @@ impl<'s> Connection<'s> {
         self.note_unusual();
     }
 
-    /// RESET: ends subscriptions and tracking without a word.
+    /// Ends all subscriptions and tracking for RESET, without sending confirmations.
     pub(super) fn stop_listening(&mut self) {
         if let Some(listener) = self.listener.take() {
-            // First, so that no message follows.
+            // Unsubscribe before clearing the mailbox, so that no new message can arrive.
             drop(listener);
             self.client.mailbox().clear();
             self.listener_changed();
@@ -108,7 +108,8 @@ impl<'s> Connection<'s> {
         })
     }
 
-    /// Looks at a request before it runs: shows it to monitors, and notes the keys that a listener reads.
+    /// Inspects a request before it runs: sends it to monitors, tracks the keys that it reads, and enforces subscribed
+    /// mode.
     pub(super) fn screen<'r>(&mut self, request: &Request<'r>) -> Screened<'r> {
         if self.session.shared.clients.monitors.any() {
             self.show_to_monitors(request);
@@ -132,7 +133,7 @@ impl<'s> Connection<'s> {
         }
     }
 
-    /// Answers a request that is not run.
+    /// Writes the response to a request that `screen` intercepted.
     pub(super) fn answer_screened(&mut self, screened: &Screened<'_>) {
         match screened {
             Screened::Run => {}
@@ -153,12 +154,13 @@ impl<'s> Connection<'s> {
         }
     }
 
-    /// Publishes a message when the answer that was just begun may leave, and never if that answer is taken back.
+    /// Queues a message to be published once the current response may be sent. It is dropped if that response's commit
+    /// fails.
     pub(super) fn publish_later(&mut self, message: Message) {
         self.outbox.push((News::Message(message), self.is_waiting()));
     }
 
-    /// Posts what is in the outbox. `is_reached`: the answers that waited may leave.
+    /// Delivers the outbox to other connections. `is_reached` says whether the pending commits became visible.
     pub(super) async fn release(&mut self, is_reached: bool) {
         let outbox = std::mem::take(&mut self.outbox);
         let (mut post, keys) = (Post::new(&self.session.shared), self.tracking().map(Tracking::keys));
@@ -170,10 +172,10 @@ impl<'s> Connection<'s> {
                 }
                 (News::Changed(key, revision), Some(keys)) => keys.changed(&mut post, &key, revision),
                 (News::Cleared(database, revision), Some(keys)) => keys.flush(&mut post, Some(database), revision),
-                // Tracking has ended here, and the feed tells the others.
+                // This connection no longer tracks keys, and the feed will notify the others.
                 (_, None) => {}
             }
-            // A subscriber must not count as slow because it had no turn.
+            // Yield, so that a subscriber is not disconnected as slow only because it could not run.
             if std::mem::take(&mut post.backlog_bytes) > WRITE_BYTES {
                 post.wake();
                 tokio::task::yield_now().await;
@@ -181,13 +183,14 @@ impl<'s> Connection<'s> {
         }
     }
 
-    /// Sends all answers, then the letters that have come so far. Every read that was noted must have its answer in the output.
+    /// Sends all responses, then the push messages queued so far. Every tracked read must already have its response in
+    /// the output.
     pub(super) async fn deliver(&mut self) -> io::Result<()> {
         self.reach().await;
         self.discard_muted();
         // CLIENT REPLY does not mute pushes.
         let was_muted = std::mem::take(&mut self.replies.is_muted);
-        // Before the letters are counted: those up to this revision are among them.
+        // Read this revision before counting the messages, so that the count includes all invalidations up to it.
         let told = self.tracking().map(|tracking| tracking.keys().told());
         let mailbox = self.client.mailbox();
         let mut left = mailbox.count();
@@ -219,7 +222,7 @@ impl<'s> Connection<'s> {
             tracking.forget_writes(told);
         }
         if mailbox.has_letters() {
-            // Others have their turn.
+            // Let other connections run.
             tokio::task::yield_now().await;
         }
         Ok(())

@@ -11,7 +11,7 @@ use super::connection::Connection;
 /// The CLIENT REPLY state of a connection.
 #[derive(Default)]
 pub(super) struct Replies {
-    /// Applies to the next request.
+    /// The mode that applies to the next request.
     pub(super) mode: ReplyMode,
     /// Whether the replies that are now in the output are discarded.
     pub(super) is_muted: bool,

@@ -1,4 +1,4 @@
-//! What a command asks the door for, where it is judged before it runs: when it is queued, and on an attempt.
+//! Maps commands to the permissions that they need, for checks at MULTI queue time and in optimistic transactions.
 
 use std::slice;
 
@@ -9,10 +9,8 @@ use kvd_wire::resp::glob::literal_prefix;
 
 use crate::server::door::{Denied, Request};
 
-/// Has `ask` judge all that a command needs on an attempt. A command that the connection answers asks for itself.
-///
-/// # Errors
-/// The first denial, in Redis' words.
+/// Calls `ask` for every permission that a command needs, and returns the first denial as a Redis error. Commands that
+/// the connection executes do their own checks.
 pub(super) fn check(
     record: &Record,
     plan: &Plan<'_>,
@@ -44,10 +42,10 @@ pub(super) fn check(
     }
 }
 
-/// The door's denial of a request, for the command with this name.
+/// Converts a permission denial for the named command into a Redis error.
 pub(super) fn refusal(denied: &Denied, request: &Request<'_>, command: &str) -> Refusal {
     match request {
-        // A flush may have waited in a chunk for other commands, which are newer.
+        // Do not use `command` here. A flush may have been batched with later commands, so the name may be wrong.
         Request::Run([Command::ClearDatabases(Databases::ALL)]) => denied.refusal("flushall", false),
         Request::Run([Command::ClearDatabases(_)]) => denied.refusal("flushdb", false),
         Request::Run(_) | Request::Get(..) => denied.refusal("", true),

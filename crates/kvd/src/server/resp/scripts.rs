@@ -1,5 +1,5 @@
-//! The scripts that a server knows, by their SHA-1. They are no data: after a restart or a failover a client is told NOSCRIPT,
-//! and sends the text again.
+//! The server's script cache, keyed by SHA-1. Scripts are neither persisted nor replicated: after a restart or
+//! failover, a client gets NOSCRIPT and sends the source again.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -8,20 +8,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_script::{Digest, Script};
 
-/// What all known scripts may take, in bytes.
+/// The capacity of the script cache, in bytes.
 const BYTES_MAX: usize = 16 << 20;
 
-/// Longest script, in bytes. So much is freed when room is needed.
+/// The maximum script size in bytes. Eviction frees at least this much space.
 const SCRIPT_BYTES_MAX: usize = BYTES_MAX / 4;
 
-/// What a known script takes beside its text, in bytes.
+/// The memory overhead of a cached script, in bytes.
 const OVERHEAD_BYTES: usize = 256;
 
-/// The known scripts of a server.
+/// The script cache shared by all threads.
 #[derive(Default)]
 pub(in crate::server) struct Scripts {
     known: Mutex<Known>,
-    /// How often scripts were forgotten: a cache of an earlier count is void.
+    /// A generation counter that increases when scripts are removed, which invalidates the per-thread caches.
     forgotten: AtomicU64,
 }
 
@@ -29,17 +29,18 @@ pub(in crate::server) struct Scripts {
 struct Known {
     scripts: HashMap<Digest, (Rank, Arc<Script>)>,
     bytes: usize,
-    /// Scripts that were ever added.
+    /// The total number of scripts added.
     added: u64,
 }
 
-/// The lowest is forgotten first: whether SCRIPT LOAD brought the script, and when it came.
+/// A script's eviction priority: whether it came from SCRIPT LOAD, then its insertion order. The lowest is evicted
+/// first.
 type Rank = (bool, u64);
 
-/// A script as one thread holds it. The outer count is the thread's own, so a run writes to nothing that workers share.
+/// A thread's reference to a script. The outer `Rc` avoids updating a reference count that other threads share.
 pub(super) type Handle = Rc<Arc<Script>>;
 
-/// The scripts that one thread has used, so that a known script costs it no lock.
+/// A per-thread script cache, which avoids locking the shared cache.
 #[derive(Default)]
 pub(super) struct Cache {
     scripts: HashMap<Digest, Handle>,
@@ -51,17 +52,17 @@ fn bytes(script: &Script) -> usize {
 }
 
 impl Scripts {
-    /// It is whole between any two statements.
+    /// Locks the cache. Poisoning is ignored, because the data is consistent between any two statements.
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the script with this SHA-1, in hexadecimal, is known.
+    /// Returns whether the script with this hexadecimal SHA-1 is cached.
     pub(super) fn has(&self, digest: &[u8]) -> bool {
         self.get(digest).is_some()
     }
 
-    /// That script.
+    /// Returns the script with this hexadecimal SHA-1.
     pub(super) fn get(&self, digest: &[u8]) -> Option<Arc<Script>> {
         let digest = Digest::parse(digest)?;
         self.known().scripts.get(&digest).map(|(_, script)| Arc::clone(script))
@@ -71,15 +72,14 @@ impl Scripts {
         self.known().scripts.len()
     }
 
-    /// `is_loaded`: by SCRIPT LOAD.
-    ///
-    /// # Errors
-    /// It is too long.
+    /// Caches a script, evicting others if necessary. `is_loaded` is true for SCRIPT LOAD. Fails if the script is too
+    /// large.
     pub(super) fn add(&self, script: &Arc<Script>, is_loaded: bool) -> Result<(), String> {
         let len = script.text().len();
         if len > SCRIPT_BYTES_MAX {
             return Err(format!(
-                "ERR a script has at most {SCRIPT_BYTES_MAX} bytes, this one has {len}: pass data as arguments"
+                "ERR a script can have at most {SCRIPT_BYTES_MAX} bytes, but this one has {len}: pass data as \
+                 arguments"
             ));
         }
         let known = &mut *self.known();
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_bounded_and_the_oldest_scripts_of_eval_go_first() {
+    fn cache_is_bounded_and_evicts_oldest_eval_scripts_first() {
         let (scripts, mut cache) = (Scripts::default(), Cache::default());
         let digests: Vec<Digest> = (0..20)
             .map(|n| {

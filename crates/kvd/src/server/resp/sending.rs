@@ -1,4 +1,5 @@
-//! When a connection's answers leave: once readers see what they tell of. Owns what is said instead if that never happens.
+//! Holds back responses until the commits that they depend on are visible, and replaces them with errors if that never
+//! happens.
 
 use std::io;
 
@@ -13,21 +14,21 @@ use crate::server::execute::Withheld;
 use crate::server::outbound::FREE_BYTES;
 use crate::server::write_output;
 
-/// Answers that must not leave before readers see what they tell of.
+/// Buffered responses that must not be sent before their commits are visible.
 pub(super) struct Waiting {
-    /// Where the first begins in the output.
+    /// The output offset of the first waiting response.
     begin: usize,
-    /// How many there are from there on.
+    /// The number of responses from that offset on.
     answers: usize,
 }
 
 impl Connection<'_> {
-    /// Whether the newest answer waits for a position.
+    /// Returns whether the latest response is waiting for a commit.
     pub(super) fn is_waiting(&self) -> bool {
         self.waiting.is_some()
     }
 
-    /// An answer is about to be written that may leave when readers see `position`.
+    /// Registers the next response, which must not be sent before `position` is visible.
     #[inline]
     pub(super) fn begin_answer(&mut self, position: Position) {
         if let Some(waiting) = &mut self.waiting {
@@ -38,7 +39,7 @@ impl Connection<'_> {
         self.unanswered = self.unanswered.and(position);
     }
 
-    /// Sends all answers, when they may leave.
+    /// Sends all buffered responses, after waiting for their commits.
     pub(super) async fn send(&mut self) -> io::Result<()> {
         let mut charged = None;
         if self.waiting.is_some() || !self.outbox.is_empty() {
@@ -49,7 +50,8 @@ impl Connection<'_> {
             self.reach().await;
         }
         self.discard_muted();
-        // What a slow reader leaves with us is counted; what leaves at once is not worth a store that all workers share.
+        // Count the output only if the socket blocks. Output that is sent immediately is not worth updating a shared
+        // counter.
         let mut _counted = None;
         let socket = socket_of(&mut self.socket);
         while write_output::is_left(socket, &self.output) {
@@ -71,8 +73,8 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Waits until readers see what the answers tell of. If they never will, the answers that wait are taken back: each says so
-    /// instead.
+    /// Waits until the commits behind the buffered responses are visible. If that fails, replaces each waiting response
+    /// with an error.
     pub(super) async fn reach(&mut self) {
         let mut is_reached = true;
         if let Some(waiting) = self.waiting.take()
@@ -86,11 +88,11 @@ impl Connection<'_> {
                     Withheld::NoLeader => self.output.error(NO_LEADER),
                 }
             }
-            // It comes back, and is served by the member that leads.
+            // Close the connection, so that the client reconnects and reaches the new leader.
             self.is_ending |= self.is_member;
-            // It can't know which of its subscriptions and options are in force.
+            // Close a listener too, because the client cannot know which of its subscriptions and options took effect.
             self.is_ending |= self.listener.is_some();
-            // The client has been told; its reads go on as everyone's.
+            // The client has received errors, so its later reads need not wait for these commits.
             self.unanswered = Position::NONE;
         }
         if !self.outbox.is_empty() {

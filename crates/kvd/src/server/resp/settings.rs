@@ -14,7 +14,7 @@ use crate::server::inside::Inside;
 use crate::server::memory_settings::{COMMENT, MAX_ENTRY, POLICY_ENTRY, parse_max, parse_policy};
 use crate::server::shared::Shared;
 
-/// What happens at the limit on memory, by the name of what comes nearest in Redis.
+/// Returns the name of the Redis eviction policy that is closest to kvd's memory policy.
 pub(super) fn eviction_policy(inside: &Inside) -> &'static str {
     match inside.loaded().map(Engine::memory_policy) {
         Some(MemoryPolicy::Evict) => "allkeys-lfu",
@@ -22,7 +22,7 @@ pub(super) fn eviction_policy(inside: &Inside) -> &'static str {
     }
 }
 
-/// Name and value, in order of their names.
+/// Returns the Redis-compatible settings as name-value pairs, sorted by name.
 fn settings(shared: &Shared, inside: &Inside) -> [(&'static str, String); 12] {
     let is_durable = shared.policy() != "in-memory";
     let text = str::to_owned;
@@ -42,25 +42,25 @@ fn settings(shared: &Shared, inside: &Inside) -> [(&'static str, String); 12] {
         ("port", shared.resp_port().to_string()),
         ("proto-max-bulk-len", shared.limits.value_bytes_max.to_string()),
         ("requirepass", String::new()),
-        // Snapshots follow the journal's growth, not a number of changes.
+        // Snapshots are triggered by journal growth, not by a number of changes.
         ("save", String::new()),
         ("timeout", text("0")),
     ]
 }
 
-/// The limit on memory, in bytes; 0 without one.
+/// Returns the memory limit in bytes, or 0 if there is none.
 fn memory_max(inside: &Inside) -> u64 {
     inside.loaded().and_then(Engine::memory_limit).map_or(0, |(max, _)| max)
 }
 
-/// CONFIG GET.
+/// Executes CONFIG GET.
 pub(super) fn get(output: &mut Output, shared: &Shared, inside: &Inside, patterns: &[&[u8]]) {
     let is_wanted =
         |name: &str| patterns.iter().any(|pattern| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes()));
     let found: Vec<_> = settings(shared, inside).into_iter().filter(|(name, _)| is_wanted(name)).collect();
     output.map(found.len());
     for (name, value) in found {
-        // Who asked by name looks for it as it was spelt.
+        // Echo the client's spelling of the name, because it will look up the result under that spelling.
         let spelt = patterns.iter().find(|pattern| pattern.eq_ignore_ascii_case(name.as_bytes()));
         output.bulk(spelt.copied().unwrap_or(name.as_bytes()));
         output.bulk(value.as_bytes());

@@ -9,10 +9,10 @@ use super::connection::Connection;
 use crate::server::door;
 use crate::server::execute::{Executor, stored_bytes};
 
-/// Measures the requests of one client, in order.
+/// Estimates the response sizes of one client's requests, in order.
 pub(super) struct Sizes<'s> {
     executor: &'s Executor,
-    /// None if the client may read nothing.
+    /// `None` if the client has no read permission.
     engine: Option<&'s Engine>,
     /// The database of the next request.
     database: Database,
@@ -21,7 +21,7 @@ pub(super) struct Sizes<'s> {
 }
 
 impl<'s> Connection<'s> {
-    /// Starts to measure this client's next requests, without values of `shared_bytes` or more.
+    /// Returns an estimator for this client's next requests. It ignores values of `shared_bytes` or more.
     pub(super) fn sizes(&self, shared_bytes: usize) -> Sizes<'s> {
         // A client that may only write must not cause a logged denial here.
         let request = door::Request::Transaction;

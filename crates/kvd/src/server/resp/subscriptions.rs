@@ -1,4 +1,4 @@
-//! SUBSCRIBE, UNSUBSCRIBE, PUBLISH and PUBSUB: what one connection subscribes to, and how these commands are answered.
+//! SUBSCRIBE, UNSUBSCRIBE, PUBLISH and PUBSUB, and the subscriptions of one connection.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,22 +18,23 @@ use crate::server::body::Counted;
 use crate::server::door;
 use crate::server::shared::Shared;
 
-/// Channels of one connection. Celery takes one for each result that it waits for.
+/// The maximum number of channels per connection. It is high because Celery subscribes to one channel per pending
+/// result.
 const CHANNELS_MAX: usize = 100_000;
 
-/// Patterns of one connection. Every message is compared with each.
+/// The maximum number of patterns per connection. Every message is matched against each pattern.
 const PATTERNS_MAX: usize = 10_000;
 
-/// The length of a pattern, which bounds the time of a comparison.
+/// The maximum pattern length in bytes, which bounds the time needed for matching.
 const PATTERN_BYTES_MAX: usize = 1_024;
 
-/// What a subscription takes beside the two copies of its name, about.
+/// The approximate memory overhead of a subscription in bytes, excluding the two copies of its name.
 const SUBSCRIPTION_BYTES: usize = 160;
 
-/// The memory of one connection's subscriptions or prefixes.
+/// The memory accounting for one connection's subscriptions or tracking prefixes.
 pub(super) struct NameMemory {
     bytes: usize,
-    /// In the memory of the server, and in that of all subscriptions.
+    /// Counts the bytes in both the server's buffer memory and the subscription budget.
     counted: [Counted; 2],
 }
 
@@ -49,8 +50,7 @@ impl NameMemory {
         SUBSCRIPTION_BYTES + 2 * name.len()
     }
 
-    /// # Errors
-    /// There is no room for these names.
+    /// Fails if these names do not fit in the subscription budget.
     pub(super) fn check<'n>(shared: &Shared, names: impl IntoIterator<Item = &'n [u8]>) -> Result<(), Refusal> {
         let (used, max) = (shared.channels.subscription_bytes.bytes() as usize, shared.channels.share_bytes());
         if names.into_iter().map(NameMemory::of).sum::<usize>() <= max.saturating_sub(used) {
@@ -70,14 +70,14 @@ impl NameMemory {
     }
 }
 
-/// The channels and patterns of one connection. They end when this is dropped.
+/// The subscriptions of one connection. Dropping this unsubscribes from all of them.
 pub(super) struct Subscriptions<'s> {
     shared: &'s Shared,
     receiver: Arc<Receiver>,
-    /// By `Naming`.
+    /// The subscribed names, indexed by `Naming`.
     names: [BTreeSet<Box<[u8]>>; 3],
     memory: NameMemory,
-    /// Held from the first subscription on that can get keyspace notifications.
+    /// Keeps the feed running, starting with the first subscription that can receive keyspace notifications.
     feed: Option<Arc<Feed>>,
 }
 
@@ -101,7 +101,7 @@ impl<'s> Subscriptions<'s> {
         let (max, what) =
             if naming == Naming::Pattern { (PATTERNS_MAX, "patterns") } else { (CHANNELS_MAX, "channels") };
         if self.count(naming) + new.len() > max {
-            return Err(format!("ERR a connection subscribes to at most {max} {what}; open another one").into());
+            return Err(format!("ERR a connection can subscribe to at most {max} {what}; open another connection").into());
         }
         if naming == Naming::Pattern {
             names.iter().try_for_each(|pattern| check_pattern(pattern))?;
@@ -124,15 +124,15 @@ fn check_pattern(pattern: &[u8]) -> Result<(), Refusal> {
     if pattern.len() <= PATTERN_BYTES_MAX {
         return Ok(());
     }
-    Err(format!("ERR a pattern of channels has at most {PATTERN_BYTES_MAX} bytes, this one has {}", pattern.len())
+    Err(format!("ERR a channel pattern can have at most {PATTERN_BYTES_MAX} bytes, but this one has {}", pattern.len())
         .into())
 }
 
 impl Connection<'_> {
-    /// Subscribes to all of these, or to none.
+    /// Subscribes to all of these names, or to none if any check fails.
     pub(super) async fn subscribe(&mut self, naming: Naming, names: &[&[u8]]) {
         if !self.outbox.is_empty() {
-            // What this client has published before is not for the new subscriptions.
+            // Deliver this client's earlier messages first, so that the new subscriptions do not receive them.
             self.reach().await;
         }
         if let Err(refusal) = self.try_subscribe(naming, names) {
@@ -169,7 +169,7 @@ impl Connection<'_> {
             names => names.iter().map(|name| Box::from(*name)).collect(),
         };
         names.iter().for_each(|name| own.shared.channels.remove(naming, name, &own.receiver));
-        // A RESP2 client would take a message behind the confirmation for an answer.
+        // Deliver queued messages first. A RESP2 client would misread a message after the confirmation as a response.
         if self.client.has_letters() {
             self.deliver().await?;
         }
@@ -203,16 +203,17 @@ impl Connection<'_> {
         self.output.count(total);
     }
 
-    /// PUBLISH, whose answer was begun.
+    /// Executes PUBLISH. The caller must have called `begin_answer`.
     pub(super) fn publish(&mut self, naming: Naming, channel: &[u8], message: &Bytes) -> Result<(), Refusal> {
         self.enter(&door::Request::Publish(channel))?;
         self.output.count(self.session.shared.channels.receivers(naming, channel));
-        // Even without receivers: a client may subscribe and read the old value before this client's writes are visible.
+        // Queue the message even without receivers: a client may subscribe and read the old value before this client's
+        // writes are visible.
         self.publish_later(Message::new(naming, channel, message.clone()));
         Ok(())
     }
 
-    /// PUBSUB, whose answer was begun.
+    /// Executes PUBSUB. The caller must have called `begin_answer`.
     pub(super) fn tell_subscriptions(&mut self, asked: &Messages<'_>) -> Result<(), Refusal> {
         self.enter(&door::Request::Figures)?;
         let (channels, principal) = (&self.session.shared.channels, &self.login.principal);
@@ -237,7 +238,7 @@ impl Connection<'_> {
             }
             Messages::CountPatterns => self.output.count(channels.count(Naming::Pattern)),
             Messages::Subscribe(..) | Messages::Unsubscribe(..) => {
-                unreachable!("carried out by `act`, and never queued")
+                unreachable!("handled by `act` and never queued")
             }
         }
         Ok(())

@@ -1,14 +1,17 @@
-//! Which clients may have which keys in their caches. Shared by all threads; databases are not told apart, as in Redis.
+//! The tracking table for client-side caching, which records which clients may have cached which keys. All threads
+//! share it. As in Redis, it does not distinguish databases.
 //!
-//! | no stale value stays, although | because |
-//! |---|---|
-//! | a commit comes beside a read | the key is noted before the read, and the feed comes after the commit is visible |
-//! | the feed takes the note before the read | a connection sends invalidations only after the answers to all noted reads |
-//! | a key is read again before the feed comes | a note keeps its first revision |
-//! | NOLOOP drops an invalidation | its note stays until the connection does send one |
-//! | the table is full | a key leaves it with an invalidation |
-//! | a database is flushed, or the feed misses commits | clients empty their caches; notes stay, since some may be newer |
-//! | a client is slow, or the leader changes | the connection ends, and the client empties its cache |
+//! These rules ensure that no stale value stays cached:
+//!
+//! - A key is tracked before it is read, and the feed runs after a commit is visible, so a racing commit still
+//!   invalidates it.
+//! - The feed may remove an entry before its read runs, so invalidations are sent only after the responses to all
+//!   tracked reads.
+//! - If a key is read again before the feed runs, its entry keeps the first revision.
+//! - If NOLOOP suppresses an invalidation, the entry stays until the connection does send one.
+//! - When the table is full, evicting a key sends an invalidation.
+//! - After a database flush or missed commits, clients flush their caches. Entries stay, because some may be newer.
+//! - If a client is slow or the leader changes, the connection is closed, and the client flushes its cache.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -26,28 +29,28 @@ use crate::server::body::Counted;
 
 const SHARDS: usize = 64;
 
-/// What a key takes in the table beside its name, about.
+/// The approximate memory overhead of a tracked key in bytes, excluding its name.
 const KEY_BYTES: usize = 96;
 
-/// The same for a place in a key's list of notes.
+/// The approximate size in bytes of one slot in a key's list of tracking entries.
 const NOTE_BYTES: usize = 32;
 
-/// A client's cache, from TRACKING ON until OFF.
+/// The server's record of one client's cache, from TRACKING ON until TRACKING OFF.
 pub(super) struct Cache {
     receiver: Arc<Receiver>,
     no_loop: AtomicBool,
-    /// It holds nothing from before this revision.
+    /// The cache holds no data from before this revision.
     emptied: AtomicU64,
 }
 
-/// A cache that is told about all keys with some prefixes.
+/// A cache in broadcast mode, which gets invalidations for all keys with certain prefixes.
 pub(super) struct Broadcast {
     pub(super) cache: Arc<Cache>,
-    /// Sorted; none begins with another.
+    /// Sorted, and no prefix starts with another.
     pub(super) prefixes: Vec<Box<[u8]>>,
 }
 
-/// A cache may hold a key as it was at this revision, or later.
+/// A tracking entry: the cache may hold the key's value from this revision or later.
 struct Note {
     cache: Weak<Cache>,
     revision: Revision,
@@ -60,15 +63,15 @@ struct Shard {
     counted: Counted,
 }
 
-/// All caches, and their keys.
+/// All client caches and the keys that they track.
 pub(super) struct TrackedKeys {
     shards: Box<[Mutex<Shard>]>,
     hasher: RandomState,
-    /// By connection ID.
+    /// All caches, by client ID.
     caches: Mutex<BTreeMap<u64, Arc<Cache>>>,
-    /// Likewise.
+    /// The caches in broadcast mode, by client ID.
     broadcasts: Mutex<BTreeMap<u64, Arc<Broadcast>>>,
-    /// The feed has posted all invalidations up to this revision.
+    /// The feed has queued all invalidations up to this revision.
     told: AtomicU64,
 }
 
@@ -95,7 +98,7 @@ impl Broadcast {
         let (cache, name) = (&self.cache, key.as_bytes());
         let before = &self.prefixes[..self.prefixes.partition_point(|prefix| **prefix <= *name)];
         let is_wanted = before.last().is_some_and(|prefix| name.starts_with(prefix));
-        let is_new = revision.0 > cache.emptied.load(Ordering::Relaxed); // an old value costs one invalidation more
+        let is_new = revision.0 > cache.emptied.load(Ordering::Relaxed); // a stale value only causes an extra invalidation
         if is_wanted && is_new && cache.receiver.principal.sees_key(key) {
             cache.invalidate(post, Some(name), Some(revision));
         }
@@ -103,7 +106,7 @@ impl Broadcast {
 }
 
 impl Shard {
-    /// Changes the notes of a key, if it has an entry, and counts their memory.
+    /// Modifies a key's tracking entries, if the key is in the table, and updates the memory accounting.
     fn change(&mut self, key: &[u8], change: impl FnOnce(&mut Vec<Note>)) {
         let Some(notes) = self.notes.get_mut(key) else { return };
         let bytes = |notes: &Vec<Note>| {
@@ -121,10 +124,10 @@ impl Shard {
         }
     }
 
-    /// Drops the key that follows this one: that needs no list by age.
+    /// Evicts the next key in sort order, which avoids the need for an LRU list.
     fn evict_after(&mut self, post: &mut Post<'_>, key: &[u8]) {
         let following = self.notes.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
-        let evicted = following.chain(&self.notes).next().expect("a shard with bytes has keys").0.clone();
+        let evicted = following.chain(&self.notes).next().expect("a shard that uses memory has keys").0.clone();
         self.change(&evicted, |notes| {
             for cache in notes.drain(..).filter_map(|note| note.cache.upgrade()) {
                 cache.invalidate(post, Some(&evicted), None);
@@ -157,7 +160,7 @@ impl TrackedKeys {
         }
     }
 
-    /// The cache's notes go when their keys are touched.
+    /// Removes a connection's cache. Its tracking entries are removed lazily, when their keys are next used.
     pub(super) fn remove(&self, id: u64) {
         locked(&self.caches).remove(&id);
         locked(&self.broadcasts).remove(&id);
@@ -167,7 +170,7 @@ impl TrackedKeys {
         locked(&self.broadcasts).values().cloned().collect()
     }
 
-    /// A client is about to read a key. Readers see `revision` already.
+    /// Tracks a key that a client is about to read. `revision` must already be visible.
     pub(super) fn note(&self, post: &mut Post<'_>, cache: &Arc<Cache>, key: &[u8], revision: Revision) {
         let mut shard = self.shard(key);
         if !shard.notes.contains_key(key) {
@@ -185,12 +188,12 @@ impl TrackedKeys {
         }
     }
 
-    /// The client is being sent an invalidation of this key.
+    /// Stops tracking a key for a client that is being sent its invalidation.
     pub(super) fn forget(&self, cache: &Arc<Cache>, key: &[u8]) {
         self.shard(key).change(key, |notes| notes.retain(|note| note.cache.as_ptr() != Arc::as_ptr(cache)));
     }
 
-    /// A visible commit has changed a key. It may be reported twice, and out of order.
+    /// Sends invalidations for a key changed by a visible commit. A change may be reported twice or out of order.
     pub(super) fn changed(&self, post: &mut Post<'_>, key: &Key<'_>, revision: Revision) {
         let name = key.as_bytes();
         self.shard(name).change(name, |notes| {
@@ -205,11 +208,12 @@ impl TrackedKeys {
         });
     }
 
-    /// Any key of a database, or of all, may have changed up to this visible revision.
+    /// Invalidates entire caches, because any key of `database` (or of all databases) may have changed up to this
+    /// visible revision.
     pub(super) fn flush(&self, post: &mut Post<'_>, database: Option<Database>, revision: Revision) {
         for cache in locked(&self.caches).values() {
             let is_meant = database.is_none_or(|database| cache.receiver.principal.sees_database(database));
-            // Relaxed: changed under the lock of `caches` alone.
+            // Relaxed is enough, because `emptied` changes only under the `caches` lock.
             if is_meant && cache.emptied.fetch_max(revision.0, Ordering::Relaxed) < revision.0 {
                 cache.invalidate(post, None, None);
             }
@@ -224,7 +228,7 @@ impl TrackedKeys {
         Revision(self.told.load(Ordering::Acquire)) // pairs with `set_told`
     }
 
-    /// How many keys have notes.
+    /// Returns the number of tracked keys.
     pub(super) fn count(&self) -> usize {
         self.shards.iter().map(|shard| locked(shard).notes.len()).sum()
     }

@@ -1,5 +1,5 @@
-//! CLIENT TRACKING on one connection: its options, which of its reads are noted, and where its invalidations go. `tracked` says
-//! why no stale value stays.
+//! The per-connection side of CLIENT TRACKING: its options, which reads are tracked, and where invalidations go. The
+//! `tracked` module explains why caches cannot stay stale.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::subscriptions::NameMemory;
 use super::tracked::{Broadcast, Cache, TrackedKeys};
 use crate::server::door;
 
-/// Notes a client's reads, on any thread.
+/// A handle for tracking a client's reads from any thread.
 #[derive(Clone)]
 pub(super) struct Tracker {
     feed: Arc<Feed>,
@@ -28,7 +28,7 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
-    /// The client is about to read this key.
+    /// Tracks a key that the client is about to read.
     pub(super) fn note(&self, key: &[u8]) {
         let Feed { shared, engine, keys, .. } = &*self.feed;
         if key.len() <= shared.limits.key_bytes_max {
@@ -43,24 +43,24 @@ impl Tracker {
     }
 }
 
-/// What a connection remembers from TRACKING ON until OFF.
+/// A connection's tracking state, from TRACKING ON until TRACKING OFF.
 pub(super) struct Tracking {
-    /// The connection's.
+    /// The connection's client ID.
     id: u64,
     tracker: Tracker,
     mode: TrackingMode,
-    /// Has prefixes in broadcast mode alone.
+    /// Has prefixes only in broadcast mode.
     broadcast: Arc<Broadcast>,
     memory: NameMemory,
-    /// The connection that gets the invalidations, and its ID.
+    /// The ID and mailbox of the connection that receives the invalidations.
     redirect: Option<(i64, Arc<Mailbox>)>,
-    /// That connection was gone when an invalidation came.
+    /// Whether the redirect target was closed when an invalidation arrived.
     is_broken: bool,
-    /// CLIENT CACHING has made an exception of the next command.
+    /// Whether CLIENT CACHING overrides the default for the next command.
     is_exception: bool,
-    /// Whether the reads of the newest request are noted.
+    /// Whether the reads of the current request are tracked.
     is_noting: bool,
-    /// For NOLOOP: own writes of which the feed may still tell.
+    /// This connection's own writes that the feed may still report, so that NOLOOP can suppress them.
     writes: BTreeSet<(Revision, Box<[u8]>)>,
 }
 
@@ -69,7 +69,7 @@ impl Tracking {
         &self.tracker.feed.keys
     }
 
-    /// As CLIENT LIST has them.
+    /// Returns the tracking flags for CLIENT LIST.
     pub(super) fn flags(&self) -> &'static str {
         match (self.is_broken, self.mode == TrackingMode::Broadcast) {
             (false, false) => "t",
@@ -79,12 +79,12 @@ impl Tracking {
         }
     }
 
-    /// 0 without a redirect.
+    /// Returns the client ID of the redirect target, or 0 if there is none.
     pub(super) fn redirect_id(&self) -> i64 {
         self.redirect.as_ref().map_or(0, |(id, _)| *id)
     }
 
-    /// All invalidations up to this revision were handled.
+    /// Discards the NOLOOP records up to `told`, whose invalidations have all been handled.
     pub(super) fn forget_writes(&mut self, told: Revision) {
         while self.writes.first().is_some_and(|(revision, _)| *revision <= told) {
             self.writes.pop_first();
@@ -100,12 +100,12 @@ impl Tracking {
         }
     }
 
-    /// Whether CLIENT CACHING may say this.
+    /// Returns whether CLIENT CACHING YES (or NO) is valid in the current mode.
     fn takes_caching(&self, is_yes: bool) -> bool {
         self.mode == if is_yes { TrackingMode::OptIn } else { TrackingMode::OptOut }
     }
 
-    /// As CLIENT TRACKINGINFO has them.
+    /// Returns the flags for CLIENT TRACKINGINFO.
     fn words(&self) -> Vec<&'static str> {
         let words = [
             (true, "on"),
@@ -138,10 +138,7 @@ fn check_switch(from: TrackingMode, to: TrackingMode) -> Result<(), Refusal> {
     Err(format!("ERR You can't switch {what} {advice}").into())
 }
 
-/// All prefixes, sorted.
-///
-/// # Errors
-/// One begins with another.
+/// Merges and sorts two lists of prefixes. Fails if one prefix starts with another.
 fn merge_prefixes(old: &[Box<[u8]>], new: &[&[u8]]) -> Result<Vec<Box<[u8]>>, Refusal> {
     let mut all: Vec<_> = old.iter().map(|prefix| &**prefix).chain(new.iter().copied()).zip(0..).collect();
     all.sort_unstable();
@@ -166,12 +163,12 @@ impl Connection<'_> {
         self.listener.as_mut()?.tracking.as_mut()
     }
 
-    /// For the reads of the newest request, if they are tracked.
+    /// Returns the tracker for the current request, if its reads are tracked.
     pub(super) fn tracker(&self) -> Option<Tracker> {
         self.tracking().filter(|tracking| tracking.is_noting).map(|tracking| tracking.tracker.clone())
     }
 
-    /// Notes the keys that a request is about to read. An unknown command has no record.
+    /// Tracks the keys that a request is about to read. `record` is `None` for an unknown command.
     pub(super) fn note_reads(&mut self, record: Option<&Record>, request: &Request<'_>) {
         let Some(tracking) = self.listener.as_mut().and_then(|listener| listener.tracking.as_mut()) else { return };
         tracking.is_noting = tracking.notes_next();
@@ -191,7 +188,8 @@ impl Connection<'_> {
                     }
                 }
             }
-            // An exception covers a whole transaction. An EXEC with arguments has no record, and ends it too.
+            // CLIENT CACHING applies to a whole transaction. An EXEC with arguments fails the command lookup, but still
+            // ends the transaction.
             (Some(_), Some(_)) if name != "discard" => return,
             _ if name == "multi" || name.starts_with("client|") => return,
             (None, Some(record)) if tracking.is_noting => tracking.tracker.note_request(record, request),
@@ -200,8 +198,8 @@ impl Connection<'_> {
         tracking.is_exception = false;
     }
 
-    /// This connection has changed a key. Its invalidations leave with the answer, ahead of the feed: so a client never finds an
-    /// older value than its own in its cache.
+    /// Records that this connection changed a key. The invalidations are sent with the response, without waiting for
+    /// the feed, so a client never finds a cached value older than its own write.
     pub(super) fn wrote(&mut self, key: &Key<'_>, position: Position) {
         let Some(tracking) = self.tracking_mut() else { return };
         if tracking.tracker.cache.is_no_loop() {
@@ -210,7 +208,7 @@ impl Connection<'_> {
         self.outbox.push((News::Changed(key.borrow().into_owned(), position.revision()), true));
     }
 
-    /// The same for each key that a command has changed.
+    /// Calls `wrote` for each key that a command changed.
     pub(super) fn note_writes(&mut self, command: &Command<'_>, reply: &Reply, position: Position) {
         if self.tracking().is_none() {
             return;
@@ -269,7 +267,7 @@ impl Connection<'_> {
         }
     }
 
-    /// RESP2 has a place for it only on a connection that subscribes.
+    /// Writes an invalidation message. RESP2 can carry one only on a subscribed connection.
     pub(super) fn write_invalidation(&mut self, key: Option<&[u8]>, is_redirected: bool) {
         let head: &[&[u8]] = match self.output.protocol() {
             _ if self.login.is_stranger() => return,
@@ -284,7 +282,7 @@ impl Connection<'_> {
         self.output.bulk(key);
     }
 
-    /// Carries out a command whose answer was begun.
+    /// Executes a tracking command. The caller must have called `begin_answer`.
     pub(super) fn track(&mut self, asked: &commands::Tracking<'_>) -> Result<(), Refusal> {
         match asked {
             commands::Tracking::On(options) => self.track_on(options)?,
@@ -352,7 +350,7 @@ impl Connection<'_> {
     }
 
     fn caching(&mut self, is_yes: bool) -> Result<(), Refusal> {
-        // There `note_reads` has applied it already.
+        // Inside EXEC, `note_reads` has already applied this command.
         let is_in_exec = self.newest.is_some_and(|record| record.name == "exec");
         let tracking = self.tracking_mut().ok_or(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",

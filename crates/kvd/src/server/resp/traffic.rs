@@ -1,20 +1,20 @@
-//! What went over RESP connections: requests and bytes, which each worker counts on a line of its own, and how many there are in
-//! a second. Knows nothing of the clients.
+//! Request and byte counters for RESP connections, and their rates per second. Each worker counts on its own cache
+//! line.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The shortest time that a speed is told of.
+/// The shortest interval over which a rate is computed.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 
-/// Of all workers.
+/// The traffic counters of all workers.
 pub(in crate::server) struct Traffic {
     lines: Mutex<Vec<Arc<Line>>>,
     last: Mutex<Speed>,
 }
 
-/// What one worker has counted: no other stores to it.
+/// One worker's counters. Only that worker writes to them.
 #[derive(Default)]
 #[repr(align(128))]
 pub(super) struct Line {
@@ -26,7 +26,7 @@ pub(super) struct Line {
 #[derive(Default)]
 pub(super) struct Counter(AtomicU64);
 
-/// Since the server began, or in a second.
+/// Traffic counts, either since startup or per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     pub(super) requests: u64,
@@ -34,7 +34,7 @@ pub(super) struct Totals {
     pub(super) sent_bytes: u64,
 }
 
-/// How fast it went between the last two times that someone asked.
+/// The last sample, and the rate since the sample before it.
 struct Speed {
     asked: Instant,
     totals: Totals,
@@ -43,11 +43,11 @@ struct Speed {
 
 impl Counter {
     pub(super) fn add(&self, more: usize) {
-        self.0.store(self.get() + more as u64, Ordering::Relaxed); // no partner: a count that stands for nothing but itself
+        self.0.store(self.get() + more as u64, Ordering::Relaxed); // no partner: only a counter
     }
 
     fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed) // no partner, as above
+        self.0.load(Ordering::Relaxed) // no partner: only a counter
     }
 }
 
@@ -59,7 +59,7 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    /// For a worker that begins.
+    /// Registers the counters of a new worker.
     pub(super) fn line(&self) -> Arc<Line> {
         let line = Arc::new(Line::default());
         self.lines.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&line));
@@ -71,12 +71,13 @@ impl Traffic {
         lines.iter().fold(Totals::default(), |sum, line| sum.with(line.totals(), u64::wrapping_add))
     }
 
-    /// What there was in a second since someone asked last, if that is a second ago, else what was told then.
+    /// Returns the rate per second since the last sample. If that sample is less than a second old, returns the
+    /// previous rate.
     pub(super) fn in_a_second(&self, totals: Totals, now: Instant) -> Totals {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let period = now.saturating_duration_since(last.asked);
         if period >= PERIOD_MIN {
-            // Two who ask at once may come in the other order.
+            // Saturate, because concurrent callers may take the lock in a different order than they read the totals.
             let since = totals.with(last.totals, u64::saturating_sub);
             *last = Speed { asked: now, totals, in_a_second: since.in_each_second_of(period) };
         }
@@ -95,7 +96,7 @@ impl Line {
 }
 
 impl Totals {
-    /// Each count with its like of `other`.
+    /// Combines each count with the corresponding count of `other`.
     fn with(self, other: Totals, become_one: impl Fn(u64, u64) -> u64) -> Totals {
         Totals {
             requests: become_one(self.requests, other.requests),
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_speed_is_that_since_someone_asked_last() {
+    fn rate_is_computed_since_last_sample() {
         let traffic = Traffic::default();
         let begin = traffic.last.lock().unwrap().asked;
         let after = |ms| begin + Duration::from_millis(ms);
@@ -123,7 +124,7 @@ mod tests {
         other.requests.add(1_000);
         other.sent_bytes.add(5_000);
         let ask = |ms| traffic.in_a_second(traffic.totals(), after(ms));
-        assert_eq!(ask(999), Totals::default(), "too early to tell");
+        assert_eq!(ask(999), Totals::default(), "the interval is too short for a rate");
         assert_eq!(ask(2_000), Totals { requests: 1_000, received_bytes: 0, sent_bytes: 2_500 });
         one.requests.add(100);
         assert_eq!(ask(2_500).requests, 1_000);

@@ -1,5 +1,5 @@
-//! MULTI, EXEC, DISCARD, WATCH: commands that wait to be run as one transaction of the store. What is queued is kept as it came,
-//! copied out of the read buffer, and means something only at EXEC, as in Redis.
+//! MULTI, EXEC, DISCARD and WATCH. Queued requests are copied from the read buffer unchanged, and run as one store
+//! transaction at EXEC. As in Redis, errors in their arguments are reported only then.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -20,44 +20,45 @@ use crate::server::door::{self, Principal};
 use crate::server::execute::LONG_WORK_BYTES;
 use crate::server::outbound::FREE_BYTES;
 
-/// There is no memory for more.
-const OVER_BUDGET: &str = "ERR the requests of all clients together are more than limits.inbound_bytes_max, or than memory.max \
-     leaves to them; try again";
+/// The error for an exhausted inbound budget.
+const OVER_BUDGET: &str = "ERR the requests of all clients together exceed limits.inbound_bytes_max or the memory \
+     left under memory.max; try again";
 
-/// EXEC's answers are made in one go: what tells of the server alone has no part in them when there is much already.
+/// EXEC builds all its responses in memory, so the total size of responses to connection and server commands is
+/// limited.
 const TOO_MUCH_TOLD: &str =
-    "ERR the answers of this transaction about connection and server come to more than 1 MiB; ask outside of MULTI";
+    "ERR the responses to connection and server commands in this transaction exceed 1 MiB; send these commands \
+     outside of MULTI";
 
-/// What came since MULTI.
+/// The requests queued since MULTI.
 pub(super) struct Queue<'s> {
     requests: Requests,
     records: Vec<&'static Record>,
-    /// Of the arguments.
+    /// The total size of the arguments.
     bytes: usize,
-    /// What they take in memory.
+    /// The memory that the queued requests use.
     kept_bytes: usize,
-    /// Where the next request would run. Known only for a client whose rights are checked.
+    /// The database in which the next request would run. Maintained only if the client's permissions are checked.
     database: Database,
-    /// One was refused: EXEC is, too.
+    /// Whether a request was rejected while queuing, which makes EXEC fail.
     is_spoilt: bool,
-    /// What it takes of the memory for all.
+    /// The queue's reservation in the inbound budget.
     held: Reserved<'s>,
 }
 
 impl Queue<'_> {
-    /// The requests so far, with their records.
+    /// Returns the queued requests with their command specifications.
     pub(super) fn queued(&self) -> impl Iterator<Item = (&'static Record, Request<'_>)> {
         self.records.iter().copied().zip(self.requests.iter())
     }
 }
 
-/// What must be true for EXEC.
+/// The watched keys and the conditions that must hold for EXEC.
 pub(super) struct Watched<'s> {
-    /// Of each key.
     conditions: BTreeMap<Key<'static>, Condition>,
-    /// Lengths of their keys.
+    /// The total length of the watched keys.
     bytes: usize,
-    /// What they take of the memory for all.
+    /// The keys' reservation in the inbound budget.
     held: Reserved<'s>,
 }
 
@@ -66,7 +67,7 @@ impl<'s> Watched<'s> {
         Watched { conditions: BTreeMap::new(), bytes: 0, held: budget.reserve() }
     }
 
-    /// For one key more.
+    /// Checks the limits and reserves memory for one more watched key.
     fn make_room(&mut self, key: &Key<'_>, limits: &Limits) -> Result<(), Refusal> {
         let bytes = self.bytes + key.len();
         let is_within = check_ops(limits, self.conditions.len() + 1).and(limits.check_batch_bytes(bytes));
@@ -78,10 +79,8 @@ impl<'s> Watched<'s> {
         Ok(())
     }
 
-    /// Adds what a partition has found. A key that is watched already keeps its version.
-    ///
-    /// # Errors
-    /// There is no room for it.
+    /// Adds a key with the revision that a partition reported. A key that is already watched keeps its revision. Fails
+    /// if a limit is exceeded.
     pub(super) fn add(&mut self, Check { key, condition }: Check<'static>, limits: &Limits) -> Result<(), Refusal> {
         if !self.conditions.contains_key(&key) {
             self.make_room(&key, limits)?;
@@ -90,12 +89,12 @@ impl<'s> Watched<'s> {
         Ok(())
     }
 
-    /// One of the keys, if there is any.
+    /// Returns the first watched key, if any.
     pub(super) fn first(&self) -> Option<&Key<'static>> {
         self.conditions.keys().next()
     }
 
-    /// Forgets them, and gives them out.
+    /// Removes all conditions and returns them.
     pub(super) fn take(&mut self) -> Vec<Check<'static>> {
         self.bytes = 0;
         self.held.hold(0);
@@ -104,23 +103,23 @@ impl<'s> Watched<'s> {
     }
 }
 
-/// One answer of EXEC.
+/// One element of the EXEC response.
 enum Element<'q> {
-    /// Told from the transaction's replies.
+    /// A response formatted from the transaction's replies.
     Data(Shape),
-    /// What does not belong to the store is answered in its place.
+    /// A connection or server command, which runs when its response is written.
     Action(Action<'q>),
     Refused(Refusal),
 }
 
-/// Whether a transaction may become so long: asked before more is kept, and by the store again.
+/// Checks the limit on operations per transaction before more is queued. The store checks it again.
 fn check_ops(limits: &Limits, ops: usize) -> Result<(), LimitExceeded> {
     let max = limits.transaction_ops_max;
     let over = LimitExceeded { limit: Limit::TransactionOps, max: max as u64, actual: Some(ops as u64), item: None };
     if ops <= max { Ok(()) } else { Err(over) }
 }
 
-/// Whether the client may run this at all: told when it is queued, as in Redis. EXEC asks the door.
+/// Checks the client's permissions when a command is queued, as Redis does. EXEC checks them again.
 fn check_rights(
     principal: &Principal,
     record: &'static Record,
@@ -130,12 +129,12 @@ fn check_rights(
     if matches!(principal, Principal::Anyone) {
         return Ok(());
     }
-    // What is wrong with its arguments is told at EXEC.
+    // Invalid arguments are reported at EXEC.
     let Ok(plan) = plan_queued(record, request, database) else { return Ok(()) };
     rights::check(record, &plan, *database, |request| principal.may(request))
 }
 
-/// What a queued request means in this database. A SELECT changes the database for those that follow.
+/// Parses a queued request for `database`. A SELECT updates `database` for the requests that follow.
 fn plan_queued<'r>(
     record: &'static Record,
     request: &Request<'r>,
@@ -148,7 +147,7 @@ fn plan_queued<'r>(
     Ok(plan)
 }
 
-/// Whether a transaction with this can't name all its reads and writes beforehand.
+/// Returns whether this action needs an optimistic transaction, because its reads and writes are not known in advance.
 fn needs_attempt(action: &Action<'_>) -> bool {
     matches!(
         action,
@@ -181,7 +180,7 @@ impl<'s> Connection<'s> {
         self.ok();
     }
 
-    /// Something that was to be queued was refused.
+    /// Marks the open transaction as failed, so that EXEC aborts.
     pub(super) fn spoil_queue(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.is_spoilt = true;
@@ -209,9 +208,9 @@ impl<'s> Connection<'s> {
     fn add(&mut self, record: &'static Record, request: &Request<'_>) -> Result<(), Refusal> {
         let limits = &self.session.shared.resp_limits;
         let over = |error: LimitExceeded| refusal(&Error::LimitExceeded(error));
-        let Some(queue) = &mut self.queue else { unreachable!("asked for between MULTI and EXEC alone") };
+        let Some(queue) = &mut self.queue else { unreachable!("only called between MULTI and EXEC") };
         if queue.is_spoilt {
-            // It will never be run: nothing more is kept.
+            // The transaction will never run, so do not store the request.
             return Ok(());
         }
         check_ops(limits, queue.records.len() + 1).map_err(over)?;
@@ -232,7 +231,7 @@ impl<'s> Connection<'s> {
         Ok(())
     }
 
-    /// Ends the queue, and what was watched with it.
+    /// Ends the transaction, clears the watched keys, and returns the queue.
     fn end_transaction(&mut self) -> Option<Queue<'s>> {
         self.client.about().queued = None;
         self.watched.take();
@@ -247,18 +246,18 @@ impl<'s> Connection<'s> {
         self.ok();
     }
 
-    /// An EXEC with arguments, which it has none of: it ends the transaction all the same.
+    /// Rejects an invalid EXEC, which still ends the transaction.
     pub(super) fn abort_exec(&mut self, reason: &str) {
         self.end_transaction();
         self.refuse(&error::exec_abort(reason));
     }
 
-    /// Forgets all that a connection remembers between requests.
+    /// Discards the queue and the watched keys.
     pub(super) fn forget_transaction(&mut self) {
         self.end_transaction();
     }
 
-    /// What waits for EXEC, in bytes.
+    /// Returns the memory used by queued requests and watched keys, in bytes.
     pub(super) fn transaction_bytes(&self) -> usize {
         self.queue.as_ref().map_or(0, |queue| queue.kept_bytes) + self.watched.bytes
     }
@@ -268,7 +267,7 @@ impl<'s> Connection<'s> {
         self.ok();
     }
 
-    /// Remembers the version that each key has now. One that is watched already keeps the version it had then.
+    /// Records the current revision of each key. A key that is already watched keeps its earlier revision.
     pub(super) fn watch(&mut self, keys: Vec<Key<'_>>) {
         if self.queue.is_some() {
             return self.refuse(error::WATCH_IN_MULTI);
@@ -300,7 +299,7 @@ impl<'s> Connection<'s> {
                 Some(Ok(Reply::Got { entry: Some(entry), .. })) => Condition::Revision(entry.revision),
                 Some(Ok(_)) => Condition::Absent,
                 Some(Err(error)) => return self.refuse(&refusal(&error)),
-                None => unreachable!("a command is answered"),
+                None => unreachable!("every command has a result"),
             };
             self.watched.conditions.insert(key.clone(), condition);
         }
@@ -308,9 +307,10 @@ impl<'s> Connection<'s> {
         self.output.simple("OK");
     }
 
-    /// Ends the transaction for EXEC, and returns what is to run. None if EXEC is refused.
+    /// Ends the transaction, and returns its queue and preconditions. Writes an error and returns `None` if EXEC must
+    /// fail.
     pub(super) fn begin_exec(&mut self) -> Option<(Queue<'s>, Vec<Check<'static>>)> {
-        // What is watched outlasts a misplaced EXEC.
+        // An EXEC without MULTI keeps the watched keys.
         if self.queue.is_none() {
             self.refuse(error::EXEC_WITHOUT_MULTI);
             return None;
@@ -323,7 +323,7 @@ impl<'s> Connection<'s> {
         Some((queue?, checks))
     }
 
-    /// Runs what was queued as one transaction.
+    /// Runs the queued requests as one transaction.
     pub(super) async fn exec(&mut self) {
         let Some((mut queue, checks)) = self.begin_exec() else { return };
         if !self.has_store {
@@ -341,7 +341,8 @@ impl<'s> Connection<'s> {
         self.run_queued(&queue.records, &queue.requests, checks, Some(&mut queue.held)).await;
     }
 
-    /// Answers EXEC of these requests. `held` is what they take of the memory for all.
+    /// Runs these requests as a transaction and writes the EXEC response. `held` is their reservation in the inbound
+    /// budget.
     pub(super) async fn run_queued(
         &mut self,
         records: &[&'static Record],
@@ -366,7 +367,8 @@ impl<'s> Connection<'s> {
                     continue;
                 }
             };
-            // One above a limit is refused by itself, as one that fails: the store would refuse all of them.
+            // Check limits per command, so that only the offending command fails. The store would reject the whole
+            // transaction.
             elements.push(match planned.iter().try_for_each(|command| session.shared.resp_limits.check(command)) {
                 Ok(()) => {
                     commands.extend(planned);
@@ -376,14 +378,15 @@ impl<'s> Connection<'s> {
             });
         }
         let clears = commands.iter().any(|command| matches!(command, Command::ClearDatabases(_)));
-        // A flush alone is an ordinary clear, which has neither conflicts nor a limit.
+        // A flush on its own runs as an ordinary clear, which cannot conflict and has no size limit.
         if clears && commands.len() + checks.len() > 1
             || elements.iter().any(|element| matches!(element, Element::Action(action) if needs_attempt(action)))
         {
             let requests: Vec<_> = requests.iter().collect();
             return Box::pin(self.attempt_all(&requests, &checks)).await;
         }
-        // Large values are the store's from here on, and counted there. An attempt may wait for long, and keeps its share.
+        // From here on, large values count as store memory. The optimistic path above keeps its reservation, because it
+        // may wait a long time.
         if let Some(held) = held {
             held.hold(0);
         }
@@ -407,7 +410,7 @@ impl<'s> Connection<'s> {
             let mut ran = None;
             let answer = |result, position| ran = Some((result, position));
             session.executor.run_many(engine, &[command], self.unanswered, answer);
-            ran.expect("a command is answered")
+            ran.expect("every command has a result")
         };
         self.begin_answer(position);
         if let (Some(command), Ok(reply)) = (tracked, &result) {
@@ -437,9 +440,9 @@ impl<'s> Connection<'s> {
         }
     }
 
-    /// Answers an action inside of EXEC. `told_bytes` counts such answers.
+    /// Executes an action inside EXEC. `told_bytes` accumulates the size of such responses.
     pub(super) fn tell_queued(&mut self, action: &Action<'_>, told_bytes: &mut usize) {
-        // The commands behind a SELECT have run in its database.
+        // SELECT must always succeed, because later commands have already run in its database.
         if *told_bytes >= OUTPUT_BYTES_MAX && !matches!(action, Action::Select(_)) {
             return self.output.error(TOO_MUCH_TOLD);
         }

@@ -15,7 +15,7 @@ use crate::server::stream::Stream;
 /// How long WAIT blocks before it checks for a closed connection, a server shutdown and pending pushes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// When a WAIT ends at the latest.
+/// The time at which a WAIT times out, if it has a timeout.
 #[derive(Clone, Copy)]
 pub(super) struct Deadline(Option<Instant>);
 

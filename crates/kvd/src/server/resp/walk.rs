@@ -1,4 +1,4 @@
-//! KEYS, SCAN and RANDOMKEY outside a transaction. Owns where they run: on a separate thread if they take long.
+//! KEYS, SCAN and RANDOMKEY outside a transaction. Long scans run on a blocking thread.
 
 use std::io;
 
@@ -14,29 +14,26 @@ use super::pages::{Pages, described, tell_keys, tell_scan};
 use crate::server::blocking::{self, Failed};
 use crate::server::door;
 
-/// Keys looked at by a serving thread in one go; more are a matter for a thread beside.
+/// The largest SCAN count that runs on a worker thread. Larger scans use a blocking thread.
 const SHORT_WALK: usize = 1_000;
 
-/// Steps of matching, as many as pattern and keys multiplied, that a serving thread takes in one go.
+/// The most matching work done on a worker thread, measured as pattern length times total key length.
 const SHORT_MATCH: usize = 256 << 10;
 
-/// Whether it takes long to find the keys among these that a pattern describes.
+/// Returns whether matching these keys against the pattern is too slow for a worker thread.
 fn is_long_match(pattern: &[u8], keys: &[Key<'_>]) -> bool {
     let bytes: usize = keys.iter().map(|key| key.len()).sum();
     pattern.len().saturating_mul(bytes) > SHORT_MATCH
 }
 
 impl<'s> Connection<'s> {
-    /// Lets a walk see this client's own writes, since it shows what readers see; and others, that it walks.
+    /// Updates CLIENT LIST, and waits until this client's own writes are visible so that the scan sees them.
     async fn before_walk(&mut self) {
         self.note();
         self.reach().await;
     }
 
-    /// The store, for a walk over the keys that a pattern describes. Refused before while it is loading.
-    ///
-    /// # Errors
-    /// Some of them may not be for this client.
+    /// Authorizes a scan of all keys that a pattern can match, and returns the store. The store must already be loaded.
     fn walked(&self, pattern: &[u8]) -> Result<&'s Engine, Refusal> {
         let inside = self.enter(&door::Request::Walk(self.database, glob::literal_prefix(pattern)))?;
         Ok(&inside.opened().engine)
@@ -77,7 +74,7 @@ impl<'s> Connection<'s> {
         Ok(())
     }
 
-    /// What is left of these keys by a pattern.
+    /// Filters keys by a pattern, on a blocking thread if that takes long.
     async fn choose(
         &self,
         pattern: Option<&[u8]>,
@@ -85,10 +82,10 @@ impl<'s> Connection<'s> {
     ) -> io::Result<Result<Vec<Key<'static>>, Failed>> {
         let Some(pattern) = pattern else { return Ok(Ok(keys)) };
         if !is_long_match(pattern, &keys) {
-            return Ok(Ok(described(pattern, keys, || true).expect("nobody breaks it off")));
+            return Ok(Ok(described(pattern, keys, || true).expect("this match cannot be cancelled")));
         }
         let pattern = pattern.to_vec();
-        // What nobody waits for may be anything.
+        // The result of a cancelled match is never used.
         let choosing = move |awaited: Awaited| described(&pattern, keys, || awaited.is_awaited()).unwrap_or_default();
         self.unless_gone(choosing).await
     }
@@ -133,7 +130,7 @@ impl<'s> Connection<'s> {
                 .executor
                 .with_worker(engine, |worker| Pages::Visible(engine, worker).random(self.database, hash))
                 .map_err(|error| refusal(&error)),
-            Err(error) => Err(format!("ERR the system gives no random numbers: {error}").into()),
+            Err(error) => Err(format!("ERR cannot get random numbers from the operating system: {error}").into()),
         };
         self.begin_answer(Position::NONE);
         match found {

@@ -1,4 +1,4 @@
-//! Requests about the server or its cluster: what it tells of itself, and what it can be told to do. None of them names a key.
+//! REST endpoints for the status and administration of the server and its cluster.
 
 use std::rc::Rc;
 
@@ -21,7 +21,8 @@ use crate::server::shared::{Shared, State};
 use crate::server::{health, reloading, status, tokens};
 
 impl Session {
-    /// Answers such a request. The gate had seen so many `changes` when the client was identified.
+    /// Handles a status or administration request. `changes` is the authenticator's change counter when the client was
+    /// authenticated.
     pub(super) async fn about(
         &self,
         operation: Operation<'_>,
@@ -106,17 +107,17 @@ impl Session {
                 Ok(warning) => Ok(answer.probe(warning.as_deref().filter(|_| !is_stranger))),
                 Err(problem) => Err(if is_stranger { problem.for_stranger() } else { problem }),
             },
-            of_keys => unreachable!("`session` carries out what is about keys: {of_keys:?}"),
+            of_keys => unreachable!("`session` handles operations on keys: {of_keys:?}"),
         }
     }
 }
 
-/// The store, for a client that asks for figures.
+/// Checks that the client may read statistics, and returns the store.
 fn figures<'s>(shared: &'s Shared, principal: &Principal) -> Result<&'s Engine, Problem> {
     shared.enter(principal, &door::Request::Figures)?.engine()
 }
 
-/// Asks for a snapshot of the server's store, and on a node for one of each replica.
+/// Requests a snapshot of the server's store and, on a partitioned node, of each replica.
 async fn snapshot(
     shared: &Shared,
     principal: &Principal,
@@ -140,7 +141,7 @@ async fn snapshot(
     for (replica, ticket) in replicas.into_iter().zip(tickets) {
         match snapshot_made(judged(&replica.shared, &request)?, ticket).await {
             Ok(revision) => drop(revisions.0.insert(replica.number, revision)),
-            // It has moved to another node.
+            // The replica has moved to another node.
             Err(_) if replica.shared.state() == State::Stopping && shared.state() != State::Stopping => {}
             Err(problem) => {
                 let detail = format!("partition {}: {}", replica.number, problem.detail());
@@ -153,7 +154,7 @@ async fn snapshot(
     Ok(response)
 }
 
-/// Returns the ticket.
+/// Requests a snapshot, and returns a ticket for awaiting it.
 fn ask_for_snapshot(inside: &Inside) -> Result<u64, Problem> {
     match inside.engine()?.durability().ok_or_else(Problem::in_memory)?.failure {
         Some(reason) => Err(Problem::journal_failed(reason)),

@@ -1,5 +1,5 @@
-//! One REST connection: asleep it has neither buffers nor a parser. `gets` looks first at what comes, and answers plain GETs;
-//! from the first request on that is another, hyper has the connection, until it would read the next one.
+//! The I/O loop of a REST connection. An idle connection has no buffers and no parser. The fast path in `gets` serves
+//! simple GETs. Any other request passes the connection to hyper, which returns it before reading the next request.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -16,11 +16,10 @@ use crate::server::stopping::told_to_stop;
 use crate::server::stream::Stream;
 use crate::server::timeouts::ConnectionTimer;
 
-/// Serves until either side ends it, or the server stops: then what was read is answered. `is_private`: on the socket of the
-/// server's owner.
+/// Serves a connection until either side closes it or the server stops. On shutdown, requests that were already read
+/// still get responses. Fails on invalid HTTP or an I/O error.
 ///
-/// # Errors
-/// What the client sends is no HTTP, or the system's at a read or a write.
+/// `is_private` is true on the private socket of the server's owner.
 pub(in crate::server) async fn serve(
     session: Rc<Session>,
     stream: Stream,
@@ -32,14 +31,14 @@ pub(in crate::server) async fn serve(
     let visitor = session.visitor(caller, is_private);
     let socket = Socket::new(stream, &timer, &session.spare, &session.shared.buffers);
     let mut told_to_stop = pin!(told_to_stop(&stopping).fuse());
-    // What was read of requests that are still to be answered.
+    // Received bytes of requests that have not been handled yet.
     let mut read = Bytes::new();
     loop {
         if read.is_empty() {
             if session.is_stopping() {
                 return Ok(());
             }
-            // Who has sent something is served without a look at the other.
+            // Poll the socket before the shutdown signal.
             tokio::select! {
                 biased;
                 ready = socket.readable() => ready?,
@@ -49,7 +48,7 @@ pub(in crate::server) async fn serve(
         read = match session.gets(&socket, &visitor, &timer, read).await? {
             Left::Nothing => Bytes::new(),
             Left::End => return Ok(()),
-            // Allocated for as long as it takes: most connections never need it.
+            // Boxed, because most connections never need this large future.
             Left::Other(read) => {
                 let others = Box::pin(session.others(&socket, &visitor, &timer, read, told_to_stop.as_mut()));
                 match others.await? {

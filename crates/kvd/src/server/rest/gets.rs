@@ -1,5 +1,5 @@
-//! Plain GETs, those that ask for a value and nothing else: what has arrived together is looked up together, so that the store
-//! asks for its memory ahead, and leaves in one write. Owns their order; whatever stands among them is `session`'s.
+//! The REST fast path for plain GETs, which request only a value. Pipelined GETs are looked up in chunks, so that the
+//! store can prefetch their records, and their responses are sent in one write. `session` handles all other requests.
 
 use std::cell::RefCell;
 use std::io;
@@ -21,51 +21,48 @@ use crate::server::member::NoLeader;
 use crate::server::timeouts::ConnectionTimer;
 use crate::server::visitor::Visitor;
 
-/// Bytes asked for in one read.
+/// The buffer space reserved for each socket read, in bytes.
 const READ_BYTES: usize = 16 << 10;
 
-/// Keys that are looked up at once.
+/// The number of keys that are looked up together.
 const CHUNK: usize = 16;
 
-/// Answers that wait to be sent, in bytes, before more keys are looked up: a client that does not read is not served either.
+/// The amount of unsent output, in bytes, at which lookups pause until the client reads its responses.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
-/// What a buffer may have that is kept, in bytes.
+/// The largest capacity, in bytes, of a buffer that is kept for reuse.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
-/// What a client has sent beside plain GETs, which are answered.
+/// The input that remains after the fast path has served all plain GETs.
 pub(super) enum Left {
     Nothing,
-    /// Another request, or the beginning of any.
+    /// A request that the fast path cannot serve, or an incomplete request.
     Other(Bytes),
-    /// The end of all it sends.
+    /// The client has closed its write side.
     End,
 }
 
-/// What a connection needs while it is awake. A worker's connections lend it to each other.
+/// The I/O buffers of an active connection. A worker's connections share one reusable set.
 #[derive(Default)]
 pub(super) struct Buffers {
-    /// What was read and not answered.
+    /// Received bytes of requests that have not been handled yet.
     input: Vec<u8>,
     output: Output,
 }
 
-/// What follows the GETs of a chunk.
+/// The kind of input that follows a chunk of GETs.
 enum Follows {
-    /// More of them, maybe.
+    /// More plain GETs may follow.
     Any,
-    /// Nothing yet, or the beginning of a request.
+    /// No input, or an incomplete request.
     Part,
     Other,
-    /// One that this member may answer once it has the newest.
+    /// A GET that this follower can serve after it reaches the read index.
     Late,
 }
 
 impl Session {
-    /// Answers the plain GETs that a client has sent. `read` is what was read of them already.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Serves the plain GETs that a client has sent. `read` is input that was already received.
     pub(super) async fn gets(
         &self,
         socket: &Socket,
@@ -91,12 +88,12 @@ impl Session {
             if input.is_empty() {
                 break Left::Nothing;
             }
-            // What is missing of a request may have come by now. If not, who can wait for it is hyper.
+            // The rest of an incomplete request may have arrived by now. If not, let hyper wait for it.
             input.reserve(READ_BYTES);
             if !is_part || self.is_stopping() || !matches!(socket.read(input).await?, Some(1..)) {
                 break Left::Other(Bytes::copy_from_slice(input));
             }
-            // Others have their turn.
+            // Let other connections run.
             tokio::task::yield_now().await;
         };
         input.clear();
@@ -106,7 +103,8 @@ impl Session {
         Ok(left)
     }
 
-    /// Answers the plain GETs that `input` begins with, and takes them out. Returns whether what follows may become one.
+    /// Serves and consumes the plain GETs at the start of `input`. Returns whether the remaining input could still
+    /// become a plain GET.
     async fn answer_gets(
         &self,
         socket: &Socket,
@@ -122,13 +120,14 @@ impl Session {
             answered += length;
             match follows {
                 Follows::Any if output.len() < OUTPUT_BYTES_MAX => {}
-                // Where it can't be confirmed, `others` answers it.
+                // If leadership cannot be confirmed, leave the requests to the normal path in `others`.
                 Follows::Any if !is_newest && !self.executor.is_confirmed(since).await => break false,
                 Follows::Any => {
                     socket.send(output, &self.shared.buffers).await?;
                     sent = answered;
                 }
-                // It led a moment ago: what it has answered since is still to be confirmed.
+                // This member just lost leadership, and the responses that it buffered as leader still need
+                // confirmation.
                 Follows::Late if answered > sent && !is_newest => break false,
                 Follows::Late => match self.executor.catches_up().await {
                     Ok(true) => is_newest = true,
@@ -152,7 +151,7 @@ impl Session {
         Ok(is_part)
     }
 
-    /// Answers as many plain GETs as are looked up at once. Returns how long they were.
+    /// Serves one chunk of plain GETs. Returns the number of bytes consumed and the kind of input that follows.
     fn look_up(
         &self,
         input: &[u8],
@@ -162,7 +161,7 @@ impl Session {
         output: &mut Output,
     ) -> (usize, Follows) {
         if !is_newest && !self.executor.answers_gets() {
-            // A stranger costs no other member anything.
+            // An unauthenticated client must not cause work on other members.
             let may_ask =
                 self.executor.is_loaded() && self.shared.node().is_none() && (visitor.is_known() || !self.asks());
             let is_get = || {
@@ -185,7 +184,8 @@ impl Session {
                 };
                 if gate.asks() {
                     match visitor.identify(gate, changes, said, timer.now()) {
-                        // A proxy may have the requests of several clients on one connection.
+                        // A chunk has a single identity, but a proxy may send requests of several clients on one
+                        // connection.
                         Ok(own) if known.as_ref().is_none_or(|before| Rc::ptr_eq(before, &own)) => {
                             timer.is_known();
                             known = Some(own);
@@ -201,13 +201,13 @@ impl Session {
         });
         let principal = known.as_deref().unwrap_or(visitor.anyone());
         if count > 0 && !self.answer_keys(principal, &keys[..count], timer.now(), output) {
-            // `others` has the words for a refusal.
+            // The normal path in `others` produces the error response.
             return (0, Follows::Other);
         }
         (length, follows)
     }
 
-    /// Returns whether the client may read them.
+    /// Writes the responses for these keys. Returns false without writing if the client may not read them.
     fn answer_keys(&self, principal: &Principal, keys: &[Key<'_>], now: Instant, output: &mut Output) -> bool {
         let mut bytes: [&[u8]; CHUNK] = [&[]; CHUNK];
         bytes.iter_mut().zip(keys).for_each(|(bytes, key)| *bytes = key.as_bytes());
@@ -242,19 +242,20 @@ fn answer_value(engine: &Engine, found: Found<'_>, heads: &Heads, output: &mut O
     }
 }
 
-/// The heads of answers, as they are at the moment.
+/// A cache of preformatted response headers.
 #[derive(Default)]
 pub(super) struct CurrentHeads(RefCell<Option<(Instant, Heads)>>);
 
 impl CurrentHeads {
-    /// Their date is as old as `now`, the time of connections, which moves at least once a second: no request reads a clock.
+    /// Calls `see` with the cached headers, rebuilding them if `now` has changed. The coarse connection clock advances
+    /// at least once a second, so the `Date` header stays current without a clock read per request.
     fn see(&self, engine: &Engine, now: Instant, see: impl FnOnce(&Heads)) {
         let mut heads = self.0.borrow_mut();
         match &*heads {
             Some((as_of, heads)) if *as_of == now => see(heads),
             _ => {
                 let date = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now()));
-                let date = date.expect("letters, digits and spaces");
+                let date = date.expect("an HTTP date is a valid header value");
                 see(&heads.insert((now, Heads::new(engine.epoch(), date))).1);
             }
         }

@@ -1,5 +1,5 @@
-//! Requests that the member of a cluster carries out that leads: each is handed on as it is, and so is its answer. The connection
-//! to that member lives as long as the client's.
+//! Proxies REST requests from a follower to the leader. Each client connection has its own upstream connection, which
+//! lives as long as the client's.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -30,19 +30,19 @@ use crate::server::timeouts::{ConnectionTimer, Streaming};
 use crate::server::visitor::Visitor;
 use crate::server::watch_guard::STOPPING;
 
-/// What concerns one connection, and not the request.
+/// The hop-by-hop headers, which a proxy must not forward.
 const OF_CONNECTION: [HeaderName; 4] = [CONNECTION, HeaderName::from_static("keep-alive"), TE, UPGRADE];
 
-/// A client's connection to the member that leads, from its first request on.
+/// A client's cached connection to the leader, opened by its first proxied request.
 #[derive(Default)]
 pub(in crate::server) struct Upstream(RefCell<Option<Leading>>);
 
-/// The member that leads, and a connection to it.
+/// The leader and a connection to it.
 pub(super) type Leading = (Peer, SendRequest<Sent>);
 
-/// Where a request is carried out.
+/// Where a request is executed.
 pub(super) enum Way {
-    /// This member; `is_newest` where it has made sure that a read finds the newest.
+    /// On this member. `is_newest` is true if the member has already reached the read index.
     Here {
         is_newest: bool,
     },
@@ -51,23 +51,23 @@ pub(super) enum Way {
 
 const HERE: Way = Way::Here { is_newest: false };
 
-/// What a request brings: as the client sends it, or nothing.
+/// The body of a proxied request: the client's body, or an empty one.
 type Sent = Either<Incoming, Empty<Bytes>>;
 
-/// How long somebody who asks for the members waits for one that leads.
+/// How long a request for the member list waits for a leader before it is served locally.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An answer between members has this header where no member leads, and nothing was done.
+/// The response header that signals to a forwarding member that there is no leader and that nothing was done.
 pub(super) const NOBODY_LEADS: HeaderName = HeaderName::from_static("kvd-nobody-leads");
 
 const LEADER_LOST: &str = "the watch has ended: this member lost its connection to the leader; reconnect to resume";
 
-/// An answer on its way from that member.
+/// The body of a response that is being relayed from the leader.
 pub(super) struct Relayed {
     body: Incoming,
     /// `None` unless the response is a watch.
     watch: Option<RelayedWatch>,
-    /// Keeps the connection from being taken for an idle one.
+    /// Prevents the connection from being treated as idle.
     _streaming: Streaming,
 }
 
@@ -84,10 +84,7 @@ struct RelayedWatch {
 const EVENT_END: [u8; 2] = *b"\n\n";
 
 impl Session {
-    /// Where a request is carried out.
-    ///
-    /// # Errors
-    /// No member leads; or the client may not come in.
+    /// Decides whether to execute a request locally or proxy it. Fails if there is no leader or the client is rejected.
     pub(super) async fn upstream(
         &self,
         head: &Parts,
@@ -95,7 +92,7 @@ impl Session {
         timer: &ConnectionTimer,
     ) -> Result<Way, Problem> {
         let Some(member) = self.shared.member() else { return Ok(HERE) };
-        // Of this request alone, wherever it goes.
+        // Always consume the flag, because it applies only to this request.
         let is_late = visitor.take_late();
         if visitor.is_owner() || is_local(&head.method, &head.uri) || member.leader() == Leader::Here {
             return Ok(HERE);
@@ -103,11 +100,11 @@ impl Session {
         if self.is_routed(head) {
             return Ok(HERE);
         }
-        // Boxed: otherwise each request would make room for it.
+        // Boxed so that this future does not add to the size of every request.
         Box::pin(self.way_of_follower(member, head, is_late, visitor, timer)).await
     }
 
-    /// The same at a member that does not lead.
+    /// Decides whether a follower executes a request locally or proxies it.
     async fn way_of_follower(
         &self,
         member: &Member,
@@ -116,7 +113,8 @@ impl Session {
         visitor: &Visitor,
         timer: &ConnectionTimer,
     ) -> Result<Way, Problem> {
-        // A stranger costs no other member anything. But a token may be newer than what this one has heard of.
+        // An unauthenticated client must not cause work on other members. An unknown token is still forwarded, because
+        // it may not be replicated here yet.
         let reads = reads::wanted(&head.method, &head.uri, &head.headers, self.shared.reads);
         match self.identify(head, visitor, timer) {
             Ok(_) if reads.is_some_and(Reads::is_local) => return Ok(HERE),
@@ -142,7 +140,7 @@ impl Session {
         {
             return Ok(Way::There((peer, sender)));
         }
-        // The members are known without one that leads.
+        // Without a leader, the member list can still be served locally.
         let is_about_members = head.uri.path() == "/v1/cluster";
         let (is_forwarded, purpose) = (visitor.is_forwarded(), Purpose::Rest(visitor.client()));
         let connecting = member.connect(is_forwarded, &purpose);
@@ -161,11 +159,10 @@ impl Session {
         }
     }
 
-    /// Has the member that leads answer a request, `leading` if it is known; `body` is none where that was empty or is gone. A
-    /// read that finds no leader waits for the next one.
+    /// Proxies a request to the leader, using the connection `leading` if there is one. `body` is `None` if it was
+    /// empty or already consumed. A read that finds no leader waits for the next one.
     ///
-    /// # Errors
-    /// There is none for a while. Or it is gone, and whether it has done what it was asked for nobody knows.
+    /// Fails if no leader is found in time. If the leader is lost during a write, the outcome is unknown.
     pub(super) async fn hand_on(
         &self,
         mut head: Parts,
@@ -196,7 +193,7 @@ impl Session {
             request = match sender.try_send_request(request).await {
                 Ok(response) if may_wait && response.headers().contains_key(NOBODY_LEADS) => again(),
                 Ok(response) => {
-                    // Neither says that its token is good.
+                    // A 401 or 503 response does not show that the client's token is valid.
                     if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::SERVICE_UNAVAILABLE) {
                         timer.is_known();
                     }
@@ -215,7 +212,8 @@ impl Session {
     }
 }
 
-/// Speaks HTTP on a connection, until its member does not lead any more: one whose machine is gone never says so.
+/// Starts an HTTP client on a connection to the leader. The connection is dropped when that member loses leadership,
+/// because a crashed machine never closes it.
 async fn begin(shared: &Arc<Shared>, stream: Outgoing, leader: &Peer) -> Result<SendRequest<Sent>, Problem> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|_| Problem::no_leader())?;
     let (shared, leader) = (Arc::clone(shared), leader.clone());
@@ -223,7 +221,7 @@ async fn begin(shared: &Arc<Shared>, stream: Outgoing, leader: &Peer) -> Result<
         let Some(member) = shared.member() else { return };
         let leader_is_lost = async {
             member.is_long_over(&leader).await;
-            // The same leader is often back by now, after a late heartbeat.
+            // After a late heartbeat, that member is often the leader again by now.
             while matches!(member.leader(), Leader::There(current) if current == leader) {
                 member.is_long_over(&leader).await;
             }
@@ -231,7 +229,7 @@ async fn begin(shared: &Arc<Shared>, stream: Outgoing, leader: &Peer) -> Result<
         tokio::select! {
             ended = connection => {
                 if let Err(error) = ended {
-                    debug!(%error, "a connection to the member that leads has failed");
+                    debug!(%error, "connection to the leader failed");
                 }
             }
             () = leader_is_lost => {}

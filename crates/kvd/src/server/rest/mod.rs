@@ -1,14 +1,15 @@
-//! REST on connections: `kvd-wire` knows what the bytes mean, `execute` what they do.
+//! The REST server: connection handling and request dispatch. `kvd-wire` parses requests and formats responses, and
+//! `execute` runs commands on the store.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `connection` | one connection: who reads what comes next |
-//! | `gets` | GETs that ask for a value and nothing else, answered as they arrived together |
-//! | `hand_on` | requests that another member of the cluster answers |
-//! | `session` | every other request, as hyper hands it out |
-//! | `about` | those of them that are about the server or its cluster |
-//! | `routed` | those about keys, in a store with partitions |
-//! | `socket` | what both read from and write to |
+//! | `connection` | The I/O loop, which switches between the fast path and hyper |
+//! | `gets` | The fast path for plain GETs |
+//! | `hand_on` | Proxying from a follower to the leader |
+//! | `session` | All other requests, served through hyper |
+//! | `about` | Status and administration endpoints |
+//! | `routed` | Request routing in a partitioned store |
+//! | `socket` | The socket shared by the fast path and hyper |
 
 mod about;
 mod connection;

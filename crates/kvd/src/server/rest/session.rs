@@ -1,5 +1,5 @@
-//! Requests as hyper hands them out, all but plain GETs: request in, answer out. Thin on purpose: `kvd-wire` knows what the bytes
-//! mean, `execute` what they do; here they meet hyper.
+//! Serves all REST requests other than plain GETs. This is a thin layer that connects hyper to `kvd-wire`, which parses
+//! requests, and `execute`, which runs them.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -50,8 +50,8 @@ use crate::server::watch::{Events, Shown, Watches};
 use crate::server::watch_guard::Guards;
 use crate::server::{blocking, status};
 
-/// What leaves: a body that is there, commits as they come, keys as they are read, the answer of another member, or what
-/// comes from several partitions. hyper moves it about: what is seldom and large is behind a pointer.
+/// A response body: buffered bytes, a watch, an export, a proxied response or a multi-partition stream. The rare, large
+/// variants are boxed because hyper moves this value often.
 pub(super) type Outgoing = Either<Pieces, Pin<Box<Either<Either<Events, Exported>, Either<Relayed, Merged>>>>>;
 
 /// An export in progress.
@@ -61,23 +61,23 @@ struct Streamed {
     reads: Reads,
 }
 
-/// What all REST connections of one worker share.
+/// The state shared by all REST connections of one worker.
 pub(in crate::server) struct Session {
     index: usize,
     pub(super) shared: Arc<Shared>,
     pub(super) executor: Rc<Executor>,
-    /// Who may come in.
+    /// This worker's handle to the authenticator.
     pub(super) gate: Held<Gate>,
-    /// Who comes in without a token: where none is asked for, and on the private socket.
+    /// The identity of clients when no token is required. `owner` is the identity of clients on the private socket.
     anyone: Rc<Principal>,
     owner: Rc<Principal>,
     /// Exports, which are aborted when their tokens are revoked.
     streams: RefCell<Vec<Streamed>>,
     http: http1::Builder,
-    /// Of all its connections.
+    /// The watches of all connections on this worker.
     watches: Watches,
     pub(super) guards: Guards,
-    /// Problems answered so far: numbers them.
+    /// The number of error responses so far, used to generate their IDs.
     problems: Cell<u64>,
     pub(super) buffers: Cell<Buffers>,
     pub(super) heads: CurrentHeads,
@@ -106,28 +106,29 @@ impl Session {
         }
     }
 
-    /// Whether clients have to say who they are.
+    /// Returns whether clients must authenticate.
     pub(in crate::server) fn asks(&self) -> bool {
         self.shared.gate.read(&self.gate, |gate, _| gate.asks())
     }
 
-    /// Whoever has just connected.
+    /// Creates the state for a newly connected client.
     pub(super) fn visitor(&self, caller: Caller, is_private: bool) -> Visitor {
         Visitor::new(caller, &self.anyone, is_private.then_some(&self.owner))
     }
 
-    /// Now and then: has quiet watches say something, and ends answers that go on for clients whose tokens have ended.
+    /// Performs periodic maintenance: sends keepalives on quiet watches, and ends streams whose tokens are no longer
+    /// valid.
     pub(in crate::server) fn sweep(&self, now: Instant) {
         self.watches.sweep(now);
         self.guards.sweep(now);
         if self.shared.node().is_some() {
             self.shared.bindings.sweep(&self.shared.limits, now);
         }
-        // A member that does not lead any more may be cut off, and would show nothing for ever: the client comes back.
+        // A deposed leader may be isolated and stall forever, so abort its streams and let the clients reconnect.
         let decides = self.shared.member().is_none_or(|member| member.leader() == Leader::Here);
         self.streams.borrow_mut().retain(|Streamed { timer, principal, reads }| {
             let Some(timer) = timer.upgrade().filter(|timer| timer.is_streaming()) else { return false };
-            // One whose rights were changed comes back, and is judged by the new ones.
+            // Abort the stream if the client's permissions changed, so that it reconnects with the new ones.
             let goes_on = (decides || reads.is_local())
                 && self.shared.renewed(principal).is_ok_and(|now| now.owner() == principal.owner());
             if !goes_on {
@@ -154,11 +155,8 @@ impl Session {
         self.shared.state() == State::Stopping
     }
 
-    /// Has hyper serve a connection, of which `read` was read, until it would read the next request. Returns what it has read
-    /// of that; none when the connection has ended.
-    ///
-    /// # Errors
-    /// hyper's, or the system's at a write.
+    /// Lets hyper serve a connection, starting with the buffered input `read`, until it is about to read the next
+    /// request. Returns hyper's unconsumed input, or `None` if the connection has ended.
     pub(super) async fn others(
         self: &Rc<Self>,
         socket: &Socket,
@@ -170,7 +168,7 @@ impl Session {
         let serve = |request: Request<Incoming>| {
             let (session, socket, timer) = (Rc::clone(self), socket.clone(), Rc::clone(timer));
             socket.request_begins();
-            // hyper keeps room for it as long as it has the connection: a pointer is enough.
+            // Boxed, because hyper reserves space for this future for as long as it has the connection.
             Box::pin(async move {
                 timer.request_begins();
                 let (response, is_read) = session.serve(request, &socket, visitor, &timer).await;
@@ -197,7 +195,7 @@ impl Session {
         })
     }
 
-    /// Answers a request. Returns also whether its body was read to the end.
+    /// Serves a request. Also returns whether its body was read to the end.
     async fn serve(
         &self,
         request: Request<Incoming>,
@@ -214,7 +212,7 @@ impl Session {
         let answer = match self.upstream(&head, visitor, connection).await {
             Ok(Way::Here { is_newest }) => {
                 match self.answer(&head, &mut body, is_newest, socket, visitor, connection).await {
-                    // Another member has begun to lead.
+                    // Leadership moved during the request, so proxy it to the new leader.
                     Err(problem)
                         if problem.is_no_leader()
                             && head.method.is_safe()
@@ -244,7 +242,7 @@ impl Session {
                 response.headers_mut().insert(NOBODY_LEADS, HeaderValue::from_static("true"));
             }
             if !is_read {
-                // A connection that ends now would take the answer with it.
+                // Drain the body instead of closing, because closing with unread input could discard the response.
                 response.headers_mut().remove(CONNECTION);
                 tokio::task::spawn_local(body::discard(body, self.shared.limits.clone()));
             }
@@ -254,10 +252,8 @@ impl Session {
         (response, is_read)
     }
 
-    /// Who sends this request: a stranger where that is enough.
-    ///
-    /// # Errors
-    /// It comes from a page of another site, or by a name that is not ours; its sender says no token that there is.
+    /// Authenticates a request. Probes and other open endpoints also accept unauthenticated clients. Fails for a
+    /// cross-site request, an unknown host name, or a missing or unknown token.
     pub(super) fn identify(
         &self,
         head: &Parts,
@@ -266,7 +262,8 @@ impl Session {
     ) -> Result<Rc<Principal>, Problem> {
         let Parts { version, method, uri, headers, .. } = head;
         let identified = self.shared.gate.read(&self.gate, |gate, changes| {
-            // Another member has looked at it by its own names.
+            // Skip the host check for a forwarded request, because the forwarding member has checked it against its own
+            // names.
             if !visitor.is_forwarded() && gate.hosts.check(*version, method, uri, headers)? == Admission::ProbeOnly {
                 return Ok(None);
             }
@@ -299,7 +296,7 @@ impl Session {
         let shared = &*self.shared;
         let changes = shared.gate.changes();
         let mut principal = self.identify(head, visitor, connection)?;
-        // In this order: whether the store has partitions is known once it is loaded.
+        // The order matters: whether the store is partitioned is known only once it has loaded.
         let (is_loaded, is_node) = (self.executor.is_loaded(), shared.node().is_some());
         let request =
             request::parse_for(&head.method, &head.uri, &head.headers, &shared.limits, is_node || !is_loaded)?;
@@ -311,7 +308,7 @@ impl Session {
                 return Err(Problem::loading(shared.enter(&principal, &door::Request::Figures)?.progress()));
             }
             let asker = Asker { head, principal, changes, socket, connection };
-            // Allocated, so that no other request has to make room for it.
+            // Boxed so that this future does not add to the size of other requests.
             return Box::pin(self.routed(request, body, asker)).await;
         }
         let (operation, mut answer, transaction) = (request.operation, request.answer, request.transaction);
@@ -319,8 +316,8 @@ impl Session {
             answer.read_as_it_is();
         }
 
-        // What is reserved for a body is held until its command is carried out. Rare work is boxed: this future is copied for
-        // each request.
+        // Each arm keeps the body's memory reservation until its command has run. Rare operations are boxed, because
+        // this future is copied for every request.
         let response: Result<Response<Bytes>, Problem> = match operation {
             Operation::Watch(watch) => return self.watch(&principal, watch, &answer, is_newest, connection),
             Operation::Export(export) => {
@@ -332,7 +329,7 @@ impl Session {
             }
             Operation::Put(put) => {
                 let (value, reserved) = self.read_body(body, Limit::ValueBytes, &mut principal, changes).await?;
-                // A large value is not copied: from here on it is the store's, and what it needs is counted there.
+                // A large value is not copied, so from here on it counts as store memory instead.
                 let _reserved = (value.len() < SHARED_BYTES).then_some(reserved);
                 self.executor.run(&principal, put.command(value), answer, transaction).await
             }
@@ -376,8 +373,8 @@ impl Session {
         Ok(response?.map(|body| account.track(body)))
     }
 
-    /// Reads a body, which may take long: the client's rights may be others behind it than before, when the gate had seen so many
-    /// `changes`.
+    /// Reads a request body. This can take a long time, so `principal` is refreshed if the authenticator's change
+    /// counter no longer equals `changes`.
     pub(super) async fn read_body(
         &self,
         body: &mut Incoming,
@@ -392,7 +389,7 @@ impl Session {
         Ok(read)
     }
 
-    /// An answer that goes on until either side ends it.
+    /// Starts a watch, which streams until either side closes it.
     fn watch(
         &self,
         principal: &Rc<Principal>,
@@ -417,7 +414,7 @@ impl Session {
         Ok(head.map(|()| Either::Right(Box::pin(Either::Left(Either::Left(events))))))
     }
 
-    /// An answer that is as long as the store. What can be refused is refused before it begins.
+    /// Starts a streaming export. Errors are detected before streaming starts wherever possible.
     async fn export(
         &self,
         principal: &Rc<Principal>,
@@ -443,7 +440,7 @@ impl Session {
         Ok(head.map(|()| Either::Right(Box::pin(Either::Left(Either::Right(exported))))))
     }
 
-    /// Tells the problems of one server apart, in answers and in its log.
+    /// Returns a unique ID for an error response, which also identifies the error in the server's log.
     pub(super) fn next_problem_id(&self) -> String {
         let number = self.problems.get() + 1;
         self.problems.set(number);
@@ -455,14 +452,14 @@ impl Session {
     }
 }
 
-/// HTTP/1.1 with our limits. Hyper's own timer is off: `timeouts` does that.
+/// Configures HTTP/1.1 with kvd's limits. hyper's own timer is disabled, because `timeouts` handles that.
 fn http_settings(limits: &Limits) -> http1::Builder {
     let mut http = http1::Builder::new();
-    // To hyper the request line is part of the head; a URL that is too long by itself is 414.
+    // hyper counts the request line as part of the head. A URL that is too long on its own gets status 414.
     let head_bytes_max = KEY_HEAD_BYTES_MAX + limits.header_bytes_max;
-    // Of headers hyper takes 100, more than any client sends. A number of our own would cost each request two allocations.
+    // Keep hyper's default limit of 100 headers. A custom limit would cost two allocations per request.
     http.header_read_timeout(None).max_header_size(head_bytes_max);
-    // Who has sent all it wants to ask may still wait for answers.
+    // A client that has closed its write side may still be waiting for responses.
     http.half_close(true);
     http
 }

@@ -1,10 +1,11 @@
-//! The socket of a REST connection, for `gets`, for hyper, and for the task that polls that. hyper writes every answer by itself:
-//! here the small ones wait until the poll of their connection ends, and leave in one write. hyper also reads one request after
-//! the other: here it is told to wait when it would begin with the next, which is then for whoever likes to read. Tells the
-//! connection's timer what the client does; knows nothing of HTTP.
+//! The socket of a REST connection, shared by the GET fast path and hyper. It also reports client activity to the
+//! connection's timer.
 //!
-//! Nothing waits for longer than a poll, and nothing is added to what the system did not take: from then on hyper is told to
-//! wait, as if it wrote to the system itself.
+//! hyper writes each response separately, so this wrapper buffers small writes and sends them together at the end of
+//! the current poll. Once the OS stops accepting data, nothing more is buffered and hyper sees normal backpressure.
+//!
+//! When hyper tries to read the next request, the wrapper returns `Pending`, so that the fast path can take the
+//! connection back.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::{pending, poll_fn};
@@ -26,60 +27,61 @@ use crate::server::stream::Stream;
 use crate::server::timeouts::{ConnectionTimer, LOOK_PERIOD};
 use crate::server::write_output;
 
-/// Longest write that is copied, in bytes. A longer one goes to the system as it is, behind what waits.
+/// The largest write, in bytes, that is copied to the buffer. A larger write goes directly to the socket, after any
+/// buffered data.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 
-/// Most bytes that wait for the end of a poll.
+/// The maximum number of bytes buffered during one poll.
 const WAITING_BYTES_MAX: usize = 64 << 10;
 
-/// What asks a client that has stopped sending whether it still reads. Every client passes over it; from one that has gone comes
-/// a reset, which is seen at the next look.
+/// An interim response that probes whether a half-closed client is still reading. Clients ignore it, while a closed
+/// socket replies with a reset that the next check detects.
 const LOOK: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
-/// A buffer that the connections of a worker lend each other, so that an idle one has none.
+/// A write buffer shared by a worker's connections, so that idle connections need none.
 pub(super) type Spare = Rc<Cell<Vec<u8>>>;
 
-/// Who goes on with a connection that hyper has had.
+/// The state of a connection when hyper is done with it.
 pub(super) enum Turn {
-    /// Its requests are answered; whoever likes reads the next one.
+    /// All requests have been served, and the fast path reads the next one.
     Ours,
-    /// It has ended.
+    /// The connection has ended.
     Nobodys,
 }
 
-/// What hyper is at.
+/// hyper's progress on the connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The first request, or one that is under way.
+    /// hyper is waiting for its first request or serving a request.
     Request,
-    /// All requests that it has read are answered, but maybe for the end of the last answer.
+    /// All requests read so far have a response, although the last one may not be fully written.
     Answered,
-    /// It would read the next request.
+    /// hyper has tried to read the next request.
     Through,
-    /// A request whose end it alone can tell. So it keeps the connection.
+    /// A request body was not fully read. Only hyper can find its end, so hyper keeps the connection.
     Kept,
 }
 
-/// A connection's socket.
+/// A shared handle to a connection's socket.
 #[derive(Clone)]
 pub(super) struct Socket(Rc<RefCell<Shared>>);
 
 struct Shared {
     stream: TokioIo<Stream>,
     timer: Rc<ConnectionTimer>,
-    /// What was read for hyper.
+    /// Input that was already received and must be passed to hyper first.
     read: Bytes,
     stage: Stage,
-    /// Written by hyper, and not taken by the system yet.
+    /// Data that hyper has written but the OS has not accepted yet.
     waiting: Vec<u8>,
-    /// The system did not take all that waited.
+    /// Whether the OS did not accept all buffered data.
     is_full: bool,
-    /// The system did not take all of what hyper has written past `waiting`.
+    /// Whether a direct write that bypassed `waiting` is blocked.
     is_blocked: bool,
-    /// The client has gone while its answer was made.
+    /// Whether the client disconnected while its response was being computed.
     is_left: bool,
     spare: Spare,
-    /// Where `waiting` is counted when the client does not read.
+    /// The memory counter to which `waiting` is charged while the client is not reading.
     buffers: Buffers,
     counted: Option<Counted>,
 }
@@ -101,24 +103,25 @@ impl Socket {
         })))
     }
 
-    /// Waits until the client has sent something, or its end.
+    /// Waits until the client sends data or closes its write side.
     pub(super) async fn readable(&self) -> io::Result<()> {
         poll_fn(|context| self.borrow().stream.inner_mut().poll_read_ready(context)).await
     }
 
-    /// Reads what the client has sent. Returns how much, 0 at its end; none if nothing more is there yet.
+    /// Reads without waiting. Returns the number of bytes read, 0 at EOF, or `None` if no data is available.
     pub(super) async fn read(&self, input: &mut Vec<u8>) -> io::Result<Option<usize>> {
         poll_fn(|context| match pin!(self.borrow().stream.inner_mut().read_buf(input)).poll(context) {
             Poll::Ready(read) => Poll::Ready(read.map(Some)),
-            // Who waits does so in `readable`, beside the end of the server and without a buffer.
+            // Callers wait in `readable` instead, where they hold no buffer and can also watch for shutdown.
             Poll::Pending => Poll::Ready(Ok(None)),
         })
         .await
     }
 
-    /// Writes all of an output.
+    /// Writes all of `output` to the socket.
     pub(super) async fn send(&self, output: &mut Output, buffers: &Buffers) -> io::Result<()> {
-        // What a slow reader leaves with us is counted; what leaves at once is not worth a store that all workers share.
+        // Count the output only if the socket blocks. Output that is sent immediately is not worth updating a shared
+        // counter.
         let mut _counted = None;
         while write_output::is_left(self.borrow().stream.inner(), output) {
             let is_taken = write_output::write(self.borrow().stream.inner_mut(), output)?.is_some();
@@ -132,23 +135,23 @@ impl Socket {
         Ok(())
     }
 
-    /// hyper goes on, behind what was read already.
+    /// Passes the connection to hyper, together with the input that was already received.
     pub(super) fn hand_over(&self, read: Bytes) {
         let mut shared = self.borrow();
         (shared.read, shared.stage) = (read, Stage::Request);
     }
 
-    /// Does work that may take long, an answer in the making, for as long as the client is there. Without it the connection ends,
-    /// and the work is dropped with it. `may_ask`: the client knows interim answers.
+    /// Runs slow work while checking that the client is still connected. If it disconnects, the connection ends and the
+    /// work is dropped. `may_ask` says whether the client supports interim (1xx) responses.
     pub(super) async fn while_there<T>(&self, may_ask: bool, work: impl Future<Output = T>) -> T {
         let gone = async {
             let mut looks = interval(LOOK_PERIOD);
-            looks.tick().await; // the first is at once
+            looks.tick().await; // the first tick completes immediately
             loop {
                 looks.tick().await;
                 if poll_fn(|context| Poll::Ready(self.borrow().has_left(context, may_ask))).await {
                     self.borrow().is_left = true;
-                    // The poll that this is part of ends the connection.
+                    // `poll_turn` sees the flag and ends the connection after this poll.
                     pending::<()>().await;
                 }
             }
@@ -160,7 +163,7 @@ impl Socket {
         }
     }
 
-    /// hyper has handed out a request.
+    /// Records that hyper has started a request.
     pub(super) fn request_begins(&self) {
         let mut shared = self.borrow();
         if shared.stage != Stage::Kept {
@@ -168,7 +171,7 @@ impl Socket {
         }
     }
 
-    /// hyper is given the answer. `is_read`: the request's body was read to its end.
+    /// Records that a response is ready. `is_read` says whether the request body was read to the end.
     pub(super) fn request_ends(&self, is_read: bool) {
         let mut shared = self.borrow();
         if shared.stage != Stage::Kept {
@@ -176,10 +179,8 @@ impl Socket {
         }
     }
 
-    /// After a poll of hyper's connection, which came to `ended`: sends what it has written, and says who goes on.
-    ///
-    /// # Errors
-    /// hyper's, or the system's at a write.
+    /// Flushes buffered writes after a poll of hyper's connection that returned `ended`, and decides whether hyper is
+    /// done with the connection.
     pub(super) fn poll_turn(
         &self,
         context: &mut Context<'_>,
@@ -196,7 +197,8 @@ impl Socket {
         }
     }
 
-    /// Waits until the system has taken all: after an error hyper does not wait for the answers before it.
+    /// Waits until the OS has accepted all buffered data. This is needed because hyper does not flush earlier responses
+    /// after an error.
     pub(super) async fn send_rest(&self) -> io::Result<()> {
         if self.borrow().is_full {
             self.borrow().timer.reading_is_due();
@@ -211,12 +213,12 @@ impl Socket {
 }
 
 impl Shared {
-    /// Gives the system what waits. Ready when it has taken all.
+    /// Writes the buffered data to the socket. Is ready once the OS has accepted all of it.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.waiting.is_empty() {
             let result = Pin::new(&mut self.stream).poll_write(context, &self.waiting);
             if result.is_pending() {
-                // What leaves at once is not worth a store that all workers share.
+                // Count the buffer only when the socket blocks, to avoid updating a shared counter for every write.
                 self.counted = Some(Counted::new(&self.buffers, self.waiting.capacity()));
                 self.is_full = true;
             } else if self.is_full {
@@ -238,18 +240,19 @@ impl Shared {
         Poll::Ready(Ok(()))
     }
 
-    /// Whether an answer has lost its client: one without an end when the client sends no more, any other when it does not read
-    /// either.
+    /// Returns whether the client has abandoned its response. For an endless response, EOF is enough. Otherwise, the
+    /// client must also have stopped reading.
     fn is_left(&mut self, context: &mut Context<'_>) -> bool {
         self.is_left || self.timer.is_endless() && !matches!(self.peek(context), Poll::Pending | Poll::Ready(Ok(1..)))
     }
 
-    /// How many bytes more the client has sent, at most one; 0 when it sends no more.
+    /// Peeks at one byte of input. Returns 1 if data is available, and 0 at EOF.
     fn peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.stream.inner_mut().poll_peek(context)
     }
 
-    /// Whether the client has gone. One that sends no more may still read, so it is asked, if nothing else is on its way to it.
+    /// Returns whether the client has disconnected. A half-closed client may still be reading, so it is probed if no
+    /// other output is pending.
     fn has_left(&mut self, context: &mut Context<'_>, may_ask: bool) -> bool {
         match self.peek(context) {
             Poll::Pending | Poll::Ready(Ok(1..)) => false,
@@ -262,7 +265,7 @@ impl Shared {
         }
     }
 
-    /// Takes `pieces` to be sent later, if they are small enough.
+    /// Buffers `pieces` if they are small enough, and returns their total length.
     fn keep(&mut self, pieces: &[IoSlice<'_>]) -> Option<usize> {
         let bytes = pieces.iter().map(|piece| piece.len()).sum();
         if self.is_full || bytes > COPIED_BYTES_MAX || self.waiting.len() + bytes > WAITING_BYTES_MAX {
@@ -299,7 +302,7 @@ impl Read for Socket {
             return Poll::Ready(Ok(()));
         }
         if matches!(this.stage, Stage::Answered | Stage::Through) {
-            // Nothing wakes it: the poll that this is part of ends with the question whose turn it is.
+            // No waker is needed, because `poll_turn` runs right after this poll and takes the connection back.
             this.stage = Stage::Through;
             return Poll::Pending;
         }
@@ -360,7 +363,7 @@ mod tests {
     use super::*;
     use crate::server::timeouts::Timeouts;
 
-    /// Both ends of a connection.
+    /// Returns both ends of a new connection.
     async fn connection() -> (Socket, std::net::TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -369,7 +372,7 @@ mod tests {
         (Socket::new(Stream::Tcp(stream), &timer, &Spare::default(), &Buffers::default()), client)
     }
 
-    /// Waits until the client of work without an end is taken for gone.
+    /// Runs endless work until the client is detected as disconnected.
     async fn left(socket: &Socket) {
         let mut work = pin!(socket.while_there(true, pending::<()>()));
         poll_fn(|context| {
@@ -380,18 +383,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_closes_its_connection_is_gone() {
+    async fn closed_connection_is_detected() {
         let (socket, client) = connection().await;
         drop(client);
         left(&socket).await;
     }
 
     #[tokio::test]
-    async fn a_client_that_only_sends_no_more_is_waited_for() {
+    async fn half_closed_client_is_probed_and_kept() {
         let (socket, mut client) = connection().await;
         client.shutdown(Shutdown::Write).unwrap();
         let client = spawn_blocking(move || {
-            // Asked more than once, and it stays.
+            // The connection survives repeated probes.
             let mut asked = [0; 2 * LOOK.len()];
             client.read_exact(&mut asked).unwrap();
             assert_eq!(asked, [LOOK, LOOK].concat()[..]);
@@ -404,7 +407,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_sends_its_next_request_is_there_and_not_asked() {
+    async fn client_with_pending_input_is_not_probed() {
         let (socket, mut client) = connection().await;
         client.write_all(b"GET").unwrap();
         client.shutdown(Shutdown::Write).unwrap();
@@ -417,7 +420,7 @@ mod tests {
         socket.while_there(true, some).await;
         drop(socket);
         let mut answer = Vec::new();
-        // The server's end is closed with bytes unread, so there may be an error instead of an end.
+        // The server closes with unread input, so the client may see a reset instead of EOF.
         let _ = client.read_to_end(&mut answer);
         assert_eq!(answer, b"");
     }

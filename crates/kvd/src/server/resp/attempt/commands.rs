@@ -1,5 +1,5 @@
-//! One command on an attempt, for a client or for a script. Both go by the one table of commands, so they get the same answers
-//! and the same refusals.
+//! Executes single commands in an optimistic transaction. Clients and scripts share one command table, so they get
+//! identical responses and errors.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -29,28 +29,28 @@ use crate::server::resp::pages::{self, Pages};
 use crate::server::resp::{actions, info, rights, routed, wait};
 use crate::server::shared::Shared;
 
-/// What a message takes beside its bytes while it waits for the commit.
+/// The memory overhead in bytes of a published message that is waiting for the commit.
 const MESSAGE_BYTES: usize = 96;
 
-/// Longest text that a script writes into one line of the log, in bytes.
+/// The maximum length in bytes of a log message from a script.
 const LOGGED_BYTES_MAX: usize = 1 << 10;
 
-/// Lines that one run may log.
+/// The maximum number of lines that one run may log.
 const LOGGED_LINES_MAX: usize = 100;
 
 /// A large result exists at least this many times while a job runs: once in Lua or the job's output, and once as a response.
 const COPIES: usize = 2;
 
-/// The record of a request, and what the request means.
+/// Looks up a request's command and parses its arguments.
 pub(super) fn plan<'r>(request: &Request<'r>) -> Result<(&'static Record, Plan<'r>), Refusal> {
     let record = commands::find(request)?;
     Ok((record, record.plan(request)?))
 }
 
-/// When a run must end.
+/// The deadline and cancellation flag of a run.
 pub(super) struct Limit {
     pub(super) deadline: Instant,
-    /// Ends a run on a separate thread earlier. None on a serving thread.
+    /// Cancels a run on a blocking thread. `None` on a worker thread.
     pub(super) stop: Option<Arc<AtomicBool>>,
 }
 
@@ -60,37 +60,37 @@ impl Limit {
     }
 
     pub(super) fn check(&self) -> Result<(), Stop> {
-        // Relaxed: the flag stands for nothing but itself.
+        // Relaxed is enough, because the flag publishes no other data.
         let is_stopped = self.stop.as_ref().is_some_and(|stop| stop.load(Ordering::Relaxed));
         if is_stopped || Instant::now() >= self.deadline { Err(Stop::Time) } else { Ok(()) }
     }
 }
 
-/// All that the commands of a run work on.
+/// The state shared by all commands of one run.
 pub(super) struct Context {
     shared: Arc<Shared>,
     engine: Engine,
     pub(super) attempt: Attempt,
     pub(super) asker: Asker,
     pub(super) limit: Limit,
-    /// What is published after the commit.
+    /// The messages to publish after the commit.
     pub(super) messages: Vec<routed::Message>,
     messages_bytes: usize,
-    /// The script that runs must not write.
+    /// Whether the running script is forbidden to write.
     pub(super) is_read_only: bool,
-    /// The script that runs has declared keys.
+    /// Whether the running script declared any keys.
     pub(super) has_keys: bool,
-    /// Why the script that ran was halted.
+    /// The reason why the last script was halted.
     pub(super) halted: Option<Stop>,
-    /// What TIME has said: it stands still in a run.
+    /// The first result of TIME, which stays fixed for the rest of the run.
     time: Option<Duration>,
-    /// A command has said when a key goes.
+    /// Whether any command in this run depends on the TTL clock.
     goes_by_time: bool,
-    /// Lines that the run has logged.
+    /// The number of lines that this run has logged.
     logged: usize,
-    /// A keyed hash of a count gives random numbers.
+    /// A random number generator: a keyed hash and the counter that it hashes.
     random: (RandomState, u64),
-    /// Memory for a script's call and its answer.
+    /// Reusable buffers for a script's command and its response.
     call: (Requests, Output),
 }
 
@@ -123,7 +123,7 @@ impl Context {
         }
     }
 
-    /// Begins a run. Returns whether the job's checks hold.
+    /// Starts a run. Returns whether the job's preconditions hold.
     pub(super) fn begin(&mut self, job: &Job<'_>, asker: Asker) -> Result<bool, Stop> {
         (self.asker, self.limit.deadline) = (asker, job.deadline);
         self.entered()?.opened().clock.tick(&self.engine);
@@ -136,17 +136,18 @@ impl Context {
 
     pub(super) fn commit(&mut self) -> Result<Position, Stop> {
         if self.goes_by_time {
-            // A time to live counts from the commit.
+            // Advance the clock, because a TTL starts at the commit.
             self.entered()?.opened().clock.tick_for(&self.engine);
         }
         if self.asker.is_tracking {
-            // A key may have changed between the read point and its note: no invalidation would tell of that.
+            // Validate the reads too. A key that changed after it was read but before it was tracked would cause no
+            // invalidation.
             return Ok(self.attempt.commit_checked()?);
         }
         Ok(self.attempt.commit()?)
     }
 
-    /// Forgets the run, committed or not.
+    /// Resets the per-run state and discards any uncommitted writes.
     pub(super) fn end(&mut self) {
         self.attempt.discard();
         self.messages.clear();
@@ -154,10 +155,7 @@ impl Context {
         (self.time, self.asker.tracker, self.asker.claims) = (None, None, None);
     }
 
-    /// Reserves memory in the response budget for the copies of a large result.
-    ///
-    /// # Errors
-    /// The budget is used up.
+    /// Reserves memory in the response budget for the copies of a large result. Fails if the budget is exhausted.
     pub(super) fn reserve_copies(&self, bytes: usize) -> Result<(), Stop> {
         let needed = bytes * COPIES;
         match &self.asker.claims {
@@ -172,30 +170,28 @@ impl Context {
         self.random.0.hash_one(self.random.1)
     }
 
-    /// The refusal of a script that needs more memory.
-    ///
-    /// # Errors
-    /// A separate thread has more.
+    /// Returns the error text for a script that ran out of memory. On a worker thread, aborts instead so that the
+    /// script is retried with the larger limit of a blocking thread.
     pub(super) fn out_of_memory(&self) -> Result<String, Abort> {
         self.attempt.check_long()?;
         Ok(format!(
-            "ERR the script needed more than {} bytes of memory and was ended; it has changed nothing. Work on less at once, or \
-             raise script.memory_max",
+            "ERR the script needed more than {} bytes of memory and was stopped; it has changed nothing. Process \
+             less data per call, or raise script.memory_max",
             self.shared.script.memory_max
         ))
     }
 
-    /// The server's clock and figures.
+    /// Authorizes access to the server's clock and statistics.
     fn entered(&self) -> Result<&Inside, Stop> {
         let entered = self.shared.enter(&self.asker.principal, &door::Request::Figures);
         entered.map_err(|denied| Stop::Refused(denied.refusal("info", false)))
     }
 
-    /// Asks the door for a command.
+    /// Checks that the client may run a command.
     pub(super) fn enter(&self, record: &Record, plan: &Plan<'_>) -> Result<(), Refusal> {
         let Asker { principal, database, .. } = &self.asker;
         rights::check(record, plan, *database, |request| match request {
-            // A long run follows, and the audit log has its line from that one.
+            // These commands are rerun on a blocking thread. Skip the audit log now so that they are logged only once.
             door::Request::Swap(_) | door::Request::Run([Command::ClearDatabases(_)])
                 if self.limit.scope() == Scope::Brief && principal.may(request).is_ok() =>
             {
@@ -205,7 +201,7 @@ impl Context {
         })
     }
 
-    /// Answers a command that the door has let in. Returns false if only the connection can.
+    /// Executes an authorized command. Returns false if the connection must execute it instead.
     pub(super) fn run(&mut self, plan: Plan<'_>, output: &mut Output) -> Result<bool, Stop> {
         match plan {
             Plan::Get(key) => self.answer(&Command::Get { key }, Shape::Value, output)?,
@@ -227,7 +223,7 @@ impl Context {
 
     fn answer(&mut self, command: &Command<'_>, shape: Shape, output: &mut Output) -> Result<(), Abort> {
         let mut result = Some(self.execute(command)?);
-        reply::write(output, shape, self.attempt.now(), || result.take().expect("one reply is asked for once"));
+        reply::write(output, shape, self.attempt.now(), || result.take().expect("this format uses exactly one reply"));
         Ok(())
     }
 
@@ -278,7 +274,7 @@ impl Context {
     fn value(&mut self, read: &Command<'_>) -> Result<Option<Bytes>, Abort> {
         match self.execute(read)?? {
             Reply::Got { entry, .. } => Ok(entry.map(|entry| entry.value)),
-            _ => unreachable!("a get is answered as one"),
+            _ => unreachable!("Get returns Got"),
         }
     }
 
@@ -327,7 +323,7 @@ impl Context {
         Ok(())
     }
 
-    /// BITOP.
+    /// Executes BITOP.
     fn combine(
         &mut self,
         operator: Operator,
@@ -351,7 +347,7 @@ impl Context {
         Ok(())
     }
 
-    /// KEYS, SCAN or RANDOMKEY.
+    /// Executes KEYS, SCAN or RANDOMKEY.
     fn walk(&mut self, action: &Action<'_>, output: &mut Output) -> Result<(), Stop> {
         let (database, hash) = (self.asker.database, self.random());
         self.attempt.check_long()?;
@@ -374,11 +370,11 @@ impl Context {
                 None => output.null(),
             },
         }
-        // A walk that was broken off has not found all keys.
+        // A scan that was interrupted by the time limit is incomplete, so it must fail.
         self.limit.check()
     }
 
-    /// What a script's call means, if the script may make it.
+    /// Parses a command called by a script, and checks that the script may run it.
     fn plan_call<'r>(&self, request: &Request<'r>) -> Result<(&'static Record, Plan<'r>), Refusal> {
         let record = commands::find(request).map_err(error::in_script)?;
         if record.flags.has(Flags::NOSCRIPT) {
@@ -395,7 +391,8 @@ impl Context {
         match self.plan_call(request) {
             Ok((record, plan)) => {
                 if self.shared.partition.is_some() || self.attempt.is_given() {
-                    // It ends the run: a script that caught the refusal would write half of what it means.
+                    // Abort the whole run, because a script that caught this error could commit only part of its
+                    // writes.
                     routed::check_call(self.shared.partition, self.has_keys, record, request).map_err(Stop::Refused)?;
                 }
                 if let Some(tracker) = &self.asker.tracker {
@@ -441,9 +438,9 @@ impl Host for Context {
         self.logged += 1;
         match level {
             _ if self.logged > LOGGED_LINES_MAX => {}
-            0 | 1 => debug!(%text, "a script logs"),
-            2 => info!(%text, "a script logs"),
-            _ => warn!(%text, "a script logs"),
+            0 | 1 => debug!(%text, "script log message"),
+            2 => info!(%text, "script log message"),
+            _ => warn!(%text, "script log message"),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! One run of some requests on an attempt, from its begin to its commit. Owns what a script that fails means for the others.
-//! Knows nothing of connections, so it runs on any thread.
+//! Runs a job, which is a group of requests, once in an optimistic transaction. A failing script rolls back only its
+//! own writes. This code does not use the connection, so it can run on any thread.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -24,61 +24,61 @@ use crate::server::resp::scripts::{Cache, Handle};
 use crate::server::resp::tracking::Tracker;
 use crate::server::shared::Shared;
 
-/// Lua's memory on a serving thread, in bytes. With so little, no single instruction takes long.
+/// The Lua memory limit on a worker thread, in bytes. It is small enough that no single instruction can take long.
 const BRIEF_MEMORY_BYTES: usize = 1 << 20;
 
 const TOO_MANY_VALUES: &str = "ERR the script passed too many values to or from a library function, and has changed nothing; \
     use at most 7900 values in one call";
 
-/// Requests that take effect together, if the checks hold.
+/// Requests that commit atomically if the preconditions in `checks` hold.
 pub(super) struct Job<'a> {
     pub(super) requests: &'a [Request<'a>],
     pub(super) checks: &'a [Check<'static>],
     pub(super) deadline: Instant,
-    /// Its keys, where they are of several partitions. Then it ends in a draft.
+    /// The prefetched keys of a cross-partition job. Such a job produces a write set instead of committing.
     pub(super) given: Option<Arc<Given>>,
 }
 
-/// What a job needs to know of its client.
+/// The client state that a job needs.
 pub(super) struct Asker {
     pub(super) principal: Principal,
     pub(super) protocol: Protocol,
     pub(super) database: Database,
-    /// It has a cache.
+    /// Whether client-side caching is enabled.
     pub(super) is_tracking: bool,
-    /// Where it caches what this job reads.
+    /// Records the keys that this job reads, for client-side caching.
     pub(super) tracker: Option<Tracker>,
     /// The request's share of the response budget.
     pub(super) claims: Option<Arc<Claims>>,
 }
 
-/// A job that has committed.
+/// The result of a successful job.
 pub(super) struct Done {
-    /// What its answers wait for.
+    /// The commit position that must be visible before the responses are sent.
     pub(super) position: Position,
-    /// In place of the commit.
+    /// The uncommitted write set of a cross-partition job.
     pub(super) draft: Option<Draft>,
-    /// The keys that it has changed, for a client with a cache.
+    /// The modified keys. Collected only if client-side caching is enabled.
     pub(super) written: Vec<Key<'static>>,
-    /// Otherwise no request has run.
+    /// Whether the preconditions held. If not, no request was executed.
     pub(super) checks_hold: bool,
     pub(super) output: Output,
-    /// Requests that only the connection can answer: the place of each answer in the output, and the request's index.
+    /// The output offset and index of each request that the connection must execute itself.
     pub(super) left: Vec<(usize, usize)>,
     /// The messages to publish after the commit.
     pub(super) messages: Vec<Message>,
-    /// The client's, from now on.
+    /// The database that is selected after the job.
     pub(super) database: Database,
 }
 
-/// Why a run has ended without a commit.
+/// The reason why a run ended without committing.
 pub(super) enum Stop {
     Abort(Abort),
-    /// Its time is over, or no client waits for it any more.
+    /// The run timed out or was cancelled.
     Time,
     /// The response budget has no capacity. The job needs this many bytes of it.
     Budget(usize),
-    /// The client is told this.
+    /// The run failed with this error for the client.
     Refused(Refusal),
 }
 
@@ -94,7 +94,7 @@ impl From<Error> for Stop {
     }
 }
 
-/// Whether one of the requests needs Lua.
+/// Returns whether any of the requests needs Lua.
 pub(super) fn has_script(requests: &[Request<'_>]) -> bool {
     requests.iter().any(|request| find(request).is_ok_and(|record| record.group == Group::Scripting))
 }
@@ -102,19 +102,19 @@ pub(super) fn has_script(requests: &[Request<'_>]) -> bool {
 /// Runs the jobs of one thread.
 pub(super) struct Runner {
     shared: Arc<Shared>,
-    /// Shared with the interpreter, whose scripts call it.
+    /// Shared with the interpreter, which calls back into it to run commands.
     context: Rc<RefCell<Context>>,
-    /// None before the first script.
+    /// Created when the first script runs.
     interpreter: Option<Interpreter>,
     scripts: Cache,
-    /// Memory for the next job's answers.
+    /// A reusable buffer for the next job's responses.
     output: Output,
-    /// The same for a script's answer.
+    /// A reusable buffer for a script's response.
     reply: Vec<u8>,
 }
 
 impl Runner {
-    /// For a serving thread; or for a separate one, which has a flag that stops it.
+    /// Creates a runner. `stop` is the cancellation flag on a blocking thread, and `None` on a worker thread.
     pub(super) fn new(shared: &Arc<Shared>, engine: &Engine, stop: Option<Arc<AtomicBool>>) -> Runner {
         Runner {
             shared: Arc::clone(shared),
@@ -126,17 +126,14 @@ impl Runner {
         }
     }
 
-    /// Takes an empty output back.
+    /// Keeps an empty output buffer for the next job, unless it is too large.
     pub(super) fn reuse(&mut self, output: Output) {
         if output.capacity() <= KEPT_BYTES_MAX {
             self.output = output;
         }
     }
 
-    /// Runs a job once. `may_commit` is asked just before the commit.
-    ///
-    /// # Errors
-    /// Nothing has happened.
+    /// Runs a job once, and calls `may_commit` just before committing. On error, nothing is committed.
     pub(super) fn run(&mut self, job: &Job<'_>, asker: Asker, may_commit: impl FnOnce() -> bool) -> Result<Done, Stop> {
         let done = self.try_run(job, asker, may_commit);
         self.context.borrow_mut().end();
@@ -174,7 +171,7 @@ impl Runner {
         Ok(Done { position, draft, written, checks_hold, output, left, messages, database })
     }
 
-    /// Answers one request. Returns false if only the connection can.
+    /// Executes one request. Returns false if the connection must execute it instead.
     fn step(&mut self, request: &Request<'_>, output: &mut Output) -> Result<bool, Stop> {
         let mut context = self.context.borrow_mut();
         context.attempt.check_work(request.kept_bytes())?;
@@ -215,7 +212,7 @@ impl Runner {
         })
     }
 
-    /// The script with this text, which is known from now on. `is_loaded`: by SCRIPT LOAD.
+    /// Returns the script with this source, compiling and caching it if necessary. `is_loaded` is true for SCRIPT LOAD.
     pub(super) fn load(&mut self, text: &[u8], is_loaded: bool) -> Result<Handle, Failure> {
         let script = match self.scripts.find(&self.shared.scripts, Digest::of(text)) {
             Some(script) if !is_loaded => return Ok(script),
@@ -230,7 +227,7 @@ impl Runner {
         Ok(script)
     }
 
-    /// Runs a script. One that fails has changed nothing.
+    /// Runs a script. A script that fails changes nothing.
     fn eval(&mut self, eval: &Eval<'_>, output: &mut Output) -> Result<(), Failure> {
         let script = if eval.is_digest {
             let found = Digest::parse(eval.script).and_then(|digest| self.scripts.find(&self.shared.scripts, digest));
@@ -278,7 +275,7 @@ impl Runner {
         reply.clear();
         self.reply = reply;
         let mut context = self.context.borrow_mut();
-        // A script's SELECT ends with the script.
+        // A SELECT inside a script does not affect the client.
         context.asker.database = database;
         if ran.is_err() {
             context.attempt.back_to_mark();

@@ -1,5 +1,6 @@
-//! Priority for a job that is in conflict again and again: it takes the lane of the contested key, and new jobs on that key give
-//! way. Lanes only help a job to finish. No result depends on them, and plain commands never wait for one.
+//! Gives priority to a job that conflicts repeatedly. The job takes a lane, which is a striped lock for the contended
+//! key, and new jobs on that key wait. Lanes only prevent starvation: correctness does not depend on them, and ordinary
+//! commands ignore them.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::OnceLock;
@@ -14,27 +15,26 @@ use tokio::time::{timeout, timeout_at};
 
 use super::commands::plan;
 
-/// So many that two busy keys seldom share one.
+/// The number of lock stripes, large enough that two hot keys rarely share one.
 const LANES: usize = 1_024;
 
-/// What a lease grants beyond twice the time of the run before.
+/// A lease lasts twice as long as the job's previous run, plus this margin.
 const LEASE_SLACK: Duration = Duration::from_millis(10);
 
-/// The lanes of a server.
 #[derive(Default)]
 pub(in crate::server) struct Lanes {
-    /// Made at the first use: a node has this for each replica.
+    /// Allocated on first use, because a node has one set per replica.
     lanes: OnceLock<Box<[Mutex<()>]>>,
     hasher: RandomState,
-    /// Jobs that hold a lane or wait to take one. While it is 0, a job writes to nothing that workers share.
+    /// The number of jobs that hold or await a lane. While it is 0, jobs skip the shared locks entirely.
     takers: AtomicUsize,
 }
 
-/// A lane, until it is dropped.
+/// A guard that holds a lane until it is dropped.
 pub(super) struct Lane<'s> {
     takers: &'s AtomicUsize,
     held: Option<MutexGuard<'s, ()>>,
-    /// How long a run on a separate thread may keep it: a script that hangs must not keep others waiting.
+    /// How long a run on a blocking thread may hold the lane, so that a hung script cannot block other jobs.
     lease: Duration,
 }
 
@@ -48,7 +48,7 @@ impl Lanes {
         self.takers.load(Ordering::Relaxed) > 0 // no partner: a hint
     }
 
-    /// Waits for the jobs that have the lanes of the keys that these requests declare.
+    /// Waits for any jobs that hold the lanes of the keys that these requests declare.
     pub(super) async fn give_way(&self, database: Database, requests: &[Request<'_>]) {
         for request in requests {
             match plan(request) {
@@ -65,7 +65,8 @@ impl Lanes {
         }
     }
 
-    /// The lane of a key, for a job whose last run took so long. None if the job's time is over first.
+    /// Acquires the lane of a key for a job whose previous run lasted `took`. Returns `None` if the deadline passes
+    /// first.
     pub(super) async fn take(&self, key: &Key<'_>, took: Duration, end: Instant) -> Option<Lane<'_>> {
         self.takers.fetch_add(1, Ordering::Relaxed); // no partner: a hint
         let mut lane = Lane { takers: &self.takers, held: None, lease: 2 * took + LEASE_SLACK };
@@ -75,7 +76,7 @@ impl Lanes {
 }
 
 impl Lane<'_> {
-    /// Waits for a run, and keeps the lane until the run or the lease ends.
+    /// Awaits a run, holding the lane until the run finishes or the lease expires.
     pub(super) async fn keep<T>(lane: Option<Lane<'_>>, mut run: impl Future<Output = T> + Unpin) -> T {
         if let Some(lane) = lane
             && let Ok(ran) = timeout(lane.lease, &mut run).await

@@ -1,13 +1,8 @@
-//! Requests that look before they know what they write: scripts, writes of bits, SWAPDB, and a MULTI with such commands or with
-//! walks. They run on an attempt of the store, so a run that doesn't commit leaves nothing behind and can be repeated. This file
-//! decides where and how often they run.
+//! Schedules and retries requests whose writes depend on what they read: scripts, bit writes, SWAPDB, and MULTI blocks
+//! that contain such commands or scans.
 //!
-//! | file | what it owns |
-//! |---|---|
-//! | `job` | one run of some requests, with their scripts |
-//! | `commands` | one command on an attempt, for a client or for a script |
-//! | `threads` | runs that take long: their threads, their time limit, SCRIPT KILL |
-//! | `lanes` | priority for a job that is in conflict again and again |
+//! They run as jobs in optimistic transactions, so a run that does not commit has no effect and can be repeated. A job
+//! starts on the worker thread, and moves to a blocking thread if it takes too long.
 
 mod commands;
 mod job;
@@ -35,41 +30,43 @@ use super::routed::Message;
 use crate::server::door;
 use crate::server::outbound::{self, Claims};
 
-/// How long a job may hold up a serving thread.
+/// How long a job may block a worker thread.
 const BRIEF: Duration = Duration::from_millis(1);
 
-/// Brief runs of a job that finds all separate threads busy. The system may have interrupted the first.
+/// How often a job is tried on the worker thread while all blocking threads are busy. An earlier try may have timed out
+/// only because it was preempted.
 const BRIEF_RUNS_MAX: u32 = 3;
 
-/// Conflicts of brief runs after which a job takes a lane.
+/// The number of conflicts after which a job takes a lane to get priority.
 const CONFLICTS_BEFORE_LANE: u32 = 16;
 
-/// Conflicts after which it reads one pinned state: then it is in conflict only if it writes.
+/// The number of conflicts after which a job reads from a pinned snapshot, so that it can conflict only if it writes.
 const CONFLICTS_BEFORE_LONG: u32 = 64;
 
-/// A job without a script gets `script.time_max` once more for so many arguments.
+/// A job without a script gets an extra `script.time_max` for every this many arguments.
 const ARGUMENTS_PER_TIME_MAX: usize = 25_000;
 
-/// What the connections of one worker share for their jobs.
+/// The job state shared by the connections of one worker.
 #[derive(Default)]
 pub(super) struct Jobs {
-    /// None before the first job.
+    /// Created when the first job runs.
     runner: RefCell<Option<Runner>>,
-    /// Time in jobs since other connections had a turn.
+    /// The time spent in jobs since the last yield to other connections.
     busy: Cell<Duration>,
 }
 
-/// The answers of requests that partitions commit.
+/// The responses of a cross-partition job that has not committed yet.
 pub(super) struct Drafted {
-    /// Otherwise no request has run.
+    /// Whether the preconditions held. If not, no request was executed.
     pub(super) checks_hold: bool,
     pub(super) answers: Bytes,
-    /// What is published after the commit.
+    /// The messages to publish after the commit.
     pub(super) messages: Vec<Message>,
 }
 
 impl Connection<'_> {
-    /// Runs requests on keys of several partitions, if the checks hold. Nothing is answered or changed yet.
+    /// Runs a cross-partition job if its preconditions hold. Returns its responses and write set without sending or
+    /// committing them.
     pub(super) async fn draft(
         &mut self,
         requests: &[Request<'_>],
@@ -78,18 +75,19 @@ impl Connection<'_> {
     ) -> Result<(Drafted, Draft), Refusal> {
         let Done { draft, checks_hold, mut output, left, messages, .. } =
             self.finish(requests, checks, Some(given)).await?;
-        assert!(left.is_empty(), "an attempt answers each command that names keys");
+        assert!(left.is_empty(), "every command with keys runs in the transaction");
         let len = output.len();
         let answers = output.copy_to_bytes(len);
-        Ok((Drafted { checks_hold, answers, messages }, draft.expect("its keys were given")))
+        Ok((Drafted { checks_hold, answers, messages }, draft.expect("a job with prefetched keys produces a write \
+             set")))
     }
 
-    /// Runs one request, and answers it.
+    /// Runs one request in an optimistic transaction, and writes its response.
     pub(super) async fn attempt(&mut self, request: Request<'_>) {
         self.answer_job(&[request], &[], false).await;
     }
 
-    /// The same for EXEC: the requests that were queued, if the checks hold.
+    /// Runs the requests queued for EXEC in an optimistic transaction, if the preconditions hold.
     pub(super) async fn attempt_all(&mut self, requests: &[Request<'_>], checks: &[Check<'static>]) {
         self.answer_job(requests, checks, true).await;
     }
@@ -98,7 +96,7 @@ impl Connection<'_> {
         let (finished, _claims) = if self.socket.is_some() {
             let account = self.account();
             let run = async || {
-                // The client's rights may have changed while it waited for memory.
+                // The client's permissions may have changed while it waited for memory.
                 self.look_again();
                 self.finish(requests, checks, None).await
             };
@@ -141,7 +139,7 @@ impl Connection<'_> {
         }
     }
 
-    /// Runs a job until it commits, or can't.
+    /// Retries a job until it commits, fails or times out.
     async fn finish(
         &mut self,
         requests: &[Request<'_>],
@@ -154,7 +152,7 @@ impl Connection<'_> {
         let (mut end, mut lane) = (None, None);
         if shared.lanes.any_taken() {
             end = Some(Instant::now() + time_max);
-            // After half of its time it runs all the same.
+            // Stop waiting for other jobs after half of the time limit.
             Box::pin(timeout(time_max / 2, shared.lanes.give_way(self.database, requests))).await.unwrap_or(());
         }
         let (mut scope, mut conflicts, mut brief_runs) = (Scope::Brief, 0, 0);
@@ -210,31 +208,29 @@ impl Connection<'_> {
                 Err(Stop::Time) => return Err(too_late(requests, time_max, conflicts)),
                 Err(Stop::Abort(Abort::Refused(Error::LimitExceeded(over)))) => {
                     return Err(
-                        format!("ERR {over}; nothing has happened. Do less at once, or raise that limit").into()
+                        format!("ERR {over}; nothing has changed. Use smaller requests, or raise that limit").into()
                     );
                 }
                 Err(Stop::Abort(Abort::Refused(error))) => return Err(refusal(&error)),
                 Err(Stop::Refused(refusal)) => return Err(refusal),
                 Err(Stop::Budget(bytes)) => {
-                    // Not on the job's thread, which can outlive a request that has timed out.
+                    // Record this here rather than on the job's thread, which can outlive a request that has timed out.
                     outbound::refuse(bytes);
-                    return Err("TRYAGAIN there is no memory for the response; nothing has changed".into());
+                    return Err("TRYAGAIN not enough memory for the response; nothing has changed".into());
                 }
             }
         }
     }
 
-    /// Makes a script known on this server, and runs nothing. `is_loaded`: by SCRIPT LOAD.
-    ///
-    /// # Errors
-    /// The client may not, or the text is no script.
+    /// Adds a script to this server's cache without running it. `is_loaded` is true for SCRIPT LOAD. Fails if the
+    /// client is not authorized or the script is invalid.
     pub(super) fn learn(&self, text: &[u8], is_loaded: bool) -> Result<Digest, Refusal> {
         let (shared, engine) = (&self.session.shared, &self.enter(&door::Request::Transaction)?.opened().engine);
         let mut runner = self.session.jobs.runner.borrow_mut();
         match runner.get_or_insert_with(|| Runner::new(shared, engine, None)).load(text, is_loaded) {
             Ok(script) => Ok(script.digest()),
             Err(Failure::Error(text)) => Err(text.into()),
-            // Too large for a serving thread: it is compiled where it runs.
+            // The script is too large to compile on a worker thread, so it is compiled when it runs.
             Err(_) => {
                 let script = Arc::new(Script::new(text)?);
                 shared.scripts.add(&script, is_loaded)?;
@@ -256,15 +252,16 @@ fn time_limit(time_max: Duration, requests: &[Request<'_>]) -> Duration {
     if extra == 0 || job::has_script(requests) { time_max } else { time_max.saturating_mul(1 + extra as u32) }
 }
 
-/// The refusal of a job whose time is over.
+/// Returns the error for a job that exceeded its time limit.
 fn too_late(requests: &[Request<'_>], time_max: Duration, conflicts: u32) -> Refusal {
     let what = if job::has_script(requests) { "script" } else { "request" };
     let ended =
-        format!("ERR the {what} ran for more than {} s and was ended; nothing has happened", time_max.as_secs_f64());
+        format!("ERR the {what} ran for more than {} s and was stopped; nothing has changed", time_max.as_secs_f64());
     match conflicts {
-        0 => format!("{ended}. Do less at once, or raise script.time_max").into(),
+        0 => format!("{ended}. Process less data per call, or raise script.time_max").into(),
         _ => {
-            format!("{ended}. Other clients changed its keys {conflicts} times while it ran: try again when they rest")
+            format!("{ended}. Other clients changed its keys {conflicts} times while it ran: retry when there is \
+                 less contention")
                 .into()
         }
     }

@@ -1,8 +1,9 @@
-//! Runs that take long, on threads that serve no connections. The connection keeps the time, so its client is answered on time
-//! whatever the thread does.
+//! Runs long jobs on blocking threads. The connection enforces the deadline, so the client gets a timely response even
+//! if the thread hangs.
 //!
-//! One flag decides between a commit and a refusal: the thread sets it before it commits, the connection before it refuses, and
-//! only the first of the two goes on. So a client that is told that nothing has happened is told the truth.
+//! An atomic flag resolves the race between commit and timeout. The thread sets it before committing, the connection
+//! sets it before returning an error, and only the first to set it proceeds. An error therefore guarantees that nothing
+//! was committed.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,17 +19,18 @@ use super::lanes::Lane;
 use crate::server::blocking;
 use crate::server::shared::Shared;
 
-/// Long runs at one time of jobs with scripts, and as many of others. It bounds their memory.
+/// The maximum number of concurrent long jobs, counted separately for jobs with and without scripts. It bounds their
+/// memory use.
 const RUNS_MAX: usize = 16;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 
-/// The long runs of a server.
+/// The concurrency limits and the kill signal for a server's long jobs.
 pub(in crate::server) struct Threads {
     with_scripts: Arc<Semaphore>,
-    /// Apart, so that endless scripts keep no other request waiting.
+    /// Permits for jobs without scripts. They are separate so that endless scripts cannot block other requests.
     others: Arc<Semaphore>,
-    /// Each connection that waits for a long script listens.
+    /// Signals SCRIPT KILL to every connection that is waiting for a long script.
     kills: watch::Sender<()>,
 }
 
@@ -40,24 +42,24 @@ impl Default for Threads {
 }
 
 impl Threads {
-    /// Whether a long script would begin at once.
+    /// Returns whether a long script could start immediately.
     pub(super) fn has_room(&self) -> bool {
         self.with_scripts.available_permits() > 0
     }
 
-    /// Ends all long scripts. Returns whether there was one.
+    /// Stops all long scripts. Returns whether any was running.
     pub(in crate::server::resp) fn kill(&self) -> bool {
         self.kills.send(()).is_ok()
     }
 }
 
-/// One side's hold on the flag. A side that goes away sets it, so the script of a connection that was cut off ends.
+/// A handle to the commit-or-cancel flag. Dropping it sets the flag, which stops the script of a closed connection.
 struct Verdict(Arc<AtomicBool>);
 
 impl Verdict {
-    /// Whether this side is the first.
+    /// Sets the flag, and returns whether this side set it first.
     fn claim(&self) -> bool {
-        !self.0.swap(true, Ordering::Relaxed) // no partner: of two swaps one is the first, and nothing else depends on it
+        !self.0.swap(true, Ordering::Relaxed) // no partner: only the order of the two swaps matters
     }
 }
 
@@ -67,7 +69,7 @@ impl Drop for Verdict {
     }
 }
 
-/// Runs a job once, and keeps its lane meanwhile.
+/// Runs a job once on a blocking thread, holding its lane while it runs.
 pub(super) async fn run(
     shared: &Arc<Shared>,
     engine: &Engine,
@@ -84,11 +86,11 @@ pub(super) async fn run(
     let given = job.given.clone();
     let mut ran = pin!(async {
         let permit = room.acquire_owned().await;
-        // Only now: the permits bound the copies.
+        // Copy the requests only after acquiring a permit, so that the permits bound the memory used.
         let mut requests = Requests::default();
         job.requests.iter().for_each(|request| requests.push(request));
         let ran = blocking::run(move |_| {
-            // Until the end, whether or not a client still waits.
+            // Keep the permit until the job ends, even if the client disconnects.
             let _permit = permit;
             let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, given };
             Runner::new(&shared, &engine, Some(Arc::clone(&on_thread.0))).run(&job, asker, || on_thread.claim())

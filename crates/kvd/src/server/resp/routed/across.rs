@@ -1,5 +1,5 @@
-//! Requests whose keys are in several partitions. The node runs them on an attempt that is given those keys, so scripts and
-//! transactions mean what they mean in a single store.
+//! Cross-partition RESP requests. The node fetches their keys and runs them in an optimistic transaction, so scripts
+//! and MULTI behave as they do on a single store.
 
 use std::slice;
 
@@ -22,7 +22,7 @@ use crate::server::resp::hand_on::NO_LEADER;
 use crate::server::resp::rights;
 
 impl Connection<'_> {
-    /// Answers one request outside of MULTI.
+    /// Executes one cross-partition request outside MULTI.
     pub(super) async fn answer_across(
         &mut self,
         record: &'static Record,
@@ -32,7 +32,7 @@ impl Connection<'_> {
         if older::is_merged(record) && !self.router().node().has_holds() {
             return self.merge(record, &request, &plan).await;
         }
-        // Before any key is held. The attempt asks the door.
+        // Check permissions before locking any key. The transaction checks them again, with audit logging.
         rights::check(record, &plan, self.database, |request| self.login.principal.may(request))?;
         if let Plan::Data(Commands::One(command), _) = &plan {
             self.session.shared.resp_limits.check(command).map_err(|over| refusal(&over.into()))?;
@@ -46,7 +46,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Runs requests as one transaction, if the checks hold.
+    /// Runs requests as one cross-partition transaction, if the preconditions hold.
     pub(super) async fn run_across(
         &mut self,
         requests: &[(&'static Record, Request<'_>)],
@@ -75,14 +75,14 @@ impl Connection<'_> {
                         .for_each(|key| add(&key.in_database(database), true));
                 }
                 Ok(Plan::Action(Action::Select(selected))) => database = selected,
-                // The attempt answers it without a key.
+                // This request needs no key.
                 _ => {}
             }
         }
         let keys = wanted.parts.values().map(|want| want.keys.len()).sum();
         self.session.shared.resp_limits.check_batch_items(keys).map_err(|over| refusal(&over.into()))?;
         if keys == 0 {
-            // Each request has a mistake in it.
+            // Every request is invalid. Add a placeholder key, because a transaction needs at least one partition.
             wanted.add(&Key::empty(), false);
         }
         let writes = |record: &Record| {
@@ -121,12 +121,12 @@ impl Connection<'_> {
         let ran = runnable.across(self.router(), Who::of(&self.login.principal), wanted, Access::Read).await;
         match ran.map_err(|failure| self.failed(failure))?.outcome?.map_err(|error| refusal(&error))? {
             Reply::MultiGot { entries, .. } => self.compare_entries(entries, Position::NONE, asked).await,
-            other => unreachable!("a multi-get is answered by one: {other:?}"),
+            other => unreachable!("MultiGet returns MultiGot: {other:?}"),
         }
         Ok(())
     }
 
-    /// FLUSHDB or FLUSHALL.
+    /// Executes FLUSHDB or FLUSHALL on all partitions.
     pub(super) async fn flush(
         &mut self,
         record: &Record,
@@ -139,7 +139,7 @@ impl Connection<'_> {
             return self.flush_each(record, request).await;
         }
         let Plan::Data(Commands::One(command), _) = plan else { unreachable!("a flush is one command") };
-        let change = Change::clear(command).expect("no other command of the store names no key");
+        let change = Change::clear(command).expect("only flushes are store commands without keys");
         let all = 0..self.router().node().partitions.count();
         let cleared = Box::pin(self.router().with_all_held(Who::of(principal), all, Some(change), async || ())).await;
         cleared.map_err(|failure| self.failed(failure))?;
@@ -153,7 +153,7 @@ impl Connection<'_> {
             Failure::NoLeader(_) => NO_LEADER.into(),
             Failure::Refused(refusal) => refusal.text.into(),
             Failure::TooLarge(bytes) => refusal(&Error::from(
-                self.session.shared.resp_limits.check_batch_bytes(bytes).expect_err("it is too much"),
+                self.session.shared.resp_limits.check_batch_bytes(bytes).expect_err("the size exceeds the limit"),
             )),
             Failure::OutcomeUnknown => format!("MISCONF {}", Problem::decision_unknown().detail()).into(),
         }

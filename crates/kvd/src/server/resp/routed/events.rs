@@ -1,5 +1,7 @@
-//! Keyspace notifications in a store with partitions. While a subscriber needs them, its node asks each partition for its next
-//! commits. All replicas have the same commits, so a move loses none. They come in order within each partition.
+//! Keyspace notifications in a partitioned store.
+//!
+//! While a subscriber needs them, its node long-polls each partition for commits. All replicas have the same commits,
+//! so moving a replica loses no notifications. Notifications are ordered within each partition.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -24,29 +26,29 @@ use crate::server::resp::connection::OUTPUT_BYTES_MAX;
 use crate::server::resp::mailbox::Post;
 use crate::server::shared::Shared;
 
-/// How long a replica waits for a commit. A node that stops waits for the answer.
+/// How long a replica waits for a commit before responding. A stopping node waits for that response.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
 const COMMITS_AT_ONCE: usize = 256;
 
-/// Subscribers have their turn after so many changes.
+/// The relay yields to subscribers after this many changes.
 const CHANGES_AT_ONCE: usize = 256;
 
 const MISSED: &str = "notifications fell behind the writes of a partition by more than its share of watch.retain_bytes";
 
-/// The commits of a partition behind this revision. Without one, the answer only says where the next ones begin.
+/// Requests a partition's commits after this revision. With `None`, only the current revision is returned.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct NextChanges(#[n(0)] Option<u64>);
 
-/// What those commits have done.
+/// The response to `NextChanges`.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Changes {
-    /// The revision to go on behind.
+    /// The revision to pass in the next request.
     #[n(0)]
     place: u64,
-    /// None if commits are gone unseen.
+    /// `None` if commits were missed because they are no longer retained.
     #[n(1)]
     changes: Option<Vec<Change>>,
 }
@@ -86,7 +88,7 @@ impl Change {
         Some(Change { key: SentKey(key.into_owned()), event })
     }
 
-    /// As far as a notification tells of it.
+    /// Converts the change to an effect with only the fields that notifications use.
     fn effect(self) -> Effect<'static> {
         let Change { key: SentKey(key), event } = self;
         match event {
@@ -103,7 +105,8 @@ impl Work for NextChanges {
     type Done = Changes;
 
     fn needs(&self) -> Needs {
-        // A follower may be behind, and would tell of commits from before the subscription.
+        // Get the starting revision from the leader. A lagging follower would replay commits from before the
+        // subscription.
         if self.0.is_none() { Needs::Leader } else { Needs::Any }
     }
 
@@ -142,16 +145,14 @@ impl Work for NextChanges {
     }
 }
 
-/// The tasks that follow the partitions. They end when this is dropped.
+/// The tasks that poll the partitions for commits. They stop when this is dropped.
 pub(in crate::server::resp) struct Relay {
     _tasks: JoinSet<()>,
 }
 
 impl Relay {
-    /// The relay that runs, or a new one. It sees every commit from now on.
-    ///
-    /// # Errors
-    /// A partition has no leader.
+    /// Returns the running relay, or starts one. It sees every commit after this call. Fails if a partition has no
+    /// leader.
     pub(super) async fn join(shared: &Arc<Shared>, executor: &Rc<Executor>) -> Result<Arc<Relay>, Refusal> {
         let router = executor.router();
         let mut current = shared.channels.relay.lock().await;
@@ -173,7 +174,7 @@ impl Relay {
 async fn follow(shared: Arc<Shared>, executor: Rc<Executor>, group: Group, mut place: u64) {
     let mut channel = Vec::new();
     loop {
-        // A partition without a leader makes no commits, so nothing is missed meanwhile.
+        // Just retry. A partition without a leader makes no commits, so nothing is missed.
         let Ok(next) = executor.router().ask(group, &NextChanges(Some(place))).await else { continue };
         place = next.place;
         let events = shared.channels.events();

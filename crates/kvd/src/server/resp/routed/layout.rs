@@ -1,5 +1,7 @@
-//! The layout as clients of Redis Cluster see it: CLUSTER and MOVED. Each node is a master of the partitions that it leads.
-//! Replicas are not listed, since clients take a node for a master or for a replica, and never for both.
+//! Presents the partition layout to Redis Cluster clients, through CLUSTER and MOVED.
+//!
+//! Each node appears as the master of the partitions that it leads. Followers are not listed, because clients assume
+//! that a node is either a master or a replica, never both.
 
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
@@ -21,18 +23,19 @@ struct Master {
     id: String,
     host: String,
     port: u16,
-    /// Where other nodes reach it.
+    /// The address at which other nodes reach this node.
     address: String,
-    /// Of each partition that it serves.
+    /// The slot range of each partition that this node serves.
     slots: Vec<RangeInclusive<u16>>,
 }
 
-/// Forty digits, as in Redis.
+/// Formats a node number as a 40-digit Redis node ID.
 fn node_id(number: u64) -> String {
     format!("{number:040x}")
 }
 
-/// The node to which clients are sent for a partition. Without a leader that they can reach it is this one, which serves any key.
+/// Returns the node that clients should use for a partition. If they cannot reach a leader, returns this node, which
+/// can route any key.
 fn server<'a>(node: &'a Node, map: &'a Map, client: &Viewpoint<'_>, partition: u16) -> &'a str {
     let is_reached =
         |leader: &&str| map.report(leader).is_some_and(|report| client.address_of(leader, report).is_some());
@@ -61,12 +64,13 @@ impl<'s> Connection<'s> {
         }
     }
 
-    /// A connection that was handed on has reached another node than this one, so MOVED could lead back to that.
+    /// Returns whether to send MOVED. Proxied connections get none, because it could point to the node that the client
+    /// is already using.
     pub(super) fn redirects(&self) -> bool {
         self.router().node().config.cluster.redirect && !self.is_forwarded
     }
 
-    /// The partitions that KEYS, SCAN, DBSIZE and RANDOMKEY cover, in order.
+    /// Returns the partitions that KEYS, SCAN, DBSIZE and RANDOMKEY cover, in order.
     pub(super) fn covered(&self) -> Vec<u16> {
         let (node, is_whole) = (self.router().node(), !self.redirects());
         let (all, client) = (0..node.partitions.count(), self.viewpoint());
@@ -74,15 +78,14 @@ impl<'s> Connection<'s> {
             .map(|map| all.filter(|one| is_whole || server(node, map, &client, *one) == node.address).collect())
     }
 
-    /// For what names no key: a partition that has a leader, best this node.
+    /// Picks a partition for a request without keys. Prefers one that this node leads, then any that has a leader.
     pub(super) fn any_partition(&self) -> u16 {
         let node = self.router().node();
         let distance = |map: &Map, one| map.leader(one).map_or(2, |leader| u8::from(leader != node.address));
         self.router().map(|map| (0..node.partitions.count()).min_by_key(|one| distance(map, *one)).unwrap_or(0))
     }
 
-    /// # Errors
-    /// MOVED: this node redirects, and another one leads the partition.
+    /// Returns a MOVED error if redirects are enabled and another node leads the partition.
     pub(super) fn check_led(&self, partition: u16, slot: u16, record: &Record) -> Result<(), Refusal> {
         if !self.redirects() {
             return Ok(());
@@ -91,7 +94,8 @@ impl<'s> Connection<'s> {
         let moved = self.router().map(|map| {
             let mut leader = map.leader(partition).filter(|leader| *leader != node.address)?.to_owned();
             if let Some(replica) = node.replica(partition) {
-                // It knows sooner than the reports. By those alone, two nodes could send a client to each other.
+                // Trust the local replica, which learns of a new leader before the node reports do. With stale reports,
+                // two nodes could redirect to each other.
                 let Leader::There(peer) = replica.member().leader() else { return None };
                 if self.reads.is_local() && is_plain_read(record) {
                     return None;
@@ -113,7 +117,7 @@ impl<'s> Connection<'s> {
             Cluster::KeySlot(slot) => output.integer(slot.into()),
             Cluster::MyId => match node.addresses().into_iter().find(|(_, address)| *address == node.address) {
                 Some((number, _)) => output.bulk(node_id(number).as_bytes()),
-                None => output.error("ERR this node is no member of its cluster any more"),
+                None => output.error("ERR this node is no longer a member of its cluster"),
             },
             Cluster::Info => output.verbatim(&info(node, map, &masters(node, map, &client))),
             Cluster::Nodes => output.verbatim(&nodes(&masters(node, map, &client), &node.address)),
@@ -124,7 +128,8 @@ impl<'s> Connection<'s> {
     }
 }
 
-/// The state is ok while any partition has a leader: some clients ask nothing of a cluster that says `fail`.
+/// Returns the CLUSTER INFO text. The state is `ok` while any partition has a leader, because some clients send no
+/// requests to a cluster that reports `fail`.
 fn info(node: &Node, map: &Map, masters: &[Master]) -> String {
     let led = (0..node.partitions.count()).filter(|partition| map.leader(*partition).is_some());
     let ok: usize = led.map(|partition| node.partitions.slots(partition).len()).sum();
@@ -143,7 +148,7 @@ fn nodes(masters: &[Master], own: &str) -> String {
         let (flags, bus) = (if address == own { "myself,master" } else { "master" }, address.rsplit(':').next());
         let slots: String = slots.iter().map(|range| format!(" {}-{}", range.start(), range.end())).collect();
         writeln!(text, "{id} {host}:{port}@{} {flags} - 0 0 0 connected{slots}", bus.unwrap_or("0"))
-            .expect("a string takes everything");
+            .expect("writing to a String cannot fail");
     }
     text
 }

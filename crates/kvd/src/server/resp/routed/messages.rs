@@ -1,5 +1,5 @@
-//! Messages in a store with partitions. All subscribers are with the leader of the nodes' own group: another node hands their
-//! connections on, and sends PUBLISH there as work.
+//! Pub/sub in a partitioned store. The leader of the node group serves all subscribers. Other nodes proxy subscriber
+//! connections to it, and forward PUBLISH as an RPC.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,21 +20,21 @@ use crate::server::partitions::Group;
 use crate::server::resp::channels::hears_events;
 use crate::server::resp::connection::Connection;
 
-/// Another node would not know what is watched.
+/// Subscribing may proxy the connection to another node, which would lose its WATCH state.
 const WATCHES: &str =
-    "ERR a connection that watches keys can't subscribe in a store with partitions; send UNWATCH first";
+    "ERR cannot subscribe while watching keys in a partitioned store; send UNWATCH first";
 
-/// What a subscriber holds on the node that leads.
+/// A subscriber's state on the leader of the node group.
 #[derive(Default)]
 pub(in crate::server::resp) struct OnNode {
-    /// Ends the connection when another node leads: messages go there.
+    /// A task that closes the connection when leadership moves, because messages then go to the new leader.
     ending: JoinSet<()>,
-    /// Held from the first subscription on that can get keyspace notifications.
+    /// Keeps the relay running, starting with the first subscription that can receive keyspace notifications.
     relay: Option<Arc<Relay>>,
 }
 
 impl Connection<'_> {
-    /// Has the leader of the nodes answer a request.
+    /// Forwards a request to the leader of the node group, and writes its response.
     pub(super) async fn ask_nodes_leader(&mut self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
         let answer = self.part(Group::Nodes, record, request).answer(self.session).await?;
         self.pass(answer);
@@ -47,16 +47,16 @@ impl Connection<'_> {
         let command = |message: &Message| if message.naming() == Naming::Shard { "spublish" } else { "publish" };
         for message in messages {
             let name = command(message).as_bytes();
-            let record = commands::lookup(name, None).expect("the table has it");
+            let record = commands::lookup(name, None).expect("PUBLISH and SPUBLISH are in the command table");
             part.unit.push(record, &Requests::default().only(&[name, &message.channel, &message.text]));
         }
         for message in messages {
             part.ask(self.session).await;
             published.insert((command(message), message.channel.clone()), answers::take(&mut part.done.answers));
         }
-        // The answer of a script has no place for it.
+        // Only log the failure, because a script's response cannot report it.
         if let Some(why) = published.values().find_map(|answer| answers::refusal(answer)) {
-            warn!("a commit stands, but its messages may not have been published: {why}");
+            warn!("a transaction committed, but its messages may not have been published: {why}");
         }
         published
     }

@@ -1,17 +1,17 @@
-//! Connections to a node of a store with partitions. The node answers what is about the connection. A request with keys becomes
-//! work for the leader of their partition, and the node's own store sees none. This file owns which request goes where.
+//! Routes RESP requests in a partitioned store. The node handles connection commands itself, and sends requests with
+//! keys to the leader of their partition.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `unit` | requests as work, and how a replica runs them |
-//! | `parts` | the units of a pipeline, and the order of their answers |
-//! | `places` | the partition of a request, and what is refused for naming several |
-//! | `across` | requests whose keys are in several partitions |
-//! | `older` | the same while some node runs an older kvd |
-//! | `whole` | scans and counts of all keys |
+//! | `unit` | Request batches as RPCs, and their execution on a replica |
+//! | `parts` | Splitting a pipeline by partition, and ordering the responses |
+//! | `places` | Finding a request's partition |
+//! | `across` | Cross-partition requests |
+//! | `older` | Fallbacks while some node runs an older version |
+//! | `whole` | Scans and counts over all partitions |
 //! | `transaction` | WATCH and EXEC |
-//! | `scripts` | the scripts that nodes know |
-//! | `messages`, `events` | subscribers and PUBLISH; keyspace notifications |
+//! | `scripts` | Sharing scripts between nodes |
+//! | `messages`, `events` | Pub/sub and keyspace notifications |
 //! | `wait` | WAIT |
 //! | `layout` | CLUSTER and MOVED |
 
@@ -53,14 +53,15 @@ use crate::server::door;
 use crate::server::partitions::{Group, Router};
 
 const NO_TRACKING: &str =
-    "ERR CLIENT TRACKING is not available in a store with partitions; turn the client's cache off";
+    "ERR CLIENT TRACKING is not available in a partitioned store; disable client-side caching";
 
 impl<'s> Connection<'s> {
     fn router(&self) -> &'s Rc<Router> {
         self.session.executor.router()
     }
 
-    /// Runs requests, those of one partition in order. Their answers are in the output then, or sent.
+    /// Routes and executes requests, preserving their order within each partition. On return, their responses are
+    /// buffered or sent.
     pub(super) async fn run_routed(&mut self, requests: &Requests) -> io::Result<()> {
         self.session.traffic.requests.add(requests.len());
         let mut pending = Pending::default();
@@ -97,16 +98,14 @@ impl<'s> Connection<'s> {
         Ok(())
     }
 
-    /// The one group that answers a request as it is. None where this node has more to do.
-    ///
-    /// # Errors
-    /// No group gets it.
+    /// Returns the Raft group that can execute a request unchanged, or `None` if this node must handle it. Fails if the
+    /// request is rejected or redirected.
     fn way(&mut self, request: &Request<'_>) -> Result<Option<(Group, &'static Record)>, Refusal> {
         let Ok(record) = commands::find(request) else { return Ok(None) };
         self.newest = Some(record);
         let place = Place::of(self.router().node().partitions, record, request);
         if record.flags.has(Flags::WRITE) || record.flags.has(Flags::MOVABLE_KEYS) {
-            // As on a member without partitions: a client reads what it has written.
+            // After a write, switch to linearizable reads so that the client reads its own writes.
             self.reads = Reads::Linearizable;
             self.written.add(place);
         }
@@ -118,7 +117,7 @@ impl<'s> Connection<'s> {
             Place::Several if !self.redirects() || older::is_merged(record) => {
                 return Ok(None);
             }
-            // What is wrong with its arguments comes first.
+            // Report invalid arguments in preference to CROSSSLOT.
             Place::Several => return record.plan(request).and(Err(places::crossing(record))),
             Place::Nowhere if record.flags.has(Flags::MOVABLE_KEYS) => self.any_partition(),
             Place::Nowhere => return Ok(record.publishes().then_some((Group::Nodes, record))),
@@ -127,7 +126,7 @@ impl<'s> Connection<'s> {
         Ok(Some((Group::Partition(partition), record)))
     }
 
-    /// Answers a request before the next one is looked at.
+    /// Executes a request to completion, without batching it with others.
     async fn run_alone(&mut self, request: Request<'_>) -> io::Result<()> {
         match commands::find(&request) {
             Err(refusal) => self.refuse_unknown(&request, &refusal),
@@ -147,12 +146,12 @@ impl<'s> Connection<'s> {
         Ok(())
     }
 
-    /// # Errors
-    /// The client is gone. Inside: nothing was answered.
+    /// Parses and executes one request. The outer error is an I/O failure, and the inner error is a response that the
+    /// caller must write.
     async fn plan_alone(&mut self, record: &'static Record, request: Request<'_>) -> io::Result<Result<(), Refusal>> {
         let action = match record.plan(&request) {
             Err(refusal) => return Ok(Err(refusal)),
-            // `way` has taken those of one partition.
+            // These span several partitions, because `way` has already routed the single-partition ones.
             Ok(plan @ Plan::Action(Action::Eval(_) | Action::BitOp(..) | Action::Lcs(..))) => {
                 return Ok(self.answer_across(record, request, plan).await);
             }
@@ -173,7 +172,7 @@ impl<'s> Connection<'s> {
             }
             Action::ConfigSet(_) => {
                 let asked = self.ask_nodes_leader(record, &request).await;
-                // CONFIG GET shows it on any node from here on.
+                // Wait for the other nodes, so that CONFIG GET shows the new value everywhere.
                 self.router().let_nodes_catch_up().await;
                 asked
             }
@@ -187,7 +186,8 @@ impl<'s> Connection<'s> {
         })
     }
 
-    /// Answers an action that needs no keys, and that a node answers in its own way; inside of EXEC too. None for any other.
+    /// Executes a keyless action that needs special handling on a partitioned node, including inside EXEC. Returns
+    /// `None` for other actions.
     async fn act_with_nodes(
         &mut self,
         record: &'static Record,

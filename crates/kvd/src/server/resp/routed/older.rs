@@ -1,5 +1,5 @@
-//! Reads of many keys and flushes during an upgrade, while some node knows no holds. As in that node's version, each partition
-//! does its part at a moment of its own.
+//! Multi-key reads and flushes during a rolling upgrade, while some node does not support prepared locks. Each
+//! partition executes its part independently, so these commands are not atomic.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,13 @@ use kvd_wire::resp::parse::Request;
 use super::whole::ask_all;
 use crate::server::resp::connection::Connection;
 
-/// Whether a command only reads its keys, each by itself.
+/// Returns whether a command reads each of its keys independently.
 pub(super) fn is_merged(record: &Record) -> bool {
     matches!(record.name, "mget" | "exists" | "touch")
 }
 
 impl Connection<'_> {
-    /// MGET, EXISTS or TOUCH of keys in several partitions.
+    /// Executes MGET, EXISTS or TOUCH on each partition and merges the results.
     pub(super) async fn merge(
         &mut self,
         record: &Record,
@@ -39,12 +39,12 @@ impl Connection<'_> {
         let mut arrays: BTreeMap<u16, Bytes> = asked.into_iter().zip(arrays).collect();
         self.output.array(count);
         for key in request.from(1) {
-            self.pass(answers::take(arrays.get_mut(&partitions.of(key)).expect("its partition was asked")));
+            self.pass(answers::take(arrays.get_mut(&partitions.of(key)).expect("every key's partition was queried")));
         }
         Ok(())
     }
 
-    /// FLUSHDB or FLUSHALL.
+    /// Executes FLUSHDB or FLUSHALL on each partition independently.
     pub(super) async fn flush_each(&mut self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
         let count = self.router().node().partitions.count();
         let all: Vec<_> = ask_all(self.session, self.parts(0..count, record, request)).collect().await;
@@ -56,7 +56,7 @@ impl Connection<'_> {
         };
         let (name, flushed) = (record.name.to_ascii_uppercase(), all.len() - failed.len());
         Err(format!(
-            "ERR {name} has emptied {flushed} of {count} partitions; send it again. Partition {first} says: {why}"
+            "ERR {name} flushed only {flushed} of {count} partitions; send it again. Partition {first} failed: {why}"
         )
         .into())
     }

@@ -1,5 +1,5 @@
-//! The units of a pipeline. Each partition gets one, all are asked at once, and the answers leave in the order of the requests.
-//! A unit stops when its answers are long; its rest is asked for when the client has taken those.
+//! Splits a pipeline into one batch per partition, sends the batches concurrently, and returns the responses in request
+//! order. A batch stops early if its responses are large, and resumes after the client has received them.
 
 use std::io;
 use std::sync::Arc;
@@ -20,26 +20,26 @@ use crate::server::resp::Session;
 use crate::server::resp::connection::{Connection, OUTPUT_BYTES_MAX};
 use crate::server::resp::hand_on::NO_LEADER;
 
-/// What one group is asked.
+/// The share of a pipeline that goes to one Raft group.
 pub(super) struct Part {
     group: Group,
-    /// The requests that have not run.
+    /// The requests that have not run yet.
     pub(super) unit: Unit,
-    /// What the client has not got yet.
+    /// The responses that have not been passed to the client yet.
     pub(super) done: Done,
     /// The client's account in the response budget.
     account: Arc<Account>,
 }
 
-/// Requests that were not sent yet.
+/// Routed requests that have not been sent yet.
 #[derive(Default)]
 pub(super) struct Pending {
     parts: Vec<Part>,
-    /// The part of each run of requests, and how many they are.
+    /// The original request order, as runs of (part index, request count).
     order: Vec<(usize, usize)>,
 }
 
-/// What a client is told of work without an answer.
+/// Converts an RPC failure into a Redis error.
 pub(super) fn failure(failed: Failed) -> Refusal {
     match failed {
         Failed::NoLeader => NO_LEADER.into(),
@@ -62,15 +62,15 @@ impl Part {
         }
     }
 
-    /// Runs the requests before it is their turn. A request with a large response is left for [`Part::ask`], so that a
-    /// pipeline does not hold one for each partition.
+    /// Runs the requests ahead of their turn. A request with a large response is left for [`Part::ask`], so that a
+    /// pipeline does not buffer a large response from every partition.
     async fn prefetch(&mut self, session: &Session) {
         if let Ok(done) = outbound::within(OUTPUT_BYTES_MAX + FREE_BYTES, self.run(session)).await {
             self.accept(done, session);
         }
     }
 
-    /// Asks until there is an answer to the next request.
+    /// Sends the remaining requests until the next response is available.
     pub(super) async fn ask(&mut self, session: &Session) {
         while self.done.answers.is_empty() {
             let (done, _claims) = self.account.bounded(async || self.run(session).await).await;
@@ -78,12 +78,9 @@ impl Part {
         }
     }
 
-    /// The answer to the next request.
-    ///
-    /// # Errors
-    /// It is a refusal.
+    /// Returns the response to the next request. An error response is returned as `Err`.
     pub(super) async fn answer(&mut self, session: &Session) -> Result<Bytes, Refusal> {
-        // Boxed: these callers are many, and none is in a hurry.
+        // Boxed to keep the futures of the many callers small. None of them is on a hot path.
         Box::pin(self.ask(session)).await;
         let answer = answers::take(&mut self.done.answers);
         answers::refusal(&answer).map_or(Ok(answer), |text| Err(text.into()))
@@ -91,7 +88,8 @@ impl Part {
 }
 
 impl Pending {
-    /// Whether a request for this group may run beside the others. A message must not overtake the writes before it.
+    /// Returns whether a request for this group may run concurrently with the pending ones. A PUBLISH must not overtake
+    /// earlier writes.
     pub(super) fn takes(&self, group: Group) -> bool {
         self.parts.first().is_none_or(|part| (part.group == Group::Nodes) == (group == Group::Nodes))
     }
@@ -110,19 +108,19 @@ impl Pending {
 }
 
 impl Connection<'_> {
-    /// Returns a part of this client without requests.
+    /// Creates an empty part for this client.
     pub(super) fn empty_part(&self, group: Group) -> Part {
         Part { group, unit: self.unit(), done: Done::default(), account: Arc::clone(self.account()) }
     }
 
-    /// A part with one request of this client.
+    /// Creates a part with a single request.
     pub(super) fn part(&self, group: Group, record: &Record, request: &Request<'_>) -> Part {
         let mut part = self.empty_part(group);
         part.unit.push(record, request);
         part
     }
 
-    /// Writes answers as a group has given them.
+    /// Appends responses from a partition to the output unchanged.
     pub(super) fn pass(&mut self, answers: Bytes) {
         if answers.len() < LARGE_BYTES {
             self.output.extend(&answers)
@@ -132,7 +130,7 @@ impl Connection<'_> {
         }
     }
 
-    /// Has all pending requests run, and answers them.
+    /// Executes all pending requests and writes their responses in order.
     pub(super) async fn answer_pending(&mut self, pending: &mut Pending) -> io::Result<()> {
         let (session, Pending { parts, order }) = (self.session, pending);
         if parts.len() > 1 {

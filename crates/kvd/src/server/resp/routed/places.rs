@@ -1,4 +1,4 @@
-//! The partition of a request, by the keys that it names. Owns the refusals of what needs several.
+//! Finds a request's partition from its keys, and rejects requests that cannot span partitions.
 
 use kvd_types::{Partitions, slot};
 use kvd_wire::resp::commands::{Action, Flags, Plan, Record};
@@ -7,20 +7,21 @@ use kvd_wire::resp::parse::Request;
 
 use crate::server::partitions::Partition;
 
-/// Redis' words, which some clients look for.
+/// Redis's exact error text, which some clients match.
 const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
-const ONE_TAG: &str = "Give the keys one {tag}, as in {user1}:name and {user1}:mail";
+const ONE_TAG: &str = "Give the keys the same {tag}, as in {user1}:name and {user1}:mail";
 
 pub(super) const NO_SWAP: &str =
-    "ERR SWAPDB is not available in a store with partitions; nothing was done. MOVE takes one key to another database";
+    "ERR SWAPDB is not available in a partitioned store; nothing was done. Use MOVE to move a key to another \
+     database";
 
-/// Where some keys are.
+/// The partitions that a set of keys belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// There is no key.
+    /// There are no keys.
     Nowhere,
-    /// `slot` is that of the first key.
+    /// All keys are in one partition. `slot` is the hash slot of the first key.
     One {
         partition: u16,
         slot: u16,
@@ -29,12 +30,12 @@ pub(super) enum Place {
 }
 
 impl Place {
-    /// Of the keys that a request names, or that its script declares.
+    /// Returns the placement of the keys that a request names or its script declares.
     pub(super) fn of(partitions: Partitions, record: &'static Record, request: &Request<'_>) -> Place {
         Place::Nowhere.with_request(partitions, record, request)
     }
 
-    /// With those keys too.
+    /// Returns the placement after adding a request's keys.
     pub(super) fn with_request(self, partitions: Partitions, record: &'static Record, request: &Request<'_>) -> Place {
         let add = |place: Place, key: &[u8]| place.with(partitions, key);
         if !record.flags.has(Flags::MOVABLE_KEYS) {
@@ -42,12 +43,12 @@ impl Place {
         }
         match record.plan(request) {
             Ok(Plan::Action(Action::Eval(eval))) => eval.keys().iter().copied().fold(self, add),
-            // Any partition refuses it.
+            // The request is invalid, so any partition can return its error.
             _ => self,
         }
     }
 
-    /// With one key more.
+    /// Returns the placement after adding a key.
     pub(super) fn with(self, partitions: Partitions, key: &[u8]) -> Place {
         let slot = slot(key);
         match self {
@@ -58,7 +59,7 @@ impl Place {
     }
 }
 
-/// The refusal of a command whose keys are in several partitions, where clients of Redis Cluster expect one.
+/// Returns the CROSSSLOT error that Redis Cluster clients expect for keys in several partitions.
 pub(super) fn crossing(record: &Record) -> Refusal {
     let name = if record.name == "exec" { "a transaction".to_owned() } else { record.name.to_ascii_uppercase() };
     format!(
@@ -68,13 +69,14 @@ pub(super) fn crossing(record: &Record) -> Refusal {
     .into()
 }
 
-/// Refuses a command that needs all keys, inside of MULTI or a script.
+/// Rejects commands that need the whole keyspace inside MULTI or a script.
 pub(super) fn check_inside(record: &Record, inside: &str) -> Result<(), Refusal> {
     let name = || record.name.to_ascii_uppercase();
     match record.name {
         "swapdb" => Err(NO_SWAP.into()),
         "keys" | "scan" | "dbsize" | "randomkey" | "flushdb" | "flushall" => Err(format!(
-            "ERR in a store with partitions, {inside} has only the keys that it names; nothing was done. Send {} by itself",
+            "ERR in a partitioned store, {inside} can only use the keys that it names; nothing was done. Send {} as \
+             a separate command",
             name()
         )
         .into()),
@@ -82,11 +84,8 @@ pub(super) fn check_inside(record: &Record, inside: &str) -> Result<(), Refusal>
     }
 }
 
-/// Whether a script may make this call: on the replica `own`, or on a node, where its attempt knows the keys. `has_keys`: the
-/// script has declared some.
-///
-/// # Errors
-/// The call needs another partition.
+/// Rejects a script's call if it needs another partition. `own` is the replica that runs the script, or `None` for a
+/// cross-partition script. `has_keys` says whether the script declared any keys.
 pub(in crate::server::resp) fn check_call(
     own: Option<Partition>,
     has_keys: bool,
@@ -95,12 +94,12 @@ pub(in crate::server::resp) fn check_call(
 ) -> Result<(), Refusal> {
     check_inside(record, "a script")?;
     if record.name == "info" {
-        return Err("ERR a script can't call INFO in a store with partitions; nothing was done".into());
+        return Err("ERR a script cannot call INFO in a partitioned store; nothing was done".into());
     }
     // A script without keys runs in any partition, so it would find a key only by chance.
     let is_elsewhere = |key: &&[u8]| own.is_some_and(|own| !has_keys || own.of.of(key) != own.number);
     let Some(key) = record.keys.of(request).find(is_elsewhere) else { return Ok(()) };
     let (key, why) =
-        (shown(key), if has_keys { "which is in another partition than its KEYS" } else { "and has no KEYS" });
+        (shown(key), if has_keys { "which is in a different partition from its KEYS" } else { "but has no KEYS" });
     Err(format!("ERR the script uses the key '{key}', {why}; nothing was done. Pass each key in KEYS").into())
 }

@@ -1,5 +1,5 @@
-//! The scripts that nodes know. A node knows those that its own clients have sent, and gives a text to a leader that lacks it.
-//! SCRIPT FLUSH and SCRIPT KILL go to all nodes.
+//! Script caching across nodes. A node caches the scripts that its own clients send, and passes the source to a leader
+//! that lacks it. SCRIPT FLUSH and SCRIPT KILL are broadcast to all nodes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::server::partitions::{Kind, Needs, Sessions, Work};
 use crate::server::resp::Scripts;
 use crate::server::resp::connection::Connection;
 
-/// What all nodes do with their scripts. The client's node has asked the door.
+/// A script command that is broadcast to all nodes. The client's node has already authorized it.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 #[cbor(index_only)]
@@ -29,7 +29,7 @@ pub(in crate::server) enum ScriptOrder {
 
 impl Work for ScriptOrder {
     const KIND: Kind = Kind::RespScripts;
-    /// Whether there was something to do.
+    /// Whether the command had any effect.
     type Done = bool;
 
     fn needs(&self) -> Needs {
@@ -44,31 +44,26 @@ impl Work for ScriptOrder {
     }
 }
 
-/// The SHA-1 that an EVALSHA names.
+/// Returns the SHA-1 argument if the request is an EVALSHA.
 pub(super) fn digest<'r>(request: &Request<'r>) -> Option<&'r [u8]> {
     let is_named = |name: &[u8]| request.get(0).eq_ignore_ascii_case(name);
     (is_named(b"evalsha") || is_named(b"evalsha_ro")).then(|| request.from(1).next())?
 }
 
-/// The known scripts among those that these requests name.
+/// Returns the source of each cached script that these requests refer to.
 pub(super) fn texts(known: &Scripts, requests: &Requests) -> Vec<ByteVec> {
     let digests: BTreeSet<_> = requests.iter().filter_map(|request| digest(&request)).collect();
     digests.into_iter().filter_map(|digest| known.get(digest)).map(|script| script.text().to_vec().into()).collect()
 }
 
-/// Makes scripts known that another node has taken.
-///
-/// # Errors
-/// This version of kvd does not take one of them.
+/// Caches scripts received from another node. Fails if this version rejects one of them.
 pub(super) fn adopt(known: &Scripts, texts: &[ByteVec]) -> Result<(), String> {
     texts.iter().try_for_each(|text| known.add(&Arc::new(Script::new(text)?), false))
 }
 
 impl Connection<'_> {
-    /// Makes the script known on this node that a request brings, if it brings one.
-    ///
-    /// # Errors
-    /// The client may not, or the text is no script.
+    /// Caches the script contained in a request, if any. Fails if the client is not authorized or the script is
+    /// invalid.
     pub(super) fn learn_of(&self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
         match record.name {
             "eval" | "eval_ro" => self.learn(request.get(1), false).map(drop),
@@ -77,7 +72,7 @@ impl Connection<'_> {
         }
     }
 
-    /// SCRIPT EXISTS.
+    /// Executes SCRIPT EXISTS.
     pub(super) fn tell_known(&mut self, digests: &[&[u8]]) -> Result<(), Refusal> {
         self.enter(&door::Request::Transaction)?;
         self.output.array(digests.len());
@@ -85,7 +80,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// SCRIPT FLUSH or SCRIPT KILL.
+    /// Broadcasts SCRIPT FLUSH or SCRIPT KILL to all nodes.
     pub(super) async fn order(&mut self, order: ScriptOrder) -> Result<(), Refusal> {
         let name = if order == ScriptOrder::Flush { "script flush" } else { "script kill" };
         self.enter(&door::Request::Control(name))?;
@@ -93,7 +88,7 @@ impl Connection<'_> {
         if answers.len() < nodes {
             let (name, reached) = (name.to_ascii_uppercase(), answers.len());
             return Err(
-                format!("ERR {name} has reached only {reached} of {nodes} nodes; the others don't answer").into()
+                format!("ERR {name} reached only {reached} of {nodes} nodes; the others did not respond").into()
             );
         }
         if !answers.iter().any(|(_, has_done)| *has_done) {

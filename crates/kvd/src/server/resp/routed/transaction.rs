@@ -1,5 +1,5 @@
-//! WATCH and EXEC on a node. The node keeps the queue and the versions, so a transaction outlasts a change of leader. At EXEC the
-//! partitions run what is about keys, and the node answers the rest in its place.
+//! WATCH and EXEC on a partitioned node. The node keeps the queue and the watched revisions, so a transaction survives
+//! a leader change. At EXEC, the partitions run the commands with keys, and the node fills in the other responses.
 
 use futures_util::future::try_join_all;
 use kvd_types::Check;
@@ -13,7 +13,8 @@ use crate::server::partitions::Group;
 use crate::server::resp::attempt::Drafted;
 use crate::server::resp::connection::{Connection, OUTPUT_BYTES_MAX};
 
-/// Whether the partition runs a queued command. It needs SELECT for the keys behind it, and keeps messages in order.
+/// Returns whether a queued command runs on the partition. This includes SELECT, which affects later keys, and PUBLISH,
+/// which must stay in order.
 fn is_for_partition(record: &Record) -> bool {
     record.keys.first != 0 || record.flags.has(Flags::MOVABLE_KEYS) || record.name == "select" || record.publishes()
 }
@@ -50,7 +51,7 @@ impl Connection<'_> {
             // It may have been queued while the node was loading.
             places::check_inside(record, "MULTI")?;
             place = place.with_request(partitions, record, &request);
-            // Before they run. A bad script is refused in its place among the answers.
+            // Cache scripts before they run. An invalid script reports its error later, in its own response.
             let _ = self.learn_of(record, &request);
         }
         let requests: Vec<_> = queue.queued().filter(|(record, _)| is_for_partition(record)).collect();
@@ -83,7 +84,7 @@ impl Connection<'_> {
             {
                 self.select(database);
             }
-            // The partition knows no subscribers.
+            // Use the subscriber count from publishing, because the partition has no subscribers.
             let counted =
                 (has_run && record.publishes()).then(|| published.get(&(record.name, request.value(1)))).flatten();
             self.pass(counted.cloned().unwrap_or(answer));
@@ -91,7 +92,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Has one partition run a transaction.
+    /// Runs a transaction on a single partition.
     async fn run_in(
         &self,
         partition: u16,
@@ -105,11 +106,11 @@ impl Connection<'_> {
         Ok(Drafted { checks_hold: answers::open(&mut answers).is_some(), answers, messages: part.done.messages })
     }
 
-    /// Answers a queued command that is not about keys. `told_bytes` counts such answers.
+    /// Executes a queued command that has no keys. `told_bytes` accumulates the size of such responses.
     async fn tell_beside(&mut self, record: &'static Record, request: &Request<'_>, told_bytes: &mut usize) {
         let action = match record.plan(request) {
             Ok(Plan::Action(action)) => action,
-            Ok(_) => unreachable!("a flush is not queued, and other commands of the store name keys"),
+            Ok(_) => unreachable!("flushes are not queued, and all other store commands have keys"),
             Err(refusal) => return self.output.error(&refusal),
         };
         let before = self.output.len();

@@ -1,5 +1,5 @@
-//! Requests of one client for one group, as work. A unit has all that they need of their connection, so any leader can run it.
-//! There a connection without a socket runs them, as it would those of a client.
+//! The RPC that carries one client's requests to one Raft group. A batch includes all the connection state that it
+//! needs, so any leader can execute it, using a connection without a socket.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -26,7 +26,7 @@ use crate::server::resp::login::Login;
 use crate::server::resp::pushes::News;
 use crate::server::timeouts::ConnectionTimer;
 
-/// Requests that run in order.
+/// A batch of RESP requests that run in order.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Unit {
@@ -38,23 +38,24 @@ pub(in crate::server) struct Unit {
     is_resp3: bool,
     #[n(3)]
     freshness: Freshness,
-    /// Some request may change something.
+    /// Whether any of the requests may write.
     #[n(4)]
     may_write: bool,
     #[cbor(n(5), with = "requests")]
     pub(super) requests: Requests,
-    /// With these, the requests are a transaction, and have one answer.
+    /// The watched keys. If set, the requests form a transaction with a single response.
     #[n(6)]
     pub(super) watched: Option<Vec<Version>>,
-    /// The texts for its EVALSHAs. Without them it stops before a script that the replica doesn't know.
+    /// The script sources for EVALSHA. If `None`, execution stops before the first script that the replica has not
+    /// cached.
     #[n(7)]
     pub(super) scripts: Option<Vec<ByteVec>>,
-    /// None for all keys.
+    /// The keys to latch. `None` means the whole partition.
     #[n(8)]
     footprint: Option<Footprint>,
 }
 
-/// As [`Reads`], without a revision.
+/// The wire form of [`Reads`], without the revision.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 #[cbor(index_only)]
@@ -67,18 +68,18 @@ enum Freshness {
     Local,
 }
 
-/// A watched key.
+/// A watched key and its revision.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct Version {
     #[n(0)]
     key: SentKey,
-    /// None if it was absent.
+    /// `None` if the key did not exist.
     #[n(1)]
     revision: Option<u64>,
 }
 
-/// What is published after a commit.
+/// A pub/sub message to publish after a commit.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server::resp) struct Message {
@@ -101,16 +102,16 @@ impl Message {
     }
 }
 
-/// What a unit has come to.
+/// The result of executing a batch.
 #[derive(Default, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Done {
-    /// How many requests have run, from the first one on.
+    /// The number of requests that ran, counted from the start of the batch.
     #[n(0)]
     pub(super) count: usize,
     #[cbor(n(1), with = "bytes")]
     pub(super) answers: Bytes,
-    /// What a WATCH has found.
+    /// The key revisions recorded by WATCH.
     #[n(2)]
     pub(super) watched: Vec<Version>,
     #[n(3)]
@@ -132,7 +133,7 @@ impl Version {
 }
 
 impl Connection<'_> {
-    /// A unit of this client, without requests.
+    /// Creates an empty batch with this connection's state.
     pub(super) fn unit(&self) -> Unit {
         Unit {
             who: Who::of(&self.login.principal),
@@ -152,7 +153,7 @@ impl Connection<'_> {
     }
 }
 
-/// Whether it reads keys that it names. Only such a read may be old.
+/// Returns whether a command only reads keys that it names. Only such reads may return stale data.
 pub(super) fn is_plain_read(record: &Record) -> bool {
     record.flags.has(Flags::READ) && record.keys.first != 0
 }
@@ -169,7 +170,7 @@ impl Unit {
         self.requests.share(request);
     }
 
-    /// Makes its requests a transaction.
+    /// Turns the batch into a transaction with these preconditions.
     pub(super) fn set_watched(&mut self, checks: Vec<Check<'static>>) {
         self.footprint
             .iter_mut()
@@ -177,13 +178,13 @@ impl Unit {
         (self.watched, self.freshness) = (Some(checks.into_iter().map(Version::of).collect()), Freshness::Linearizable);
     }
 
-    /// The outcome where the first `count` requests are refused.
+    /// Returns a result in which the first `count` requests fail with this error.
     pub(super) fn refused(&self, count: usize, text: &str) -> Done {
         let answers = format!("-{text}\r\n").repeat(if self.watched.is_some() { 1 } else { count });
         Done { count, answers: answers.into(), ..Done::default() }
     }
 
-    /// Returns how many requests have run.
+    /// Executes the batch on `connection`, and returns how many requests ran.
     async fn run_on(&self, connection: &mut Connection<'_>) -> usize {
         if self.requests.iter().any(|request| connection.waits_for_time(&request)) {
             connection.session.executor.has_time().await;
@@ -192,14 +193,15 @@ impl Unit {
         let may_run = |request: Request<'_>| {
             self.scripts.is_some() || scripts::digest(&request).is_none_or(|digest| known.has(digest))
         };
-        // Reads claim the exact size afterwards.
+        // Only writes need an estimate. Reads reserve their exact response size afterwards.
         let mut sizes = self.may_write.then(|| connection.sizes(usize::MAX));
         let mut estimate = |request: Request<'_>| sizes.as_mut().map_or(0, |sizes| sizes.of(&request));
         let Some(watched) = &self.watched else {
             let is_admitted = |request: Request<'_>| may_run(request) && outbound::admit(estimate(request));
             let count = connection.run_some(&self.requests, is_admitted).await;
             if count > 0 {
-                // These requests must not run again. The refused one is the first of the next call.
+                // The requests that ran must not be retried, so report success. The rejected request starts the next
+                // call.
                 outbound::take_refusal();
             }
             return count;
@@ -212,7 +214,7 @@ impl Unit {
                 let checks = watched.iter().map(Version::check).collect();
                 Box::pin(connection.run_queued(&records, &self.requests, checks, None)).await;
             }
-            // The other node runs a newer version.
+            // The sender runs a newer version, with a command that this version does not know.
             Err(refusal) => connection.abort_exec(&refusal),
         }
         self.requests.len()
@@ -226,7 +228,7 @@ impl Work for Unit {
     fn needs(&self) -> Needs {
         match self.freshness {
             Freshness::Local => Needs::Any,
-            // KEYS, SCAN, DBSIZE, RANDOMKEY and WAIT.
+            // These are KEYS, SCAN, DBSIZE, RANDOMKEY and WAIT.
             _ if !self.may_write && self.footprint == Some(Footprint::NONE) => Needs::LeaderAfterHolds,
             _ => Needs::Leader,
         }
@@ -286,7 +288,7 @@ impl Work for Unit {
             Err(_) => return None,
         }
         if session.shared.partition.is_none() {
-            // The subscribers are here.
+            // This is the leader of the node group, which serves all subscribers.
             Box::pin(connection.release(true)).await;
         }
         let messages = connection.outbox.drain(..).filter_map(|(news, _)| match news {
@@ -303,7 +305,7 @@ impl Work for Unit {
     }
 }
 
-/// A database in CBOR: its number.
+/// Encodes a database in CBOR as its number.
 mod database {
     use kvd_types::Database;
     use minicbor::encode::{Error, Write};
@@ -314,11 +316,11 @@ mod database {
     }
 
     pub(super) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Database, minicbor::decode::Error> {
-        Database::new(from.u8()?).ok_or_else(|| minicbor::decode::Error::message("there is no such database"))
+        Database::new(from.u8()?).ok_or_else(|| minicbor::decode::Error::message("database number is out of range"))
     }
 }
 
-/// Requests in CBOR: an array of the arguments for each.
+/// Encodes each request in CBOR as an array of its arguments.
 mod requests {
     use kvd_wire::resp::parse::Requests;
     use minicbor::encode::{Error, Write};
@@ -334,7 +336,7 @@ mod requests {
 
     pub(super) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Requests, minicbor::decode::Error> {
         let (mut arguments, mut ends, mut requests) = (Vec::new(), Vec::new(), Requests::default());
-        let malformed = || minicbor::decode::Error::message("requests are arrays of arguments");
+        let malformed = || minicbor::decode::Error::message("expected an array of arguments for each request");
         for _ in 0..from.array()?.ok_or_else(malformed)? {
             for _ in 0..from.array()?.filter(|len| *len > 0).ok_or_else(malformed)? {
                 arguments.push(from.bytes()?);

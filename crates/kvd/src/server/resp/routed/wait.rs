@@ -19,7 +19,7 @@ use crate::server::resp::wait::Deadline;
 #[derive(Default)]
 pub(in crate::server::resp) struct Written {
     partitions: BTreeSet<u16>,
-    /// A write was not limited to one partition.
+    /// Whether any write was not limited to one partition.
     is_anywhere: bool,
 }
 
@@ -33,8 +33,8 @@ impl Written {
 }
 
 impl Connection<'_> {
-    /// # Errors
-    /// The client is gone. The inner error is the reply if a partition could not be asked.
+    /// Executes WAIT across partitions. The outer error is an I/O failure, and the inner error is the reply if a
+    /// partition could not be queried.
     pub(super) async fn wait_routed(&mut self, record: &Record, wait: Wait) -> io::Result<Result<(), Refusal>> {
         let deadline = Deadline::of(wait);
         self.send().await?;

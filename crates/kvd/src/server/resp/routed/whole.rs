@@ -1,4 +1,5 @@
-//! Walks and counts of all keys. Each partition answers at a moment of its own, and this file makes one answer of theirs.
+//! Scans and counts over all partitions. Each partition is read at a different time, so the merged result is not a
+//! consistent snapshot.
 
 use std::collections::BTreeMap;
 
@@ -16,21 +17,22 @@ use crate::server::resp::Session;
 use crate::server::resp::connection::Connection;
 use crate::server::resp::cursors;
 
-/// Partitions that are asked at one time. It bounds the memory of their answers.
+/// The maximum number of partitions that are queried concurrently. It bounds the memory used by responses.
 const AT_ONCE: usize = 16;
 
-/// What a key or a value takes in an answer beside its bytes, at most.
+/// The maximum RESP framing overhead of one key or value, in bytes.
 const FRAME_BYTES: usize = 16;
 
-pub(super) const OTHER_SHAPE: &str = "ERR a partition has answered in a shape that this version of kvd does not know";
+pub(super) const OTHER_SHAPE: &str = "ERR a partition returned a response format that this version of kvd does not \
+     support";
 
-/// The answer of each part, in their order.
+/// Sends all parts, and returns their responses in order.
 pub(super) fn ask_all(session: &Session, parts: Vec<Part>) -> impl Stream<Item = Result<Bytes, Refusal>> + Unpin {
     stream::iter(parts).map(move |mut part| async move { part.answer(session).await }).buffered(AT_ONCE)
 }
 
 impl Connection<'_> {
-    /// The same request for each of these partitions.
+    /// Creates a part with the same request for each of these partitions.
     pub(super) fn parts(
         &self,
         partitions: impl IntoIterator<Item = u16>,
@@ -40,7 +42,7 @@ impl Connection<'_> {
         partitions.into_iter().map(|partition| self.part(Group::Partition(partition), record, request)).collect()
     }
 
-    /// A request whose arguments are all keys, split by their partitions.
+    /// Splits a request whose arguments are all keys into one part per partition.
     pub(super) fn split(&self, record: &Record, request: &Request<'_>) -> BTreeMap<u16, Part> {
         let (partitions, mut asked) = (self.router().node().partitions, BTreeMap::new());
         for key in request.from(1) {
@@ -52,7 +54,7 @@ impl Connection<'_> {
         asked.into_iter().map(part).collect()
     }
 
-    /// Answers with the sum of numbers.
+    /// Writes the sum of the parts' integer responses.
     pub(super) async fn add_up(&mut self, parts: Vec<Part>) -> Result<(), Refusal> {
         let (mut all, mut sum) = (ask_all(self.session, parts), 0);
         while let Some(answer) = all.next().await {
@@ -62,7 +64,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// The things of arrays, and how many they are together.
+    /// Collects the parts' array responses. Returns each array's encoded elements, and the total element count.
     pub(super) async fn gather(&self, parts: Vec<Part>) -> Result<(Vec<Bytes>, usize), Refusal> {
         let (mut all, mut arrays, mut count, mut bytes) = (ask_all(self.session, parts), Vec::new(), 0, 0);
         while let Some(answer) = all.next().await {
@@ -76,12 +78,12 @@ impl Connection<'_> {
         Ok((arrays, count))
     }
 
-    /// DBSIZE.
+    /// Executes DBSIZE.
     pub(super) async fn count_all(&mut self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
         self.add_up(self.parts(self.covered(), record, request)).await
     }
 
-    /// KEYS.
+    /// Executes KEYS.
     pub(super) async fn all_keys(&mut self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
         let (arrays, count) = self.gather(self.parts(self.covered(), record, request)).await?;
         self.output.array(count);
@@ -89,9 +91,10 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// RANDOMKEY.
+    /// Executes RANDOMKEY.
     pub(super) async fn any_key(&mut self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
-        let random = getrandom::u32().map_err(|error| format!("ERR the system gives no random numbers: {error}"))?;
+        let random = getrandom::u32().map_err(|error| format!("ERR cannot get random numbers from the operating \
+             system: {error}"))?;
         let mut partitions = self.covered();
         let first = random as usize % partitions.len().max(1);
         partitions.rotate_left(first);
@@ -106,7 +109,8 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// SCAN. It goes on into the next partitions until it has enough keys, so a small store takes few calls.
+    /// Executes SCAN. It continues into the next partitions until it has enough keys, so that a small store needs few
+    /// calls.
     pub(super) async fn scan_all(
         &mut self,
         record: &Record,
@@ -143,7 +147,7 @@ impl Connection<'_> {
     }
 }
 
-/// An answer to SCAN: its cursor, how many keys it has, and those.
+/// Parses a SCAN response into its cursor, its key count and the encoded keys.
 fn read_page(mut answer: Bytes) -> Option<(u64, usize, Bytes)> {
     answers::open(&mut answer)?;
     let cursor = str::from_utf8(answers::bulk(&answers::take(&mut answer))?).ok()?.parse().ok()?;

@@ -1,5 +1,6 @@
-//! The transactions that were opened on this node: the parts of each, and for a while what its commit came to.
-//! What a transaction reads and writes is kept by their leaders.
+//! The table of transactions opened on this node. It records each transaction's subtransactions (its "parts", one per
+//! partition), and keeps commit outcomes for a while so that a commit can be retried. The partition leaders hold the
+//! reads and writes.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,16 +15,16 @@ use super::Placed;
 use super::sent::SentId;
 use crate::server::transactions::{Name, OUTCOME_KEPT};
 
-/// Most bytes of outcomes that are kept; above it the oldest go sooner.
+/// The memory limit for retained commit outcomes. Above it, the oldest are discarded early.
 const OUTCOME_BYTES_MAX: usize = 16 << 20;
 
-/// What an outcome takes beside its keys, in bytes.
+/// The memory overhead of an outcome in bytes, excluding its keys.
 const OVERHEAD_BYTES: usize = 256;
 
-/// What a commit came to.
+/// The result of a commit.
 pub(super) type Outcome = Result<Revision, Problem>;
 
-/// All of a node.
+/// A node's open transactions and recent commit outcomes.
 #[derive(Default)]
 pub(in crate::server) struct Bindings(Mutex<Table>);
 
@@ -31,7 +32,7 @@ pub(in crate::server) struct Bindings(Mutex<Table>);
 struct Table {
     open: HashMap<Name, Binding>,
     outcomes: HashMap<Name, Outcome>,
-    /// When each outcome came about, the oldest first.
+    /// When each outcome was recorded, oldest first.
     ended: VecDeque<(Instant, Name)>,
     outcome_bytes: usize,
 }
@@ -40,35 +41,32 @@ struct Table {
 #[derive(Clone)]
 pub(super) struct Binding {
     pub(super) mode: Mode,
-    /// The only one that its requests may name; none for any.
+    /// The only database that the transaction may use, or `None` if it may use any.
     pub(super) database: Option<Database>,
-    /// None before its first key.
+    /// The first key used and its partition. `None` until a key is used.
     pub(super) first: Option<Placed>,
-    /// Its name at each partition's leader, which no client learns.
+    /// The subtransaction ID on each partition's leader. Clients never see these IDs.
     pub(super) parts: Parts<SentId>,
-    /// Its parts are being taken for a commit.
+    /// Whether a cross-partition commit is collecting the subtransactions.
     is_committing: bool,
-    /// The batch that is writing to its parts. A commit now would take only some of those writes.
+    /// The batch that is currently writing to the subtransactions. A commit now would include only some of its writes.
     batch: Option<u64>,
-    /// When all its parts were last told that it is in use.
+    /// When a keepalive was last sent to all subtransactions.
     touched: Instant,
     begun: Instant,
     used: Instant,
 }
 
-/// What is left to do for a commit or a rollback.
+/// The work that remains for a commit or rollback.
 pub(super) enum Ending {
-    /// Nothing.
+    /// The transaction has already ended with this outcome.
     Ended(Outcome),
-    /// These parts have to do it.
+    /// These subtransactions must be committed or rolled back.
     At(Parts<SentId>),
 }
 
 impl Bindings {
-    /// Opens one.
-    ///
-    /// # Errors
-    /// As many are open as there may be.
+    /// Opens a transaction. Fails if the limit on open transactions is reached.
     pub(super) fn begin(
         &self,
         name: Name,
@@ -91,10 +89,8 @@ impl Bindings {
         Ok(())
     }
 
-    /// A request uses one. A part that was `begun` becomes its own if it may have one there, and has none.
-    ///
-    /// # Errors
-    /// It is not open.
+    /// Marks a transaction as used and returns its state, or fails if it is not open. Adds the subtransaction `begun`,
+    /// unless the transaction cannot grow or already has one in that partition.
     pub(super) fn used(
         &self,
         name: Name,
@@ -110,10 +106,8 @@ impl Bindings {
         Ok(binding.clone())
     }
 
-    /// The batch with this number begins to write, or has written to all parts.
-    ///
-    /// # Errors
-    /// It is not open, or another batch is writing.
+    /// Records that a batch has started or finished writing. Fails if the transaction is not open or another batch is
+    /// writing.
     pub(super) fn set_writing(
         &self,
         name: Name,
@@ -129,7 +123,8 @@ impl Bindings {
         Ok(())
     }
 
-    /// Whether its parts must be told now that it is in use. A request reaches only some of them.
+    /// Returns whether to send a keepalive to all subtransactions now. They need one because a request reaches only
+    /// some of them.
     pub(super) fn is_to_touch(&self, name: Name, limits: &Limits) -> bool {
         let (mut table, now) = (self.table(), Instant::now());
         let is_due =
@@ -137,10 +132,8 @@ impl Bindings {
         table.open.get_mut(&name).filter(is_due).map(|binding| binding.touched = now).is_some()
     }
 
-    /// Begins to end one. One without a key ends here.
-    ///
-    /// # Errors
-    /// It is not open, nor is this a commit that is repeated.
+    /// Starts a commit or rollback. A transaction that has used no key ends immediately. Fails if the transaction is
+    /// not open, unless this repeats an earlier commit.
     pub(super) fn end(&self, name: Name, commits: bool, limits: &Limits) -> Result<Ending, Problem> {
         let mut table = self.table();
         if let Some(outcome) = table.outcomes.get(&name).filter(|_| commits) {
@@ -148,8 +141,8 @@ impl Bindings {
         }
         let binding = table.used(name, limits)?;
         if commits && binding.batch.is_some() {
-            let detail = "a batch of this transaction is under way, or was broken off; wait for its answer, or give the \
-                          transaction up";
+            let detail = "a batch in this transaction is still running or was interrupted; wait for its response, \
+                 or roll back the transaction";
             return Err(Problem::transaction_busy().with_detail(detail));
         }
         if !binding.parts.is_empty() {
@@ -161,12 +154,13 @@ impl Bindings {
         Ok(Ending::Ended(outcome))
     }
 
-    /// One has ended in its partition, by a commit with this outcome or otherwise.
+    /// Closes a transaction, and retains its commit outcome if there is one.
     pub(super) fn ended(&self, name: Name, outcome: Option<Outcome>) {
         self.table().ended(name, outcome);
     }
 
-    /// Forgets those that were left alone or open for too long, and old outcomes. Their partitions do the same.
+    /// Removes transactions that have been idle or open for too long, and old outcomes. The partitions expire their
+    /// subtransactions independently.
     pub(in crate::server) fn sweep(&self, limits: &Limits, now: Instant) {
         let mut table = self.table();
         table.open.retain(|_, binding| !binding.is_overdue(limits, now));
@@ -176,13 +170,14 @@ impl Bindings {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        // What is guarded is whole between any two statements.
+        // Ignore poisoning, because the table is consistent between any two statements.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Binding {
-    /// Parts begin at different moments. Only a commit that checks all reads makes one moment of them.
+    /// Returns whether the transaction may extend to another partition. Subtransactions start at different times, so
+    /// only a read-write transaction, whose commit validates all reads, can span several.
     pub(super) fn may_grow(&self) -> bool {
         self.mode == Mode::ReadWrite || self.parts.is_empty()
     }
@@ -236,7 +231,7 @@ mod tests {
     use crate::server::door::Owner;
 
     #[test]
-    fn no_commit_comes_between_the_writes_of_a_batch() {
+    fn commit_is_rejected_while_a_batch_writes() {
         let (bindings, limits) = (Bindings::default(), Limits::DEFAULT);
         let name = Name { id: TransactionId(1), owner: Owner::default() };
         bindings.begin(name, Mode::ReadWrite, None, &limits).unwrap();
@@ -247,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn open_transactions_and_outcomes_are_bounded_and_forgotten() {
+    fn open_transactions_and_outcomes_are_bounded_and_expire() {
         let (bindings, limits) = (Bindings::default(), Limits { transactions_max: 1, ..Limits::DEFAULT });
         let name = |number| Name { id: TransactionId(number), owner: Owner::default() };
         let begin = |number| bindings.begin(name(number), Mode::ReadWrite, None, &limits);
@@ -255,11 +250,11 @@ mod tests {
         begin(0).unwrap();
         assert_eq!(begin(1), Err(Error::TooManyTransactions { max: 1 }));
         bindings.sweep(&limits, Instant::now() + 2 * limits.transaction_idle_timeout);
-        assert!(!commits(0), "it was left alone");
+        assert!(!commits(0), "the idle transaction should have expired");
 
         let last = (OUTCOME_BYTES_MAX / OVERHEAD_BYTES + 1) as u128;
         assert!((1..=last).all(|number| begin(number).is_ok() && commits(number)));
-        assert_eq!([1, 2, last].map(commits), [false, true, true], "the oldest outcome has made room");
+        assert_eq!([1, 2, last].map(commits), [false, true, true], "the oldest outcome should have been evicted");
         bindings.sweep(&limits, Instant::now() + 2 * OUTCOME_KEPT);
         assert!(!commits(last));
     }

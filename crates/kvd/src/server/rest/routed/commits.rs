@@ -1,5 +1,5 @@
-//! The next commits of one partition, for a watch. A replica keeps nothing of the watch between two questions, and all replicas
-//! have the same commits. So any of them can answer the next question.
+//! Long-polls one partition's commits for a watch. A replica keeps no state between polls, and all replicas have the
+//! same commits, so any replica can serve the next poll.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -24,16 +24,16 @@ use crate::server::execute::LONG_WORK_BYTES;
 use crate::server::outbound;
 use crate::server::partitions::{Kind, Needs, Sessions, Work};
 
-/// How long a question waits for commits. A node that stops waits as long for its answer.
+/// How long a poll waits for commits. A stopping node may wait this long for the response.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// Bytes of events from which on an answer takes no more commits.
+/// The response size in bytes at which no more commits are added.
 const ANSWER_BYTES: usize = 64 << 10;
 
-/// Commits that are looked at before others have their turn.
+/// The number of commits processed before yielding to other tasks.
 const COMMITS_AT_ONCE: usize = 64;
 
-/// Asks the leader for the newest revision.
+/// Asks the leader for the latest revision.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Newest;
@@ -48,25 +48,25 @@ pub(in crate::server) struct Commits {
     pub(super) after: u64,
     #[n(2)]
     pub(super) key: SentKey,
-    /// Whether all keys are watched that begin with `key`.
+    /// Whether `key` is a prefix rather than a single key.
     #[n(3)]
     pub(super) is_prefix: bool,
-    /// Values always in base64.
+    /// Whether values are always encoded in base64.
     #[n(4)]
     pub(super) base64: bool,
-    /// Whether the answer waits a while for something to show.
+    /// Whether to wait for new events if there are none yet.
     #[n(5)]
     pub(super) waits: bool,
 }
 
-/// What a replica has.
+/// The result of a poll.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) enum Polled {
-    /// The events without their ids, each with its revision; and the newest commit that was looked at.
+    /// The events, each with its revision but without an event ID, and the last revision that was examined.
     #[n(0)]
     Events(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64),
-    /// The next commit is not kept. This is the oldest that is.
+    /// The next commit is no longer retained. Contains the oldest revision that is.
     #[n(1)]
     Gone(#[n(0)] u64),
 }
@@ -102,7 +102,7 @@ impl Work for Commits {
         };
         let engine = judged(&shared, &Request::Watch(&self.filter())).ok()?.loaded()?;
         let (member, after) = (shared.member()?, Revision(self.after));
-        // It may be cut off, and would show nothing for ever.
+        // A replica without a leader may be isolated and never see new commits, so let another replica serve the poll.
         if self.waits && member.leader() == Leader::Unknown {
             return None;
         }
@@ -117,7 +117,7 @@ impl Work for Commits {
         let (mut events, mut bytes) = (Vec::new(), 0);
         while let Ok(commits) = timeout_at(until, poll_fn(|context| watch.poll_commits(context, COMMITS_AT_ONCE))).await
         {
-            // The next question is told what is gone.
+            // The next poll reports the missing commits.
             let Ok(commits) = commits else { break };
             // The replica is closed.
             if commits.is_empty() {
@@ -157,7 +157,7 @@ impl Commits {
         if self.is_prefix { Filter::Prefix(self.key.0.borrow()) } else { Filter::Key(self.key.0.borrow()) }
     }
 
-    /// What the watch shows of a commit; empty for nothing.
+    /// Formats a commit as a watch event. Returns an empty buffer if no change matches the filter.
     fn event(&self, commit: &Change, epoch: Epoch) -> Vec<u8> {
         let filter = self.filter();
         let etag = Etag { epoch, revision: commit.revision() };

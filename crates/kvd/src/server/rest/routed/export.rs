@@ -1,5 +1,5 @@
-//! An export of all partitions, as of one moment: all keys are held while its parts begin. A sorted one merges them; any
-//! other goes partition by partition.
+//! Exports a consistent snapshot of all partitions, by locking all keys while each partition opens its view. A sorted
+//! export merges the partitions, and an unsorted export reads them one after another.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -30,20 +30,20 @@ use crate::server::export::enter;
 use crate::server::partitions::{Router, Who};
 use crate::server::rest::session::{Outgoing, Session};
 
-/// Bytes of records that are asked for at once, of all partitions that are merged together.
+/// The bytes of records requested at a time, divided among the partitions being merged.
 const RECORDS_BYTES: usize = 2 << 20;
 
-/// Bytes from which on text is handed to the client.
+/// The buffer size in bytes at which output is sent to the client.
 const FRAME_BYTES: usize = 256 << 10;
 
-/// The parts of an export that are still open, by partition.
+/// The per-partition exports that are still open.
 struct Parts {
     router: Rc<Router>,
     open: RefCell<BTreeMap<u16, SentId>>,
 }
 
 impl Session {
-    /// Answers an export. What can be refused is refused before it begins.
+    /// Serves an export. Errors are detected before streaming starts wherever possible.
     pub(super) async fn export_all(
         &self,
         export: Export<'_>,
@@ -100,7 +100,8 @@ impl Session {
 }
 
 impl Parts {
-    /// Opens a part in each partition, in place of those of an earlier try. Returns their revisions, and the databases with keys.
+    /// Opens the export in each partition, replacing those from an earlier attempt. Returns their revisions and the
+    /// non-empty databases.
     async fn open(&self, partitions: Range<u16>, open: &OpenExport) -> Result<(Revisions, Databases), Problem> {
         self.hold(false).await;
         self.open.borrow_mut().clear();
@@ -119,7 +120,7 @@ impl Parts {
         failure.map_or(Ok((revisions, used)), Err)
     }
 
-    /// Writes the export, and tells each part once in a `period` that it is still needed.
+    /// Streams the export, and sends each partition a keepalive once per `period`.
     async fn serve(self, export: Export<'static>, revision: Revision, writer: Writer, period: Duration) {
         let holding = async {
             let mut times = interval_at(Instant::now() + period, period);
@@ -147,7 +148,7 @@ impl Parts {
             let bytes = RECORDS_BYTES / merged.len();
             let firsts = join_all(merged.iter().map(|partition| self.next(*partition, bytes))).await;
             let mut sources = firsts.into_iter().collect::<Result<Vec<_>, _>>()?;
-            // The next record of each source, the least first.
+            // A min-heap with the next record of each partition.
             let heads = sources.iter_mut().enumerate().filter_map(|(at, source)| Some(Reverse((source.next()?, at))));
             let mut heads: BinaryHeap<Reverse<(Record, usize)>> = heads.collect();
             while let Some(Reverse(((_, record), at))) = heads.pop() {
@@ -155,7 +156,8 @@ impl Parts {
                 if to.len() >= FRAME_BYTES {
                     writer.write(std::mem::take(&mut to)).await;
                 }
-                // Looked at between two questions: a part that is being read can't be ended.
+                // Check for a disconnect only between requests, because a partition's export cannot be closed while it
+                // is being read.
                 if writer.has_left() {
                     return Ok(());
                 }
@@ -170,7 +172,7 @@ impl Parts {
         Ok(())
     }
 
-    /// The next records of a partition; none after the last.
+    /// Fetches the next records of a partition. Returns none once the partition is exhausted.
     async fn next(&self, partition: u16, bytes: usize) -> Result<std::vec::IntoIter<Record>, Problem> {
         let Some(id) = self.open.borrow().get(&partition).copied() else { return Ok(Vec::new().into_iter()) };
         let (records, is_last) = ask(&self.router, partition, &Records(id, bytes)).await?;
@@ -180,11 +182,12 @@ impl Parts {
         Ok(records.into_iter())
     }
 
-    /// Tells the open parts whether they are needed. One that is not reached ends by itself, and its next read says so.
+    /// Keeps the open per-partition exports alive, or closes them if `is_needed` is false. An unreachable one times
+    /// out, and its next read fails.
     async fn hold(&self, is_needed: bool) {
         let hold = async |(partition, id)| {
             if let Err(problem) = ask(&self.router, partition, &HoldExport { id, is_needed }).await {
-                debug!(partition, "a part of an export was not reached: {}", problem.detail());
+                debug!(partition, "cannot reach a partition of an export: {}", problem.detail());
             }
         };
         let open = self.open.borrow().clone();

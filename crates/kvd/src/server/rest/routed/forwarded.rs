@@ -1,4 +1,5 @@
-//! A request that one partition answers. The replica reads it again, and answers as a server without partitions does.
+//! Forwards a single-partition REST request. The replica parses it again and serves it as an unpartitioned server
+//! would.
 
 use std::rc::Rc;
 
@@ -24,11 +25,11 @@ use crate::server::partitions::{Group, Kind, Needs, Router, Sessions, Who, Work}
 
 const CBOR: HeaderValue = HeaderValue::from_static(Format::Cbor.content_type());
 
-/// A request for a replica.
+/// An HTTP request forwarded to a replica.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Forwarded {
-    /// None in a transaction: the node that sends it has judged the rights.
+    /// The client's identity. `None` inside a transaction, where the sending node has already checked permissions.
     #[n(0)]
     pub(super) who: Option<Who>,
     #[cbor(n(1), with = "text")]
@@ -41,15 +42,15 @@ pub(in crate::server) struct Forwarded {
     body: Bytes,
     #[n(5)]
     manner: Manner,
-    /// None from a version that did not know holds.
+    /// The keys to latch. `None` if the sender's version predates prepared locks.
     #[n(6)]
     pub(super) footprint: Option<Footprint>,
-    /// In a transaction: the client, whose token must still be known.
+    /// The client's identity inside a transaction, used to check that its token is still valid.
     #[n(7)]
     pub(super) sender: Option<Who>,
 }
 
-/// What the router has to know of a request.
+/// The kind of access that a request needs, which determines how it is routed.
 #[derive(Clone, Copy, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 #[cbor(index_only)]
@@ -60,12 +61,12 @@ pub(super) enum Manner {
     LocalRead,
     #[n(2)]
     Write,
-    /// It opens a transaction.
+    /// The request opens a transaction.
     #[n(3)]
     Begin,
 }
 
-/// The answer of a replica.
+/// A replica's HTTP response.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Answered {
@@ -77,7 +78,7 @@ pub(in crate::server) struct Answered {
     body: Bytes,
 }
 
-/// Names and values in turn.
+/// HTTP headers, encoded as a CBOR map.
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct Headers(pub(super) HeaderMap);
 
@@ -101,7 +102,7 @@ impl Manner {
 }
 
 impl Forwarded {
-    /// A client's request, with the headers that say what is to be done. Its token stays on this node.
+    /// Wraps a client's request, keeping only the headers that affect its meaning. The client's token is not forwarded.
     pub(super) fn of(head: &Parts, body: Bytes, manner: Manner, footprint: Footprint) -> Forwarded {
         let matters = |name: &str| {
             matches!(name, "accept" | "content-type" | "prefer" | "range")
@@ -122,19 +123,18 @@ impl Forwarded {
         }
     }
 
-    /// A request of this node. Its body is CBOR.
+    /// Creates a request that originates on this node, with a CBOR body.
     pub(super) fn own(method: Method, url: String, body: Vec<u8>, manner: Manner) -> Forwarded {
-        let uri = url.try_into().expect("this node has written the URL");
+        let uri = url.try_into().expect("this node built a valid URL");
         let headers = Headers(HeaderMap::from_iter([(CONTENT_TYPE, CBOR)]));
-        // A begin pins all keys, and only the leader knows those of a commit. A rollback needs none.
+        // Latch the whole partition for a begin, which pins all keys, and for a commit, whose keys only the leader
+        // knows. A rollback needs no latch.
         let footprint = Some(if method == Method::DELETE { Footprint::NONE } else { Footprint::Whole });
         Forwarded { who: None, method, uri, headers, body: body.into(), manner, footprint, sender: None }
     }
 
-    /// Returns the answer of a partition as it is, a refusal too.
-    ///
-    /// # Errors
-    /// There is none.
+    /// Sends the request and returns the partition's response unchanged, even an error response. Fails only if there is
+    /// no response.
     pub(super) async fn send(&self, router: &Rc<Router>, partition: u16) -> Result<Response<Bytes>, Problem> {
         let answered = router.ask(Group::Partition(partition), self).await;
         let Answered { status, headers, body } = answered.map_err(|failed| unanswered(partition, failed))?;
@@ -143,10 +143,7 @@ impl Forwarded {
         Ok(response)
     }
 
-    /// The same for an answer that this node reads: returns its body, which is CBOR.
-    ///
-    /// # Errors
-    /// There is none, or it is a refusal.
+    /// Sends the request and returns the CBOR response body. An error response is returned as `Err`.
     pub(super) async fn fetch(mut self, router: &Rc<Router>, partition: u16) -> Result<Bytes, Problem> {
         self.headers.0.insert(ACCEPT, CBOR);
         let response = self.send(router, partition).await?;
@@ -156,10 +153,7 @@ impl Forwarded {
         }
     }
 
-    /// The same, and reads it.
-    ///
-    /// # Errors
-    /// As `fetch`.
+    /// Sends the request and decodes the response body.
     pub(super) async fn message<M: Message>(self, router: &Rc<Router>, partition: u16) -> Result<M, Problem> {
         read_as(Format::Cbor, &self.fetch(router, partition).await?)
     }
@@ -180,7 +174,7 @@ impl Forwarded {
             Operation::Commit(id) => executor.commit(principal, id, answer).await,
             Operation::RollBack(id) => executor.roll_back(principal, id, &answer),
             other => {
-                error!("another node has sent a request that no partition answers: {other:?}");
+                error!("another node forwarded a request that a partition cannot serve: {other:?}");
                 Err(Problem::internal())
             }
         }
@@ -189,7 +183,7 @@ impl Forwarded {
 
 pub(super) fn read_as<M: Message>(format: Format, body: &[u8]) -> Result<M, Problem> {
     M::decode(format, body).map_err(|error| {
-        error!(%error, "the answer of a partition is not understood");
+        error!(%error, "cannot decode a partition's response");
         Problem::internal()
     })
 }
@@ -211,7 +205,7 @@ impl Work for Forwarded {
     }
 
     fn is_repeatable(&self) -> bool {
-        // A transaction that nobody uses ends by itself.
+        // A begin can be repeated, because an unused transaction times out.
         !matches!(self.manner, Manner::Write)
     }
 
@@ -243,7 +237,7 @@ impl<C> Encode<C> for Headers {
 
 impl<C> Decode<'_, C> for Headers {
     fn decode(from: &mut Decoder<'_>, _: &mut C) -> Result<Headers, decode::Error> {
-        let count = from.map()?.ok_or_else(|| decode::Error::message("headers are counted"))?;
+        let count = from.map()?.ok_or_else(|| decode::Error::message("expected a definite-length map of headers"))?;
         let header = |_| {
             let name = HeaderName::from_bytes(from.bytes()?).map_err(decode::Error::message)?;
             Ok((name, HeaderValue::from_bytes(from.bytes()?).map_err(decode::Error::message)?))

@@ -1,5 +1,6 @@
-//! An import that is split by partition, in rounds. A round is done when each partition has committed its items, and only then
-//! the next begins. So all items before `items_done` are set, and of the round that failed some may be.
+//! Imports a file into a partitioned store in batches. The next batch starts only after every partition has committed
+//! its share of the previous one. After a failure, all items before `items_done` are stored, and some items of the
+//! failed batch may be.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,10 +30,11 @@ use crate::server::partitions::{Kind, Sessions, Who, Work};
 use crate::server::rest::Session;
 use crate::server::shared::Shared;
 
-/// Items of a round. Where all are of one partition, they are as many as a batch may have by default.
+/// The number of items in an import batch. It equals the default batch limit, because all items may belong to one
+/// partition.
 const ROUND_ITEMS: usize = 10_000;
 
-/// The items of one partition in a round. They become one commit.
+/// One partition's items from an import batch. They are written in a single commit.
 #[derive(Clone, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<Who>);
@@ -42,27 +44,27 @@ pub(in crate::server) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<Who>);
 #[cbor(transparent)]
 struct Packed(#[cbor(n(0), with = "as_bytes")] Bytes);
 
-/// A file that is being imported.
+/// The state of an import in progress.
 struct Splitter<'s> {
     session: &'s Session,
     principal: Principal,
     reader: ImportReader,
-    /// Of the rounds that are done.
+    /// The totals of the completed batches.
     done: ImportAnswer,
     revisions: Revisions,
 }
 
-/// What was read at once.
+/// One batch of parsed items, grouped by partition.
 struct Round {
-    /// So many are behind it.
+    /// The number of input bytes that the batch consumed.
     bytes: usize,
     sets: BTreeMap<u16, Sets>,
-    /// What is wrong behind it.
+    /// The error in the input that follows the batch, if any.
     refusal: Option<Problem>,
 }
 
 impl Session {
-    /// Imports the file that is `body`: all of it into `target`, or each item into the database that it names.
+    /// Imports the file in `body`, either entirely into `target` or into the database that each item names.
     pub(super) async fn import_all(
         &self,
         principal: &Principal,
@@ -88,7 +90,7 @@ impl Session {
 impl Setter for Splitter<'_> {
     async fn work_on(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem> {
         loop {
-            // Its token may have been changed since the upload began.
+            // The client's token may have changed since the upload began.
             self.principal = self.session.shared.renewed(&self.principal)?;
             let (shared, partitions) = (Arc::clone(&self.session.shared), self.session.partitions());
             let (principal, mut reader, mut bytes) =
@@ -114,7 +116,7 @@ impl Splitter<'_> {
         let setting = sets.iter().map(|(partition, sets)| ask(self.session.router(), *partition, sets));
         for (partition, outcome) in sets.keys().zip(join_all(setting).await) {
             let Sent(part) = outcome.map_err(|problem| {
-                let detail = format!("{}; other partitions may have set later items", problem.detail());
+                let detail = format!("{}; other partitions may have stored later items", problem.detail());
                 if sets.len() > 1 { problem.with_detail(detail) } else { problem }
             })?;
             self.done.created += part.created;
@@ -125,7 +127,7 @@ impl Splitter<'_> {
     }
 }
 
-/// Judges the rights for what was read, and sorts it by partition.
+/// Checks permissions for the parsed items, and groups them by partition.
 fn split(shared: &Shared, partitions: Partitions, principal: &Principal, read: Read<'_>) -> Result<Round, Problem> {
     let mut sets: BTreeMap<u16, Sets> = BTreeMap::new();
     for set in &read.sets {
@@ -164,7 +166,8 @@ impl Work for Sets {
 }
 
 impl Sets {
-    /// Returns what it came to, and what that answer waits for. Long work.
+    /// Commits the items. Returns the result and the position that must be visible before it is sent. Call this on a
+    /// blocking thread.
     fn commit(&self, shared: &Shared) -> Result<(Result<ImportAnswer, Problem>, Position), Problem> {
         let sets = self.0.iter().map(|Packed(set)| unpack(set)).collect::<Result<_, _>>()?;
         let (engine, commands) = (judged(shared, &Request::Import)?.engine()?, alive(shared, sets));

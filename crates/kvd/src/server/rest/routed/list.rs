@@ -1,4 +1,5 @@
-//! A page of the keys of all partitions. A sorted list merges them; any other goes partition by partition.
+//! Lists keys across partitions, one page at a time. A sorted list merges the partitions, and an unsorted list reads
+//! them one after another.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -24,19 +25,21 @@ use crate::server::outbound;
 use crate::server::partitions::Who;
 use crate::server::rest::Session;
 
-/// Bytes of keys and values from which on a page is full. The parts that it is made of take about as much together.
+/// The size of keys and values, in bytes, at which a page is full. The per-partition results buffered for it take about
+/// as much again.
 const PAGE_BYTES: usize = 16 << 20;
 
-/// After so long, a page that goes partition by partition begins no other: it is short instead of slow.
+/// The time after which an unsorted page does not start another partition. A short page is better than a slow one.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
-/// Names that a partition is asked for beside twice its share, so that it is seldom asked again.
+/// Each partition is asked for twice its share of the page plus this many names, so that a second request is rarely
+/// needed.
 const SPARE_NAMES: usize = 8;
 
 /// A page that is being filled.
 struct Filling<'s> {
     session: &'s Session,
-    /// What every partition is asked, with the limit of the whole page.
+    /// The request template for all partitions, with the limit of the whole page.
     asked: Page,
     items: Vec<ListItem>,
     prefixes: Vec<Key<'static>>,
@@ -44,18 +47,18 @@ struct Filling<'s> {
     revisions: Revisions,
 }
 
-/// What one partition has shown, and the page has not taken yet.
+/// The results from one partition that have not been merged into the page yet.
 struct Source {
     partition: u16,
-    /// Sorted. A prefix has no item.
+    /// The names in sorted order. A common prefix has no item.
     names: VecDeque<(Key<'static>, Option<ListItem>)>,
     rest: Option<u64>,
-    /// Nothing follows the names.
+    /// Whether the partition has no more names after these.
     is_last: bool,
 }
 
 impl Session {
-    /// Answers a list, sorted or not.
+    /// Serves a sorted or unsorted list request.
     pub(super) async fn list_all(
         &self,
         Asker { head, principal, .. }: &Asker<'_>,
@@ -68,7 +71,7 @@ impl Session {
             Command::ListSorted(ListSorted { prefix, delimiter, limit, values, .. }) => {
                 (prefix, delimiter, limit, values)
             }
-            other => unreachable!("it is a list: {other:?}"),
+            other => unreachable!("expected a list command: {other:?}"),
         };
         let cursor =
             ListCursor::of_request(&head.uri, &head.headers, self.partitions(), is_sorted)?.unwrap_or_default();
@@ -103,7 +106,7 @@ impl Session {
 }
 
 impl Filling<'_> {
-    /// Takes the keys of one partition after those of another. Returns where to go on; none at the end.
+    /// Fills the page from one partition after another. Returns the next cursor, or `None` at the end.
     async fn one_by_one(&mut self, all: Range<u16>, mut from: ListCursor) -> Result<Option<ListCursor>, Problem> {
         let (until, first) = (Instant::now() + PAGE_TIME, from.partition.unwrap_or(0).max(all.start));
         for partition in first..all.end {
@@ -117,7 +120,7 @@ impl Filling<'_> {
         Ok(None)
     }
 
-    /// Takes the names of these partitions in their order. Returns where to go on; none at their end.
+    /// Fills the page by merging these partitions in key order. Returns the next cursor, or `None` at the end.
     async fn merge(&mut self, partitions: Range<u16>, from: ListCursor) -> Result<Option<ListCursor>, Problem> {
         let (count, mut after) = (partitions.len(), from.after);
         let rests = from.rests.into_iter().chain(std::iter::repeat(None));
@@ -129,12 +132,12 @@ impl Filling<'_> {
                 let (after, bytes_max) = (after.clone().map(SentKey), (PAGE_BYTES - self.bytes) / count);
                 let asked = Page { after, limit: limit.min(self.room()), bytes_max, ..self.asked.clone() };
                 self.refill(&mut sources, &asked).await?;
-                // A partition that is asked again may have most of the keys.
+                // Double the limit, because a partition that needs another request may hold most of the keys.
                 limit = self.asked.limit.min(2 * limit);
             }
             let heads = sources.iter().filter_map(|source| source.names.front());
             let Some(next) = heads.map(|(name, _)| name).min().cloned() else { break };
-            // A prefix may have keys in every partition.
+            // Remove the name from every source, because a common prefix can occur in several partitions.
             let taken = sources.iter_mut().filter_map(|source| source.names.pop_front_if(|(name, _)| *name == next));
             match taken.fold(None, |_, (_, item)| item) {
                 Some(item) => {
@@ -154,13 +157,13 @@ impl Filling<'_> {
         }))
     }
 
-    /// Asks each partition whose names are used up for more.
+    /// Fetches more names from each partition whose buffer is empty.
     async fn refill(&mut self, sources: &mut [Source], asked: &Page) -> Result<(), Problem> {
         let router = self.session.router();
         let refill = async |source: &mut Source| {
             let asked = Page { rest: source.rest, ..asked.clone() };
             let Part { page: Sent(page), rest, is_last } = ask(router, source.partition, &asked).await?;
-            // In one database, however the part has come.
+            // Normalize the database, so that local and remote results compare consistently.
             let name = |key: Key<'static>| key.in_database(asked.prefix.0.database());
             let items = page.items.into_iter().map(|item| (name(item.key.clone()), Some(item)));
             let prefixes = page.prefixes.into_iter().flatten().map(|prefix| (name(prefix), None));
@@ -175,7 +178,7 @@ impl Filling<'_> {
         Ok(())
     }
 
-    /// Items and prefixes that the page can still take.
+    /// Returns how many more items and prefixes fit in the page.
     fn room(&self) -> usize {
         if self.bytes < PAGE_BYTES { self.asked.limit - self.items.len() - self.prefixes.len() } else { 0 }
     }

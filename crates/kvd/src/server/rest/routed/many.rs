@@ -1,4 +1,4 @@
-//! Commands whose keys are in several partitions, and deletions of all keys or of a prefix. Each acts at one moment.
+//! Atomic cross-partition REST commands, including deletion of a prefix or of all keys.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::server::partitions::{Access, Failed, Ran, Runnable, Who};
 use crate::server::rest::Session;
 
 impl Session {
-    /// Answers a multi-get, a multi-set, a multi-delete or a transaction.
+    /// Executes a cross-partition multi-get, multi-set, multi-delete or transaction.
     pub(super) async fn run_across(
         &self,
         who: Who,
@@ -40,7 +40,7 @@ impl Session {
         self.respond_across(runnable.command, ran.map_err(|failure| self.failed(failure))?, answer).await
     }
 
-    /// Each key has the epoch and the revision of its own partition.
+    /// Builds a cross-partition response, in which each key has the epoch and revision of its own partition.
     pub(super) async fn respond_across(
         &self,
         command: Arc<Command<'static>>,
@@ -68,7 +68,7 @@ impl Session {
         if is_short { respond() } else { blocking::run(move |_| respond()).await? }
     }
 
-    /// Has each of these partitions carry out a deletion whose rights were judged.
+    /// Executes an already authorized deletion on these partitions.
     pub(super) async fn delete_all(
         &self,
         asker: &Asker<'_>,
@@ -84,8 +84,8 @@ impl Session {
         let ((), applied) = Box::pin(deleting).await.map_err(|failure| self.failed(failure))?;
         if let Some(late) = partitions.into_iter().find(|partition| !applied.contains_key(partition)) {
             return Err(Problem::outcome_unknown().with_detail(format!(
-                "the deletion has happened, but the number of keys is not known: partition {late} has not told its own. \
-                 Do not send it again"
+                "the deletion was committed, but the number of deleted keys is unknown because partition {late} did \
+                 not report its count. Do not send it again"
             )));
         }
         let revisions =
@@ -94,13 +94,14 @@ impl Session {
         Ok(answer.merged(&revisions, &DeletePrefixAnswer { deleted, revision: revisions.highest() }))
     }
 
-    /// What a client is told of a request across partitions that was not carried out.
+    /// Converts a two-phase commit failure into an error response.
     pub(super) fn failed(&self, failure: Failure) -> Problem {
         match failure {
             Failure::Busy => Problem::keys_held(),
             Failure::NoLeader(partition) => unanswered(partition, Failed::NoLeader),
             Failure::Refused(refusal) => read_as(Format::Cbor, &refusal.problem).unwrap_or_else(|problem| problem),
-            Failure::TooLarge(bytes) => self.shared.limits.check_batch_bytes(bytes).expect_err("it is too much").into(),
+            Failure::TooLarge(bytes) => self.shared.limits.check_batch_bytes(bytes).expect_err("the size exceeds \
+                 the limit").into(),
             Failure::OutcomeUnknown => Problem::decision_unknown(),
         }
     }

@@ -1,4 +1,4 @@
-//! The body of an answer that a task makes from several partitions, no faster than the client reads.
+//! A streaming response body with backpressure, produced by a task that reads from several partitions.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,27 +24,28 @@ use crate::server::timeouts::Streaming;
 /// Only larger frames use the response budget, so that an export of small values may pause while that budget is used up.
 const USUAL_FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// Such a body. It ends when its writer is dropped.
+/// A streaming response body that ends when its writer is dropped.
 pub(in crate::server::rest) struct Merged {
     frames: Receiver<Result<Bytes, BrokenOff>>,
-    /// Keeps the connection from being taken for an idle one.
+    /// Prevents the connection from being treated as idle.
     _streaming: Streaming,
 }
 
-/// What the task writes to.
+/// The producer side of a `Merged` body.
 pub(super) struct Writer {
     frames: Sender<Result<Bytes, BrokenOff>>,
     buffers: Buffers,
     pub(super) account: Arc<Account>,
 }
 
-/// Why an answer ends early. The connection is cut, so that nobody takes the answer for whole.
+/// The error that aborts a streaming response. The connection is closed so that the client cannot treat the response as
+/// complete.
 #[derive(Debug, thiserror::Error)]
-#[error("an answer from several partitions could not go on: {}", .0.detail())]
+#[error("aborted a response from several partitions: {}", .0.detail())]
 pub(in crate::server::rest) struct BrokenOff(Problem);
 
 impl Session {
-    /// An answer with this head, and the writer of its body.
+    /// Creates a streaming response with this head, and the writer for its body.
     pub(super) fn merged(
         &self,
         head: Response<()>,
@@ -64,7 +65,8 @@ impl Session {
 }
 
 impl Writer {
-    /// Waits until the client has taken what came before. If it has left, the text is dropped: see `is_left`.
+    /// Sends a frame after the client has consumed the previous one. The frame is dropped if the client has
+    /// disconnected.
     pub(super) async fn write(&self, text: Vec<u8>) {
         let text = if text.len() < USUAL_FRAME_BYTES_MAX {
             counted(text, &self.buffers)
@@ -76,7 +78,7 @@ impl Writer {
         }
     }
 
-    /// Cuts the answer off.
+    /// Aborts the response with an error.
     pub(super) async fn break_off(&self, problem: Problem) {
         let broken = BrokenOff(problem);
         warn!("{broken}");
@@ -89,7 +91,7 @@ impl Writer {
         self.frames.is_closed()
     }
 
-    /// Waits until the client has left.
+    /// Waits until the client disconnects.
     pub(super) async fn is_left(&self) {
         self.frames.closed().await;
     }

@@ -1,19 +1,19 @@
-//! Requests about keys in a store with partitions. The node that a client talks to reads the request, judges its rights and
-//! finds the partitions. Their replicas do the work; the node's own store never sees a key.
+//! Routes REST requests in a partitioned store. The client's node parses and authorizes each request and finds its
+//! partitions. Their replicas execute it; the node's own store holds no client data.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `forwarded` | a request that one partition answers |
-//! | `sent` | how refusals and other values go between nodes |
-//! | `many` | commands and deletions over several partitions |
-//! | `older` | the same while some node runs an older kvd |
-//! | `list`, `page` | a page of all partitions; one partition's part of it |
-//! | `transactions`, `bindings` | open transactions; the table that says which partitions each is in |
-//! | `opened` | an open transaction in several partitions |
-//! | `import` | a file that is split by partition |
-//! | `export`, `records` | a file of all partitions; one partition's part of it |
-//! | `watch`, `commits` | the commits of all partitions; the next ones of one |
-//! | `merged` | the body of an export or a watch |
+//! | `forwarded` | Single-partition requests |
+//! | `sent` | Encoding errors and other values for RPCs |
+//! | `many` | Cross-partition commands and deletions |
+//! | `older` | Fallbacks while some node runs an older version |
+//! | `list`, `page` | Listing keys: the merge, and the per-partition RPC |
+//! | `transactions`, `bindings` | Open transactions, and the table of their partitions |
+//! | `opened` | Open transactions that span several partitions |
+//! | `import` | Splitting an import by partition |
+//! | `export`, `records` | Exports: the merge, and the per-partition RPCs |
+//! | `watch`, `commits` | Watches: the merge, and the per-partition RPCs |
+//! | `merged` | The streaming body of an export or a watch |
 
 mod bindings;
 mod commits;
@@ -70,42 +70,42 @@ use crate::server::partitions::{Router, Who};
 use crate::server::shared::Shared;
 use crate::server::timeouts::ConnectionTimer;
 
-/// The client of a request.
+/// The client and connection of a request.
 pub(super) struct Asker<'a> {
     pub(super) head: &'a Parts,
     pub(super) principal: Rc<Principal>,
-    /// So many the gate had seen when the client was identified.
+    /// The authenticator's change counter when the client was authenticated.
     pub(super) changes: u64,
     pub(super) socket: &'a Socket,
     pub(super) connection: &'a Rc<ConnectionTimer>,
 }
 
-/// Where a command is carried out.
+/// Where a command is executed.
 #[derive(Clone)]
 enum Plan {
-    /// In the partition of this key; in any if the command names none.
+    /// In the partition of this key, or in any partition if the command has no key.
     One(Option<Placed>, Manner, Footprint),
-    /// In several.
+    /// Across several partitions.
     Several(Command<'static>),
 }
 
-/// A key, or a prefix with a tag, and its partition.
+/// A key, or a prefix with a hash tag, together with its partition.
 type Placed = (Key<'static>, u16);
 
 impl Session {
-    /// Whether partitions answer a request, whichever node leads.
+    /// Returns whether a request is routed to partitions rather than to the leader of the node group.
     pub(super) fn is_routed(&self, head: &Parts) -> bool {
         self.shared.node().is_some() && request::is_about_keys(&head.method, &head.uri)
     }
 
-    /// Answers a request about keys.
+    /// Routes and executes a request that operates on keys.
     pub(super) async fn routed(
         &self,
         Request { operation, mut answer, transaction, .. }: Request<'_>,
         incoming: &mut Incoming,
         mut asker: Asker<'_>,
     ) -> Result<Response<Outgoing>, Problem> {
-        // What is reserved for a body is held until its command is carried out.
+        // Keep the body's memory reservation until the command has been executed.
         let (body, _reserved) = match operation.body_limit() {
             Some(limit) => {
                 let (body, reserved) = self.read_body(incoming, limit, &mut asker.principal, asker.changes).await?;
@@ -134,7 +134,7 @@ impl Session {
                     Operation::Begin(begin) => self.begin(principal, begin, body, &answer).await,
                     Operation::Commit(id) => self.end(principal, id, true).await.map(|at| answer.committed(at)),
                     Operation::RollBack(id) => self.end(principal, id, false).await.map(|_| answer.done()),
-                    about => unreachable!("`about` answers what names no key: {about:?}"),
+                    about => unreachable!("`about` handles operations without keys: {about:?}"),
                 };
                 return response.map(|response| self.whole(response));
             }
@@ -196,16 +196,18 @@ impl Session {
                 request.send(self.router(), placed.map_or(0, |(_, partition)| partition)).await
             }
             (Plan::One(placed, manner, _), Some(id)) => {
-                // It reads what the begin has pinned, and its writes wait for the commit.
+                // No latch is needed, because reads use the snapshot pinned at the begin and writes are buffered until
+                // the commit.
                 let mut request = Forwarded::of(asker.head, body, manner, Footprint::NONE);
                 request.sender = Some(who);
-                // If neither has a key, any partition can answer.
+                // If neither the request nor the transaction has a key yet, any partition can serve the request.
                 let bound = self.bind(principal, id, placed).await?;
                 if let Some((_, SentId(there))) = bound {
                     request
                         .headers
                         .0
-                        .insert(KVD_TX, HeaderValue::try_from(there.to_string()).expect("an id is digits"));
+                        .insert(KVD_TX, HeaderValue::try_from(there.to_string()).expect("a transaction ID is a \
+                             valid header value"));
                 }
                 request.send(self.router(), bound.map_or(0, |(partition, _)| partition)).await
             }
@@ -232,7 +234,8 @@ impl Session {
         self.router().node().partitions
     }
 
-    /// How new a read of so many partitions must be.
+    /// Returns the consistency level for a read of this many partitions. A minimum revision is valid for only one
+    /// partition.
     fn reads_of(&self, answer: &Answer, partitions: usize) -> Result<Reads, Problem> {
         match answer.reads(self.shared.reads) {
             Reads::Local(Revision(1..)) if partitions > 1 => Err(Problem::read_across_partitions()),
@@ -241,12 +244,13 @@ impl Session {
     }
 }
 
-/// Enters a replica for its part of a request. The client's node has judged the whole request at its own door, and logged it.
+/// Accesses a replica without checking permissions, because the client's node has already authorized and logged the
+/// whole request.
 pub(super) fn judged<'s>(replica: &'s Shared, request: &door::Request<'_>) -> Result<&'s Inside, Problem> {
     Ok(replica.enter(&Principal::Anyone, request)?)
 }
 
-/// Judges the rights for all of a command, and finds its partitions.
+/// Authorizes a command, checks its limits and finds its partitions.
 fn plan(
     shared: &Shared,
     partitions: Partitions,
@@ -281,7 +285,7 @@ fn plan(
     Ok(if is_several { Plan::Several(command.into_owned()) } else { Plan::One(first, manner, footprint) })
 }
 
-/// The partitions in which keys with this prefix can be.
+/// Returns the partitions that can contain keys with this prefix.
 fn spanned(partitions: Partitions, prefix: &Key<'_>) -> Range<u16> {
     match tag(prefix.as_bytes()) {
         Some(_) => only(partitions, prefix),
@@ -289,7 +293,7 @@ fn spanned(partitions: Partitions, prefix: &Key<'_>) -> Range<u16> {
     }
 }
 
-/// The partition of a key.
+/// Returns a range that contains only the key's partition.
 fn only(partitions: Partitions, key: &Key<'_>) -> Range<u16> {
     let partition = partitions.of(key.as_bytes());
     partition..partition + 1

@@ -1,5 +1,5 @@
-//! A multi-get and a deletion during an upgrade, while some node knows no holds. As in that node's version, each partition does
-//! its part at a moment of its own.
+//! Multi-gets and deletions during a rolling upgrade, while some node does not support prepared locks. Each partition
+//! executes its part independently, so these commands are not atomic.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,13 +21,15 @@ use crate::server::blocking;
 use crate::server::execute::LONG_WORK_BYTES;
 use crate::server::rest::Session;
 
-/// Partitions that one multi-get reads at once. Each may answer as much as the limit allows for all.
+/// The number of partitions that a multi-get reads concurrently. Each response can be as large as the limit for the
+/// whole request.
 const GETS_AT_ONCE: usize = 16;
 
 impl Session {
-    /// Answers a multi-get.
+    /// Executes a multi-get on each partition and merges the results.
     pub(super) async fn get_each(&self, command: Command<'static>, answer: Answer) -> Result<Response<Bytes>, Problem> {
-        let Command::MultiGet { keys, require_all } = &command else { unreachable!("it is a multi-get: {command:?}") };
+        let Command::MultiGet { keys, require_all } = &command else { unreachable!("expected a multi-get: \
+             {command:?}") };
         let mut places: BTreeMap<u16, Vec<usize>> = BTreeMap::new();
         for (index, key) in keys.iter().enumerate() {
             places.entry(self.partitions().of(key.as_bytes())).or_default().push(index);
@@ -63,7 +65,7 @@ impl Session {
         Ok(if bytes < LONG_WORK_BYTES { respond() } else { blocking::run(move |_| respond()).await? })
     }
 
-    /// Has each of these partitions carry out a deletion whose rights were judged.
+    /// Executes an already authorized deletion on each of these partitions independently.
     pub(super) async fn delete_each(
         &self,
         head: &Parts,
@@ -89,13 +91,13 @@ impl Session {
             Some((_, problem)) if partitions.len() == 1 => Err(problem),
             Some((partition, problem)) => {
                 let detail = format!(
-                    "the deletion is partial: {} of {} partitions have done it, and deleted {deleted} keys; send it again for \
-                     the others. Partition {partition} says: {}",
+                    "the deletion is partial: {} of {} partitions completed it and deleted {deleted} keys; send it \
+                     again to finish. Partition {partition} failed: {}",
                     revisions.0.len(),
                     partitions.len(),
                     problem.detail()
                 );
-                // `no-leader` would promise that nothing was done.
+                // Do not return `no-leader`, because that code promises that nothing was changed.
                 Err(if problem.is_no_leader() { Problem::outcome_unknown() } else { problem }.with_detail(detail))
             }
         }

@@ -1,5 +1,5 @@
-//! An open transaction in several partitions. It has a part in each, which remembers reads and writes as a transaction of one
-//! partition does. Its commit takes all that from the parts, and is one write across partitions.
+//! Open transactions that span several partitions. Each partition has a subtransaction that records its reads and
+//! buffers its writes. The commit collects these from all partitions and applies them as one cross-partition write.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -27,7 +27,7 @@ use crate::server::partitions::{
 use crate::server::rest::Session;
 use crate::server::transactions::remembered_bytes;
 
-/// For one part.
+/// An RPC to one subtransaction.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct InPart {
@@ -46,30 +46,30 @@ enum Order {
     Read(#[n(0)] Want),
     #[n(1)]
     Write(#[n(0)] Vec<Written>),
-    /// End it, and tell what it remembers.
+    /// Ends the subtransaction and returns its reads and writes.
     #[n(2)]
     Take,
 }
 
-/// What a part tells; empty but for what its order asks.
+/// A subtransaction's response. Only the fields that the operation produces are filled in.
 #[derive(Default, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Told {
     #[n(0)]
     found: Found,
-    /// The revision that was read of each key; none for an absent one.
+    /// The revision read for each key, or `None` if the key did not exist.
     #[n(1)]
     read: Vec<(SentKey, Option<u64>)>,
     #[n(2)]
     written: Vec<Written>,
 }
 
-/// A set, or without a value a delete.
+/// A buffered write: a set, or a delete if there is no value.
 #[derive(Clone, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 struct Written(#[n(0)] SentKey, #[n(1)] Option<(Value, Lives)>);
 
-/// As [`Ttl`]: it counts from the commit.
+/// The wire form of [`Ttl`]. A duration starts at the commit.
 #[derive(Clone, Copy, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 enum Lives {
@@ -79,7 +79,7 @@ enum Lives {
     AsBefore,
     #[n(2)]
     For(#[n(0)] u64),
-    /// Until the value's own expiry, or for ever.
+    /// Uses the absolute expiry stored in the value, or never expires if there is none.
     #[n(3)]
     AsSaid,
 }
@@ -97,7 +97,7 @@ impl Written {
         let Set { key, value, content_type, ttl, .. } = match command {
             Command::Set(set) => set,
             Command::Delete(delete) => return Written(SentKey(delete.key), None),
-            other => unreachable!("a transaction remembers sets and deletes: {other:?}"),
+            other => unreachable!("a transaction buffers only sets and deletes: {other:?}"),
         };
         let (lives, expiry) = match ttl {
             Ttl::Default => (Lives::AsConfigured, None),
@@ -124,7 +124,7 @@ impl Written {
 }
 
 impl Session {
-    /// Answers a batch in an open transaction.
+    /// Executes a cross-partition batch in an open transaction.
     pub(super) async fn run_in_parts(
         &self,
         principal: &Principal,
@@ -145,7 +145,7 @@ impl Session {
             let told = in_part(*partition, there, Order::Read(want.clone())).await?;
             Ok::<_, Problem>(((*partition, there), (*partition, told.found)))
         });
-        // Each comes to its end, so that no part stays busy.
+        // Wait for all reads even if one fails, so that no subtransaction stays busy.
         let (ids, found): (Parts<SentId>, Parts<Found>) =
             join_all(reading).await.into_iter().collect::<Result<_, _>>()?;
         let bytes = found.values().map(Found::bytes).sum();
@@ -162,7 +162,7 @@ impl Session {
         }
         let has_written = !writes.is_empty();
         if has_written {
-            let batch = getrandom::u64().expect("the system gave random numbers when the server started");
+            let batch = getrandom::u64().expect("the random source worked at startup");
             self.set_writing(principal, id, (batch, true)).await?;
             let writing =
                 writes.into_iter().map(|(partition, writes)| in_part(partition, ids[&partition], Order::Write(writes)));
@@ -171,24 +171,25 @@ impl Session {
                 Some(problem) => Err(problem),
             };
             if let Err(problem) = written {
-                // Some parts may have their writes. If this fails too, the transaction can't commit, and ends by itself.
+                // Roll back, because only some subtransactions may have the writes. If that fails too, the transaction
+                // cannot commit and will time out.
                 let _ = self.end(principal, id, false).await;
-                let detail = format!("the transaction has ended, and nothing of it has happened: {}", problem.detail());
+                let detail = format!("the transaction has ended, and none of its writes were applied: {}", problem.detail());
                 return Err(Problem::transaction_ended().with_detail(detail));
             }
         }
         let mut ran = ground.ran(outcome);
-        // As in one partition, a write has no revision before the commit.
+        // As in a single partition, a write has no revision before the commit.
         ran.read.0.values_mut().filter(|_| has_written).for_each(|revision| *revision = Revision(0));
         self.respond_across(runnable.command, ran, answer).await
     }
 
-    /// Commits a transaction that has these parts. All of them end.
+    /// Commits a cross-partition transaction. All its subtransactions end, whatever the outcome.
     pub(super) async fn commit_parts(&self, who: &Who, parts: Parts<SentId>) -> Result<Revision, Problem> {
         let take = async |(partition, id)| {
             ask(self.router(), partition, &InPart { id, who: who.clone(), order: Order::Take }).await
         };
-        // A commit that is sent again would find no part.
+        // Do not return a retryable error, because a repeated commit would find no subtransactions.
         let ended = |problem: Problem| match problem.code() {
             "no-leader" | "tx-busy" => Problem::transaction_ended().with_detail(format!(
                 "the transaction has ended without a commit; begin another. {}",
@@ -231,7 +232,7 @@ impl Work for InPart {
     type Done = Done<Told>;
 
     fn is_repeatable(&self) -> bool {
-        // The first copy of a write could arrive after a later write of its key.
+        // A delayed duplicate of a write could overwrite a later write to the same key.
         !matches!(self.order, Order::Write(_))
     }
 

@@ -1,5 +1,5 @@
-//! One partition's part of a page. It is always sorted, because a place among sorted keys is good at every replica, and a place
-//! among hashes only at one.
+//! Lists one partition's share of a page. The result is always sorted, because a position in key order is valid on
+//! every replica, while a position in hash order is valid on only one.
 
 use kvd_atomic::cbor::SentKey;
 use kvd_engine::{Awaited, Engine, Position};
@@ -16,7 +16,7 @@ use crate::server::blocking;
 use crate::server::door::Request;
 use crate::server::partitions::{Kind, Needs, Sessions, Who, Work};
 
-/// Asks for such a part. The fields are those of a sorted list.
+/// A request for one partition's share of a page. The fields match those of a sorted list.
 #[derive(Clone, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Page {
@@ -30,7 +30,7 @@ pub(in crate::server) struct Page {
     pub(super) rest: Option<u64>,
     #[n(4)]
     pub(super) limit: usize,
-    /// Of keys and of values that are shown; one item may exceed them alone.
+    /// The size limit for the returned keys and values. The last item may exceed it.
     #[n(5)]
     pub(super) bytes_max: usize,
     #[n(6)]
@@ -43,13 +43,13 @@ pub(in crate::server) struct Page {
     pub(super) who: Option<Who>,
 }
 
-/// Such a part.
+/// One partition's share of a page.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Part {
     #[n(0)]
     pub(super) page: Sent<ListAnswer>,
-    /// Good after any name of the page.
+    /// A continuation ID that is valid for resuming after any name in the page.
     #[n(1)]
     pub(super) rest: Option<u64>,
     #[n(2)]
@@ -92,7 +92,8 @@ impl Page {
             (false, false) => ListValues::None,
         };
         let mut worker = engine.worker();
-        // Each replica numbers its lists from 0. With this, the number from another replica names no list here.
+        // Every replica numbers its lists from 0. Offset the IDs by a per-replica value, so that an ID from another
+        // replica matches no list here.
         let own = u64::from(engine.cursor_at(&mut worker, 0).epoch.0);
         let (database, rest) = (self.prefix.0.database(), self.rest.and_then(|rest| rest.checked_sub(own)));
         let (delimiter, after) = (self.delimiter.map(|key| key.0), self.after.map(|key| key.0.in_database(database)));
@@ -101,7 +102,7 @@ impl Page {
         worker.keep_shown_names();
         let reply = engine.execute(&mut worker, &Command::ListSorted(list));
         let Reply::SortedPage(mut page) = reply.map_err(|error| Answer::default().refuse_whole(error))? else {
-            unreachable!("a sorted list is answered with such a page");
+            unreachable!("ListSorted returns SortedPage");
         };
         let is_cut = cut(&mut page, self.has_values, self.bytes_max);
         let (rest, is_last) = (page.rest.map(|rest| rest + own), page.after.is_none() && !is_cut);
@@ -109,7 +110,7 @@ impl Page {
     }
 }
 
-/// Ends a page with the item that brings it to `bytes_max`. Returns whether one came after it.
+/// Truncates a page after the item that takes it over `bytes_max`. Returns whether any item was removed.
 fn cut(page: &mut SortedPage, has_values: bool, bytes_max: usize) -> bool {
     let mut bytes = 0;
     let beyond = page.items.iter().position(|item| {

@@ -1,5 +1,5 @@
-//! One partition's part of an export. It is kept in a read-only transaction at the leader, which so keeps the lead until the last
-//! record is read. The transaction ends by itself if the node that has asked is gone.
+//! Exports one partition. The export lives in a read-only transaction on the leader, which defers leadership transfers
+//! until the last record is read. The transaction times out if the requesting node disappears.
 
 use kvd_atomic::Footprint;
 use kvd_atomic::cbor::SentKey;
@@ -22,7 +22,7 @@ use crate::server::partitions::{Kind, Needs, Sessions, Who, Work};
 use crate::server::transactions::Name;
 use crate::server::{blocking, status};
 
-/// Begins such a part. The fields are those of an export.
+/// A request to open one partition's export. The fields match those of an export request.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct OpenExport {
@@ -38,35 +38,35 @@ pub(in crate::server) struct OpenExport {
     pub(super) reads: Reads,
     #[n(5)]
     pub(super) who: Option<Who>,
-    /// The sender holds all keys of the partition.
+    /// Whether the sender has locked the whole partition.
     #[n(6)]
     #[cbor(default)]
     pub(super) is_held: bool,
 }
 
-/// A part that has begun.
+/// The response to `OpenExport`.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Opened {
     #[n(0)]
     pub(super) id: SentId,
-    /// All of it is of this one.
+    /// The revision at which all records are read.
     #[n(1)]
     pub(super) revision: u64,
-    /// The numbers of those that have keys.
+    /// The numbers of the non-empty databases.
     #[n(2)]
     pub(super) databases: Vec<u8>,
 }
 
-/// Asks for the next records of a part, of about so many bytes. The part ends with its last one.
+/// A request for about this many bytes of the next records. The export is closed after its last record.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Records(#[n(0)] pub(super) SentId, #[n(1)] pub(super) usize);
 
-/// A key and its record.
+/// A key and its encoded export record.
 pub(super) type Record = (SentKey, ByteVec);
 
-/// Says whether a part is still needed.
+/// A request to keep a partition's export or subtransaction alive, or to close it.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct HoldExport {
@@ -85,7 +85,8 @@ impl Work for OpenExport {
     type Done = Done<Opened>;
 
     fn needs(&self) -> Needs {
-        // With all keys held it must not wait for a hand-over, which may wait for a commit of those keys.
+        // While all keys are locked, waiting for a leadership transfer could deadlock, because the transfer may wait
+        // for a commit of those keys.
         if self.is_held { Needs::Leader } else { Needs::LeaderForLong }
     }
 
@@ -118,7 +119,7 @@ impl OpenExport {
 
 impl Work for Records {
     const KIND: Kind = Kind::Records;
-    /// And whether they are the last.
+    /// The records, and whether they are the last ones.
     type Done = Done<(Vec<Record>, bool)>;
 
     fn is_repeatable(&self) -> bool {
@@ -131,7 +132,7 @@ impl Work for Records {
         let reading = blocking::run(move |awaited| {
             let mut lease = lease?;
             let read = lease.exporter().as_mut().ok_or_else(Problem::transaction_ended)?.records(bytes_max, &awaited);
-            // After an error, records are missing.
+            // Close the export after an error too, because continuing would skip records.
             if !matches!(read, Ok((_, false))) {
                 lease.end();
             }

@@ -1,4 +1,4 @@
-//! How refusals, keys and other values of REST go between nodes, and what a client is told when work has no answer.
+//! Encodes REST errors and other values for RPCs between nodes, and converts RPC failures into error responses.
 
 use std::fmt::Display;
 use std::rc::Rc;
@@ -13,23 +13,21 @@ use minicbor::{Decode, Decoder, Encode, Encoder, decode};
 use crate::server::partitions::{Failed, Group, Router, Sessions, Work};
 use crate::server::shared::State;
 
-/// What work for a client comes to.
+/// The result of an RPC made for a REST client.
 pub(in crate::server) type Done<T> = Result<T, Sent<Problem>>;
 
-/// A message, in the CBOR that clients get. Of a problem the headers are lost.
+/// A REST message, sent in the same CBOR encoding that clients receive. The HTTP headers of a problem are not
+/// preserved.
 #[derive(Clone)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Sent<M>(pub(super) M);
 
-/// The name of a transaction.
+/// The wire form of a transaction ID.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct SentId(#[cbor(n(0), with = "text")] pub(super) TransactionId);
 
-/// Has work done in a partition.
-///
-/// # Errors
-/// The work's own, or that it has no answer.
+/// Sends an RPC to a partition. Fails if the RPC returns an error or gets no response.
 pub(super) async fn ask<T>(
     router: &Rc<Router>,
     partition: u16,
@@ -39,23 +37,25 @@ pub(super) async fn ask<T>(
     done.map_err(|failed| unanswered(partition, failed))?.map_err(|Sent(problem)| problem)
 }
 
-/// What a client is told when work in a partition has no answer.
+/// Returns the client error for an RPC that got no response from a partition.
 pub(super) fn unanswered(partition: u16, failed: Failed) -> Problem {
     match failed {
         Failed::NoLeader => Problem::no_leader().with_detail(format!(
-            "partition {partition} has no leader at the moment: it needs most of its replicas. Nothing was done there; try again"
+            "partition {partition} has no leader at the moment: it needs a quorum of its replicas. Nothing was done \
+             there; try again"
         )),
         Failed::OutcomeUnknown => Problem::outcome_unknown(),
     }
 }
 
-/// Whether a replica has done nothing because it leads no more or is closed. Then another one is to be asked.
+/// Returns whether a replica did nothing because it lost leadership or is closing. The request should then go to
+/// another replica.
 pub(super) fn has_moved(sessions: &Sessions, problem: &Problem) -> bool {
     problem.is_no_leader()
         || sessions.shared.state() == State::Stopping && matches!(problem.code(), "closed" | "behind")
 }
 
-/// The answer of a replica; none if another one is to be asked.
+/// Wraps a replica's result, or returns `None` if the request should go to another replica.
 pub(super) fn unless_moved<T>(sessions: &Sessions, outcome: Result<T, Problem>) -> Option<Done<T>> {
     match outcome {
         Err(problem) if has_moved(sessions, &problem) => None,
@@ -75,7 +75,7 @@ impl<C, M: Message> Decode<'_, C> for Sent<M> {
     }
 }
 
-/// What has a text of its own: `#[cbor(with = "text")]`.
+/// Encodes a value as a CBOR string, using `Display` and `FromStr`. Use it with `#[cbor(with = "text")]`.
 pub(super) mod text {
     use minicbor::{decode as de, encode as en};
 
@@ -90,6 +90,6 @@ pub(super) mod text {
     }
 
     pub(in crate::server) fn decode<C, T: FromStr>(from: &mut Decoder<'_>, _: &mut C) -> Result<T, de::Error> {
-        from.str()?.parse().map_err(|_| de::Error::message("a text is not of its type"))
+        from.str()?.parse().map_err(|_| de::Error::message("cannot parse a string field as its expected type"))
     }
 }

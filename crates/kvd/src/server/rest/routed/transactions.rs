@@ -1,5 +1,7 @@
-//! Open transactions. One is opened without a key, so it begins in a partition at its first key there.
-//! The node that has opened it keeps its parts. Its id says which node that is, so any node can serve its requests.
+//! Open transactions in a partitioned store.
+//!
+//! A transaction is opened without a key, so it starts a subtransaction in a partition when it first uses a key there.
+//! The node that opened it coordinates it. The transaction ID identifies that node, so any node can route its requests.
 
 use std::rc::Rc;
 
@@ -29,10 +31,10 @@ use crate::server::partitions::{Failed, Kind, Needs, Router, Sessions, Who, Work
 use crate::server::rest::Session;
 use crate::server::transactions::Name;
 
-/// Bits of an id that are random. Those above them are the lowest of the node's number.
+/// The number of random low bits in a transaction ID. The remaining bits hold the low bits of the node number.
 const RANDOM_BITS: u32 = 96;
 
-/// Asks the node that keeps a transaction where a request with this key is to be carried out.
+/// Asks a transaction's coordinating node which subtransaction must execute a request with this key.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Bind {
@@ -40,15 +42,15 @@ pub(in crate::server) struct Bind {
     who: Who,
     #[n(1)]
     id: SentId,
-    /// None for a request without a key, which binds nothing.
+    /// `None` for a request without a key, which starts no subtransaction.
     #[n(2)]
     placed: Option<(SentKey, u16)>,
-    /// The number of a batch, and whether it is writing to the parts.
+    /// A batch ID, and whether that batch is writing to the subtransactions.
     #[n(3)]
     batch: Option<(u64, bool)>,
 }
 
-/// Has that node commit it, or give it up.
+/// Asks a transaction's coordinating node to commit it or roll it back.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct End {
@@ -73,7 +75,7 @@ impl Session {
         let (database, is_short) = (begin.database, body.len() < LONG_WORK_BYTES);
         let mode = if is_short { begin.mode(&body) } else { blocking::run(move |_| begin.mode(&body)).await? }?;
         let mut random = [0; 16];
-        getrandom::fill(&mut random).expect("the system gave random numbers when the server started");
+        getrandom::fill(&mut random).expect("the random source worked at startup");
         let node = inside.member().expect("a node is a member").cluster().id();
         let id =
             TransactionId(u128::from(node) << RANDOM_BITS | u128::from_be_bytes(random) >> (u128::BITS - RANDOM_BITS));
@@ -83,7 +85,8 @@ impl Session {
         Ok(answer.begun(&BeginAnswer { id: id.to_string(), mode, revision: Revision(0), idle_timeout_ms }))
     }
 
-    /// The partition of a request with this key, and the transaction's name there. None if neither has a key.
+    /// Returns the partition and subtransaction ID for a request with this key. Returns `None` if neither the request
+    /// nor the transaction has a key.
     pub(super) async fn bind(
         &self,
         principal: &Principal,
@@ -94,7 +97,7 @@ impl Session {
         self.ask_keeper(id, &Bind { who: Who::of(principal), id: SentId(id), placed, batch: None }).await
     }
 
-    /// Keeps a commit away while a batch writes to several parts, or lets it come again.
+    /// Blocks commits while a batch writes to several subtransactions, or unblocks them afterwards.
     pub(super) async fn set_writing(
         &self,
         principal: &Principal,
@@ -105,7 +108,7 @@ impl Session {
         self.ask_keeper(id, &bind).await.map(drop)
     }
 
-    /// Commits a transaction, or gives it up.
+    /// Commits or rolls back a transaction.
     pub(super) async fn end(
         &self,
         principal: &Principal,
@@ -116,30 +119,31 @@ impl Session {
         self.ask_keeper(id, &End { who: Who::of(principal), id: SentId(id), commits }).await.map(Revision)
     }
 
-    /// Has work done by the node that keeps a transaction.
+    /// Sends an RPC to the node that coordinates a transaction.
     async fn ask_keeper<T>(&self, id: TransactionId, work: &impl Work<Done = Done<T>>) -> Result<T, Problem> {
         let is_keeper = |node: u64| u128::from(node) << RANDOM_BITS >> RANDOM_BITS == id.0 >> RANDOM_BITS;
         let keeper = || self.router().node().addresses().into_iter().find(|(node, _)| is_keeper(*node));
         let (_, address) = match keeper() {
             Some(keeper) => keeper,
             None => {
-                // It may have joined a moment ago.
+                // The node may have joined just now, so catch up and look it up again.
                 self.executor.catches_up().await.map_err(|_| Problem::no_leader())?;
                 keeper().ok_or_else(Problem::transaction_ended)?
             }
         };
-        // Allocated: work that asks partitions in turn is large.
+        // Boxed, because the future of an RPC that calls other partitions is large.
         match Box::pin(self.router().ask_node(&address, work)).await {
             Ok(done) => done.map_err(|Sent(problem)| problem),
             Err(Failed::OutcomeUnknown) if !work.is_repeatable() => Err(Problem::outcome_unknown()),
             Err(_) => Err(Problem::no_leader().with_detail(format!(
-                "the node at {address} keeps this transaction, and does not answer. Nothing was done; try again, or begin another"
+                "the node at {address} coordinates this transaction and is not responding. Nothing was done; try \
+                 again, or begin a new transaction"
             ))),
         }
     }
 }
 
-/// What the client's transaction is found by.
+/// Authorizes the client, and returns the lookup key of its transaction.
 fn name_of(sessions: &Sessions, who: &Who, SentId(id): SentId) -> Result<Name, Problem> {
     let principal = who.principal(sessions);
     sessions.shared.enter(&principal, &Request::Transaction)?;
@@ -148,7 +152,7 @@ fn name_of(sessions: &Sessions, who: &Who, SentId(id): SentId) -> Result<Name, P
 
 impl Work for Bind {
     const KIND: Kind = Kind::Bind;
-    /// The partition, and the transaction's name there.
+    /// The partition and the subtransaction ID there.
     type Done = Done<Option<(u16, SentId)>>;
 
     fn needs(&self) -> Needs {
@@ -168,7 +172,7 @@ impl Bind {
         self.batch.into_iter().try_for_each(|batch| bindings.set_writing(name, batch, limits))?;
         let mut binding = bindings.used(name, None, limits)?;
         if bindings.is_to_touch(name, limits) {
-            // A part that is not reached ends by itself, and the commit says so.
+            // Ignore failures. An unreachable subtransaction times out, and the commit then fails.
             let touch = async |(partition, id)| ask(router, partition, &HoldExport { id, is_needed: true }).await;
             join_all(binding.parts.clone().into_iter().map(touch)).await;
         }
@@ -179,11 +183,12 @@ impl Bind {
             }
             let begun = begin_at(router, &binding, partition).await?;
             let now = bindings.used(name, Some(((key.clone(), partition), begun)), limits);
-            // Another request may have bound or ended it meanwhile.
+            // Roll back the new subtransaction if a concurrent request has started another one or ended the
+            // transaction.
             if !now.as_ref().is_ok_and(|now| now.parts.get(&partition) == Some(&begun))
                 && let Err(problem) = end_at(router, &self.who, (partition, begun), false).await
             {
-                debug!("a transaction that nobody uses will end by itself: {}", problem.detail());
+                debug!("cannot roll back an unused subtransaction, which will time out instead: {}", problem.detail());
             }
             binding = now?;
         }
@@ -196,7 +201,7 @@ impl Bind {
 
 impl Work for End {
     const KIND: Kind = Kind::End;
-    /// The revision of a commit.
+    /// The revision of the commit.
     type Done = Done<u64>;
 
     fn needs(&self) -> Needs {
@@ -220,10 +225,11 @@ impl Work for End {
                 }
             };
             match outcome.as_ref().err().map(Problem::code) {
-                // The partition may know more when it is asked again.
+                // Keep the transaction open, because a retry may get a definite outcome from the partition.
                 Some("tx-busy" | "no-leader" | "outcome-unknown") => {}
                 Some("transaction-ended") => bindings.ended(name, None),
-                // Kept here too, since the lead may move once the transaction has ended.
+                // Retain the outcome here too, because the partition's leadership may move once the transaction has
+                // ended.
                 _ => bindings.ended(name, self.commits.then(|| outcome.clone())),
             }
             outcome
@@ -233,7 +239,7 @@ impl Work for End {
 }
 
 impl End {
-    /// Whatever comes of it, the transaction has ended afterwards.
+    /// Commits or rolls back all subtransactions. The transaction ends whatever the outcome.
     async fn end_all(&self, sessions: &Sessions, name: Name, parts: Parts<SentId>) -> Result<Revision, Problem> {
         if self.commits {
             let outcome = Box::pin(sessions.rest.commit_parts(&self.who, parts)).await;
@@ -241,13 +247,13 @@ impl End {
             return outcome;
         }
         sessions.shared.bindings.ended(name, None);
-        // A part that is not reached ends by itself, and no commit can name it any more.
+        // Ignore failures. An unreachable subtransaction times out, and can no longer be committed.
         join_all(parts.into_iter().map(|part| end_at(sessions.executor.router(), &self.who, part, false))).await;
         Ok(Revision(0))
     }
 }
 
-/// Begins a transaction's part in a partition.
+/// Begins a subtransaction in a partition.
 async fn begin_at(router: &Rc<Router>, binding: &Binding, partition: u16) -> Result<SentId, Problem> {
     let url = binding.database.map_or(PATH.to_owned(), |database| format!("{PATH}?db={database}"));
     let request = Forwarded::own(Method::POST, url, encode_begin(binding.mode, Format::Cbor), Manner::Begin);
@@ -255,7 +261,7 @@ async fn begin_at(router: &Rc<Router>, binding: &Binding, partition: u16) -> Res
     begun.id.parse().map(SentId).map_err(|()| Problem::internal())
 }
 
-/// Ends it there. A rollback has revision 0.
+/// Commits or rolls back a subtransaction. A rollback returns revision 0.
 async fn end_at(
     router: &Rc<Router>,
     who: &Who,

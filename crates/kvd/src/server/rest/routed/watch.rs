@@ -1,5 +1,7 @@
-//! A watch of all partitions, or of one: their commits as they come, in order within each. It keeps its place in each partition,
-//! and asks for what follows. So a replica or a lead can move, and no commit is missed or shown twice.
+//! Watches one or all partitions. Commits are delivered as they arrive, in order within each partition.
+//!
+//! The watch keeps its position in each partition and polls for later commits, so moving a replica or its leadership
+//! neither skips nor repeats a commit.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -33,31 +35,31 @@ use crate::server::rest::session::{Outgoing, Session};
 use crate::server::watch::QUIET_MAX;
 use crate::server::watch_guard::{Guard, STOPPING};
 
-/// How soon a client is told its place, when commits have passed that had nothing to show.
+/// How soon a client is sent its updated position after commits that did not match its filter.
 const PASSED_MAX: Duration = Duration::from_secs(1);
 
 const INTERNAL_ERROR: &str = "the watch has ended: internal error, see the server's log; reconnect to resume";
 
-/// The commit that a partition begins with. It has no key, and no replica keeps it for watches.
+/// The revision of a partition's initial commit, which changes no key and is not retained for watches.
 const FOUNDED: Revision = Revision(1);
 
 /// The index of a partition, its next commits, and the memory that is reserved for them.
 type Poll = (usize, Result<Polled, Failed>, Arc<Claims>);
 
-/// A watch that has begun.
+/// The state of a running watch.
 struct Watching {
     router: Rc<Router>,
     executor: Rc<Executor>,
     guard: Rc<Guard>,
-    /// What its first partition is asked.
+    /// The poll request for the first partition, used as the template for the others.
     asked: Commits,
-    /// From that partition on.
+    /// The position in each watched partition, starting with the first.
     place: EventId,
     writer: Writer,
 }
 
 impl Session {
-    /// Answers a watch. What can be refused is refused before it begins.
+    /// Serves a watch. Errors are detected before streaming starts wherever possible.
     pub(super) async fn watch_all(
         &self,
         Watch { filter, from, base64 }: Watch<'_>,
@@ -108,7 +110,7 @@ impl Session {
     }
 }
 
-/// The place that a watch begins after in one partition: `seen`, or the newest commit.
+/// Returns the revision after which a watch starts in one partition: `seen`, or else the latest revision.
 async fn begin(router: &Rc<Router>, asked: Commits, seen: Option<Revision>) -> Result<Revision, Problem> {
     let partition = asked.partition;
     let newest = Revision(ask(router, partition, &Newest).await?);
@@ -125,7 +127,8 @@ async fn begin(router: &Rc<Router>, asked: Commits, seen: Option<Revision>) -> R
     Err(Problem::commits_not_kept(format!("partition {partition}: {gone}")))
 }
 
-/// The next commits of a partition. They are gone only if no replica has them: one that was just copied has none from before.
+/// Polls a partition for its next commits. Reports them as lost only if no replica has them, because a newly copied
+/// replica has no earlier commits.
 async fn next(router: &Rc<Router>, asked: &Commits) -> Result<Polled, Failed> {
     let mut oldest = match router.ask(Group::Partition(asked.partition), asked).await? {
         Polled::Gone(oldest) => oldest,
@@ -141,9 +144,10 @@ async fn next(router: &Rc<Router>, asked: &Commits) -> Result<Polled, Failed> {
 }
 
 impl Watching {
-    /// Shows commits until the client leaves, the watch is overtaken, its guard ends it, or the server stops.
+    /// Streams commits until the client disconnects, the watch falls too far behind, its guard ends it, or the server
+    /// stops.
     async fn show(&mut self, stops: impl Future<Output = ()>) {
-        // Tasks of their own, so that a client that does not read keeps no replica from being closed.
+        // Poll in separate tasks, so that a client that stops reading cannot prevent a replica from closing.
         let (mut polls, mut stops) = (JoinSet::new(), std::pin::pin!(stops));
         (0..self.place.0.len()).for_each(|at| self.poll(at, &mut polls));
         let (mut told, mut has_passed) = (Instant::now(), false);
@@ -171,10 +175,10 @@ impl Watching {
                     self.poll(at, &mut polls);
                 }
                 Ok(Some(Ok((at, Ok(Polled::Gone(oldest)), _)))) => return self.lagged(at, Revision(oldest)).await,
-                // The partition has no leader. The others go on meanwhile.
+                // The partition has no leader. Retry it while the other partitions continue.
                 Ok(Some(Ok((at, Err(_), _)))) => self.poll(at, &mut polls),
                 Ok(failed) => {
-                    error!("a watch has lost a partition: {:?}", failed.and_then(Result::err));
+                    error!("a watch's partition poll failed: {:?}", failed.and_then(Result::err));
                     return self.comment(INTERNAL_ERROR).await;
                 }
                 Err(_) => {}
@@ -190,7 +194,7 @@ impl Watching {
         }
     }
 
-    /// Asks one of its partitions for what follows.
+    /// Starts a task that polls one partition for its next commits.
     fn poll(&self, at: usize, polls: &mut JoinSet<Poll>) {
         let asked = Commits { partition: self.partition(at), after: self.place.0[at].0, ..self.asked.clone() };
         let (router, executor, has_token) =
