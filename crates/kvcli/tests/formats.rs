@@ -375,7 +375,7 @@ fn what_the_server_tells_is_the_same_in_every_form() {
         }
         let shown = on_terminal(golden.kvcli(&[command.to_owned()]));
         let labels = |text: &str| -> Vec<String> {
-            text.lines().map(|line| line.get(..26).unwrap_or(line).trim_end().to_owned()).collect()
+            text.lines().map(|line| line.trim_start().split("  ").next().unwrap_or(line).to_owned()).collect()
         };
         assert_eq!(labels(table), labels(&shown), "people see the same on a terminal and in a table");
     }

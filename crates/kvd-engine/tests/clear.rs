@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Visibility, Worker};
+use kvd_testkit::scaled;
 use kvd_types::*;
 
 fn key(number: usize) -> Key<'static> {
@@ -29,21 +30,21 @@ fn is_found(engine: &Engine, worker: &mut Worker, number: usize) -> bool {
 
 #[test]
 fn a_million_keys_go_at_once_and_their_memory_in_slices() {
-    const KEYS: usize = 1_000_000;
+    let key_count: usize = scaled(1_000_000);
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
-    fill(&engine, &mut worker, KEYS, &Bytes::from(vec![b'v'; 300]));
+    fill(&engine, &mut worker, key_count, &Bytes::from(vec![b'v'; 300]));
     while engine.maintain(&mut worker) {}
     let full = engine.stats().totals;
     let view = engine.view().unwrap();
 
-    assert_eq!(clear(&engine, &mut worker), KEYS as u64);
+    assert_eq!(clear(&engine, &mut worker), key_count as u64);
     let totals = engine.stats().totals;
     assert_eq!((totals.keys, totals.key_bytes, totals.value_bytes, totals.record_bytes), (0, 0, 0, 0));
     assert_eq!(totals.history_bytes, full.memory_bytes(), "all of it is kept for the view");
     assert!(totals.index_bytes < 1_000, "a new index of {} bytes", totals.index_bytes);
-    assert!((0..KEYS).step_by(10_007).all(|number| !is_found(&engine, &mut worker, number)));
-    for number in (0..KEYS).step_by(10_007) {
+    assert!((0..key_count).step_by(10_007).all(|number| !is_found(&engine, &mut worker, number)));
+    for number in (0..key_count).step_by(10_007) {
         let entry = view.get(&engine, &mut worker, &key(number)).unwrap();
         assert_eq!(entry.expect("the view began before the clear").value.len(), 300);
     }

@@ -8,6 +8,7 @@ use std::thread;
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine};
+use kvd_testkit::scaled;
 use kvd_types::*;
 
 fn key(name: &str) -> Key<'_> {
@@ -190,11 +191,11 @@ fn sizes_are_exact_after_threads_fought_over_few_keys() {
 
 #[test]
 fn batches_of_new_keys_fill_shared_buckets() {
-    const KEYS: usize = 100_000;
+    let key_count: usize = scaled(100_000);
     for segment_buckets_max in [1, 3, 63] {
         let engine = Engine::open(Config { segment_buckets_max, ..Config::default() });
         let mut worker = engine.worker();
-        let names: Vec<String> = (0..KEYS).map(|n| format!("k{n}")).collect();
+        let names: Vec<String> = (0..key_count).map(|n| format!("k{n}")).collect();
         for batch in names.chunks(2_000) {
             let sets = batch.iter().map(|name| set(name, name, Condition::Absent)).collect();
             engine.execute(&mut worker, &Command::MultiSet { sets }).unwrap();

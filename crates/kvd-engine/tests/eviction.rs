@@ -8,6 +8,7 @@ use std::thread;
 
 use bytes::Bytes;
 use kvd_engine::{Batch, Buffers, Config, Engine, MemoryPolicy, Visibility, Worker};
+use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -104,7 +105,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(scaled(24)))]
 
     #[test]
     fn what_is_evicted_is_gone_by_a_commit(

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, View, Visibility, Worker};
 use kvd_testkit::chronicle::{Chronicle, Depth};
+use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -206,7 +207,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(ProptestConfig::with_cases(scaled(512)))]
 
     #[test]
     fn every_history_is_the_chronicles(

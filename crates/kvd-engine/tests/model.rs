@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kvd_engine::{Config, DatabaseTotals, Engine, Operations, Worker};
+use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -248,7 +249,7 @@ fn command() -> impl Strategy<Value = Command<'static>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(ProptestConfig::with_cases(scaled(512)))]
 
     #[test]
     fn every_reply_size_and_counter_is_the_models(commands in vec(command(), 0..80), segment_buckets_max in 1usize..4) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, SHARED_BYTES, Worker};
+use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -283,7 +284,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(scaled(64)))]
 
     #[test]
     fn a_refused_write_has_not_happened_and_what_fits_is_taken(

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Update, View, Visibility, Worker};
+use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -365,7 +366,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_024))]
+    #![proptest_config(ProptestConfig::with_cases(scaled(1_024)))]
 
     #[test]
     fn every_state_is_the_models(steps in vec(step(), 0..60), durable in any::<bool>(), history in 0usize..3) {

@@ -8,6 +8,7 @@ use kvd_journal::{Error as JournalError, Policy, What, inspect};
 use kvd_testkit::crash::{self, Ended};
 use kvd_testkit::disk::{Geometry, SimDisk};
 use kvd_testkit::durability::{Oracle, State, Version};
+use kvd_testkit::scaled;
 use kvd_testkit::sweep::sweep;
 use kvd_types::*;
 use rand::rngs::SmallRng;
@@ -181,7 +182,7 @@ impl crash::Workload for Workload {
 
 #[test]
 fn all_databases_survive_every_crash() {
-    let told = sweep("images of several databases", "KVD_CRASH_IMAGES", 4_000, crash::workload::<Workload>);
+    let told = sweep("images of several databases", "KVD_CRASH_IMAGES", scaled(4_000), crash::workload::<Workload>);
     println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
 }
 

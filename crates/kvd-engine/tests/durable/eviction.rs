@@ -9,6 +9,7 @@ use kvd_journal::{Options, Policy};
 use kvd_testkit::crash::{self, Ended};
 use kvd_testkit::disk::{Geometry, SimDisk};
 use kvd_testkit::durability::Oracle;
+use kvd_testkit::scaled;
 use kvd_testkit::sweep::sweep;
 use kvd_types::*;
 use rand::rngs::SmallRng;
@@ -151,7 +152,7 @@ impl crash::Workload for Evicting {
 
 #[test]
 fn what_was_found_evicted_stays_so_in_every_crash() {
-    let told = sweep("images of a store that evicts", "KVD_CRASH_IMAGES", 2_000, crash::workload::<Evicting>);
+    let told = sweep("images of a store that evicts", "KVD_CRASH_IMAGES", scaled(2_000), crash::workload::<Evicting>);
     println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
 }
 

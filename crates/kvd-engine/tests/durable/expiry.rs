@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use kvd_engine::{Bug, Config, Engine, Worker, plant};
 use kvd_journal::Policy;
 use kvd_testkit::disk::SimDisk;
+use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -284,7 +285,7 @@ fn stored_expiry(engine: &Engine, worker: &mut Worker, number: u8) -> Option<Opt
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(ProptestConfig::with_cases(scaled(512)))]
 
     #[test]
     fn keys_go_when_they_should_however_the_clock_is_set(steps in vec(step(), 1..60)) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use kvd_engine::{Config, Engine, Schedule, Worker};
 use kvd_journal::{Options, Policy};
 use kvd_testkit::disk::{Call, SimDisk};
+use kvd_testkit::scaled;
 use kvd_testkit::sweep::sweep;
 use kvd_types::*;
 use rand::rngs::SmallRng;
@@ -149,7 +150,7 @@ fn a_full_disk_is_left_alone_where_nothing_changes() {
 
 #[test]
 fn a_disk_with_room_for_some_times_the_data_takes_writes_for_ever() {
-    let told = sweep("writes to small disks", "KVD_SMALL_DISK_WRITES", 15_000, overwrite);
+    let told = sweep("writes to small disks", "KVD_SMALL_DISK_WRITES", scaled(15_000), overwrite);
     println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
 }
 
@@ -195,6 +196,6 @@ fn fill_and_delete(seed: u64) -> Result<u64, String> {
 
 #[test]
 fn a_disk_that_is_full_of_data_takes_deletes_and_then_writes() {
-    let told = sweep("keys on full disks", "KVD_SMALL_DISK_WRITES", 10_000, fill_and_delete);
+    let told = sweep("keys on full disks", "KVD_SMALL_DISK_WRITES", scaled(10_000), fill_and_delete);
     println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
 }

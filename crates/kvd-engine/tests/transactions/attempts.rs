@@ -2,6 +2,7 @@
 //! one after the others. Commands that were taken back, and an attempt in conflict, leave nothing.
 
 use kvd_engine::{Abort, Config, Engine, Scope};
+use kvd_testkit::scaled;
 use kvd_types::{Command, Entry, Limits, OnFailure, Revision, Transaction};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -16,7 +17,7 @@ fn contents(engine: &Engine) -> Vec<Option<Entry>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(25), ..ProptestConfig::with_cases(512) })]
+    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(25), ..ProptestConfig::with_cases(scaled(512)) })]
 
     #[test]
     fn an_attempt_is_a_transaction_at_its_commit_or_nothing(

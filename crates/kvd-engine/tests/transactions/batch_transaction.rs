@@ -2,6 +2,7 @@
 //! replay to what is stored. Segments are tiny, and time moves.
 
 use kvd_engine::{Config, Engine, Worker};
+use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -115,7 +116,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_024))]
+    #![proptest_config(ProptestConfig::with_cases(scaled(1_024)))]
 
     #[test]
     fn every_answer_is_the_models(

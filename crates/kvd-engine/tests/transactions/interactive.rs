@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use kvd_engine::{Config, Engine};
+use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -20,7 +21,7 @@ fn changed(before: &Model, after: &Model) -> BTreeSet<Vec<u8>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_024))]
+    #![proptest_config(ProptestConfig::with_cases(scaled(1_024)))]
 
     #[test]
     fn an_update_answers_as_the_model_and_commits_if_that_still_holds(

@@ -8,6 +8,7 @@ use kvd_journal::{Error, Policy};
 use kvd_testkit::crash::workload;
 use kvd_testkit::disk::{Call, SimDisk};
 use kvd_testkit::durability::Oracle;
+use kvd_testkit::scaled;
 use kvd_testkit::sweep::sweep;
 use kvd_types::Effect;
 
@@ -185,6 +186,6 @@ fn a_purge_leaves_a_way_back_whatever_earlier_processes_failed_to_sync() {
 
 #[test]
 fn what_was_acknowledged_survives_every_crash() {
-    let told = sweep("images of a journal", "KVD_CRASH_IMAGES", 100_000, workload::<Workload>);
+    let told = sweep("images of a journal", "KVD_CRASH_IMAGES", scaled(100_000), workload::<Workload>);
     println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
 }

@@ -10,6 +10,7 @@ use kvd_journal::{
 };
 use kvd_testkit::crash::{self, Ended, workload};
 use kvd_testkit::disk::{Geometry, SimDisk};
+use kvd_testkit::scaled;
 use kvd_testkit::sweep::sweep;
 use kvd_types::{Effect, Revision};
 use rand::rngs::SmallRng;
@@ -300,7 +301,7 @@ fn ended(disk: &SimDisk, what: String) -> Ended {
 
 #[test]
 fn a_log_and_its_vote_survive_every_crash() {
-    let told = sweep("images of a replicated log", "KVD_CRASH_IMAGES", 30_000, workload::<Member>);
+    let told = sweep("images of a replicated log", "KVD_CRASH_IMAGES", scaled(30_000), workload::<Member>);
     println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
 }
 

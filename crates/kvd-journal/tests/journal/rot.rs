@@ -6,6 +6,7 @@ use kvd_journal::{Error, Policy, What, inspect};
 use kvd_testkit::crash::Workload as _;
 use kvd_testkit::disk::SimDisk;
 use kvd_testkit::durability::{Oracle, State};
+use kvd_testkit::scaled;
 use kvd_testkit::sweep::sweep;
 use kvd_types::Revision;
 use rand::rngs::SmallRng;
@@ -106,6 +107,7 @@ fn damage(seed: u64) -> Result<u64, String> {
 
 #[test]
 fn damage_to_what_any_workload_left_is_refused_or_does_no_harm() {
-    let told = sweep("damaged files", "KVD_DAMAGED_FILES", 20_000, damage).unwrap_or_else(|what| panic!("{what}"));
+    let told =
+        sweep("damaged files", "KVD_DAMAGED_FILES", scaled(20_000), damage).unwrap_or_else(|what| panic!("{what}"));
     println!("{told}");
 }

@@ -8,7 +8,7 @@ use std::thread;
 use kvd_testkit::history::linearizable::{self, Answer, Condition, KeyOperation, Operation};
 use kvd_testkit::history::serializable::{self, Mode, Outcome, Transaction};
 use kvd_testkit::history::{LogicalClock, Process, Record, Version, merge};
-use kvd_testkit::{RawResponse, Server};
+use kvd_testkit::{RawResponse, Server, scaled};
 use serde_json::{Value, json};
 
 use crate::rest::support::{Session, code, json as json_of};
@@ -204,14 +204,14 @@ fn interactive(session: &mut Session, numbers: &mut Numbers, keys: &[u64], uniqu
 
 #[test]
 fn transactions_are_strictly_serialisable_over_the_network() {
-    const TRANSACTIONS: u64 = 2_000;
+    let transactions: u64 = scaled(2_000);
     const KEYS: u64 = 5;
     for fsync in ["always", "off"] {
         let server = Server::start_with(&["--fsync", fsync]);
         let records = record(server.address(), |id, session, clock| {
             let mut numbers = Numbers(id);
             let mut process = Process::new(id as u32, || clock.tick());
-            for n in 0..TRANSACTIONS {
+            for n in 0..transactions {
                 let mut keys = vec![numbers.below(KEYS), numbers.below(KEYS), numbers.below(KEYS)];
                 keys.sort_unstable();
                 keys.dedup();

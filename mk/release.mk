@@ -1,0 +1,53 @@
+# Builds and tests of release artifacts.
+
+.PHONY: dist deb image release test-release test-reproducible test-sources uninstall
+
+# Static binaries run on any Linux. The package and the image are built from their archive.
+STATIC := $(shell uname -m)-unknown-linux-gnu
+VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
+DIST := $(TARGET_DIR)/dist
+PACKED := $(DIST)/kvd-$(VERSION)-$(shell uname -m)-linux
+
+dist: ## Build static binaries, and pack them with everything that `make install` installs
+	bash dist/build.sh $(STATIC)
+	rm -rf $(DIST)/kvd[-_]* $(DIST)/SHA256SUMS
+	SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) $(MAKE) install BIN=$(TARGET_DIR)/$(STATIC)/release PREFIX=/usr/local DESTDIR=$(PACKED).root
+	mv $(PACKED).root/usr/local $(PACKED)
+	rm -r $(PACKED).root
+	install -D -m 644 -t $(PACKED)/share/doc/kvd README.md CHANGELOG.md LICENSE LICENSE-APACHE LICENSE-MIT kvd.example.toml
+	install -D -m 644 -t $(PACKED)/share/doc/kvd/docs docs/*.md
+	$(CARGO) --locked xtask parts --target $(STATIC) $(PACKED)/share/doc/kvd
+	mv $(PACKED)/share/doc/kvd/kvd.cdx.json $(PACKED).cdx.json
+# The archive has no directory entries, so unpacking it does not change the permissions of existing directories.
+	cd $(DIST) && find $(notdir $(PACKED)) -type f | LC_ALL=C sort > files
+	tar --mtime=@$$(git log -1 --format=%ct) --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
+		--use-compress-program='gzip -n9' -C $(DIST) -cf $(PACKED).tar.gz --files-from=$(DIST)/files
+	rm $(DIST)/files
+	rm -r $(PACKED)
+
+deb: has-dh dist ## Build a package for Debian and Ubuntu; needs debhelper
+	bash dist/deb.sh $(PACKED).tar.gz
+
+image: has-podman dist ## Build a container image; needs podman
+	bash dist/image.sh $(PACKED).tar.gz
+
+release: has-dh has-podman deb image ## Build the archive, the package and the image, with checksums and a bill of materials
+	cd $(DIST) && sha256sum kvd[-_]* > SHA256SUMS && cat SHA256SUMS
+
+test-release: ## Test the built release, including the package under systemd; needs root
+	@[ -e $(PACKED).tar.gz ] || { echo "there is no release in $(DIST): run make release first. If you use CARGO_TARGET_DIR, pass it as an argument to make"; exit 1; }
+	bash dist/try-archive.sh $(PACKED).tar.gz
+	for package in $(wildcard $(DIST)/kvd_*.deb); do bash dist/try-deb.sh $$package || exit; done
+	for image in $(wildcard $(DIST)/kvd-*-image.tar); do bash dist/try-image.sh $$image || exit; done
+
+test-reproducible: release ## Rebuild the last commit in another directory and compare the releases; takes half an hour
+	bash dist/again.sh $(DIST)/SHA256SUMS
+
+test-sources: ## Test `cargo install`, the packaged libraries and kvd-client as a git dependency; takes 15 minutes
+	bash dist/try-sources.sh
+
+uninstall: ## Remove what `make install` installed
+	rm -f $(DESTDIR)$(PREFIX)/bin/kvd $(DESTDIR)$(PREFIX)/bin/kvcli $(DESTDIR)$(PREFIX)/lib/systemd/system/kvd.service
+	rm -f $(DESTDIR)$(PREFIX)/lib/sysusers.d/kvd.conf
+	rm -f $(DESTDIR)$(PREFIX)/share/man/man1/kvd*.1 $(DESTDIR)$(PREFIX)/share/man/man1/kvcli*.1
+	rm -f $(foreach program,kvd kvcli,$(DESTDIR)$(PREFIX)/$(BASH)/$(program) $(DESTDIR)$(PREFIX)/$(ZSH)/_$(program) $(DESTDIR)$(PREFIX)/$(FISH)/$(program).fish)

@@ -1,0 +1,123 @@
+# Long tests, model checkers, fault tests and tests with third-party clients.
+
+.PHONY: test-clients test-libraries test-cluster-clients test-browser models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
+
+# These tests need third-party programs, so they are not part of `make test`. They reuse its binaries.
+test-clients: ## Test with redis-cli, redis-py, three libraries, redis-benchmark, curl and openssl; installs them
+	$(CARGO) build --locked --bins --tests
+	$(CARGO) --locked xtask test-clients --bin-dir $(TARGET_DIR)/debug
+
+test-libraries: has-python3 ## Run the test suites of Redis libraries (or SUITE=NAME) on kvd and redis-server; installs them; about 6 minutes
+	$(CARGO) build --locked --bins --tests
+	python3 -B crates/kvd/tests/clients/libraries/run.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-libraries $(SUITE)
+
+test-cluster-clients: has-python3 ## Run clients of Redis Cluster against three nodes with partitions; installs them
+	$(CARGO) build --locked --bins --tests
+	python3 -B crates/kvd/tests/clients/libraries/cluster.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-libraries
+
+test-browser: ## Check in Chromium that a page of another site cannot reach the server
+	@command -v chromium >/dev/null || { echo "make test-browser needs chromium: apt-get install chromium"; exit 1; }
+	$(CARGO) build --locked -p kvd -p kvcli
+	bash crates/kvd/tests/clients/browser.sh $(TARGET_DIR)/debug $(TARGET_DIR)/test-browser
+
+# Each model checker replaces the locks and atomics, so it needs a separate build.
+models: loom shuttle ## Run loom and shuttle on the engine, and the large models of cross-partition writes
+	KVD_SEEDS=1000 $(CARGO) test --release --locked -p kvd-atomic -- --include-ignored
+
+# Not part of CI: buckets are locked in address order, so the explored schedules and the duration vary between runs.
+loom: ## Check the engine's concurrent primitives with loom; several minutes
+	$(CARGO) --locked xtask mistakes loom
+
+shuttle: ## Check whole engine operations with shuttle
+	$(CARGO) --locked xtask mistakes shuttle
+
+# LTO is off to shorten the build. The tests run one at a time, each on all cores, so that their progress lines do not mix.
+crash: export CARGO_PROFILE_RELEASE_LTO := off
+crash: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS := 16
+crash: export KVD_CRASH_IMAGES ?= 1000000
+crash: export KVD_DAMAGED_FILES ?= 1000000
+crash: export KVD_SMALL_DISK_WRITES ?= 1000000
+crash: export KVD_KILL_CYCLES ?= 500
+crash: export KVD_CRASH_THREADS ?= $(shell getconf _NPROCESSORS_ONLN)
+crash: KVD_CRASH_TESTS ?= every_crash any_workload_left full_disk:: a_kill_under_load
+crash: ## Run long tests of power failures, damaged files and kills; see docs/reliability.md
+	$(CARGO) test --locked --release --target-dir $(TARGET_DIR)/crash -p kvd-journal -p kvd-engine --test journal --test engine \
+		-- --nocapture --test-threads=1 $(KVD_CRASH_TESTS)
+	$(CARGO) test --locked --release --target-dir $(TARGET_DIR)/crash -p kvd --test server \
+		-- --nocapture --test-threads=1 $(KVD_CRASH_TESTS)
+
+# The sanitizer flag is unstable. RUSTC_BOOTSTRAP makes a stable toolchain accept it.
+asan: ## Run the engine's tests under AddressSanitizer
+	KVD_TEST_FULL=1 RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address" $(CARGO) test --locked --target-dir $(TARGET_DIR)/asan \
+		--target $$(rustc -vV | sed -n 's/^host: //p') -p kvd-engine \
+		--test engine -- --skip durable::
+
+# valgrind is about twenty times slower and runs one thread at a time, so the build is optimised. The engine is not, because
+# memcheck mistakes some of its optimised comparisons for reads of uninitialised memory.
+MEMCHECK := valgrind --quiet --error-exitcode=1 --leak-check=full --show-leak-kinds=definite --errors-for-leak-kinds=definite
+
+valgrind: ## Run the engine's tests under valgrind's memcheck; about an hour
+	@command -v valgrind >/dev/null || { echo "make valgrind needs valgrind: apt-get install valgrind"; exit 1; }
+	CARGO_PROFILE_DEV_OPT_LEVEL=1 $(CARGO) test --locked --target-dir $(TARGET_DIR)/valgrind -p kvd-engine \
+		--config profile.dev.package.kvd-engine.opt-level=0 \
+		--config "target.'cfg(all())'.runner = '$(MEMCHECK)'" \
+		--test engine -- --skip durable:: --skip expiry:: --skip flooding:: --skip histories::
+
+# The variables of the fault tests. docs/reliability.md describes them.
+SECONDS ?= 60
+RUNS ?= 1
+JOBS ?= 1
+SEED ?= 1
+PARTITIONS ?= none 4
+SUMMARY ?= docs/bench/cluster-faults.json
+TRIALS ?= $(if $(PLANT),$(TARGET_DIR)/debug,$(BIN))/kvd-trials
+TESTED := $(if $(PLANT),$(TARGET_DIR)/planted,$(or $(BIN_DIR),$(BIN)))
+
+# Builds whatever BIN_DIR and TRIALS do not name. kvd and kvd-trials are built separately, because cargo would unify their
+# features. With PLANT, the last build replaces the kvd with injected bugs, which must not stay in the debug directory.
+trial-builds: has-ip has-tc has-nft has-wirefilter
+ifdef PLANT
+	$(CARGO) build --locked --workspace --bins --features kvd/planted
+	install -D -t $(TESTED) $(TARGET_DIR)/debug/kvd $(TARGET_DIR)/debug/kvcli
+	$(CARGO) build --locked --workspace --bins
+else
+	$(if $(BIN_DIR),,$(CARGO) build --locked --release -p kvd -p kvcli)
+	$(if $(filter file,$(origin TRIALS)),$(CARGO) build --locked --release -p kvd-trials)
+endif
+
+# $(call fault-runs,COUNT,OFFSET,FLAGS) prints one line of arguments for each run, with seeds from SEED + OFFSET.
+fault-runs = seq -f '$(strip $3 --seed) %.0f' $$(($(SEED) + $2)) $$(($(SEED) + $2 + $1 - 1));
+# $(call run-faults,JOBS) performs the runs on its standard input. It continues after a failed run, and fails at the end.
+run-faults = xargs -r -L 1 -P $1 $(TRIALS) faults --bin-dir $(TESTED) --seconds $(SECONDS) --summary $(SUMMARY) \
+	--log-dir $(TARGET_DIR)/cluster-logs $(addprefix --fault=,$(FAULT)) $(addprefix --plant=,$(PLANT))
+CLUSTER := $(addprefix --members=,$(MEMBERS)) $(addprefix --store-mb=,$(STORE_MB)) $(addprefix --link-mbit=,$(LINK_MBIT)) \
+	$(addprefix --rtt-ms=,$(RTT_MS))
+
+cluster-faults: trial-builds ## Inject faults into a cluster under load: RUNS=1 of SECONDS=60 for each of PARTITIONS="none 4"; see docs/reliability.md
+	@{ $(foreach count,$(PARTITIONS),$(call fault-runs,$(RUNS),0,$(CLUSTER) $(addprefix --partitions=,$(filter-out none,$(count))))) } \
+		| $(call run-faults,$(JOBS))
+
+# The groups of runs in cluster-faults-all. Those of HEAVY_RUNS need the whole machine, so they ignore JOBS.
+RUNS_plain = $(call fault-runs,16,0,) $(call fault-runs,4,16,--members=5)
+RUNS_partitions = $(call fault-runs,20,20,--partitions=4)
+RUNS_rtt40 = $(call fault-runs,2,40,--rtt-ms=40) $(call fault-runs,1,42,--rtt-ms=40 --partitions=4)
+RUNS_rtt150 = $(call fault-runs,2,43,--rtt-ms=150) $(call fault-runs,1,45,--rtt-ms=150 --partitions=4)
+RUNS_partitions64 = $(call fault-runs,3,46,--partitions=64)
+RUNS_large = $(call fault-runs,2,49,--store-mb=1000 --link-mbit=1000) \
+	$(call fault-runs,1,51,--store-mb=1000 --link-mbit=1000 --partitions=4 --members=3)
+LIGHT_RUNS := plain partitions rtt40 rtt150
+HEAVY_RUNS := partitions64 large
+chosen-runs = { $(foreach group,$(filter $(or $(ONLY),%),$1),$(RUNS_$(group))) true; }
+
+cluster-faults-all: trial-builds ## Run all 52 fault runs, JOBS=1 at a time, or ONLY=plain, partitions, rtt40, rtt150, partitions64 or large; takes an hour and 16 GiB
+	$(if $(filter-out $(LIGHT_RUNS) $(HEAVY_RUNS),$(ONLY)),$(error expected ONLY to name some of "$(LIGHT_RUNS) $(HEAVY_RUNS)", found "$(ONLY)"))
+	@$(call chosen-runs,$(LIGHT_RUNS)) | $(call run-faults,$(JOBS)); light=$$?; \
+		$(call chosen-runs,$(HEAVY_RUNS)) | $(call run-faults,1) && exit $$light
+
+cluster-upgrade: has-ip has-nft has-wirefilter ## Upgrade clusters under load: from the last release with and without partitions, from the first release, and to a simulated next one
+	OLDER='$(OLDER)' BIN_DIR='$(BIN_DIR)' TRIALS='$(if $(filter-out file,$(origin TRIALS)),$(TRIALS))' ONLY='$(ONLY)' \
+		bash dist/try-upgrade.sh $(TARGET_DIR)
+
+tree: ## Store this system's headers, libraries and programs in kvd, and compare the copies
+	$(CARGO) build --locked --bins --tests
+	KVD_TREE=all $(CARGO) test --locked --test cli -- --nocapture tree::

@@ -1,0 +1,8 @@
+//! Chooses the size of randomised and large tests. `make test` runs a tenth of each, and `make test-full` runs all of it.
+
+use std::ops::Div;
+
+/// Returns `full` if `KVD_TEST_FULL` is set, and a tenth of it otherwise.
+pub fn scaled<N: Div<Output = N> + From<u8>>(full: N) -> N {
+    if std::env::var_os("KVD_TEST_FULL").is_some() { full } else { full / N::from(10) }
+}
