@@ -18,7 +18,7 @@ use crate::exit::{Exit, Failure};
 use crate::flags::Global;
 use crate::input::read_utf8;
 use crate::profile::{self, DEFAULT, Profile};
-use crate::urls::{UNIX, are_among, complete, complete_with, each};
+use crate::urls::{UNIX, are_among, each, normalize, normalize_with};
 
 const DEFAULT_URL: &str = "http://127.0.0.1:7480";
 const TLS: &str = "tls:";
@@ -44,16 +44,16 @@ enum Listen {
 }
 
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct ResolvedServer {
     /// One URL, or several separated by commas.
     pub(crate) url: String,
     pub(crate) profile: Option<Profile>,
 }
 
 /// Resolves the server URL and profile. `variable` reads an environment variable, so that tests can supply their own.
-pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>) -> Result<Found, Failure> {
+pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>) -> Result<ResolvedServer, Failure> {
     let set = |name: &str| variable(name).filter(|value| !value.is_empty());
-    let profiles = own_directory(set).map(|directory| directory.join("cli.toml"));
+    let profiles = config_directory(set).map(|directory| directory.join("cli.toml"));
     let profile = match (&global.url, &global.profile, set("KVD_URL"), set("KVD_PROFILE")) {
         (Some(_), ..) | (None, None, Some(_), _) => None,
         (None, Some(name), ..) => Some(of_profile(profiles.as_deref(), name)?),
@@ -66,7 +66,7 @@ pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>)
         },
     };
     if let Some(profile) = profile {
-        return Ok(Found { url: url(&profile.url)?, profile: Some(profile) });
+        return Ok(ResolvedServer { url: url(&profile.url)?, profile: Some(profile) });
     }
     let written = as_written(global, set)?;
     let url = url(&written)?;
@@ -74,20 +74,20 @@ pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>)
     let login_for = |url: &str| {
         let profile = profile::find(profiles.as_deref()?, |_, profile| are_among(url, &profile.url)).ok().flatten()?;
         // Several profiles may share a server, so a URL chooses no database.
-        Some(Found { url: url.to_owned(), profile: Some(Profile { db: None, ..profile }) })
+        Some(ResolvedServer { url: url.to_owned(), profile: Some(Profile { db: None, ..profile }) })
     };
     // An address without a scheme uses https if a saved login for that address does.
-    let found = login_for(&url).or_else(|| login_for(&complete_with(&written, "https")));
-    Ok(found.unwrap_or(Found { url, profile: None }))
+    let found = login_for(&url).or_else(|| login_for(&normalize_with(&written, "https")));
+    Ok(found.unwrap_or(ResolvedServer { url, profile: None }))
 }
 
 fn url(written: &str) -> Result<String, Failure> {
-    let urls = complete(written);
-    let urls: Result<Vec<_>, _> = each(&urls).map(with_home).collect();
+    let urls = normalize(written);
+    let urls: Result<Vec<_>, _> = each(&urls).map(expand_socket_tilde).collect();
     Ok(urls?.join(","))
 }
 
-fn with_home(url: &str) -> Result<String, Failure> {
+fn expand_socket_tilde(url: &str) -> Result<String, Failure> {
     let socket = url.strip_prefix(UNIX).map(|path| path.strip_prefix("//").unwrap_or(path));
     match socket.filter(|path| path.starts_with('~')) {
         Some(path) => Ok(format!("{UNIX}//{}", expand(Path::new(path))?.display())),
@@ -100,8 +100,12 @@ fn as_written(global: &Global, set: impl Fn(&str) -> Option<OsString>) -> Result
         return Ok(url.clone());
     }
     if let Some(url) = set("KVD_URL") {
-        return url.into_string().map_err(|_| Failure::usage("KVD_URL is not valid UTF-8").hint("use the form \
-             http://HOST:PORT"));
+        return url.into_string().map_err(|_| {
+            Failure::usage("KVD_URL is not valid UTF-8").hint(
+                "use the form \
+             http://HOST:PORT",
+            )
+        });
     }
     if let Some(path) = set("KVD_CONFIG") {
         let path = expand(Path::new(&path))?;
@@ -110,7 +114,7 @@ fn as_written(global: &Global, set: impl Fn(&str) -> Option<OsString>) -> Result
                 .hint(HINT)
         });
     }
-    for path in usual_paths(set) {
+    for path in default_config_paths(set) {
         if let Some(url) = from_file(&path)? {
             return Ok(url);
         }
@@ -151,7 +155,7 @@ pub(crate) fn transaction(
 }
 
 /// Returns the user's configuration directory for kvd and kvcli.
-pub(crate) fn own_directory(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+pub(crate) fn config_directory(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let directory = variable("XDG_CONFIG_HOME")
         .map(PathBuf::from)
         .filter(|path| path.is_absolute())
@@ -166,8 +170,8 @@ fn of_profile(profiles: Option<&Path>, name: &str) -> Result<Profile, Failure> {
 }
 
 /// Returns kvd's default configuration file paths, in search order.
-fn usual_paths(variable: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
-    let own = own_directory(variable).map(|directory| directory.join("kvd.toml"));
+fn default_config_paths(variable: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
+    let own = config_directory(variable).map(|directory| directory.join("kvd.toml"));
     [PathBuf::from("kvd.toml")].into_iter().chain(own).chain([PathBuf::from("/etc/kvd/kvd.toml")]).collect()
 }
 
@@ -341,7 +345,7 @@ mod tests {
 
     #[test]
     fn config_search_paths_match_the_server() {
-        let paths = |variables: &[(&str, &Path)]| usual_paths(environment(variables));
+        let paths = |variables: &[(&str, &Path)]| default_config_paths(environment(variables));
         let (own, home) = (("XDG_CONFIG_HOME", Path::new("/x")), ("HOME", Path::new("/me")));
         let expected = |own: &str| ["kvd.toml", own, "/etc/kvd/kvd.toml"].map(PathBuf::from).to_vec();
         assert_eq!(paths(&[own, home]), expected("/x/kvd/kvd.toml"));

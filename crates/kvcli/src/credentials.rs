@@ -13,7 +13,7 @@ use crate::input::read_utf8;
 use crate::profile::Profile;
 
 /// Returns the token from `KVD_TOKEN`, `KVD_TOKEN_FILE` or the profile, in that order.
-pub(crate) fn secret(
+pub(crate) fn load_token(
     profile: Option<&Profile>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Option<String>, Failure> {
@@ -61,7 +61,9 @@ mod tests {
         let file = directory.path().join("token");
         fs::write(&file, "\u{feff}of file\r\n").unwrap();
         let found = |profile: Option<&Profile>, variables: &[(&str, &str)]| {
-            secret(profile, |name| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into()))
+            load_token(profile, |name| {
+                variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into())
+            })
         };
         let path = file.to_str().unwrap();
         assert_eq!(found(None, &[("KVD_TOKEN", " own\n"), ("KVD_TOKEN_FILE", path)]).unwrap().unwrap(), "own");

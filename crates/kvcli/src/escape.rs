@@ -1,11 +1,11 @@
-//! Converts between bytes and single-line text with backslash escapes. The [`Form`] determines which escapes are valid.
+//! Converts between bytes and single-line text with backslash escapes. The [`EscapeStyle`] determines which escapes are valid.
 //! Splitting at separators is left to the caller.
 
 use std::fmt::Write as _;
 
 /// The context of escaped text, which determines the valid escapes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum EscapeStyle {
     /// A command-line argument.
     Argument,
     /// A field of a tab-separated line.
@@ -16,41 +16,41 @@ pub(crate) enum Form {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadEscape {
     #[error("trailing backslash; write \\\\ for a literal backslash")]
-    AtTheEnd,
+    TrailingBackslash,
     #[error("\\x needs two hexadecimal digits")]
     NotHex,
     #[error("unknown escape \\{letter}; expected one of {}; write \\\\ for a literal backslash", form.known())]
-    Unknown { letter: String, form: Form },
+    Unknown { letter: String, form: EscapeStyle },
 }
 
-impl Form {
+impl EscapeStyle {
     /// Returns the byte that the escape `\letter` represents, if the escape is valid.
     fn meaning(self, letter: u8) -> Option<u8> {
         match (self, letter) {
             (_, b'\\') => Some(b'\\'),
             (_, b'n') => Some(b'\n'),
             (_, b't') => Some(b'\t'),
-            (Form::Argument, b',' | b'=') => Some(letter),
-            (Form::Tsv, b'r') => Some(b'\r'),
+            (EscapeStyle::Argument, b',' | b'=') => Some(letter),
+            (EscapeStyle::Tsv, b'r') => Some(b'\r'),
             _ => None,
         }
     }
 
     fn known(self) -> &'static str {
         match self {
-            Form::Argument => r"\, \= \\ \n \t \xHH",
-            Form::Tsv => r"\t \n \r \\ \xHH",
+            EscapeStyle::Argument => r"\, \= \\ \n \t \xHH",
+            EscapeStyle::Tsv => r"\t \n \r \\ \xHH",
         }
     }
 }
 
 /// Decodes the escape sequences in `text`.
-pub(crate) fn unescape(text: &[u8], form: Form) -> Result<Vec<u8>, BadEscape> {
+pub(crate) fn unescape(text: &[u8], form: EscapeStyle) -> Result<Vec<u8>, BadEscape> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some(backslash) = rest.iter().position(|byte| *byte == b'\\') {
         bytes.extend_from_slice(&rest[..backslash]);
-        let (letter, after) = rest[backslash + 1..].split_first().ok_or(BadEscape::AtTheEnd)?;
+        let (letter, after) = rest[backslash + 1..].split_first().ok_or(BadEscape::TrailingBackslash)?;
         rest = after;
         if *letter == b'x' {
             let (digits, after) = rest.split_first_chunk::<2>().ok_or(BadEscape::NotHex)?;
@@ -70,17 +70,17 @@ fn hex([high, low]: [u8; 2]) -> Option<u8> {
 }
 
 /// Builds the error for an unknown escape. The character after the backslash may span several bytes.
-fn unknown(letter: u8, after: &[u8], form: Form) -> BadEscape {
+fn unknown(letter: u8, after: &[u8], form: EscapeStyle) -> BadEscape {
     let text = [&[letter], after].concat();
     let letter = String::from_utf8_lossy(&text).chars().next().map(String::from).unwrap_or_default();
     BadEscape::Unknown { letter, form }
 }
 
-/// Encodes `bytes` as a single line without tabs, which [`unescape`] decodes with [`Form::Tsv`].
+/// Encodes `bytes` as a single line without tabs, which [`unescape`] decodes with [`EscapeStyle::Tsv`].
 ///
 /// Control characters and invalid UTF-8 are escaped, so that a terminal does not interpret them.
 pub(crate) fn escape(bytes: &[u8]) -> String {
-    escape_as(bytes, Form::Tsv)
+    escape_as(bytes, EscapeStyle::Tsv)
 }
 
 /// Escapes a key like [`escape`], and also escapes a leading byte order mark, which a reader would strip from the start
@@ -93,15 +93,15 @@ pub(crate) fn escape_key(key: &[u8]) -> String {
 }
 
 /// Escapes `bytes` for the given form.
-pub(crate) fn escape_as(bytes: &[u8], form: Form) -> String {
+pub(crate) fn escape_as(bytes: &[u8], form: EscapeStyle) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {
             match letter {
                 '\\' => text.push_str(r"\\"),
                 '\n' => text.push_str(r"\n"),
-                '\r' if form == Form::Tsv => text.push_str(r"\r"),
-                ',' | '=' if form == Form::Argument => text.extend(['\\', letter]),
+                '\r' if form == EscapeStyle::Tsv => text.push_str(r"\r"),
+                ',' | '=' if form == EscapeStyle::Argument => text.extend(['\\', letter]),
                 '\t' => text.push_str(r"\t"),
                 _ if letter.is_control() => push_hex(&mut text, letter.encode_utf8(&mut [0; 4]).as_bytes()),
                 _ => text.push(letter),
@@ -136,7 +136,7 @@ mod tests {
             (b"\xff\xfe ok \xe2\x82", r"\xff\xfe ok \xe2\x82"),
         ] {
             assert_eq!(escape(bytes), text);
-            assert_eq!(unescape(text.as_bytes(), Form::Tsv).unwrap(), bytes);
+            assert_eq!(unescape(text.as_bytes(), EscapeStyle::Tsv).unwrap(), bytes);
         }
     }
 
@@ -144,13 +144,13 @@ mod tests {
     fn leading_byte_order_mark_in_a_key_is_escaped() {
         for (key, text) in [("\u{feff}a\u{feff}", "\\xef\\xbb\\xbfa\u{feff}"), ("a\u{feff}", "a\u{feff}")] {
             assert_eq!(escape_key(key.as_bytes()), text);
-            assert_eq!(unescape(text.as_bytes(), Form::Tsv).unwrap(), key.as_bytes());
+            assert_eq!(unescape(text.as_bytes(), EscapeStyle::Tsv).unwrap(), key.as_bytes());
         }
     }
 
     #[test]
     fn each_form_has_its_own_escapes() {
-        let both = |text: &str| [Form::Argument, Form::Tsv].map(|form| unescape(text.as_bytes(), form));
+        let both = |text: &str| [EscapeStyle::Argument, EscapeStyle::Tsv].map(|form| unescape(text.as_bytes(), form));
         assert_eq!(both(r"\\\n\t\x00\xfF"), [Ok(b"\\\n\t\x00\xff".to_vec()), Ok(b"\\\n\t\x00\xff".to_vec())]);
         assert!(matches!(both(r"\,"), [Ok(_), Err(BadEscape::Unknown { .. })]));
         assert!(matches!(both(r"\="), [Ok(_), Err(BadEscape::Unknown { .. })]));
@@ -167,7 +167,7 @@ mod tests {
             (r"\q", r"unknown escape \q; expected one of \, \= \\ \n \t \xHH; write \\ for a literal backslash"),
             (r"\ü", r"unknown escape \ü; expected one of \, \= \\ \n \t \xHH; write \\ for a literal backslash"),
         ] {
-            assert_eq!(unescape(text.as_bytes(), Form::Argument).unwrap_err().to_string(), message);
+            assert_eq!(unescape(text.as_bytes(), EscapeStyle::Argument).unwrap_err().to_string(), message);
         }
     }
 
@@ -176,15 +176,15 @@ mod tests {
         fn escaping_round_trips(bytes: Vec<u8>) {
             let text = escape(&bytes);
             prop_assert!(!text.contains(char::is_control));
-            prop_assert_eq!(&unescape(text.as_bytes(), Form::Tsv).unwrap(), &bytes);
-            let argument = escape_as(&bytes, Form::Argument);
-            prop_assert_eq!(unescape(argument.as_bytes(), Form::Argument).unwrap(), bytes);
+            prop_assert_eq!(&unescape(text.as_bytes(), EscapeStyle::Tsv).unwrap(), &bytes);
+            let argument = escape_as(&bytes, EscapeStyle::Argument);
+            prop_assert_eq!(unescape(argument.as_bytes(), EscapeStyle::Argument).unwrap(), bytes);
         }
 
         #[test]
         fn unescape_never_panics(text: Vec<u8>) {
-            let _ = unescape(&text, Form::Argument);
-            let _ = unescape(&text, Form::Tsv);
+            let _ = unescape(&text, EscapeStyle::Argument);
+            let _ = unescape(&text, EscapeStyle::Tsv);
         }
     }
 }

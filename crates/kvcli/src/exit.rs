@@ -92,7 +92,7 @@ impl Failure {
     }
 
     /// Creates an error from `detail` and the per-item errors of a rejected request.
-    pub(crate) fn refused(problem: &Problem, detail: &str) -> Self {
+    pub(crate) fn from_problem(problem: &Problem, detail: &str) -> Self {
         let error = anyhow::anyhow!("{detail}{}", items(problem.errors()));
         Failure::new(Exit::of_status(problem.status()), error)
     }
@@ -111,7 +111,7 @@ impl From<Error> for Failure {
         }
         let hint = hint(&error).map(str::to_owned);
         let failure = match error.problem() {
-            Some(problem) => Failure::refused(problem, problem.detail()),
+            Some(problem) => Failure::from_problem(problem, problem.detail()),
             None => Failure::new(Exit::of(&error), error),
         };
         Failure { hint, ..failure }
@@ -149,31 +149,35 @@ fn hint(error: &Error) -> Option<&'static str> {
             "restart the server with its original directory and options (`kvd start` starts a new one), or specify \
              the server with --url or KVD_URL",
         ),
-        _ if error.outcome_is_unknown() => Some("check with `kvcli get` or `kvcli head` whether the write was \
-             applied before you retry"),
+        _ if error.outcome_is_unknown() => Some(
+            "check with `kvcli get` or `kvcli head` whether the write was \
+             applied before you retry",
+        ),
         _ if error.code() == Some("transaction-ended") => {
             Some("start a new transaction with export KVD_TX=$(kvcli tx begin), or unset KVD_TX to run without one")
         }
         _ if error.is_conflict() => Some("start a new transaction and repeat its commands"),
-        _ if error.code() == Some("not-an-integer") => {
-            Some("`kvcli get KEY --json` shows the exact value; a value written by `echo` or an editor usually ends \
-                 in a newline")
-        }
+        _ if error.code() == Some("not-an-integer") => Some(
+            "`kvcli get KEY --json` shows the exact value; a value written by `echo` or an editor usually ends \
+                 in a newline",
+        ),
         Error::OtherStore { .. } => Some("read the current data, then watch from the next revision"),
         Error::BadAnswer { .. } => Some("check that the URL points to a kvd server"),
-        Error::ConnectionLost { .. } => Some(
-            "try again; if the error persists, check that the URL uses the REST port (7480 by default)",
-        ),
+        Error::ConnectionLost { .. } => {
+            Some("try again; if the error persists, check that the URL uses the REST port (7480 by default)")
+        }
         _ if error.code() == Some("unauthenticated") => Some(
             "save a token with `kvcli login URL`, or set KVD_TOKEN_FILE; to create a token, run `kvd token create` \
              on the server",
         ),
-        Error::BadUrl { reason, .. } if reason.ends_with("`plain`") => Some("use `kvcli login URL --plain` to allow \
-             sending the token unencrypted"),
-        _ if error.code() == Some("journal-failed") => {
-            Some("back up the data with `kvcli export -f FILE` and the same --url, fix the server's disk, then \
-                 restart the server")
-        }
+        Error::BadUrl { reason, .. } if reason.ends_with("`plain`") => Some(
+            "use `kvcli login URL --plain` to allow \
+             sending the token unencrypted",
+        ),
+        _ if error.code() == Some("journal-failed") => Some(
+            "back up the data with `kvcli export -f FILE` and the same --url, fix the server's disk, then \
+                 restart the server",
+        ),
         // The error message says what to do, and a retry alone would not help.
         _ if matches!(error.code(), Some("memory-full" | "disk-full" | "no-snapshot")) => None,
         _ if error.is_retryable() => Some("try again"),

@@ -25,12 +25,12 @@ use input::Files;
 use run::{Connection, run};
 
 fn main() -> ExitCode {
-    let cli = flags::Cli::of_program();
+    let cli = flags::Cli::parse_args();
     let mut output = render::Output::new(&cli.global);
     match run(&cli, &mut output, &mut Files::default(), &|| Connection::find(&cli.global)) {
         Ok(exit) => exit.into(),
         Err(failure) => {
-            output.complain(&failure);
+            output.print_error(&failure);
             failure.exit.into()
         }
     }

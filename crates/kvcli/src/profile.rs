@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use kvd_client::Builder;
-use kvd_files::{Draft, expand_in, make_dir};
+use kvd_files::{AtomicFile, expand_in, make_dir};
 use serde::{Deserialize, Serialize};
 
 use crate::exit::{Exit, Failure};
@@ -117,7 +117,7 @@ pub(crate) fn write(path: &Path, name: &str, profile: &Profile) -> Result<(), Fa
     let text = replaced(&before, name, profile).map_err(|error| Failure::new(Exit::BadFile, error))?;
     let written = || {
         make_dir(path.parent().unwrap_or(Path::new("")), 0o700)?;
-        let mut draft = Draft::new(path)?;
+        let mut draft = AtomicFile::new(path)?;
         draft.write_all(text.as_bytes())?;
         draft.replace()
     };
@@ -137,7 +137,8 @@ fn replaced(text: &str, name: &str, profile: &Profile) -> anyhow::Result<String>
     let others: String = others.flat_map(|line| [line, "\n"]).collect();
     let text = format!("{}\n\n{header}\n{}", others.trim_end(), toml::to_string(profile)?);
     let text = text.trim_start().to_owned();
-    let read: File = toml::from_str(&text).context("the file already defines this profile in a different TOML syntax")?;
+    let read: File =
+        toml::from_str(&text).context("the file already defines this profile in a different TOML syntax")?;
     anyhow::ensure!(read.profile.get(name) == Some(profile), "the profile name is not a plain TOML key");
     Ok(text)
 }

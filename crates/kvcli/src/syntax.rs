@@ -1,7 +1,7 @@
 //! Parses comma-separated arguments such as `key1=val,key2=123`: splits at unescaped commas and at the first `=`, then
 //! decodes the escapes.
 
-use crate::escape::{BadEscape, Form, unescape};
+use crate::escape::{BadEscape, EscapeStyle, unescape};
 
 /// An invalid comma-separated argument.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,7 +79,7 @@ fn check_commas(argument: &[u8], pieces: &[&[u8]]) -> Result<(), SyntaxError> {
     }
     let mut several: Vec<&[u8]> = plain.iter().map(Vec::as_slice).chain([*last]).collect();
     several[1..].iter_mut().for_each(|piece| *piece = without_space(piece));
-    let hint = match (spelling(argument), spelling(&several.join(&b','))) {
+    let hint = match (quote_for_hint(argument), quote_for_hint(&several.join(&b','))) {
         (Some(one), _) if is_inside => format!("for one value write -f {one}, for several pairs use one -f per pair"),
         (Some(one), Some(several)) => format!("for one value write -f {one}, for several pairs {several}"),
         _ => r"for one value write -f KEY=VALUE; for several pairs write \= inside values and omit spaces after commas"
@@ -137,7 +137,7 @@ pub(crate) fn is_windows_path(value: &[u8]) -> bool {
 }
 
 /// Shell-quotes a word for a hint. Returns `None` if the word is too long or is not UTF-8.
-fn spelling(word: &[u8]) -> Option<String> {
+fn quote_for_hint(word: &[u8]) -> Option<String> {
     const BYTES_MAX: usize = 300;
     let word = std::str::from_utf8(word).ok().filter(|word| word.len() <= BYTES_MAX)?;
     // Prefer single quotes, inside which nothing needs escaping.
@@ -163,7 +163,7 @@ fn pair(piece: &[u8]) -> Result<Pair, SyntaxError> {
         None => Err(SyntaxError::NoEquals { piece: quoted(piece) }),
         Some(0) => Err(SyntaxError::EmptyKey { piece: quoted(piece) }),
         Some(at) if is_windows_path(&piece[..at]) || is_windows_path(&piece[at + 1..]) => {
-            let hint = match spelling(piece) {
+            let hint = match quote_for_hint(piece) {
                 Some(pair) => format!("use -f {pair} to keep backslashes"),
                 None => "use -f KEY=VALUE to keep backslashes".to_owned(),
             };
@@ -175,7 +175,7 @@ fn pair(piece: &[u8]) -> Result<Pair, SyntaxError> {
 
 /// Decodes the escapes in `text`. `piece` is the enclosing item, for the error message.
 fn plain(text: &[u8], piece: &[u8]) -> Result<Vec<u8>, SyntaxError> {
-    unescape(text, Form::Argument).map_err(|reason| SyntaxError::BadEscape { piece: quoted(piece), reason })
+    unescape(text, EscapeStyle::Argument).map_err(|reason| SyntaxError::BadEscape { piece: quoted(piece), reason })
 }
 
 fn pieces(argument: &[u8]) -> Result<Vec<&[u8]>, SyntaxError> {
@@ -289,8 +289,13 @@ mod tests {
     fn commas_inside_json_are_rejected() {
         for argument in [r#"cfg={"name":"anna","link":"http://h/?q=2"}"#, "a=[1,b=2]", r#"msg="one,two=3""#] {
             let error = pairs(argument.as_bytes()).unwrap_err();
-            assert_eq!(error.hint(), format!("for one value write -f '{argument}', for several pairs use one -f per \
-                 pair"));
+            assert_eq!(
+                error.hint(),
+                format!(
+                    "for one value write -f '{argument}', for several pairs use one -f per \
+                 pair"
+                )
+            );
         }
     }
 
@@ -340,7 +345,10 @@ mod tests {
         ] {
             assert_eq!(pairs(argument.as_bytes()).unwrap_err().to_string(), message);
         }
-        assert_eq!(pairs(&[b'x'; 100]).unwrap_err().to_string(), format!("expected KEY=VALUE, found `{}...`", "x".repeat(60)));
+        assert_eq!(
+            pairs(&[b'x'; 100]).unwrap_err().to_string(),
+            format!("expected KEY=VALUE, found `{}...`", "x".repeat(60))
+        );
         assert_eq!(key(b"a,b").unwrap_err().to_string(), "`a,b` contains more than one key");
     }
 

@@ -8,12 +8,12 @@ use kvd_client::{Builder, Client};
 pub(crate) const UNIX: &str = "unix:";
 
 /// Normalizes a URL list: trims whitespace, lowercases schemes, and adds missing schemes.
-pub(crate) fn complete(urls: &str) -> String {
-    complete_with(urls, "http")
+pub(crate) fn normalize(urls: &str) -> String {
+    normalize_with(urls, "http")
 }
 
 /// Like [`complete`], with another scheme for the leading addresses that have none.
-pub(crate) fn complete_with(urls: &str, scheme: &str) -> String {
+pub(crate) fn normalize_with(urls: &str, scheme: &str) -> String {
     let mut scheme = scheme.to_owned();
     let complete = |url: &str| {
         let url = url.trim();
@@ -52,9 +52,9 @@ fn is_socket(url: &str) -> bool {
 
 /// Returns whether every server in `asked` is also in `known`.
 pub(crate) fn are_among(asked: &str, known: &str) -> bool {
-    let known = complete(known);
+    let known = normalize(known);
     let known: Vec<_> = each(&known).map(server).collect();
-    each(&complete(asked)).all(|url| known.contains(&server(url)))
+    each(&normalize(asked)).all(|url| known.contains(&server(url)))
 }
 
 /// Returns a canonical form of a URL for comparison, in which `localhost`, `[::1]` and `127.0.0.1` are equal.
@@ -93,10 +93,10 @@ mod tests {
             ("a:1,", &["http://a:1", ""]),
             ("", &[""]),
         ] {
-            assert_eq!(each(&complete(typed)).collect::<Vec<_>>(), urls, "{typed}");
+            assert_eq!(each(&normalize(typed)).collect::<Vec<_>>(), urls, "{typed}");
         }
         assert!(client("http://a:1,http://b:2").build().is_ok());
-        let error = client(&complete("a:1,b")).build().unwrap_err().to_string();
+        let error = client(&normalize("a:1,b")).build().unwrap_err().to_string();
         assert!(error.starts_with("`http://b` is"), "{error}");
     }
 

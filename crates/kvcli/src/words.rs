@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, ArgMatches, value_parser};
 
 /// The flag or position through which an argument was passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum ArgKind {
     /// A positional argument with comma-separated keys.
     Keys,
     /// The positional argument of a command that takes one key.
@@ -42,27 +42,27 @@ pub(crate) enum Form {
 /// A key or value argument, before unescaping.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Word {
-    pub(crate) form: Form,
+    pub(crate) form: ArgKind,
     pub(crate) text: Vec<u8>,
 }
 
-impl Form {
+impl ArgKind {
     fn id(self) -> &'static str {
         match self {
-            Form::Keys => "KEYS",
-            Form::OneKey => "KEY",
-            Form::Pairs => "PAIRS",
-            Form::KeyBy => "KEY BY",
-            Form::KeyValue => "KEY VALUE",
-            Form::KeyDuration => "KEY DURATION",
-            Form::TwoKeys => "KEY NEW_KEY",
-            Form::Key => "key",
-            Form::KeyB64 => "key-b64",
-            Form::Value => "value",
-            Form::ValueFile => "value-file",
-            Form::ValueB64 => "value-b64",
-            Form::Pair => "pair",
-            Form::PairFile => "pair-file",
+            ArgKind::Keys => "KEYS",
+            ArgKind::OneKey => "KEY",
+            ArgKind::Pairs => "PAIRS",
+            ArgKind::KeyBy => "KEY BY",
+            ArgKind::KeyValue => "KEY VALUE",
+            ArgKind::KeyDuration => "KEY DURATION",
+            ArgKind::TwoKeys => "KEY NEW_KEY",
+            ArgKind::Key => "key",
+            ArgKind::KeyB64 => "key-b64",
+            ArgKind::Value => "value",
+            ArgKind::ValueFile => "value-file",
+            ArgKind::ValueB64 => "value-b64",
+            ArgKind::Pair => "pair",
+            ArgKind::PairFile => "pair-file",
         }
     }
 
@@ -71,45 +71,45 @@ impl Form {
         // These options take the next argument literally, even if it starts with a dash.
         let option = |value| arg.clone().long(self.id()).value_name(value).allow_hyphen_values(true);
         match self {
-            Form::Keys => arg
+            ArgKind::Keys => arg
                 .value_name("KEY[,KEY...]")
                 .num_args(0..)
                 .help(r"The keys, separated by commas; escapes: \, \\ \n \t \xHH"),
-            Form::OneKey => arg
-                .value_name("KEY")
-                .action(ArgAction::Set)
-                .help(r"The key; escapes: \, \\ \n \t \xHH"),
-            Form::Pairs => arg.value_name("KEY=VALUE[,KEY=VALUE...]").num_args(0..).allow_negative_numbers(true).help(concat!(
-                r"Key-value pairs, separated by commas; escapes: \, \= \\ \n \t \xHH. ",
-                "KEY - reads the value from standard input",
-            )),
-            Form::KeyBy => arg.value_names(["KEY", "BY"]).num_args(0..=2).allow_negative_numbers(true).help(
+            ArgKind::OneKey => arg.value_name("KEY").action(ArgAction::Set).help(r"The key; escapes: \, \\ \n \t \xHH"),
+            ArgKind::Pairs => {
+                arg.value_name("KEY=VALUE[,KEY=VALUE...]").num_args(0..).allow_negative_numbers(true).help(concat!(
+                    r"Key-value pairs, separated by commas; escapes: \, \= \\ \n \t \xHH. ",
+                    "KEY - reads the value from standard input",
+                ))
+            }
+            ArgKind::KeyBy => arg.value_names(["KEY", "BY"]).num_args(0..=2).allow_negative_numbers(true).help(
                 "The key and the amount to add, which defaults to 1 and may be negative; the key accepts backslash \
                  escapes",
             ),
-            Form::KeyValue => arg.value_names(["KEY", "VALUE"]).num_args(0..=2).allow_negative_numbers(true).help(
-                r"The key and the text to append, or - to read standard input; escapes: \, \= \\ \n \t \xHH",
-            ),
-            Form::KeyDuration => arg
-                .value_names(["KEY", "DURATION"])
+            ArgKind::KeyValue => arg
+                .value_names(["KEY", "VALUE"])
                 .num_args(0..=2)
-                .help("The key and its time to live, such as 500ms, 30s, 5m, 12h or 7d; the key accepts backslash \
-                     escapes"),
-            Form::TwoKeys => arg
+                .allow_negative_numbers(true)
+                .help(r"The key and the text to append, or - to read standard input; escapes: \, \= \\ \n \t \xHH"),
+            ArgKind::KeyDuration => arg.value_names(["KEY", "DURATION"]).num_args(0..=2).help(
+                "The key and its time to live, such as 500ms, 30s, 5m, 12h or 7d; the key accepts backslash \
+                     escapes",
+            ),
+            ArgKind::TwoKeys => arg
                 .value_names(["KEY", "NEW_KEY"])
                 .num_args(0..=2)
                 .help(r"The source key and the destination key; both take the escapes \, \\ \n \t \xHH"),
-            Form::Key => option("KEY").short('k').help("A literal key, without escapes; '' is the empty key"),
-            Form::KeyB64 => option("BASE64").help("A key in base64"),
-            Form::Value => option("VALUE").help("A literal value for the preceding key, without escapes"),
-            Form::ValueFile => {
+            ArgKind::Key => option("KEY").short('k').help("A literal key, without escapes; '' is the empty key"),
+            ArgKind::KeyB64 => option("BASE64").help("A key in base64"),
+            ArgKind::Value => option("VALUE").help("A literal value for the preceding key, without escapes"),
+            ArgKind::ValueFile => {
                 option("PATH").help("Read the value for the preceding key from a file; - is standard input")
             }
-            Form::ValueB64 => option("BASE64").help("A value in base64 for the preceding key"),
-            Form::Pair => {
+            ArgKind::ValueB64 => option("BASE64").help("A value in base64 for the preceding key"),
+            ArgKind::Pair => {
                 option("KEY=VALUE").short('f').help("A literal pair, split at the first =, without escapes")
             }
-            Form::PairFile => {
+            ArgKind::PairFile => {
                 option("KEY=PATH").short('F').help("Set KEY to the contents of a file; - is standard input")
             }
         }
@@ -141,22 +141,31 @@ pub(crate) struct TwoKeyWords(pub(crate) Vec<Word>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PairWords(pub(crate) Vec<Word>);
 
-const KEY_FORMS: &[Form] = &[Form::Keys, Form::Key, Form::KeyB64];
+const KEY_FORMS: &[ArgKind] = &[ArgKind::Keys, ArgKind::Key, ArgKind::KeyB64];
 
-const ONE_KEY_FORMS: &[Form] = &[Form::OneKey, Form::Key, Form::KeyB64];
+const ONE_KEY_FORMS: &[ArgKind] = &[ArgKind::OneKey, ArgKind::Key, ArgKind::KeyB64];
 
-const TWO_KEY_FORMS: &[Form] = &[Form::TwoKeys, Form::Key, Form::KeyB64];
+const TWO_KEY_FORMS: &[ArgKind] = &[ArgKind::TwoKeys, ArgKind::Key, ArgKind::KeyB64];
 
-const INCR_FORMS: &[Form] = &[Form::KeyBy, Form::Key, Form::KeyB64];
+const INCR_FORMS: &[ArgKind] = &[ArgKind::KeyBy, ArgKind::Key, ArgKind::KeyB64];
 
-const APPEND_FORMS: &[Form] = &[Form::KeyValue, Form::Key, Form::KeyB64, Form::Value, Form::ValueFile, Form::ValueB64];
+const APPEND_FORMS: &[ArgKind] =
+    &[ArgKind::KeyValue, ArgKind::Key, ArgKind::KeyB64, ArgKind::Value, ArgKind::ValueFile, ArgKind::ValueB64];
 
-const EXPIRE_FORMS: &[Form] = &[Form::KeyDuration, Form::Key, Form::KeyB64];
+const EXPIRE_FORMS: &[ArgKind] = &[ArgKind::KeyDuration, ArgKind::Key, ArgKind::KeyB64];
 
-const PAIR_FORMS: &[Form] =
-    &[Form::Pairs, Form::Pair, Form::PairFile, Form::Key, Form::KeyB64, Form::Value, Form::ValueFile, Form::ValueB64];
+const PAIR_FORMS: &[ArgKind] = &[
+    ArgKind::Pairs,
+    ArgKind::Pair,
+    ArgKind::PairFile,
+    ArgKind::Key,
+    ArgKind::KeyB64,
+    ArgKind::Value,
+    ArgKind::ValueFile,
+    ArgKind::ValueB64,
+];
 
-fn collect(matches: &ArgMatches, forms: &[Form]) -> Vec<Word> {
+fn collect(matches: &ArgMatches, forms: &[ArgKind]) -> Vec<Word> {
     let mut words: Vec<(usize, Word)> = Vec::new();
     for form in forms {
         let texts = matches.get_many::<OsString>(form.id()).into_iter().flatten().cloned().map(OsStringExt::into_vec);

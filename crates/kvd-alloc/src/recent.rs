@@ -25,14 +25,14 @@ struct Lists {
     /// The head of an intrusive free list for each block size in words. Null means that the list is empty.
     newest: [Cell<*mut u8>; BLOCK_BYTES_MAX / WORD + 1],
     /// The remaining cache capacity in bytes. It is 0 on a thread without a [`Reuse`].
-    room: Cell<usize>,
+    capacity_left: Cell<usize>,
     is_on: Cell<bool>,
 }
 
 thread_local! {
     // `Lists` has no destructor, because registering one would allocate.
     static LISTS: Lists = const {
-        Lists { newest: [const { Cell::new(ptr::null_mut()) }; _], room: Cell::new(0), is_on: Cell::new(false) }
+        Lists { newest: [const { Cell::new(ptr::null_mut()) }; _], capacity_left: Cell::new(0), is_on: Cell::new(false) }
     };
 }
 
@@ -74,7 +74,7 @@ fn release(is_on: bool) {
                 }
             }
         }
-        lists.room.set(if is_on { KEPT_BYTES_MAX } else { 0 });
+        lists.capacity_left.set(if is_on { KEPT_BYTES_MAX } else { 0 });
         lists.is_on.set(is_on);
     });
 }
@@ -93,7 +93,7 @@ pub(crate) fn take(layout: Layout) -> Option<*mut u8> {
         let block = Some(lists.newest[words].get()).filter(|block| !block.is_null())?;
         // SAFETY: as in `release`.
         lists.newest[words].set(unsafe { block.cast::<*mut u8>().read() });
-        lists.room.set(lists.room.get() + words * WORD);
+        lists.capacity_left.set(lists.capacity_left.get() + words * WORD);
         Some(block)
     })
 }
@@ -107,14 +107,14 @@ pub(crate) fn take(layout: Layout) -> Option<*mut u8> {
 pub(crate) unsafe fn keep(block: *mut u8, layout: Layout) -> bool {
     let Some(words) = words(layout) else { return false };
     LISTS.with(|lists| {
-        let Some(room) = lists.room.get().checked_sub(words * WORD) else {
+        let Some(room) = lists.capacity_left.get().checked_sub(words * WORD) else {
             // Flush the full cache, or sizes that are freed more often than allocated would fill it permanently.
             if lists.is_on.get() {
                 release(true);
             }
             return false;
         };
-        lists.room.set(room);
+        lists.capacity_left.set(room);
         // SAFETY: the caller gives up the block, which is word-aligned and at least one word long.
         unsafe { block.cast::<*mut u8>().write(lists.newest[words].replace(block)) };
         true
@@ -155,7 +155,7 @@ mod tests {
     }
 
     fn kept_bytes() -> usize {
-        LISTS.with(|lists| KEPT_BYTES_MAX - lists.room.get())
+        LISTS.with(|lists| KEPT_BYTES_MAX - lists.capacity_left.get())
     }
 
     #[test]

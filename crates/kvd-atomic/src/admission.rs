@@ -7,24 +7,29 @@ use std::collections::BTreeMap;
 
 use kvd_types::RECORD_OVERHEAD_BYTES;
 
-use crate::message::{Change, Credit, Found, Parts, Want};
+use crate::message::{Change, Credit, KeyRequest, PerPartition, ReadResult};
 
 /// The memory that each partition has offered.
-pub(crate) struct Offers(Parts<(u64, Option<Credit>)>);
+pub(crate) struct MemoryOffers(PerPartition<(u64, Option<Credit>)>);
 
-impl Offers {
-    pub(crate) fn take(found: &mut Parts<Found>) -> Offers {
-        Offers(found.iter_mut().map(|(partition, found)| (*partition, (found.room, found.credit.take()))).collect())
+impl MemoryOffers {
+    pub(crate) fn take(found: &mut PerPartition<ReadResult>) -> MemoryOffers {
+        MemoryOffers(
+            found
+                .iter_mut()
+                .map(|(partition, found)| (*partition, (found.available_bytes, found.credit.take())))
+                .collect(),
+        )
     }
 
     /// Returns whether all partitions can take their changes. Otherwise, records in `wants` how much memory each must find.
-    pub(crate) fn admit(&self, changes: &Parts<Change>, wants: &mut Parts<Want>) -> bool {
-        let fits = |partition: &u16| changes[partition].room() <= self.0[partition].0;
+    pub(crate) fn admit(&self, changes: &PerPartition<Change>, wants: &mut PerPartition<KeyRequest>) -> bool {
+        let fits = |partition: &u16| changes[partition].required_bytes() <= self.0[partition].0;
         if changes.keys().all(fits) {
             return true;
         }
         let credit = |partition: &u16| self.0[partition].1.as_ref();
-        let growth: Parts<i64> =
+        let growth: PerPartition<i64> =
             changes.iter().map(|(one, change)| (*one, net_growth(change, &wants[one], credit(one)))).collect();
         let frees_overall = growth.values().sum::<i64>() < 0;
         let is_admitted = |partition: &u16| {
@@ -35,19 +40,19 @@ impl Offers {
             return true;
         }
         for (partition, change) in changes.iter().filter(|(partition, _)| growth[partition] >= 0) {
-            wants.entry(*partition).or_default().room = change.room();
+            wants.entry(*partition).or_default().reserve_bytes = change.required_bytes();
         }
         false
     }
 }
 
 /// Returns the bytes that a change uses, minus the bytes that it is known to free.
-fn net_growth(change: &Change, want: &Want, credit: Option<&Credit>) -> i64 {
-    let (Change::Keys(keys), Some(credit)) = (change, credit) else { return change.room() as i64 };
+fn net_growth(change: &Change, want: &KeyRequest, credit: Option<&Credit>) -> i64 {
+    let (Change::Keys(keys), Some(credit)) = (change, credit) else { return change.required_bytes() as i64 };
     let stored: BTreeMap<_, _> = want.keys.keys().zip(&credit.value_lens).collect();
     let freed = keys
         .iter()
         .filter(|(_, value)| value.is_none() || !credit.keeps_history)
         .filter_map(|(key, _)| Some(key.0.len() as u64 + (**stored.get(key)?)? + RECORD_OVERHEAD_BYTES));
-    change.room() as i64 - freed.sum::<u64>() as i64
+    change.required_bytes() as i64 - freed.sum::<u64>() as i64
 }

@@ -6,7 +6,7 @@ use minicbor::{Decode, Encode};
 
 /// A request's Lamport timestamp. A smaller value is older.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct Age {
+pub struct Timestamp {
     #[n(0)]
     pub(crate) count: u64,
     #[n(1)]
@@ -14,23 +14,23 @@ pub struct Age {
 }
 
 /// A node's Lamport clock.
-pub struct Ages {
+pub struct LamportClock {
     node: u64,
     count: AtomicU64,
 }
 
-impl Ages {
-    pub fn new(node: u64) -> Ages {
-        Ages { node, count: AtomicU64::new(0) }
+impl LamportClock {
+    pub fn new(node: u64) -> LamportClock {
+        LamportClock { node, count: AtomicU64::new(0) }
     }
 
     /// Returns a timestamp later than every timestamp that this node has seen.
-    pub(crate) fn next(&self) -> Age {
-        Age { count: self.count.fetch_add(1, Ordering::Relaxed) + 1, node: self.node } // no partner: only a counter
+    pub(crate) fn next(&self) -> Timestamp {
+        Timestamp { count: self.count.fetch_add(1, Ordering::Relaxed) + 1, node: self.node } // no partner: only a counter
     }
 
     /// Advances the clock to at least `count`, and returns its new value.
-    pub(crate) fn saw(&self, count: u64) -> u64 {
+    pub(crate) fn observe(&self, count: u64) -> u64 {
         self.count.fetch_max(count, Ordering::Relaxed).max(count) // no partner: only a counter
     }
 }

@@ -6,21 +6,25 @@ use minicbor::{Decode, Decoder, Encode, Encoder, decode};
 
 /// A key with its database.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SentKey(pub Key<'static>);
+pub struct WireKey(pub Key<'static>);
 
-impl<C> Encode<C> for SentKey {
+impl<C> Encode<C> for WireKey {
     fn encode<W: Write>(&self, to: &mut Encoder<W>, _: &mut C) -> Result<(), encode::Error<W::Error>> {
         to.array(2)?.u8(self.0.database().number())?.bytes(self.0.as_bytes()).map(drop)
     }
 }
 
-impl<C> Decode<'_, C> for SentKey {
+impl<C> Decode<'_, C> for WireKey {
     fn decode(from: &mut Decoder<'_>, _: &mut C) -> Result<Self, decode::Error> {
         from.array()?;
-        let database = Database::new(from.u8()?).ok_or_else(|| decode::Error::message("database number is out of \
-             range"))?;
+        let database = Database::new(from.u8()?).ok_or_else(|| {
+            decode::Error::message(
+                "database number is out of \
+             range",
+            )
+        })?;
         let key = Key::new(from.bytes()?.to_vec()).map_err(decode::Error::message)?;
-        Ok(SentKey(key.in_database(database)))
+        Ok(WireKey(key.in_database(database)))
     }
 }
 

@@ -8,25 +8,28 @@ use futures_util::{Stream, StreamExt as _, stream};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, interval_at, timeout_at};
 
-use crate::admission::Offers;
-use crate::age::{Age, Ages};
-use crate::message::{Answer, Applied, Change, Found, Message, Name, Network, Parts, Refusal, Seen, Unanswered, Want};
-use crate::planted::{self, Bug};
+use crate::admission::MemoryOffers;
+use crate::age::{LamportClock, Timestamp};
+use crate::failpoints::{self, Fault};
+use crate::message::{
+    Applied, AttemptId, CallError, Change, KeyRequest, Message, Network, PerPartition, ReadResult, ReadVersions,
+    Rejection, Response,
+};
 
 /// The time after which a request is no longer retried.
 const TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The initial lock timeout, which is also the coordinator's lease on the primary partition.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// `TIME_MAX` and `PATIENCE` are each extended by their base value for every this many keys.
+/// `TIME_MAX` and `LOCK_TIMEOUT` are each extended by their base value for every this many keys.
 const KEYS_PER_TIMEOUT: usize = 25_000;
 
 /// The divisor of the lock timeout for whole-partition locks, which block all other requests while they are held.
-const WHOLE_HASTE: u32 = 4;
+const PARTITION_LOCK_TIMEOUT_DIVISOR: u32 = 4;
 
 /// The number of optimistic attempts before a read falls back to locking its keys.
-const READINGS: usize = 2;
+const OPTIMISTIC_READ_TRIES: usize = 2;
 
 /// The maximum number of partitions that are read concurrently. It bounds the memory used by responses.
 const VALUES_AT_ONCE: usize = 16;
@@ -35,9 +38,9 @@ const VALUES_AT_ONCE: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     /// The keys needed in each partition. Must not be empty.
-    pub parts: Parts<Want>,
+    pub parts: PerPartition<KeyRequest>,
     /// The primary partition. It must be in `parts`, and ideally this node leads it.
-    pub home: u16,
+    pub primary: u16,
     /// The limit on the total size of the values read.
     pub bytes_max: usize,
     /// Whether a write returns only after every partition has applied it. Other requests for its keys wait either way.
@@ -62,7 +65,7 @@ pub enum Failure {
     /// The leader of this partition was unreachable. Nothing was changed.
     NoLeader(u16),
     /// A partition rejected the request. Nothing was changed.
-    Refused(Refusal),
+    Refused(Rejection),
     /// The values read total at least this many bytes, which exceeds the limit. Nothing was changed.
     TooLarge(usize),
     /// The write was either committed on all partitions or on none.
@@ -73,19 +76,19 @@ pub enum Failure {
 enum Stop {
     Failed(Failure),
     /// Retry with this partition as the primary, where the request can wait without holding any locks.
-    Again(u16),
-    /// Like `Again`, but with a longer timeout.
-    Late(u16),
+    Retry(u16),
+    /// Like `Retry`, but with a longer timeout.
+    TimedOut(u16),
 }
 
 /// A guard for the partitions that may hold locks for an attempt. Dropping it asks them to unlock.
-struct Holders<N: Network> {
+struct LockedPartitions<N: Network> {
     network: N,
-    name: Name,
+    name: AttemptId,
     partitions: BTreeSet<u16>,
 }
 
-impl<N: Network> Drop for Holders<N> {
+impl<N: Network> Drop for LockedPartitions<N> {
     fn drop(&mut self) {
         for partition in std::mem::take(&mut self.partitions) {
             let (network, message) = (self.network.clone(), Message::Drop(self.name));
@@ -101,23 +104,23 @@ impl<N: Network> Drop for Holders<N> {
 /// that are known to be applied.
 pub async fn write<T>(
     network: &impl Network,
-    ages: &Ages,
+    ages: &LamportClock,
     mut plan: Plan,
-    mut run: impl AsyncFnMut(Parts<Found>) -> (T, Parts<Change>),
-) -> Result<(T, Parts<Applied>), Failure> {
+    mut run: impl AsyncFnMut(PerPartition<ReadResult>) -> (T, PerPartition<Change>),
+) -> Result<(T, PerPartition<Applied>), Failure> {
     let time_max = plan.scaled(TIME_MAX);
-    let (mut age, mut patience, until) = (ages.next(), plan.scaled(PATIENCE), Instant::now() + time_max);
+    let (mut age, mut patience, until) = (ages.next(), plan.scaled(LOCK_TIMEOUT), Instant::now() + time_max);
     // Writes to the same keys from different nodes pick different primaries. After one conflict, they all queue in the
     // lowest-numbered partition.
-    let mut meeting = plan.parts.keys().next().copied().filter(|first| *first != plan.home);
+    let mut meeting = plan.parts.keys().next().copied().filter(|first| *first != plan.primary);
     while Instant::now() < until {
         match attempt(network, ages, &mut plan, (age, patience, until), &mut run).await {
             Ok(done) => return Ok(done),
             Err(Stop::Failed(failure)) => return Err(failure),
-            Err(Stop::Again(partition)) => plan.home = meeting.take().unwrap_or(partition),
-            Err(Stop::Late(partition)) => (plan.home, patience) = (partition, time_max.min(2 * patience)),
+            Err(Stop::Retry(partition)) => plan.primary = meeting.take().unwrap_or(partition),
+            Err(Stop::TimedOut(partition)) => (plan.primary, patience) = (partition, time_max.min(2 * patience)),
         }
-        if planted::is(Bug::NewAge) {
+        if failpoints::is(Fault::NewAge) {
             age = ages.next();
         }
     }
@@ -126,33 +129,34 @@ pub async fn write<T>(
 
 async fn attempt<T>(
     network: &impl Network,
-    ages: &Ages,
+    ages: &LamportClock,
     plan: &mut Plan,
-    (age, patience, until): (Age, Duration, Instant),
-    run: &mut impl AsyncFnMut(Parts<Found>) -> (T, Parts<Change>),
-) -> Result<(T, Parts<Applied>), Stop> {
-    let home = plan.home;
+    (age, patience, until): (Timestamp, Duration, Instant),
+    run: &mut impl AsyncFnMut(PerPartition<ReadResult>) -> (T, PerPartition<Change>),
+) -> Result<(T, PerPartition<Applied>), Stop> {
+    let home = plan.primary;
     let begin =
         Message::Begin(age, plan.parts[&home].clone(), patience, until.saturating_duration_since(Instant::now()));
     let (name, at_home) = match network.call(home, begin).await {
-        Ok(Answer::Begun(name, found)) => (name, found),
+        Ok(Response::Begun(name, found)) => (name, found),
         other => return Err(stop(home, other)),
     };
-    let mut holders = Holders { network: network.clone(), name, partitions: plan.parts.keys().copied().collect() };
+    let mut holders =
+        LockedPartitions { network: network.clone(), name, partitions: plan.parts.keys().copied().collect() };
     let working = async {
         // A whole-partition change may take several commits, so the primary must log its lock like any other
         // participant.
         let is_logged = plan.parts[&home].is_whole;
         let others = plan.parts.iter().filter(|(partition, _)| is_logged || **partition != home);
-        let holds = others.map(|(partition, want)| (*partition, Message::Hold(name, age, want.clone())));
-        let patience = if is_logged { patience / WHOLE_HASTE } else { patience };
-        let mut found = gather(network, plan, holds.collect(), Parts::from([(home, at_home)]), patience).await?;
-        ages.saw(found.values().map(|found| found.count).max().unwrap_or(0));
-        let offers = Offers::take(&mut found);
+        let holds = others.map(|(partition, want)| (*partition, Message::Prepare(name, age, want.clone())));
+        let patience = if is_logged { patience / PARTITION_LOCK_TIMEOUT_DIVISOR } else { patience };
+        let mut found = gather(network, plan, holds.collect(), PerPartition::from([(home, at_home)]), patience).await?;
+        ages.observe(found.values().map(|found| found.count).max().unwrap_or(0));
+        let offers = MemoryOffers::take(&mut found);
         let (outcome, mut changes) = run(found).await;
         if !offers.admit(&changes, &mut plan.parts) {
             // On the next attempt, each partition frees the required memory before reading, or rejects the write.
-            return Err(Stop::Again(home));
+            return Err(Stop::Retry(home));
         }
         let own = if is_logged { None } else { changes.remove(&home) };
         let unchanged = holders.partitions.iter().filter(|one| **one != home && !changes.contains_key(one)).copied();
@@ -160,14 +164,14 @@ async fn attempt<T>(
         let (unchanged, all) = (unchanged.collect(), std::mem::take(&mut holders.partitions));
         let answer = network.call(home, Message::Decide(name, own, changes, plan.waits)).await;
         match answer {
-            Ok(Answer::Decided(applied)) => {
+            Ok(Response::Decided(applied)) => {
                 holders.partitions = unchanged;
                 Ok((outcome, applied))
             }
-            Ok(Answer::Unknown) | Err(Unanswered::Unknown) => Err(Stop::Failed(Failure::OutcomeUnknown)),
+            Ok(Response::Unknown) | Err(CallError::Unknown) => Err(Stop::Failed(Failure::OutcomeUnknown)),
             other => {
                 holders.partitions = all;
-                Err(if matches!(other, Ok(Answer::NotNow)) { Stop::Late(home) } else { stop(home, other) })
+                Err(if matches!(other, Ok(Response::RetryLater)) { Stop::TimedOut(home) } else { stop(home, other) })
             }
         }
     };
@@ -187,19 +191,19 @@ async fn attempt<T>(
 }
 
 /// Converts an unsuccessful response into a failure or a retry.
-fn stop(partition: u16, answer: Result<Answer, Unanswered>) -> Stop {
+fn stop(partition: u16, answer: Result<Response, CallError>) -> Stop {
     match answer {
-        Ok(Answer::Refused(refusal)) => Stop::Failed(Failure::Refused(refusal)),
-        Err(Unanswered::NotDone) => Stop::Failed(Failure::NoLeader(partition)),
-        _ => Stop::Again(partition),
+        Ok(Response::Refused(refusal)) => Stop::Failed(Failure::Refused(refusal)),
+        Err(CallError::NotDone) => Stop::Failed(Failure::NoLeader(partition)),
+        _ => Stop::Retry(partition),
     }
 }
 
 fn call_all(
     network: &impl Network,
-    messages: Parts<Message>,
+    messages: PerPartition<Message>,
     at_once: usize,
-) -> impl Stream<Item = (u16, Result<Answer, Unanswered>)> + Unpin {
+) -> impl Stream<Item = (u16, Result<Response, CallError>)> + Unpin {
     let call = move |(partition, message)| async move { (partition, network.call(partition, message).await) };
     stream::iter(messages).map(call).buffer_unordered(at_once)
 }
@@ -208,17 +212,17 @@ fn call_all(
 async fn gather(
     network: &impl Network,
     plan: &Plan,
-    messages: Parts<Message>,
-    mut found: Parts<Found>,
+    messages: PerPartition<Message>,
+    mut found: PerPartition<ReadResult>,
     patience: Duration,
-) -> Result<Parts<Found>, Stop> {
+) -> Result<PerPartition<ReadResult>, Stop> {
     let (mut missing, until) = (BTreeSet::from_iter(messages.keys().copied()), Instant::now() + patience);
-    let at_once = if plan.parts.values().any(Want::has_values) { VALUES_AT_ONCE } else { usize::MAX };
+    let at_once = if plan.parts.values().any(KeyRequest::has_values) { VALUES_AT_ONCE } else { usize::MAX };
     let (mut answers, mut bytes) =
-        (call_all(network, messages, at_once), found.values().map(Found::bytes).sum::<usize>());
+        (call_all(network, messages, at_once), found.values().map(ReadResult::bytes).sum::<usize>());
     while let Some(first) = missing.first().copied() {
-        match timeout_at(until, answers.next()).await.ok().flatten().ok_or(Stop::Late(first))? {
-            (partition, Ok(Answer::Found(part))) => {
+        match timeout_at(until, answers.next()).await.ok().flatten().ok_or(Stop::TimedOut(first))? {
+            (partition, Ok(Response::Found(part))) => {
                 bytes += part.bytes();
                 missing.remove(&partition);
                 found.insert(partition, part);
@@ -233,36 +237,40 @@ async fn gather(
 }
 
 /// Reads the keys of `plan` at a single point in time during the call. Never fails with an unknown outcome.
-pub async fn read(network: &impl Network, ages: &Ages, plan: Plan) -> Result<Parts<Found>, Failure> {
-    for _ in 0..READINGS {
+pub async fn read(
+    network: &impl Network,
+    ages: &LamportClock,
+    plan: Plan,
+) -> Result<PerPartition<ReadResult>, Failure> {
+    for _ in 0..OPTIMISTIC_READ_TRIES {
         match read_twice(network, &plan).await {
             Ok(found) => return Ok(found),
             Err(Stop::Failed(failure)) => return Err(failure),
-            Err(Stop::Late(partition)) => return Err(Failure::NoLeader(partition)),
-            Err(Stop::Again(_)) => {}
+            Err(Stop::TimedOut(partition)) => return Err(Failure::NoLeader(partition)),
+            Err(Stop::Retry(_)) => {}
         }
     }
-    let home = plan.home;
-    match Box::pin(write(network, ages, plan, async |found| (found, Parts::new()))).await {
+    let home = plan.primary;
+    match Box::pin(write(network, ages, plan, async |found| (found, PerPartition::new()))).await {
         Err(Failure::OutcomeUnknown) => Err(Failure::NoLeader(home)),
         read => read.map(|(found, _)| found),
     }
 }
 
-async fn read_twice(network: &impl Network, plan: &Plan) -> Result<Parts<Found>, Stop> {
-    let looks = plan.parts.iter().map(|(partition, want)| (*partition, Message::Look(want.clone())));
-    let mut found = gather(network, plan, looks.collect(), Parts::new(), plan.scaled(TIME_MAX)).await?;
+async fn read_twice(network: &impl Network, plan: &Plan) -> Result<PerPartition<ReadResult>, Stop> {
+    let looks = plan.parts.iter().map(|(partition, want)| (*partition, Message::Read(want.clone())));
+    let mut found = gather(network, plan, looks.collect(), PerPartition::new(), plan.scaled(TIME_MAX)).await?;
     if plan.is_local {
         return Ok(found);
     }
-    let check = |(partition, found): (&u16, &Found)| {
+    let check = |(partition, found): (&u16, &ReadResult)| {
         let revisions = found.versions.iter().map(|version| version.as_ref().map(|version| version.1));
         let keys = plan.parts[partition].keys.keys().cloned().zip(revisions).collect();
-        (*partition, Message::Check(Seen { keys, revision: found.revision }))
+        (*partition, Message::Validate(ReadVersions { keys, revision: found.revision }))
     };
     let mut answers = call_all(network, found.iter().map(check).collect(), usize::MAX);
     while let Some((partition, answer)) = answers.next().await {
-        let Ok(Answer::Applied(Applied { revision, .. })) = answer else { return Err(stop(partition, answer)) };
+        let Ok(Response::Applied(Applied { revision, .. })) = answer else { return Err(stop(partition, answer)) };
         found.entry(partition).or_default().revision = revision;
     }
     Ok(found)

@@ -5,7 +5,7 @@ use minicbor::{Decode, Encode};
 
 /// The set of keys to lock. It is stored in the Raft log, so the hash function must never change.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Footprint {
+pub enum LockSet {
     #[n(0)]
     Keys(#[n(0)] Vec<u32>),
     /// Every key in the partition, including keys that do not exist.
@@ -13,40 +13,38 @@ pub enum Footprint {
     Whole,
 }
 
-impl Footprint {
-    pub const NONE: Footprint = Footprint::Keys(Vec::new());
+impl LockSet {
+    pub const NONE: LockSet = LockSet::Keys(Vec::new());
 
     /// Adds a key. The hash ignores the database, because a pipeline may switch databases.
     pub fn add(&mut self, key: &[u8]) {
-        if let Footprint::Keys(hashes) = self {
+        if let LockSet::Keys(hashes) = self {
             hashes.push(crc32c::crc32c(key));
         }
     }
 
-    pub fn of<'k>(keys: impl IntoIterator<Item = &'k Key<'k>>) -> Footprint {
-        let mut footprint = Footprint::NONE;
+    pub fn of<'k>(keys: impl IntoIterator<Item = &'k Key<'k>>) -> LockSet {
+        let mut footprint = LockSet::NONE;
         keys.into_iter().for_each(|key| footprint.add(key.as_bytes()));
         footprint
     }
 
-    pub(crate) fn sorted(mut self) -> Footprint {
-        if let Footprint::Keys(hashes) = &mut self {
+    pub(crate) fn sorted(mut self) -> LockSet {
+        if let LockSet::Keys(hashes) = &mut self {
             hashes.sort_unstable();
         }
         self
     }
 
     /// Returns whether the two sets intersect. Both must be sorted.
-    pub(crate) fn overlaps(&self, other: &Footprint) -> bool {
+    pub(crate) fn overlaps(&self, other: &LockSet) -> bool {
         match (self, other) {
-            (Footprint::Keys(one), Footprint::Keys(other)) => {
+            (LockSet::Keys(one), LockSet::Keys(other)) => {
                 let (few, many) = if one.len() < other.len() { (one, other) } else { (other, one) };
                 few.iter().any(|hash| many.binary_search(hash).is_ok())
             }
-            (Footprint::Keys(hashes), Footprint::Whole) | (Footprint::Whole, Footprint::Keys(hashes)) => {
-                !hashes.is_empty()
-            }
-            (Footprint::Whole, Footprint::Whole) => true,
+            (LockSet::Keys(hashes), LockSet::Whole) | (LockSet::Whole, LockSet::Keys(hashes)) => !hashes.is_empty(),
+            (LockSet::Whole, LockSet::Whole) => true,
         }
     }
 }

@@ -26,22 +26,23 @@ mod admission;
 mod age;
 pub mod cbor;
 mod coordinator;
+mod failpoints;
 mod footprint;
 mod leader;
-mod ledger;
 mod locks;
 mod message;
-mod planted;
+mod participant_state;
 mod record;
 #[cfg(test)]
 mod simulation;
 
-pub use age::Ages;
+pub use age::LamportClock;
 pub use coordinator::{Failure, Plan, read, write};
-pub use footprint::Footprint;
-pub use leader::{Leader, NotCommitted, Store, TEND_PERIOD};
-pub use ledger::{Ledger, Pass};
+pub use footprint::LockSet;
+pub use leader::{Leader, MAINTENANCE_PERIOD, NotCommitted, Store};
 pub use message::{
-    Answer, Applied, Change, Credit, Found, Message, Network, Parts, Refusal, Seen, Unanswered, Value, Version, Want,
+    Applied, CallError, Change, Credit, KeyRequest, Message, Network, PerPartition, ReadResult, ReadVersions,
+    Rejection, Response, Value, Version,
 };
-pub use record::Marks;
+pub use participant_state::{LatchGuard, ParticipantState};
+pub use record::RecordUpdates;

@@ -1,6 +1,6 @@
 //! The lock table of one partition, with wait-die deadlock prevention.
 //!
-//! A prepared lock (`Hold`) is exclusive. Single-partition requests (`Plain`) share their keys, because the store
+//! A prepared lock (`PreparedLock`) is exclusive. Single-partition requests (`WaitingRequest`) share their keys, because the store
 //! orders them.
 //!
 //! - Every request waits for prepared locks, and a prepared lock waits for running single-partition requests. No
@@ -13,33 +13,33 @@ use std::collections::BTreeMap;
 
 use tokio::sync::oneshot::{Receiver, Sender, channel};
 
-use crate::age::{Age, Ages};
-use crate::footprint::Footprint;
-use crate::message::Name;
-use crate::planted::{self, Bug};
+use crate::age::{LamportClock, Timestamp};
+use crate::failpoints::{self, Fault};
+use crate::footprint::LockSet;
+use crate::message::AttemptId;
 
 /// The lock table. It grants a request by sending on the request's channel, and rejects it by dropping the sender.
 #[derive(Default)]
-pub(crate) struct Locks {
+pub(crate) struct LockTable {
     /// Running single-partition requests, by request number.
-    running: BTreeMap<u64, Footprint>,
-    waiting: Vec<Plain>,
+    running: BTreeMap<u64, LockSet>,
+    waiting: Vec<WaitingRequest>,
     numbers: u64,
     /// Granted and queued prepared locks, oldest first.
-    holds: Vec<Hold>,
+    holds: Vec<PreparedLock>,
 }
 
-struct Plain {
+struct WaitingRequest {
     number: u64,
-    age: Age,
-    footprint: Footprint,
+    age: Timestamp,
+    footprint: LockSet,
     turn: Sender<()>,
 }
 
-struct Hold {
-    name: Name,
-    age: Age,
-    footprint: Footprint,
+struct PreparedLock {
+    name: AttemptId,
+    age: Timestamp,
+    footprint: LockSet,
     stage: Stage,
 }
 
@@ -54,25 +54,26 @@ enum Stage {
     Ending,
 }
 
-impl Hold {
-    fn blocks(&self, age: Age, footprint: &Footprint) -> bool {
+impl PreparedLock {
+    fn blocks(&self, age: Timestamp, footprint: &LockSet) -> bool {
         let is_ahead =
-            !matches!(self.stage, Stage::Queued { .. }) || self.age < age && !planted::is(Bug::QueueOvertaken);
+            !matches!(self.stage, Stage::Queued { .. }) || self.age < age && !failpoints::is(Fault::QueueOvertaken);
         is_ahead && self.footprint.overlaps(footprint)
     }
 }
 
-impl Plain {
-    fn blocks(&self, hold: &Hold) -> bool {
-        let is_ahead = self.age < hold.age && !planted::is(Bug::QueueOvertaken) || planted::is(Bug::WaiterBlocksAll);
+impl WaitingRequest {
+    fn blocks(&self, hold: &PreparedLock) -> bool {
+        let is_ahead =
+            self.age < hold.age && !failpoints::is(Fault::QueueOvertaken) || failpoints::is(Fault::WaiterBlocksAll);
         is_ahead && self.footprint.overlaps(&hold.footprint)
     }
 }
 
-impl Locks {
+impl LockTable {
     /// Registers a single-partition request. Returns its number and, if it must wait, a receiver to wait on.
     /// `footprint` must be sorted.
-    pub(crate) fn enter(&mut self, footprint: Footprint, ages: &Ages) -> (u64, Option<Receiver<()>>) {
+    pub(crate) fn enter(&mut self, footprint: LockSet, ages: &LamportClock) -> (u64, Option<Receiver<()>>) {
         self.numbers += 1;
         let number = self.numbers;
         if !self.holds.iter().any(|hold| hold.footprint.overlaps(&footprint)) {
@@ -80,8 +81,8 @@ impl Locks {
             return (number, None);
         }
         let (turn, awaited) = channel();
-        self.waiting.push(Plain { number, age: ages.next(), footprint, turn });
-        self.settle();
+        self.waiting.push(WaitingRequest { number, age: ages.next(), footprint, turn });
+        self.grant_waiters();
         (number, Some(awaited))
     }
 
@@ -91,42 +92,48 @@ impl Locks {
             self.waiting.retain(|plain| plain.number != number);
         }
         if self.holds.iter().any(|hold| matches!(hold.stage, Stage::Queued { .. })) {
-            self.settle();
+            self.grant_waiters();
         }
     }
 
     /// Requests a prepared lock, and returns a receiver that completes when it is granted.
-    pub(crate) fn ask(&mut self, name: Name, age: Age, footprint: Footprint, is_first: bool) -> Receiver<()> {
+    pub(crate) fn request(
+        &mut self,
+        name: AttemptId,
+        age: Timestamp,
+        footprint: LockSet,
+        is_first: bool,
+    ) -> Receiver<()> {
         let (turn, awaited) = channel();
-        self.insert(Hold { name, age, footprint, stage: Stage::Queued { turn, is_first } });
-        self.settle();
+        self.insert(PreparedLock { name, age, footprint, stage: Stage::Queued { turn, is_first } });
+        self.grant_waiters();
         awaited
     }
 
     /// Restores a prepared lock that a previous leader granted.
-    pub(crate) fn inherit(&mut self, name: Name, age: Age, footprint: Footprint) {
-        self.insert(Hold { name, age, footprint, stage: Stage::Held });
+    pub(crate) fn inherit(&mut self, name: AttemptId, age: Timestamp, footprint: LockSet) {
+        self.insert(PreparedLock { name, age, footprint, stage: Stage::Held });
     }
 
-    fn insert(&mut self, hold: Hold) {
+    fn insert(&mut self, hold: PreparedLock) {
         let at = self.holds.partition_point(|other| other.age <= hold.age);
-        self.holds.insert(at, Hold { footprint: hold.footprint.sorted(), ..hold });
+        self.holds.insert(at, PreparedLock { footprint: hold.footprint.sorted(), ..hold });
     }
 
-    pub(crate) fn has(&self, name: Name) -> bool {
+    pub(crate) fn has(&self, name: AttemptId) -> bool {
         self.holds.iter().any(|hold| hold.name == name)
     }
 
     /// Marks a lock's write as decided, which allows younger lock requests to wait for it.
-    pub(crate) fn set_ending(&mut self, name: Name) {
+    pub(crate) fn set_ending(&mut self, name: AttemptId) {
         let held = self.holds.iter_mut().filter(|hold| hold.name == name && matches!(hold.stage, Stage::Held));
         held.for_each(|hold| hold.stage = Stage::Ending);
     }
 
     /// Releases a prepared lock, or cancels the request for it.
-    pub(crate) fn remove(&mut self, name: Name) {
+    pub(crate) fn remove(&mut self, name: AttemptId) {
         self.holds.retain(|hold| hold.name != name);
-        self.settle();
+        self.grant_waiters();
     }
 
     /// Rejects all waiting requests.
@@ -137,10 +144,11 @@ impl Locks {
 
     /// Grants every request that is no longer blocked. Failed sends are ignored, because a cancelled waiter removes its
     /// own entry.
-    fn settle(&mut self) {
+    fn grant_waiters(&mut self) {
         loop {
-            let is_free = |plain: &mut Plain| !self.holds.iter().any(|hold| hold.blocks(plain.age, &plain.footprint));
-            for Plain { number, footprint, turn, .. } in self.waiting.extract_if(.., is_free) {
+            let is_free =
+                |plain: &mut WaitingRequest| !self.holds.iter().any(|hold| hold.blocks(plain.age, &plain.footprint));
+            for WaitingRequest { number, footprint, turn, .. } in self.waiting.extract_if(.., is_free) {
                 self.running.insert(number, footprint);
                 let _ = turn.send(());
             }
@@ -159,7 +167,7 @@ impl Locks {
             || self.running.values().any(|footprint| footprint.overlaps(&own.footprint))
         {
             let mut older = self.holds.iter().filter(|hold| hold.age < own.age && !matches!(hold.stage, Stage::Ending));
-            let is_awaited = |hold: &Hold| {
+            let is_awaited = |hold: &PreparedLock| {
                 hold.blocks(own.age, &own.footprint)
                     || ahead().any(|plain| plain.age < own.age && hold.blocks(plain.age, &plain.footprint))
             };

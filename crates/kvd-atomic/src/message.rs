@@ -7,24 +7,24 @@ use ::bytes::Bytes;
 use kvd_types::{Command, Database, RECORD_OVERHEAD_BYTES};
 use minicbor::{Decode, Encode};
 
-use crate::age::Age;
-use crate::cbor::{SentKey, bytes};
-use crate::footprint::Footprint;
-use crate::planted::{self, Bug};
+use crate::age::Timestamp;
+use crate::cbor::{WireKey, bytes};
+use crate::failpoints::{self, Fault};
+use crate::footprint::LockSet;
 
 /// A map keyed by partition number.
-pub type Parts<T> = BTreeMap<u16, T>;
+pub type PerPartition<T> = BTreeMap<u16, T>;
 
 /// The transport that delivers messages to partition leaders.
 pub trait Network: Clone + 'static {
     /// Sends a message to a partition's leader. It may be delayed, lost or delivered to a deposed leader. Only a
     /// [repeatable](Message::is_repeatable) message may be delivered twice.
-    async fn call(&self, partition: u16, message: Message) -> Result<Answer, Unanswered>;
+    async fn call(&self, partition: u16, message: Message) -> Result<Response, CallError>;
 }
 
 /// The reason why a message got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unanswered {
+pub enum CallError {
     /// No leader accepted the message.
     NotDone,
     /// The response was lost, so the message may have been processed.
@@ -33,27 +33,27 @@ pub enum Unanswered {
 
 /// The unique ID of one attempt of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct Name {
+pub struct AttemptId {
     #[n(0)]
-    pub(crate) home: u16,
+    pub(crate) primary: u16,
     #[n(1)]
-    pub(crate) reign: u64,
+    pub(crate) leadership: u64,
     #[n(2)]
     pub(crate) number: u64,
 }
 
 /// The keys and memory that a request needs in one partition.
 #[derive(Clone, Debug, Default, Encode, Decode)]
-pub struct Want {
+pub struct KeyRequest {
     /// For each key, whether the bytes of its value are needed.
     #[n(0)]
-    pub keys: BTreeMap<SentKey, bool>,
+    pub keys: BTreeMap<WireKey, bool>,
     /// Whether to lock the whole partition without reading any key.
     #[n(1)]
     pub is_whole: bool,
     /// The memory to make available for the write, in bytes.
     #[n(2)]
-    pub room: u64,
+    pub reserve_bytes: u64,
 }
 
 /// A value with its metadata.
@@ -74,9 +74,9 @@ pub struct Value {
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct Version(#[n(0)] pub Value, #[n(1)] pub u64);
 
-/// A partition's response to a [`Want`].
+/// A partition's response to a [`KeyRequest`].
 #[derive(Clone, Debug, Default, Encode, Decode)]
-pub struct Found {
+pub struct ReadResult {
     /// One entry per requested key, in key order.
     #[n(0)]
     pub versions: Vec<Option<Version>>,
@@ -88,7 +88,7 @@ pub struct Found {
     pub now_ms: Option<u64>,
     /// The number of bytes that may be written to the partition.
     #[n(3)]
-    pub room: u64,
+    pub available_bytes: u64,
     /// The value of the leader's Lamport clock.
     #[n(4)]
     pub count: u64,
@@ -113,10 +113,10 @@ pub struct Credit {
 
 /// The key revisions seen by the first phase of an optimistic read.
 #[derive(Clone, Debug, Encode, Decode)]
-pub struct Seen {
+pub struct ReadVersions {
     /// The revision of each key, or `None` if the key did not exist.
     #[n(0)]
-    pub keys: BTreeMap<SentKey, Option<u64>>,
+    pub keys: BTreeMap<WireKey, Option<u64>>,
     /// The partition's revision, copied from [`Found`].
     #[n(1)]
     pub revision: u64,
@@ -127,13 +127,13 @@ pub struct Seen {
 pub enum Change {
     /// Sets each key to its value, or deletes the key if the value is `None`.
     #[n(0)]
-    Keys(#[n(0)] Vec<(SentKey, Option<Value>)>),
+    Keys(#[n(0)] Vec<(WireKey, Option<Value>)>),
     /// Deletes all keys in these databases.
     #[n(1)]
     Clear(#[n(0)] Vec<u8>),
     /// Deletes all keys with this prefix, possibly in several commits.
     #[n(2)]
-    DeletePrefix(#[n(0)] SentKey),
+    DeletePrefix(#[n(0)] WireKey),
 }
 
 /// The result of applying a change.
@@ -149,7 +149,7 @@ pub struct Applied {
 
 /// A partition's reason for rejecting a request, formatted for each client protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Refusal {
+pub struct Rejection {
     /// The REST problem details, encoded as CBOR.
     #[cbor(n(0), with = "bytes")]
     pub problem: Bytes,
@@ -164,88 +164,88 @@ pub enum Message {
     /// Asks the primary to lock and read these keys, and to assign an attempt ID. The durations are the lease and the
     /// lock timeout.
     #[n(0)]
-    Begin(#[n(0)] Age, #[n(1)] Want, #[n(2)] Duration, #[n(3)] Duration),
+    Begin(#[n(0)] Timestamp, #[n(1)] KeyRequest, #[n(2)] Duration, #[n(3)] Duration),
     /// Asks a participant to prepare: lock these keys, log the lock, and read the keys.
     #[n(1)]
-    Hold(#[n(0)] Name, #[n(1)] Age, #[n(2)] Want),
+    Prepare(#[n(0)] AttemptId, #[n(1)] Timestamp, #[n(2)] KeyRequest),
     /// Renews the coordinator's lease on the primary.
     #[n(2)]
-    Renew(#[n(0)] Name),
+    Renew(#[n(0)] AttemptId),
     /// Asks the primary to commit its own change and log the participants' changes. If the flag is set, it responds
     /// only after releasing them.
     #[n(3)]
-    Decide(#[n(0)] Name, #[n(1)] Option<Change>, #[n(2)] Parts<Change>, #[n(3)] bool),
+    Decide(#[n(0)] AttemptId, #[n(1)] Option<Change>, #[n(2)] PerPartition<Change>, #[n(3)] bool),
     /// Sent by the primary to make a participant commit this change and unlock.
     #[n(4)]
-    Release(#[n(0)] Name, #[n(1)] Change),
+    Release(#[n(0)] AttemptId, #[n(1)] Change),
     /// Asks a partition to unlock without changing anything.
     #[n(5)]
-    Drop(#[n(0)] Name),
+    Drop(#[n(0)] AttemptId),
     /// Asks the primary whether this participant must keep its prepared lock.
     #[n(6)]
-    Ask(#[n(0)] Name, #[n(1)] u16),
+    QueryStatus(#[n(0)] AttemptId, #[n(1)] u16),
     /// Reads keys without locking, as the first phase of an optimistic read.
     #[n(7)]
-    Look(#[n(0)] Want),
+    Read(#[n(0)] KeyRequest),
     /// Validates that the keys of an optimistic read have not changed.
     #[n(8)]
-    Check(#[n(0)] Seen),
+    Validate(#[n(0)] ReadVersions),
 }
 
 /// A response from a partition's leader.
 #[derive(Clone, Debug, Encode, Decode)]
-pub enum Answer {
+pub enum Response {
     /// The response to `Begin`.
     #[n(0)]
-    Begun(#[n(0)] Name, #[n(1)] Found),
-    /// The response to `Hold` and `Look`.
+    Begun(#[n(0)] AttemptId, #[n(1)] ReadResult),
+    /// The response to `Prepare` and `Read`.
     #[n(1)]
-    Found(#[n(0)] Found),
+    Found(#[n(0)] ReadResult),
     /// The response to `Decide`, with the changes that are known to be applied.
     #[n(2)]
-    Decided(#[n(0)] Parts<Applied>),
-    /// The response to `Release`, or to `Check` with the revision at which the read was validated.
+    Decided(#[n(0)] PerPartition<Applied>),
+    /// The response to `Release`, or to `Validate` with the revision at which the read was validated.
     #[n(3)]
     Applied(#[n(0)] Applied),
-    /// Acknowledges `Renew` and `Drop`. For `Release`, the lock was already released. For `Ask`, the lock must be
+    /// Acknowledges `Renew` and `Drop`. For `Release`, the lock was already released. For `QueryStatus`, the lock must be
     /// dropped.
     #[n(4)]
     Over,
-    /// Nothing was done, but a retry may succeed. For `Ask`, the lock must be kept.
+    /// Nothing was done, but a retry may succeed. For `QueryStatus`, the lock must be kept.
     #[n(5)]
-    NotNow,
+    RetryLater,
     /// The partition rejected the request and changed nothing.
     #[n(6)]
-    Refused(#[n(0)] Refusal),
+    Refused(#[n(0)] Rejection),
     /// The leader was deposed while its commit was in flight.
     #[n(7)]
     Unknown,
 }
 
 impl Message {
-    /// Returns whether the message may be resent after a lost response. `Hold` may not: a duplicate could lock again
+    /// Returns whether the message may be resent after a lost response. `Prepare` may not: a duplicate could lock again
     /// after the release, and the change could then be applied twice.
     pub fn is_repeatable(&self) -> bool {
         match self {
-            Message::Hold(..) => planted::is(Bug::HoldRepeated),
+            Message::Prepare(..) => failpoints::is(Fault::HoldRepeated),
             Message::Decide(..) => false,
             _ => true,
         }
     }
 }
 
-impl Want {
+impl KeyRequest {
     /// Returns whether the bytes of any value are needed.
     pub fn has_values(&self) -> bool {
         self.keys.values().any(|needs_value| *needs_value)
     }
 
-    pub(crate) fn footprint(&self) -> Footprint {
-        if self.is_whole { Footprint::Whole } else { Footprint::of(self.keys.keys().map(|key| &key.0)) }
+    pub(crate) fn footprint(&self) -> LockSet {
+        if self.is_whole { LockSet::Whole } else { LockSet::of(self.keys.keys().map(|key| &key.0)) }
     }
 }
 
-impl Found {
+impl ReadResult {
     /// Returns the total size of the values in bytes.
     pub fn bytes(&self) -> usize {
         self.versions.iter().flatten().map(|Version(value, _)| value.bytes.len()).sum()
@@ -263,7 +263,7 @@ impl Change {
     }
 
     /// Returns the memory that the change needs, in bytes.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn required_bytes(&self) -> u64 {
         let Change::Keys(keys) = self else { return 0 };
         let lens = keys.iter().filter_map(|(key, value)| Some(key.0.len() + value.as_ref()?.bytes.len()));
         lens.map(|len| len as u64 + RECORD_OVERHEAD_BYTES).sum()

@@ -6,29 +6,29 @@ use std::collections::BTreeMap;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-use crate::message::Name;
+use crate::message::AttemptId;
 
 /// Updates to transaction records, committed atomically with a change to keys. `None` deletes a record.
-pub type Marks = BTreeMap<ByteVec, Option<ByteVec>>;
+pub type RecordUpdates = BTreeMap<ByteVec, Option<ByteVec>>;
 
 /// The key of a transaction record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Record {
     /// A prepared lock. The record's value is its timestamp and lock set.
     #[n(0)]
-    Hold(#[n(0)] Name),
+    PreparedLock(#[n(0)] AttemptId),
     /// A commit decision. The record's value is the change for each participant.
     #[n(1)]
-    Decision(#[n(0)] Name),
+    Decision(#[n(0)] AttemptId),
 }
 
 impl Record {
-    pub(crate) fn put(self, value: &impl Encode<()>) -> Marks {
-        Marks::from([(to_bytes(&self), Some(to_bytes(value)))])
+    pub(crate) fn put(self, value: &impl Encode<()>) -> RecordUpdates {
+        RecordUpdates::from([(to_bytes(&self), Some(to_bytes(value)))])
     }
 
-    pub(crate) fn erase(self) -> Marks {
-        Marks::from([(to_bytes(&self), None)])
+    pub(crate) fn erase(self) -> RecordUpdates {
+        RecordUpdates::from([(to_bytes(&self), None)])
     }
 }
 
@@ -41,28 +41,28 @@ mod tests {
     use kvd_types::Key;
 
     use super::*;
-    use crate::cbor::SentKey;
-    use crate::{Ages, Change, Footprint, Parts, Value};
+    use crate::cbor::WireKey;
+    use crate::{Change, LamportClock, LockSet, PerPartition, Value};
 
     #[test]
     fn record_encoding_is_stable() {
-        let (name, key) = (Name { home: 1, reign: 2, number: 3 }, SentKey(Key::new(&b"k"[..]).unwrap()));
+        let (name, key) = (AttemptId { primary: 1, leadership: 2, number: 3 }, WireKey(Key::new(&b"k"[..]).unwrap()));
         let value = Value { bytes: "v".into(), content_type: Some("t".to_owned()), expires_at_ms: Some(9) };
-        let changes = Parts::from([
+        let changes = PerPartition::from([
             (4, Change::Keys(vec![(key.clone(), Some(value)), (key.clone(), None)])),
             (5, Change::Clear(vec![0, 15])),
             (6, Change::DeletePrefix(key.clone())),
         ]);
-        let text = |marks: Marks| {
+        let text = |marks: RecordUpdates| {
             let hex = |bytes: &ByteVec| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
             marks
                 .iter()
                 .map(|(key, value)| format!("{} {}", hex(key), hex(value.as_ref().unwrap())))
                 .collect::<String>()
         };
-        let hold = |footprint| text(Record::Hold(name).put(&(Ages::new(7).next(), footprint)));
-        assert_eq!(hold(Footprint::of([&key.0])), "82008183010203 82820107820081811aaa326b08");
-        assert_eq!(hold(Footprint::Whole), "82008183010203 82820107820180");
+        let hold = |footprint| text(Record::PreparedLock(name).put(&(LamportClock::new(7).next(), footprint)));
+        assert_eq!(hold(LockSet::of([&key.0])), "82008183010203 82820107820081811aaa326b08");
+        assert_eq!(hold(LockSet::Whole), "82008183010203 82820107820180");
         assert_eq!(
             text(Record::Decision(name).put(&changes)),
             "82018183010203 a30482008182828200416b834176617409828200416bf60582018182000f068202818200416b"

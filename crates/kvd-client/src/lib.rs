@@ -92,6 +92,8 @@
 //! [`update`](Client::update) after a conflict, since then nothing has happened; the commit of an interactive transaction whose
 //! answer got lost, since the server gives it again; a [`watch`](Client::watch) that broke off.
 
+#![warn(missing_docs)]
+
 mod address;
 mod answer;
 pub mod blocking;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use crate::cluster::{Cluster, sent_to};
+use crate::cluster::{Cluster, matched_index};
 
 impl Cluster {
     /// Waits up to `within` until `wanted` followers have stored the log up to `index`, and returns how many have. Learners
@@ -41,7 +41,7 @@ impl Cluster {
     fn followers_with(&self, index: u64) -> usize {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let has_entry = |id: u64| sent_to(&metrics, id).is_some_and(|stored| stored >= index);
+        let has_entry = |id: u64| matched_index(&metrics, id).is_some_and(|stored| stored >= index);
         let members = metrics.membership_config.membership().nodes().map(|(id, _)| *id);
         members.filter(|id| *id != metrics.id && has_entry(*id) && !self.peers.followers.has_lost_log(*id)).count()
     }

@@ -11,17 +11,17 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use tracing::{Instrument as _, info, warn};
 
 use crate::cluster::Cluster;
+use crate::control::{LogPosition, Peer, WireVote};
 use crate::halt::check_term_end;
-use crate::machine::Carried;
-use crate::note::{At, Ballot, Peer};
+use crate::machine::SnapshotSource;
 use crate::transfer::{download, first_part};
 use crate::types::Types;
-use crate::wire::Answered;
+use crate::wire::ResponseBody;
 
 #[derive(Default)]
 pub(crate) struct Download {
     /// While a download runs, the vote of the last leader that asked for it. A snapshot is valid for every later leader.
-    leader: Option<Ballot>,
+    leader: Option<WireVote>,
     /// When and why the last download failed. Cleared when the member accepts entries again.
     pub(crate) failure: Option<(Instant, String)>,
 }
@@ -34,16 +34,16 @@ impl Cluster {
     /// Handles the leader's request to have a snapshot that reaches at least to `needed`. An older leader names no entry.
     pub(crate) async fn fetch(
         self: &Arc<Self>,
-        vote: Ballot,
-        needed: Option<At>,
+        vote: WireVote,
+        needed: Option<LogPosition>,
         leader: Option<Peer>,
-    ) -> io::Result<Answered> {
+    ) -> io::Result<ResponseBody> {
         self.check_leader(vote, false)?;
         if let Some(needed) = needed.filter(|needed| needed.index <= self.applied()) {
             self.check_log(vote, [needed])?;
-            return self.install(vote, needed, Carried::Own).await;
+            return self.install(vote, needed, SnapshotSource::Own).await;
         }
-        let leader = leader.or_else(|| self.helm.members().peer(vote.member).cloned());
+        let leader = leader.or_else(|| self.applier.members().peer(vote.member).cloned());
         let leader = leader.ok_or_else(|| io::Error::other("the leader's address is not known"))?;
         {
             let mut download = self.download();
@@ -71,29 +71,30 @@ impl Cluster {
             *download = Download { leader: None, failure };
             result
         };
-        let task = tokio::spawn(task.instrument(self.helm.span.clone()));
+        let task = tokio::spawn(task.instrument(self.applier.span.clone()));
         tokio::time::timeout(self.election_timeout, task).await.map_err(|_| receiving())??
     }
 
-    async fn replace_store(&self, vote: Ballot, leader: &Peer) -> io::Result<Answered> {
+    async fn replace_store(&self, vote: WireVote, leader: &Peer) -> io::Result<ResponseBody> {
         let first = first_part(&self.peers, (vote.member, leader)).await?;
         let at = first.at;
         self.check_log(vote, [at])?;
         self.check_with(vote, first.term_ends.iter().flatten().copied(), check_term_end)?;
         if at.index <= self.applied() {
-            return self.install(vote, at, Carried::Own).await;
+            return self.install(vote, at, SnapshotSource::Own).await;
         }
         info!(bytes = first.file_bytes, index = at.index, "downloading the leader's snapshot");
         let arriving = download(&self.peers, (vote.member, leader), first, self.log.snapshots(), || {}).await?;
         let vote = self.download().leader.unwrap_or(vote);
-        self.install(vote, at, Carried::Arriving(Box::new(arriving))).await
+        self.install(vote, at, SnapshotSource::Arriving(Box::new(arriving))).await
     }
 
     /// Offers a snapshot to openraft, which checks the vote, and ignores a snapshot that is not newer than the committed entries.
-    async fn install(&self, vote: Ballot, at: At, snapshot: Carried) -> io::Result<Answered> {
+    async fn install(&self, vote: WireVote, at: LogPosition, snapshot: SnapshotSource) -> io::Result<ResponseBody> {
         let meta = SnapshotMetaOf::<Types> { last_log_id: Some(at.into()), ..SnapshotMetaOf::<Types>::default() };
-        let installed = self.raft.install_full_snapshot(vote.into(), SnapshotOf::<Types, Carried> { meta, snapshot });
-        Ok(Answered::Higher(Ballot::from(&installed.await.map_err(io::Error::other)?.vote)))
+        let installed =
+            self.raft.install_full_snapshot(vote.into(), SnapshotOf::<Types, SnapshotSource> { meta, snapshot });
+        Ok(ResponseBody::HigherVote(WireVote::from(&installed.await.map_err(io::Error::other)?.vote)))
     }
 }
 

@@ -7,127 +7,130 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{interval, timeout};
 
-use crate::cluster::{About, Cluster, Refused, refused, sent_to};
+use crate::cluster::{Cluster, ClusterError, MemberInfo, matched_index, refused};
+use crate::control::{ControlEntry, TOKENS_LEVEL, Tokens};
 use crate::layout::Layout;
-use crate::note::{Note, TOKENS_LEVEL, Tokens};
 use crate::peers::Kind;
-use crate::rounds::COMMIT_TIMEOUT;
+use crate::proposer::COMMIT_TIMEOUT;
 use crate::types::{Proposal, Types};
-use crate::wire::{Answered, Question};
+use crate::wire::{PeerRequest, ResponseBody};
 
 /// How long a leadership transfer waits for its target to catch up.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Replicates token changes to all members. They are in effect on the leader when this returns. After
-    /// [`Refused::Stopped`], the outcome is unknown.
-    pub async fn change_tokens(&self, tokens: Tokens) -> Result<(), Refused> {
+    /// [`ClusterError::Stopped`], the outcome is unknown.
+    pub async fn change_tokens(&self, tokens: Tokens) -> Result<(), ClusterError> {
         match self.leader() {
-            None => Err(Refused::NotLeading),
-            Some((id, _)) if id == self.id() => self.decide_tokens(tokens).await,
+            None => Err(ClusterError::NotLeader),
+            Some((id, _)) if id == self.id() => self.commit_tokens(tokens).await,
             Some((id, leader)) => {
-                let question = Question::Tokens(tokens);
-                match self.peers.ask((id, &leader), Kind::Change, &question, 2 * COMMIT_TIMEOUT).await {
-                    Ok(Answered::Done) => Ok(()),
-                    Ok(Answered::Elsewhere(_)) => Err(Refused::NotLeading),
-                    Ok(other) => Err(Refused::Members(other.refused().to_string())),
-                    Err(error) => Err(Refused::Stopped(error.to_string())),
+                let question = PeerRequest::Tokens(tokens);
+                match self.peers.request((id, &leader), Kind::Change, &question, 2 * COMMIT_TIMEOUT).await {
+                    Ok(ResponseBody::Done) => Ok(()),
+                    Ok(ResponseBody::Redirect(_)) => Err(ClusterError::NotLeader),
+                    Ok(other) => Err(ClusterError::Members(other.into_error().to_string())),
+                    Err(error) => Err(ClusterError::Stopped(error.to_string())),
                 }
             }
         }
     }
 
-    pub(crate) async fn decide_tokens(&self, tokens: Tokens) -> Result<(), Refused> {
+    pub(crate) async fn commit_tokens(&self, tokens: Tokens) -> Result<(), ClusterError> {
         let mut others = self.members().into_iter().filter(|member| member.id != self.id());
         if let Some(old) = others.find(|member| self.peers.is_below(member.id, TOKENS_LEVEL)) {
             let (id, address) = (old.id, old.address);
-            let why = format!("member {id} at {address} runs an older version that does not support replicated \
-                 tokens");
-            return Err(Refused::Members(why));
+            let why = format!(
+                "member {id} at {address} runs an older version that does not support replicated \
+                 tokens"
+            );
+            return Err(ClusterError::Members(why));
         }
-        self.decide(Note::Tokens(tokens)).await
+        self.commit_control_entry(ControlEntry::Tokens(tokens)).await
     }
 
-    pub(crate) async fn decide(&self, note: Note) -> Result<(), Refused> {
+    pub(crate) async fn commit_control_entry(&self, note: ControlEntry) -> Result<(), ClusterError> {
         let written = timeout(COMMIT_TIMEOUT, self.raft.client_write(Proposal::new(note.entry([]), None))).await;
-        let written = written.map_err(|_| Refused::Stopped("the change did not commit in time".to_owned()))?;
+        let written = written.map_err(|_| ClusterError::Stopped("the change did not commit in time".to_owned()))?;
         written.map(drop).map_err(|error| refused(&error))
     }
 
     /// Returns the desired replica placement, or `None` if the cluster has no partitions.
     pub fn layout(&self) -> Option<Arc<Layout>> {
-        self.helm.layout()
+        self.applier.layout()
     }
 
     /// Commits a new replica placement.
-    pub async fn place(&self, places: Vec<Vec<u64>>) -> Result<(), Refused> {
-        self.decide(Note::Places(places)).await
+    pub async fn set_placement(&self, places: Vec<Vec<u64>>) -> Result<(), ClusterError> {
+        self.commit_control_entry(ControlEntry::Places(places)).await
     }
 
     /// Marks node `id` as leaving, so that its replicas move to other nodes.
-    pub async fn let_leave(&self, id: u64) -> Result<(), Refused> {
-        self.decide(Note::Leaves(id)).await
+    pub async fn mark_leaving(&self, id: u64) -> Result<(), ClusterError> {
+        self.commit_control_entry(ControlEntry::Leaves(id)).await
     }
 
     /// Advances the store's clock, and returns whether it has stopped at the limit that the log has granted. A TTL set
     /// now would count from a time in the past.
-    pub fn lacks_time(&self) -> bool {
-        self.helm.time.is_held()
+    pub fn needs_time_grant(&self) -> bool {
+        self.applier.time.is_held()
     }
 
     /// Requests a new time grant, and waits until the clock runs again or this member loses leadership.
-    pub async fn gets_time(&self) {
-        self.helm.time.runs().await;
+    pub async fn wait_time_grant(&self) {
+        self.applier.time.runs().await;
     }
 
     /// Transfers leadership to member `to`.
-    pub async fn transfer(&self, to: u64) -> Result<(), Refused> {
+    pub async fn transfer(&self, to: u64) -> Result<(), ClusterError> {
         if self.has_other_data(to) {
-            return Err(Refused::Members(format!("the data of member {to} differs from the other members'")));
+            return Err(ClusterError::Members(format!("the data of member {to} differs from the other members'")));
         }
         self.transfer_to_any(&[to]).await
     }
 
     /// Transfers the leadership to any other member, preferably a healthy one. Returns whether a transfer has started.
-    pub async fn hand_over(&self) -> bool {
+    pub async fn transfer_leadership(&self) -> bool {
         let healthy = self.other_voters(|member| !member.has_problem);
         let candidates = if healthy.is_empty() { self.other_voters(|_| true) } else { healthy };
-        self.leads() && !candidates.is_empty() && self.transfer_to_any(&candidates).await.is_ok()
+        self.is_leader() && !candidates.is_empty() && self.transfer_to_any(&candidates).await.is_ok()
     }
 
     /// Transfers leadership to a member that reports itself healthy. Returns whether a transfer has started.
-    pub(crate) async fn hand_over_to_healthy(&self) -> bool {
+    pub(crate) async fn transfer_to_healthy(&self) -> bool {
         let healthy = self.other_voters(|member| self.status_of(member.id).is_some() && !member.has_problem);
         !healthy.is_empty() && self.transfer_to_any(&healthy).await.is_ok()
     }
 
-    fn other_voters(&self, is_meant: impl Fn(&About) -> bool) -> Vec<u64> {
-        let others = self.members().into_iter().filter(|member| member.votes && member.id != self.id());
+    fn other_voters(&self, is_meant: impl Fn(&MemberInfo) -> bool) -> Vec<u64> {
+        let others = self.members().into_iter().filter(|member| member.is_voter && member.id != self.id());
         others.filter(is_meant).map(|member| member.id).collect()
     }
 
-    async fn transfer_to_any(&self, candidates: &[u64]) -> Result<(), Refused> {
-        let too_slow = |_| Refused::Members("the next leader is unreachable or far behind".to_owned());
+    async fn transfer_to_any(&self, candidates: &[u64]) -> Result<(), ClusterError> {
+        let too_slow = |_| ClusterError::Members("the next leader is unreachable or far behind".to_owned());
         let ready = async {
             let next = self.first_current(candidates).await?;
             self.connect_to(next).await;
             Ok(next)
         };
         let next = timeout(TRANSFER_TIMEOUT, ready).await.map_err(too_slow)??;
-        self.helm.time.freeze(2 * self.election_timeout);
+        self.applier.time.freeze(2 * self.election_timeout);
         // If the grant cannot be lowered, the next leader waits until it has passed.
-        let mut shown = self.helm.shown();
-        let _ = timeout(self.election_timeout / 2, shown.wait_for(|_| !self.helm.time.is_lowering())).await;
-        self.raft.trigger().transfer_leader(next).await.map_err(|fatal| Refused::Stopped(fatal.to_string()))
+        let mut shown = self.applier.shown();
+        let _ = timeout(self.election_timeout / 2, shown.wait_for(|_| !self.applier.time.is_lowering())).await;
+        self.raft.trigger().transfer_leader(next).await.map_err(|fatal| ClusterError::Stopped(fatal.to_string()))
     }
 
     /// Waits until the connection that will carry the transfer request works. openraft sends that request only once, and after a
     /// restart of the member this connection can still be backing off although entries already flow on another.
     async fn connect_to(&self, id: u64) {
         let mut retries = interval(self.election_timeout / 20);
-        while let Some(peer) = self.helm.members().peer(id).cloned() {
+        while let Some(peer) = self.applier.members().peer(id).cloned() {
             retries.tick().await;
-            if self.peers.ask((id, &peer), Kind::Talk, &Question::Word, self.election_timeout).await.is_ok() {
+            if self.peers.request((id, &peer), Kind::Heartbeat, &PeerRequest::Word, self.election_timeout).await.is_ok()
+            {
                 return;
             }
         }
@@ -135,17 +138,17 @@ impl Cluster {
 
     /// Waits until one of the voters among `candidates` has all entries, and returns its ID. It could not win the election
     /// without them.
-    async fn first_current(&self, candidates: &[u64]) -> Result<u64, Refused> {
+    async fn first_current(&self, candidates: &[u64]) -> Result<u64, ClusterError> {
         // Replicating a new entry also proves that the candidate is reachable. Skip it if the disk is full.
         let last = match self.log.is_full() {
             true => self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0),
-            false => self.name().await?,
+            false => self.allocate_member_id().await?,
         };
         let next = |metrics: &RaftMetrics<Types>| {
             let mut voters = metrics.membership_config.membership().voter_ids();
-            voters.find(|id| *id != self.id() && candidates.contains(id) && sent_to(metrics, *id) >= Some(last))
+            voters.find(|id| *id != self.id() && candidates.contains(id) && matched_index(metrics, *id) >= Some(last))
         };
         let found = self.raft.wait(None).metrics(|metrics| next(metrics).is_some(), "a voter has all entries").await;
-        found.ok().as_ref().and_then(next).ok_or_else(|| Refused::Stopped("the member is stopping".to_owned()))
+        found.ok().as_ref().and_then(next).ok_or_else(|| ClusterError::Stopped("the member is stopping".to_owned()))
     }
 }

@@ -17,31 +17,31 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{Instrument as _, warn};
 
+use crate::applier::{LogApplier, OnTokens};
 use crate::catch_up::Download;
+use crate::control::{ClusterMetadata, LogPosition, Peer};
 use crate::halt::Halt;
-use crate::helm::{Helm, OnTokens};
-use crate::leader::{self, Heard, Leader};
+use crate::leader::{self, Leader, LeaderContact};
 use crate::log::Log;
 use crate::log_writer::{Store, Thread};
-use crate::machine::{Machine, Newest};
+use crate::machine::{LatestSnapshot, Machine};
 use crate::member_log::MemberLog;
 use crate::network::Network;
-use crate::note::{At, Known, Peer};
-use crate::peers::{Carrier, Peers};
+use crate::peers::{Peers, Transport};
+use crate::proposer::Proposer;
 use crate::raft_config::{Settings, raft_config};
 use crate::reads::{self, Reads};
-use crate::rounds::Rounds;
 use crate::transfer::Uploads;
 use crate::types::{Raft, Types};
 use crate::{levels, supervisor};
 
 /// The reason why a member rejected or could not complete a request.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum Refused {
+pub enum ClusterError {
     #[error("this member is not the leader")]
-    NotLeading,
+    NotLeader,
     #[error("cannot reach a quorum of the cluster")]
-    NoMajority,
+    NoQuorum,
     #[error("the membership is unchanged: {0}")]
     Members(String),
     #[error("this member has stopped: {0}")]
@@ -50,17 +50,17 @@ pub enum Refused {
 
 /// The status of a member, as seen by the local member.
 #[derive(Clone, Debug)]
-pub struct About {
+pub struct MemberInfo {
     pub id: u64,
     /// The peer address.
     pub address: String,
-    pub leads: bool,
+    pub is_leader: bool,
     /// Whether the member is a voter rather than a learner.
-    pub votes: bool,
+    pub is_voter: bool,
     /// The replication lag in log entries. Only available on the leader.
     pub behind: Option<u64>,
     /// The time since the member last responded. Only available on the leader.
-    pub heard: Option<Duration>,
+    pub last_contact: Option<Duration>,
     /// The estimated offset of the member's clock from the local clock, in ms. Positive if it is ahead.
     pub clock_ahead_ms: Option<i64>,
     /// Whether the member reports a problem, such as a full disk. Only available on the leader.
@@ -70,19 +70,19 @@ pub struct About {
 /// The local member of a Raft cluster.
 pub struct Cluster {
     engine: Engine,
-    pub(crate) helm: Arc<Helm>,
+    pub(crate) applier: Arc<LogApplier>,
     pub(crate) log: Log,
     pub(crate) raft: Raft,
-    pub(crate) about_reads: Arc<reads::Member>,
+    pub(crate) read_context: Arc<reads::ReadContext>,
     reads: Reads,
     pub(crate) peers: Peers,
     leader: watch::Receiver<Leader>,
     /// Set once a leader has replicated to this member since it started.
-    pub(crate) is_counted_on: watch::Sender<bool>,
+    pub(crate) has_followed_leader: watch::Sender<bool>,
     /// Set when the member has stopped taking part in Raft, because it has halted, failed or shut down.
     pub(crate) has_left: watch::Sender<bool>,
-    pub(crate) heard: Arc<Heard>,
-    pub(crate) begun: Instant,
+    pub(crate) leader_contact: Arc<LeaderContact>,
+    pub(crate) started_at: Instant,
     pub(crate) election_timeout: Duration,
     pub(crate) download: Mutex<Download>,
     pub(crate) uploads: Uploads,
@@ -101,14 +101,14 @@ pub struct Cluster {
 
 struct Threads {
     log: Thread,
-    rounds: Rounds,
+    proposer: Proposer,
     supervisor: JoinHandle<()>,
     is_replaced: watch::Receiver<bool>,
 }
 
-struct Beside(Engine);
+struct EngineStore(Engine);
 
-impl Store for Beside {
+impl Store for EngineStore {
     fn snapshot_bytes(&self) -> u64 {
         self.0.snapshot_bytes()
     }
@@ -128,52 +128,54 @@ impl Cluster {
     pub async fn start(
         member: Member,
         disk: Arc<dyn Disk>,
-        carrier: Arc<dyn Carrier>,
+        carrier: Arc<dyn Transport>,
         settings: Settings,
         on_tokens: OnTokens,
     ) -> io::Result<Arc<Cluster>> {
         let Member { engine, applied, shared, writer, .. } = member;
-        let known = Known::from_bytes(&shared.note)?;
-        let purged = At { term: known.term, index: applied.0 };
-        let started = Log::start(writer, disk, Some(purged), settings.newest_bytes, Box::new(Beside(engine.clone())));
+        let known = ClusterMetadata::from_bytes(&shared.note)?;
+        let purged = LogPosition { term: known.term, index: applied.0 };
+        let started =
+            Log::start(writer, disk, Some(purged), settings.newest_bytes, Box::new(EngineStore(engine.clone())));
         let (log, log_thread) = started.map_err(io::Error::other)?;
         let (peers, election_timeout) = (Peers::new(carrier), settings.election_timeout);
-        let helm = Arc::new(Helm::new(engine.clone(), Arc::clone(&peers.clocks), applied, &shared, known, on_tokens));
-        engine.set_log(Arc::new(MemberLog { helm: Arc::downgrade(&helm), log: log.clone() }));
+        let applier =
+            Arc::new(LogApplier::new(engine.clone(), Arc::clone(&peers.clocks), applied, &shared, known, on_tokens));
+        engine.set_log(Arc::new(MemberLog { applier: Arc::downgrade(&applier), log: log.clone() }));
         let (replaced, is_replaced) = watch::channel(false);
-        let newest = Newest::new(log.clone());
-        let machine = Machine { helm: Arc::clone(&helm), log: log.clone(), is_replaced: replaced, newest };
+        let newest = LatestSnapshot::new(log.clone());
+        let machine = Machine { applier: Arc::clone(&applier), log: log.clone(), is_replaced: replaced, newest };
         let config = Arc::new(raft_config(settings).validate().map_err(io::Error::other)?);
         let campaigns_from = Instant::now() + settings.lease();
-        let network = Network { peers: peers.clone(), helm: Arc::clone(&helm), election_timeout, campaigns_from };
+        let network = Network { peers: peers.clone(), applier: Arc::clone(&applier), election_timeout, campaigns_from };
         let raft = Raft::new(log.id(), config, network, log.clone(), machine).await.map_err(io::Error::other)?;
-        let about_reads = Arc::new(reads::Member {
+        let read_context = Arc::new(reads::ReadContext {
             engine: engine.clone(),
-            helm: Arc::clone(&helm),
+            applier: Arc::clone(&applier),
             log: log.clone(),
             raft: raft.clone(),
             peers: peers.clone(),
-            patience: election_timeout,
+            timeout: election_timeout,
             lease: settings.lease(),
         });
-        let reads = Reads::start(&about_reads, 0);
-        let rounds = Rounds::start(&helm, &engine, &raft, election_timeout)?;
-        let heard = Arc::new(Heard::new(election_timeout));
-        let leader = leader::follow(&raft, helm.reigns(), Arc::clone(&heard));
-        tokio::spawn(levels::agree(Arc::clone(&helm), raft.clone(), Arc::clone(&peers.levels), log.id()));
+        let reads = Reads::start(&read_context, 0);
+        let proposer = Proposer::start(&applier, &engine, &raft, election_timeout)?;
+        let last_contact = Arc::new(LeaderContact::new(election_timeout));
+        let leader = leader::follow(&raft, applier.watch_leadership(), Arc::clone(&last_contact));
+        tokio::spawn(levels::agree(Arc::clone(&applier), raft.clone(), Arc::clone(&peers.levels), log.id()));
         let cluster = Arc::new(Cluster {
             engine,
-            helm,
+            applier,
             log,
             raft,
-            about_reads,
+            read_context,
             reads,
             peers,
             leader,
-            is_counted_on: watch::Sender::new(false),
+            has_followed_leader: watch::Sender::new(false),
             has_left: watch::Sender::new(false),
-            heard,
-            begun: Instant::now(),
+            leader_contact,
+            started_at: Instant::now(),
             election_timeout,
             download: Mutex::default(),
             uploads: Uploads::default(),
@@ -185,8 +187,8 @@ impl Cluster {
             threads: Mutex::default(),
         });
         let supervisor = supervisor::run(Arc::downgrade(&cluster), election_timeout / 2);
-        let supervisor = tokio::spawn(supervisor.instrument(cluster.helm.span.clone()));
-        *cluster.threads() = Some(Threads { log: log_thread, rounds, supervisor, is_replaced });
+        let supervisor = tokio::spawn(supervisor.instrument(cluster.applier.span.clone()));
+        *cluster.threads() = Some(Threads { log: log_thread, proposer, supervisor, is_replaced });
         Ok(cluster)
     }
 
@@ -213,13 +215,13 @@ impl Cluster {
     }
 
     /// Returns whether this member is the leader and accepts writes.
-    pub fn leads(&self) -> bool {
-        self.reign().is_some()
+    pub fn is_leader(&self) -> bool {
+        self.leadership_id().is_some()
     }
 
     /// Returns the unique ID of this member's current leadership, or `None` on a follower.
-    pub fn reign(&self) -> Option<u64> {
-        self.helm.own_reign().map(|reign| reign.number)
+    pub fn leadership_id(&self) -> Option<u64> {
+        self.applier.current_leadership().map(|reign| reign.number)
     }
 
     pub fn term(&self) -> u64 {
@@ -228,7 +230,7 @@ impl Cluster {
 
     /// Returns the index of the last applied log entry.
     pub fn applied(&self) -> u64 {
-        self.helm.applied()
+        self.applier.applied()
     }
 
     /// Waits until a snapshot from the leader has been installed, after which the store must be reopened.
@@ -245,8 +247,8 @@ impl Cluster {
     }
 
     /// Waits until this member is the leader or a leader replicates to it.
-    pub async fn is_counted(&self) {
-        let (mut reigns, mut followed) = (self.helm.reigns(), self.is_counted_on.subscribe());
+    pub async fn wait_active(&self) {
+        let (mut reigns, mut followed) = (self.applier.watch_leadership(), self.has_followed_leader.subscribe());
         // Both senders outlive this call, so neither wait can fail.
         tokio::select! {
             _ = reigns.wait_for(Option::is_some) => {}
@@ -268,17 +270,17 @@ impl Cluster {
 
     /// Creates a read index handle for the calling thread, which has its own runtime. `number` must be nonzero and
     /// unique to the thread.
-    pub fn reads_of(&self, number: usize) -> Reads {
-        Reads::start(&self.about_reads, number)
+    pub fn reads_for_thread(&self, number: usize) -> Reads {
+        Reads::start(&self.read_context, number)
     }
 
     /// Waits until `revision` is visible to readers on this member.
-    pub async fn shows(&self, revision: Revision) {
-        self.helm.shows(revision).await;
+    pub async fn wait_visible(&self, revision: Revision) {
+        self.applier.wait_visible(revision).await;
     }
 
     /// Records that the store has taken a snapshot, and purges the log if that is due.
-    pub async fn snapshot_made(&self) {
+    pub async fn on_snapshot_taken(&self) {
         self.unpurged_snapshots.fetch_add(1, Ordering::Relaxed); // no partner: the count guards no other data
         self.purge_if_due().await;
     }
@@ -288,7 +290,7 @@ impl Cluster {
     pub(crate) async fn purge_if_due(&self) {
         let tolerated = u64::from(self.uploads.are_active() && !self.log.is_full());
         let due = |count| (count > tolerated).then_some(0);
-        // Relaxed: no partner, as in `snapshot_made`.
+        // Relaxed: no partner, as in `on_snapshot_taken`.
         if self.unpurged_snapshots.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due).is_ok()
             && let Err(error) = self.raft.trigger().snapshot().await
         {
@@ -317,7 +319,7 @@ impl Cluster {
 
     /// Stops taking part in Raft.
     pub(crate) async fn leave_raft(&self) {
-        self.helm.end();
+        self.applier.shutdown();
         self.has_left.send_replace(true);
         if let Err(error) = self.raft.shutdown().await {
             warn!("Raft did not stop cleanly: {error}");
@@ -331,22 +333,25 @@ impl Cluster {
 
     /// Returns this member's peer address as recorded in the membership.
     pub fn peer(&self) -> Option<Peer> {
-        self.helm.members().peer(self.id()).cloned()
+        self.applier.members().peer(self.id()).cloned()
     }
 
     /// Returns all members, ordered by ID.
-    pub fn members(&self) -> Vec<About> {
+    pub fn members(&self) -> Vec<MemberInfo> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let last = metrics.last_log_index.unwrap_or(0);
-        let about = |(id, peer): (&u64, &Peer)| About {
+        let about = |(id, peer): (&u64, &Peer)| MemberInfo {
             id: *id,
             address: peer.address.clone(),
-            leads: metrics.current_leader == Some(*id),
-            votes: membership.voter_ids().any(|voter| voter == *id),
-            behind: metrics.replication.as_ref().map(|_| last.saturating_sub(sent_to(&metrics, *id).unwrap_or(0))),
-            heard: heard_of(&metrics, *id),
+            is_leader: metrics.current_leader == Some(*id),
+            is_voter: membership.voter_ids().any(|voter| voter == *id),
+            behind: metrics
+                .replication
+                .as_ref()
+                .map(|_| last.saturating_sub(matched_index(&metrics, *id).unwrap_or(0))),
+            last_contact: last_contact_of(&metrics, *id),
             clock_ahead_ms: self.peers.clocks.ahead_ms(*id),
             has_problem: self.peers.followers.has_problem(*id, self.silence()) || self.has_other_data(*id),
         };
@@ -354,19 +359,19 @@ impl Cluster {
     }
 
     /// Subscribes to leader changes.
-    pub fn leaders(&self) -> watch::Receiver<Leader> {
+    pub fn watch_leader(&self) -> watch::Receiver<Leader> {
         self.leader.clone()
     }
 
     /// Shuts the member down gracefully and closes the store.
-    pub async fn end(&self) {
-        let Some(Threads { log, rounds, supervisor, is_replaced }) = self.threads().take() else { return };
+    pub async fn shutdown(&self) {
+        let Some(Threads { log, proposer, supervisor, is_replaced }) = self.threads().take() else { return };
         supervisor.abort();
         drop(is_replaced);
         self.log.stop_waiting_for_space();
         self.engine.close();
-        self.helm.end();
-        if tokio::task::spawn_blocking(move || rounds.end()).await.is_err() {
+        self.applier.shutdown();
+        if tokio::task::spawn_blocking(move || proposer.end()).await.is_err() {
             warn!("the thread that proposes entries did not stop cleanly");
         }
         self.leave_raft().await;
@@ -381,19 +386,19 @@ impl Cluster {
 }
 
 /// Returns the highest log index known to be stored on member `id`. Only available on the leader.
-pub(crate) fn sent_to(metrics: &RaftMetrics<Types>, id: u64) -> Option<u64> {
+pub(crate) fn matched_index(metrics: &RaftMetrics<Types>, id: u64) -> Option<u64> {
     metrics.replication.as_ref()?.get(&id)?.as_ref().map(|sent| sent.index())
 }
 
 /// Returns the time since member `id` last responded. Only available on the leader.
-fn heard_of(metrics: &RaftMetrics<Types>, id: u64) -> Option<Duration> {
-    metrics.heartbeat.as_ref()?.get(&id)?.as_ref().map(|heard| heard.elapsed())
+fn last_contact_of(metrics: &RaftMetrics<Types>, id: u64) -> Option<Duration> {
+    metrics.heartbeat.as_ref()?.get(&id)?.as_ref().map(|last_contact| last_contact.elapsed())
 }
 
-pub(crate) fn refused(error: &RaftError<Types, ClientWriteError<Types>>) -> Refused {
+pub(crate) fn refused(error: &RaftError<Types, ClientWriteError<Types>>) -> ClusterError {
     match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Refused::NotLeading,
-        RaftError::APIError(error) => Refused::Members(error.to_string()),
-        RaftError::Fatal(fatal) => Refused::Stopped(fatal.to_string()),
+        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ClusterError::NotLeader,
+        RaftError::APIError(error) => ClusterError::Members(error.to_string()),
+        RaftError::Fatal(fatal) => ClusterError::Stopped(fatal.to_string()),
     }
 }

@@ -6,14 +6,14 @@ use kvd_journal::{Encoded, LogEntry};
 use kvd_types::Revision;
 use openraft::EntryPayload;
 
-use crate::note::{At, Members, Note};
+use crate::control::{ControlEntry, LogPosition, Members};
 use crate::types::{Entry, Proposal};
 
 pub(crate) fn to_log(entry: &Entry) -> LogEntry {
-    let At { term, index } = At::from(&entry.log_id);
+    let LogPosition { term, index } = LogPosition::from(&entry.log_id);
     let encoded = match &entry.payload {
-        EntryPayload::Blank => Note::Blank.entry([]),
-        EntryPayload::Membership(membership) => Note::Members(Members::from(membership)).entry([]),
+        EntryPayload::Blank => ControlEntry::Blank.entry([]),
+        EntryPayload::Membership(membership) => ControlEntry::Members(Members::from(membership)).entry([]),
         EntryPayload::Normal(proposal) => proposal.encoded.clone(),
     };
     LogEntry { index: Revision(index), term: to_term(term), encoded }
@@ -27,15 +27,15 @@ pub(crate) fn to_term(term: u64) -> u32 {
 /// Converts a journal entry for openraft. Fails if a newer version wrote an entry that this version does not
 /// understand.
 pub(crate) fn from_log(entry: LogEntry) -> io::Result<Entry> {
-    let at = At { term: entry.term.into(), index: entry.index.0 };
+    let at = LogPosition { term: entry.term.into(), index: entry.index.0 };
     from_encoded(at, entry.encoded)
 }
 
 /// Decodes an entry received from another member. Fails if the entry needs a newer version.
-pub(crate) fn from_encoded(at: At, encoded: Encoded) -> io::Result<Entry> {
-    let payload = match Note::of(&encoded)? {
-        Note::Blank => EntryPayload::Blank,
-        Note::Members(members) => EntryPayload::Membership((&members).into()),
+pub(crate) fn from_encoded(at: LogPosition, encoded: Encoded) -> io::Result<Entry> {
+    let payload = match ControlEntry::of(&encoded)? {
+        ControlEntry::Blank => EntryPayload::Blank,
+        ControlEntry::Members(members) => EntryPayload::Membership((&members).into()),
         _ => EntryPayload::Normal(Proposal::new(encoded, None)),
     };
     Ok(Entry { log_id: at.into(), payload })

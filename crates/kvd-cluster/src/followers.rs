@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::note::At;
+use crate::control::LogPosition;
 use crate::wire::Status;
 
 #[derive(Default)]
@@ -16,7 +16,7 @@ pub(crate) struct Followers(Mutex<BTreeMap<u64, Follower>>);
 #[derive(Clone, Default)]
 pub(crate) struct Follower {
     /// A term in which this member was the leader, and the highest index that the follower acknowledged in it.
-    acknowledged: Option<At>,
+    acknowledged: Option<LogPosition>,
     /// The send time of the newest request that the follower acknowledged in that term.
     renewed: Option<Instant>,
     pub(crate) has_lost_log: bool,
@@ -31,7 +31,7 @@ pub(crate) struct Follower {
 impl Follower {
     pub(crate) fn acknowledge(&mut self, term: u64, index: u64, sent: Instant) {
         if self.acknowledged.is_none_or(|before| (before.term, before.index) < (term, index)) {
-            self.acknowledged = Some(At { term, index });
+            self.acknowledged = Some(LogPosition { term, index });
         }
         if self.has_acknowledged(term, index) {
             self.renewed = self.renewed.max(Some(sent));

@@ -7,7 +7,7 @@ use std::io;
 
 use minicbor::{Decode, Encode};
 
-use crate::note::{At, Opening};
+use crate::control::{LeadershipStart, LogPosition};
 
 /// Why a member has left Raft. It is stored with the member's vote, so a restart does not undo it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
@@ -37,7 +37,7 @@ impl Halt {
 ///
 /// Terms never decrease within a log. By the log matching property, two logs that agree on `committed` agree on every earlier
 /// entry, and the leader cannot replicate anything beyond `committed` without naming its own entry at that index.
-pub(crate) fn check_entry(committed: At, entry: At) -> Result<(), Halt> {
+pub(crate) fn check_entry(committed: LogPosition, entry: LogPosition) -> Result<(), Halt> {
     let is_too_new = entry.index <= committed.index && entry.term > committed.term;
     let is_too_old = entry.index >= committed.index && entry.term < committed.term;
     if is_too_new || is_too_old { Err(contradiction(committed, entry)) } else { Ok(()) }
@@ -45,7 +45,7 @@ pub(crate) fn check_entry(committed: At, entry: At) -> Result<(), Halt> {
 
 /// Checks that a log can contain both `committed` and `end`, the leader's last entry of a term. Snapshots list such
 /// entries in place of the log.
-pub(crate) fn check_term_end(committed: At, end: At) -> Result<(), Halt> {
+pub(crate) fn check_term_end(committed: LogPosition, end: LogPosition) -> Result<(), Halt> {
     if end.term == committed.term && end.index < committed.index {
         return Err(contradiction(committed, end));
     }
@@ -54,7 +54,7 @@ pub(crate) fn check_term_end(committed: At, end: At) -> Result<(), Halt> {
 
 /// Checks this member's newest leadership against the newest one that a new leader knew of. The leader may not have applied all
 /// entries yet, so an older one proves nothing.
-pub(crate) fn check_opening(own: Option<Opening>, leaders: Option<Opening>) -> Result<(), Halt> {
+pub(crate) fn check_opening(own: Option<LeadershipStart>, leaders: Option<LeadershipStart>) -> Result<(), Halt> {
     match own.zip(leaders) {
         Some((own, leaders)) if leaders.index >= own.index && leaders != own => Err(Halt::Diverged(format!(
             "its entries from {} on were written by another leader than the cluster's",
@@ -64,7 +64,7 @@ pub(crate) fn check_opening(own: Option<Opening>, leaders: Option<Opening>) -> R
     }
 }
 
-fn contradiction(committed: At, entry: At) -> Halt {
+fn contradiction(committed: LogPosition, entry: LogPosition) -> Halt {
     Halt::Diverged(format!(
         "it has committed entry {} of term {}, which the leader's log lacks (that log has entry {} of term {})",
         committed.index, committed.term, entry.index, entry.term
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn only_entries_that_cannot_share_a_log_contradict_each_other() {
-        let at = |term, index| At { term, index };
+        let at = |term, index| LogPosition { term, index };
         for (entry, fits) in [
             (at(3, 20), true),
             (at(2, 10), true),

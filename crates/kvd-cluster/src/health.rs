@@ -8,9 +8,9 @@ use std::time::Duration;
 use minicbor::{Decode, Encode};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use crate::cluster::{About, Cluster, sent_to};
+use crate::applier::Leadership;
+use crate::cluster::{Cluster, MemberInfo, matched_index};
 use crate::halt::Halt;
-use crate::helm::Reign;
 use crate::wire::{Problem, Status};
 
 /// The state of a Raft group, as its leader sees it. It changes only when a member's condition does.
@@ -52,7 +52,7 @@ fn problem(code: &str, detail: impl Into<String>) -> Problem {
     Problem { code: code.to_owned(), detail: detail.into() }
 }
 
-fn alarm(member: &About, Problem { code, detail }: Problem) -> Alarm {
+fn alarm(member: &MemberInfo, Problem { code, detail }: Problem) -> Alarm {
     Alarm { member: member.id, address: member.address.clone(), code, detail }
 }
 
@@ -97,7 +97,7 @@ impl Cluster {
     /// Returns what this member reports to the leader.
     pub(crate) fn status(&self) -> Status {
         let settings = self.shared_settings.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        Status { problem: self.own_problem(), settings, checksum: self.helm.checksums.newest() }
+        Status { problem: self.own_problem(), settings, checksum: self.applier.checksums.newest() }
     }
 
     /// A follower that has not responded for this long is unreachable.
@@ -114,7 +114,7 @@ impl Cluster {
 
     /// Returns the group's health, or `None` if this member is not the leader.
     pub fn health(&self) -> Option<Health> {
-        let (reign, members, own) = (self.helm.own_reign()?, self.members(), self.status());
+        let (reign, members, own) = (self.applier.current_leadership()?, self.members(), self.status());
         let status = |id| if id == self.id() { Some(own.clone()) } else { self.status_of(id) };
         let statuses: BTreeMap<_, _> = members.iter().filter_map(|about| Some((about.id, status(about.id)?))).collect();
         let (mut health, diverged) = (Health::default(), self.diverged_members(&statuses));
@@ -126,8 +126,8 @@ impl Cluster {
             };
             let found = status.and_then(|status| status.problem.clone()).or_else(differs);
             let found = found.or_else(|| self.replication_problem(member, reign));
-            health.voters += u32::from(member.votes);
-            health.current += u32::from(member.votes && found.is_none());
+            health.voters += u32::from(member.is_voter);
+            health.current += u32::from(member.is_voter && found.is_none());
             let settings = status.and_then(|status| settings_problem(&own.settings, &status.settings));
             health.alarms.extend(found.into_iter().chain(settings).map(|found| alarm(member, found)));
         }
@@ -139,7 +139,7 @@ impl Cluster {
         Some(health)
     }
 
-    fn replication_problem(&self, member: &About, reign: Reign) -> Option<Problem> {
+    fn replication_problem(&self, member: &MemberInfo, reign: Leadership) -> Option<Problem> {
         if member.id == self.id() {
             return None;
         }
@@ -148,14 +148,14 @@ impl Cluster {
         let is_behind = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            sent_to(&metrics, member.id) < Some(expected).max(metrics.purged.map(|purged| purged.index()))
+            matched_index(&metrics, member.id) < Some(expected).max(metrics.purged.map(|purged| purged.index()))
         };
         let is_absent = self.peers.followers.with(member.id, |follower| follower.is_absent);
         Some(if self.peers.followers.has_lost_log(member.id) {
             lost_log()
-        } else if is_absent || member.heard.unwrap_or_else(|| reign.began.elapsed()) >= self.silence() {
+        } else if is_absent || member.last_contact.unwrap_or_else(|| reign.began.elapsed()) >= self.silence() {
             problem("unreachable", "the member does not respond to the leader. Check its process and the network")
-        } else if !member.votes {
+        } else if !member.is_voter {
             problem("joining", "the member is catching up, and does not vote yet")
         } else if is_behind {
             problem("behind", "the member is catching up. If this lasts, check its disk and the network")

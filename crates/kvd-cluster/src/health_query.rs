@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::health::Health;
 use crate::leader::Leader;
 use crate::peers::Kind;
-use crate::wire::{Answered, Question};
+use crate::wire::{PeerRequest, ResponseBody};
 
 /// How long a follower waits for the leader's response. Monitoring needs a prompt result during an outage too.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,12 +26,12 @@ impl Cluster {
     /// Returns the health of the group as its leader sees it. Fails if no leader responds or the leader is too old to
     /// report it.
     pub async fn health_from_leader(&self) -> Result<Health, HealthUnknown> {
-        let is_follower = matches!(*self.leaders().borrow(), Leader::There(_));
+        let is_follower = matches!(*self.watch_leader().borrow(), Leader::Remote(_));
         let Some((id, leader)) = self.leader().filter(|_| is_follower) else {
             return self.health().ok_or(HealthUnknown::NoLeader);
         };
-        match self.peers.ask((id, &leader), Kind::Health, &Question::Health, TIMEOUT).await {
-            Ok(Answered::Health(health)) => health.ok_or(HealthUnknown::NoLeader),
+        match self.peers.request((id, &leader), Kind::Health, &PeerRequest::Health, TIMEOUT).await {
+            Ok(ResponseBody::Health(health)) => health.ok_or(HealthUnknown::NoLeader),
             Ok(_) => Err(HealthUnknown::OldLeader),
             Err(error) => {
                 debug!(%error, "the leader did not report the cluster's health");

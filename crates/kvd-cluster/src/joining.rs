@@ -8,18 +8,18 @@ use std::time::{Duration, Instant};
 use kvd_journal::{Disk, Options};
 use kvd_types::{Epoch, Revision};
 
-use crate::found;
-use crate::note::Peer;
-use crate::peers::{ANY_MEMBER, Carrier, Kind, Peers};
+use crate::bootstrap;
+use crate::control::Peer;
+use crate::peers::{ANY_MEMBER, Kind, Peers, Transport};
 use crate::transfer::{download, first_part};
-use crate::wire::{Answered, Question};
+use crate::wire::{PeerRequest, ResponseBody};
 
 /// The timeout of a join request. It is long because the leader waits for the new member to catch up before promoting
 /// it.
-const ASK_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to keep retrying while the cluster is unreachable or has no leader.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The delay between retries.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -36,7 +36,7 @@ pub(crate) const CATCHING_UP: &str = "the new member is still catching up";
 /// Fails with [`NotConnected`](io::ErrorKind::NotConnected) if the cluster did not respond, in which case a retry may
 /// succeed. Any other kind is an error of the local disk.
 pub async fn join(
-    carrier: Arc<dyn Carrier>,
+    carrier: Arc<dyn Transport>,
     members: &[String],
     disk: &Arc<dyn Disk>,
     options: Options,
@@ -44,10 +44,10 @@ pub async fn join(
     after_part: impl Fn(),
 ) -> io::Result<()> {
     let peers = Peers::new(carrier);
-    let (leader, answered) = ask_leader(&peers, members, &Question::Name).await?;
-    let Answered::Named(named) = answered else { return Err(answered.refused()) };
+    let (leader, answered) = ask_leader(&peers, members, &PeerRequest::AllocateId).await?;
+    let ResponseBody::Named(named) = answered else { return Err(answered.into_error()) };
     let options = Options { epoch: Epoch(named.epoch), ..options };
-    let log = found::join(disk, options, named.id, now_ms).map_err(io::Error::other)?;
+    let log = bootstrap::join(disk, options, named.id, now_ms).map_err(io::Error::other)?;
     let downloaded = async {
         let first = first_part(&peers, (ANY_MEMBER, &leader)).await?;
         let at = first.at;
@@ -60,19 +60,23 @@ pub async fn join(
 }
 
 /// Sends a request to the leader, found through any of `members`, and returns the leader's address and its response.
-/// Retries until `PATIENCE` has elapsed.
-pub(crate) async fn ask_leader(peers: &Peers, members: &[String], question: &Question) -> io::Result<(Peer, Answered)> {
-    let mut until = Instant::now() + PATIENCE;
+/// Retries until `RETRY_TIMEOUT` has elapsed.
+pub(crate) async fn ask_leader(
+    peers: &Peers,
+    members: &[String],
+    question: &PeerRequest,
+) -> io::Result<(Peer, ResponseBody)> {
+    let mut until = Instant::now() + RETRY_TIMEOUT;
     loop {
         let mut failures = Vec::new();
         for address in members {
-            match ask_by_way_of(peers, address, question).await {
+            match request_via(peers, address, question).await {
                 Ok(answered) => return Ok(answered),
                 Err(error) => failures.push(format!("{address}: {error}")),
             }
         }
         if failures.iter().any(|failure| failure.contains(CATCHING_UP)) {
-            until = Instant::now() + PATIENCE;
+            until = Instant::now() + RETRY_TIMEOUT;
         }
         if members.is_empty() {
             return Err(not_joined("no other member is known".to_owned()));
@@ -88,12 +92,12 @@ fn not_joined(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::NotConnected, reason)
 }
 
-async fn ask_by_way_of(peers: &Peers, address: &str, question: &Question) -> io::Result<(Peer, Answered)> {
+async fn request_via(peers: &Peers, address: &str, question: &PeerRequest) -> io::Result<(Peer, ResponseBody)> {
     let mut peer = Peer { address: address.to_owned() };
     for _ in 0..HOPS_MAX {
-        match peers.ask((ANY_MEMBER, &peer), Kind::Change, question, ASK_TIMEOUT).await? {
-            Answered::Elsewhere(leader) => peer = leader,
-            Answered::Refused(why) => return Err(io::Error::other(why)),
+        match peers.request((ANY_MEMBER, &peer), Kind::Change, question, REQUEST_TIMEOUT).await? {
+            ResponseBody::Redirect(leader) => peer = leader,
+            ResponseBody::Refused(why) => return Err(io::Error::other(why)),
             answered => return Ok((peer, answered)),
         }
     }

@@ -37,8 +37,10 @@ impl Layout {
         for place in &mut places {
             while place.len() < REPLICAS.min(nodes.len()) {
                 let free = held.iter_mut().filter(|(node, _)| !place.contains(node));
-                let (node, count) = free.min_by_key(|(_, count)| **count).expect("some node does not hold this \
-                     partition yet");
+                let (node, count) = free.min_by_key(|(_, count)| **count).expect(
+                    "some node does not hold this \
+                     partition yet",
+                );
                 place.push(*node);
                 *count += 1;
             }
@@ -89,8 +91,10 @@ fn move_lead(places: &mut [Vec<u64>], nodes: &BTreeSet<u64>) -> bool {
                 let mut node = node;
                 while node != *from {
                     let place: &mut Vec<u64> = &mut places[reached[&node]];
-                    let at = place.iter().position(|other| *other == node).expect("the search reached the node \
-                         through this partition");
+                    let at = place.iter().position(|other| *other == node).expect(
+                        "the search reached the node \
+                         through this partition",
+                    );
                     place.swap(0, at);
                     node = place[at];
                 }

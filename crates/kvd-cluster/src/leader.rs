@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::{Notify, watch};
 
-use crate::helm::Reign;
-use crate::note::Peer;
+use crate::applier::Leadership;
+use crate::control::Peer;
 use crate::types::Raft;
 
 /// The current leader, as seen by this member.
@@ -18,29 +18,29 @@ pub enum Leader {
     /// There is no leader, or it is not known yet.
     Unknown,
     /// This member is the leader.
-    Here,
+    Local,
     /// Another member is the leader, at this address.
-    There(Peer),
+    Remote(Peer),
 }
 
 /// Tracks when the leader was last heard from. This is needed because openraft keeps reporting a failed leader until
 /// another is elected.
-pub(crate) struct Heard {
+pub(crate) struct LeaderContact {
     begun: Instant,
     after_ms: AtomicU64,
-    patience: Duration,
+    election_timeout: Duration,
     /// Notified when a leader is heard from again after a long silence.
     is_back: Notify,
 }
 
-impl Heard {
+impl LeaderContact {
     /// Creates a tracker that treats the leader as just heard from.
-    pub(crate) fn new(patience: Duration) -> Heard {
-        Heard { begun: Instant::now(), after_ms: AtomicU64::new(0), patience, is_back: Notify::new() }
+    pub(crate) fn new(election_timeout: Duration) -> LeaderContact {
+        LeaderContact { begun: Instant::now(), after_ms: AtomicU64::new(0), election_timeout, is_back: Notify::new() }
     }
 
     pub(crate) fn note(&self) {
-        let was_silent = self.is_long_ago();
+        let was_silent = self.is_stale();
         let now_ms = self.begun.elapsed().as_millis() as u64;
         self.after_ms.store(now_ms, Ordering::Relaxed); // no partner: the timestamp guards no other data
         if was_silent {
@@ -48,18 +48,18 @@ impl Heard {
         }
     }
 
-    fn is_long_ago(&self) -> bool {
+    fn is_stale(&self) -> bool {
         // no partner: the timestamp guards no other data
         let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed));
-        self.begun.elapsed() > after + 2 * self.patience
+        self.begun.elapsed() > after + 2 * self.election_timeout
     }
 }
 
 /// Spawns a task that publishes the current leader. The task exits when the last receiver is dropped.
 pub(crate) fn follow(
     raft: &Raft,
-    mut reigns: watch::Receiver<Option<Reign>>,
-    heard: Arc<Heard>,
+    mut reigns: watch::Receiver<Option<Leadership>>,
+    heard: Arc<LeaderContact>,
 ) -> watch::Receiver<Leader> {
     let (tell, told) = watch::channel(Leader::Unknown);
     let mut metrics = raft.server_metrics();
@@ -67,11 +67,11 @@ pub(crate) fn follow(
         loop {
             let leader = {
                 let metrics = metrics.borrow_watched();
-                let there = metrics.current_leader.filter(|leader| *leader != metrics.id && !heard.is_long_ago());
+                let there = metrics.current_leader.filter(|leader| *leader != metrics.id && !heard.is_stale());
                 let peer = there.and_then(|leader| metrics.membership_config.membership().get_node(&leader).cloned());
                 match (reigns.borrow_and_update().is_some(), peer) {
-                    (true, _) => Leader::Here,
-                    (false, Some(peer)) => Leader::There(peer),
+                    (true, _) => Leader::Local,
+                    (false, Some(peer)) => Leader::Remote(peer),
                     (false, None) => Leader::Unknown,
                 }
             };
@@ -86,7 +86,7 @@ pub(crate) fn follow(
                 () = tell.closed() => false,
                 () = heard.is_back.notified() => true,
                 // Check periodically whether the leader has gone silent.
-                _ = tokio::time::timeout(heard.patience, pending::<()>()) => true,
+                _ = tokio::time::timeout(heard.election_timeout, pending::<()>()) => true,
             };
             if !goes_on {
                 tell.send_replace(Leader::Unknown);
@@ -105,11 +105,11 @@ mod tests {
 
     #[test]
     fn contact_after_long_silence_notifies_immediately() {
-        let heard = Heard::new(Duration::ZERO);
-        while !heard.is_long_ago() {}
+        let heard = LeaderContact::new(Duration::ZERO);
+        while !heard.is_stale() {}
         heard.note();
         assert!(heard.is_back.notified().now_or_never().is_some());
-        let heard = Heard::new(Duration::from_secs(60));
+        let heard = LeaderContact::new(Duration::from_secs(60));
         heard.note();
         assert!(heard.is_back.notified().now_or_never().is_none());
     }

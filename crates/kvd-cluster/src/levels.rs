@@ -9,12 +9,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::helm::Helm;
-use crate::note::{LEVEL, Note};
+use crate::applier::LogApplier;
+use crate::control::{ControlEntry, LEVEL};
 use crate::types::{Proposal, Raft};
 
 /// How often the leader rechecks the feature levels without being notified.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The feature level that each member last reported.
 #[derive(Default)]
@@ -43,11 +43,11 @@ impl Levels {
 
 /// While this member is the leader, raises the cluster's feature level whenever all members support a higher one. Runs
 /// until shutdown.
-pub(crate) async fn agree(helm: Arc<Helm>, raft: Raft, levels: Arc<Levels>, own: u64) {
-    let (mut reigns, mut said) = (helm.reigns(), levels.0.subscribe());
+pub(crate) async fn agree(helm: Arc<LogApplier>, raft: Raft, levels: Arc<Levels>, own: u64) {
+    let (mut reigns, mut said) = (helm.watch_leadership(), levels.0.subscribe());
     let mut told = Vec::new();
     loop {
-        let known = helm.known().1;
+        let known = helm.metadata().1;
         let older = levels.below(known.members.ids(), known.level);
         if older != told && !older.is_empty() {
             warn!(
@@ -70,7 +70,7 @@ pub(crate) async fn agree(helm: Arc<Helm>, raft: Raft, levels: Arc<Levels>, own:
             changed = reigns.changed() => changed.is_ok(),
             changed = said.changed() => changed.is_ok(),
             // Poll too, because members may have been removed or there may have been no leader.
-            _ = tokio::time::timeout(LOOK, pending::<()>()) => true,
+            _ = tokio::time::timeout(POLL_INTERVAL, pending::<()>()) => true,
         };
         if !changed || helm.is_ending() {
             return;
@@ -79,14 +79,14 @@ pub(crate) async fn agree(helm: Arc<Helm>, raft: Raft, levels: Arc<Levels>, own:
 }
 
 #[cfg(not(feature = "next"))]
-fn notes(level: u32) -> [Note; 1] {
-    [Note::Level(level)]
+fn notes(level: u32) -> [ControlEntry; 1] {
+    [ControlEntry::Level(level)]
 }
 
 #[cfg(feature = "next")]
-fn notes(level: u32) -> Vec<Note> {
-    let made_up = (level == LEVEL).then_some(Note::MadeUp);
-    [Note::Level(level)].into_iter().chain(made_up).collect()
+fn notes(level: u32) -> Vec<ControlEntry> {
+    let made_up = (level == LEVEL).then_some(ControlEntry::MadeUp);
+    [ControlEntry::Level(level)].into_iter().chain(made_up).collect()
 }
 
 #[cfg(test)]
@@ -96,18 +96,26 @@ mod tests {
     use kvd_types::{Command, Database, Error, Key, Revision, Set};
 
     use super::*;
+    use crate::control::{ClusterMetadata, DATABASES_LEVEL};
     use crate::entry::from_log;
-    use crate::note::{DATABASES_LEVEL, Known};
 
     #[test]
     fn other_databases_accept_writes_once_all_members_support_them() {
         let engine = Engine::open(Config::default());
-        let shared = SharedState { revision: Revision(0), note: Known::default().to_bytes() };
-        let helm = Helm::new(engine.clone(), Arc::default(), Revision(0), &shared, Known::default(), Box::new(|_| {}));
+        let shared = SharedState { revision: Revision(0), note: ClusterMetadata::default().to_bytes() };
+        let helm = LogApplier::new(
+            engine.clone(),
+            Arc::default(),
+            Revision(0),
+            &shared,
+            ClusterMetadata::default(),
+            Box::new(|_| {}),
+        );
         let set = Command::Set(Set::new(Key::empty().in_database(Database::new(1).unwrap()), "v"));
         for level in 1..=DATABASES_LEVEL {
             assert_eq!(engine.execute(&mut engine.worker(), &set), Err(Error::OlderMember));
-            let entry = LogEntry { index: Revision(level.into()), term: 1, encoded: Note::Level(level).entry([]) };
+            let entry =
+                LogEntry { index: Revision(level.into()), term: 1, encoded: ControlEntry::Level(level).entry([]) };
             helm.apply(&from_log(entry).unwrap()).unwrap();
         }
         engine.execute(&mut engine.worker(), &set).unwrap();

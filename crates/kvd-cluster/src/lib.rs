@@ -1,7 +1,7 @@
 //! Raft replication for kvd, built on openraft. All members store the same data. The leader executes writes, and a
 //! write is committed once a quorum has it on disk.
 //!
-//! Each Raft entry holds a batch of any number of store commits; `helm` decides when a batch takes effect. The Raft log
+//! Each Raft entry holds a batch of any number of store commits; `applier` decides when a batch takes effect. The Raft log
 //! is the store's own journal. No openraft type is sent over the network or written to disk.
 //!
 //! ```text
@@ -11,23 +11,26 @@
 //! ```
 
 mod acknowledgements;
+mod applier;
+mod bootstrap;
 mod catch_up;
 mod changes;
 mod checksums;
 mod clock;
 mod cluster;
+mod coalescer;
+mod control;
+mod disk_reader;
 mod entry;
+mod failpoints;
 mod followers;
-mod found;
 mod halt;
 mod health;
 mod health_query;
-mod helm;
 mod joining;
 mod layout;
 mod leader;
 mod levels;
-mod lines;
 mod link;
 mod log;
 mod log_writer;
@@ -36,43 +39,40 @@ mod member_log;
 mod membership;
 mod moves;
 mod network;
-mod note;
 mod offline;
 mod offload;
-mod older;
 mod peer_clocks;
+mod peer_pool;
 mod peers;
-mod planted;
+mod proposer;
 mod raft_config;
 mod reads;
 mod records;
 mod requests;
-mod rounds;
 mod supervisor;
-mod tickets;
 mod timekeeper;
 mod transfer;
 mod types;
 mod wire;
 
-pub use cluster::{About, Cluster, Refused};
-pub use found::{Recovered, found, found_nodes, recover};
+pub use applier::OnTokens;
+pub use bootstrap::{Recovered, bootstrap, bootstrap_nodes, recover};
+pub use cluster::{Cluster, ClusterError, MemberInfo};
+pub use control::{Peer, Tokens};
+#[cfg(feature = "planted")]
+pub use failpoints::{Fault, inject};
 pub use halt::Halt;
 pub use health::{Alarm, Health};
 pub use health_query::HealthUnknown;
-pub use helm::OnTokens;
 pub use joining::join;
 pub use layout::Layout;
 pub use leader::Leader;
-pub use lines::Lines;
 pub use link::{Client, Duplex, Incoming, Links, Outgoing, Purpose, receive, send};
-pub use moves::{Held, LeaderStep, OwnStep, leader_step, own_step};
-pub use note::{Peer, Tokens};
+pub use moves::{LeaderStep, OwnStep, ReplicaStatus, leader_step, own_step};
 pub use offline::{CheckedMember, SalvagedMember, check, salvage};
-pub use peers::{Asked, Carrier, Kind};
-#[cfg(feature = "planted")]
-pub use planted::{Bug, plant};
+pub use peer_pool::PeerPool;
+pub use peers::{Kind, ResponseFuture, Transport};
 pub use raft_config::Settings;
 pub use reads::Reads;
-pub use records::{InReign, Records};
+pub use records::{LeadershipGuard, Records};
 pub use requests::no_replica;

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use tracing::warn;
 
-use crate::note::{from_bytes, to_bytes};
+use crate::control::{from_bytes, to_bytes};
 
 /// The version of the peer protocol.
 const VERSION: u32 = 1;
@@ -158,7 +158,7 @@ impl Links {
             .with_protocol_versions(versions)
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(vec![certified.cert.into()], key));
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(versions);
-        let verifier = Arc::new(ProvedLater(provider));
+        let verifier = Arc::new(AcceptAnyCertificate(provider));
         let client = client
             .map(|builder| builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
             .map_err(io::Error::other)?;
@@ -214,9 +214,12 @@ impl Links {
         send(&mut stream, &to_bytes(&greeting)).await?;
         // An older member closes the connection if the secret is wrong.
         let welcome = receive(&mut stream, GREETING_BYTES_MAX).await;
-        let welcome =
-            welcome.map_err(|_| refuse("the member closed the connection: it has a different secret or is shutting \
-                 down"))?;
+        let welcome = welcome.map_err(|_| {
+            refuse(
+                "the member closed the connection: it has a different secret or is shutting \
+                 down",
+            )
+        })?;
         let Welcome { proof, refused } = from_bytes(&welcome)?;
         if !proofs.iter().any(|proofs| is_equal(&proofs.answers, &proof)) {
             self.warn_of_secret("to", address);
@@ -251,9 +254,7 @@ impl Links {
             return Err(refuse(WRONG_SECRET));
         };
         let refused = match greeting.epoch {
-            _ if greeting.version != VERSION => {
-                Some("the two members run incompatible versions of kvd")
-            }
+            _ if greeting.version != VERSION => Some("the two members run incompatible versions of kvd"),
             Some(epoch) if self.epoch.is_some_and(|own| own.0 != epoch) => Some("this is a member of another cluster"),
             _ => None,
         };
@@ -297,9 +298,9 @@ struct Proofs {
 
 /// Accepts any certificate. The peer is authenticated afterwards with the cluster secret.
 #[derive(Debug)]
-struct ProvedLater(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for ProvedLater {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

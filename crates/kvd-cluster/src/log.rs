@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use futures_util::stream::{self, TryStreamExt as _};
-use kvd_journal::{Disk, Error, LogEntry, Purpose, Refused, Reservation, Room, Snapshots, Writer};
+use kvd_journal::{Disk, Error, JournalSpace, LogEntry, Purpose, Reservation, ReserveError, Snapshots, Writer};
 use kvd_types::Revision;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
+use crate::control::{HardState, LogPosition, WireVote, from_bytes, to_bytes};
+use crate::disk_reader::{DiskReader, LoadedLog};
 use crate::entry::{from_log, to_log};
 use crate::halt::Halt;
 use crate::log_writer::{Appended, Command, Store, Thread};
-use crate::note::{At, Ballot, Remembered, from_bytes, to_bytes};
 use crate::offload::offload;
-use crate::older::{Kept, Older};
 use crate::types::{Entry, LogId, Types, Vote};
 
 /// The maximum bytes of entries per read. A larger entry is returned on its own.
@@ -35,11 +35,11 @@ pub(crate) struct Log(Arc<Parts>);
 
 struct Parts {
     /// Reads the entries that are no longer cached.
-    older: Older,
+    older: DiskReader,
     /// The size limit of the entry cache, in bytes.
     newest_bytes_max: usize,
     snapshots: Snapshots,
-    room: Arc<Room>,
+    room: Arc<JournalSpace>,
     /// The command queue of the writer thread.
     commands: Sender<Command>,
     state: Mutex<State>,
@@ -52,11 +52,11 @@ struct State {
     newest: VecDeque<LogEntry>,
     newest_bytes: usize,
     /// The last entry of each term, as found at startup.
-    ends: Vec<At>,
-    last: Option<At>,
+    ends: Vec<LogPosition>,
+    last: Option<LogPosition>,
     /// The last purged entry. No entry up to it is read again.
-    purged: Option<At>,
-    remembered: Remembered,
+    purged: Option<LogPosition>,
+    remembered: HardState,
     /// The highest index that has been fsynced.
     durable: u64,
     /// The error that stopped the log permanently.
@@ -71,14 +71,14 @@ impl Log {
     pub(crate) fn start(
         writer: Writer,
         disk: Arc<dyn Disk>,
-        purged: Option<At>,
+        purged: Option<LogPosition>,
         newest_bytes_max: usize,
         store: Box<dyn Store>,
     ) -> Result<(Log, Thread), Error> {
-        let begun = Kept::read(&*disk, purged, writer.last(), newest_bytes_max)?;
+        let begun = LoadedLog::read(&*disk, purged, writer.last(), newest_bytes_max)?;
         let remembered = match writer.hard_state() {
             Some(state) => from_bytes(state).map_err(unreadable)?,
-            None => Remembered::default(),
+            None => HardState::default(),
         };
         let (commands, waiting) = channel();
         let state = State {
@@ -94,7 +94,7 @@ impl Log {
             is_closing: false,
         };
         let log = Log(Arc::new(Parts {
-            older: Older::new(Arc::clone(&disk), newest_bytes_max),
+            older: DiskReader::new(Arc::clone(&disk), newest_bytes_max),
             newest_bytes_max,
             snapshots: writer.snapshots(),
             room: writer.room(),
@@ -124,7 +124,7 @@ impl Log {
     }
 
     /// Returns the last entry that this member knows to be committed.
-    pub(crate) fn committed(&self) -> Option<At> {
+    pub(crate) fn committed(&self) -> Option<LogPosition> {
         self.state().remembered.committed
     }
 
@@ -138,7 +138,7 @@ impl Log {
         state.remembered.halt.get_or_insert(halt);
         // The log's thread reports its own errors.
         let (done, _) = oneshot::channel();
-        self.send(Command::Remember { state: to_bytes(&state.remembered).into(), done });
+        self.send(Command::SaveHardState { state: to_bytes(&state.remembered).into(), done });
     }
 
     pub(crate) fn failure(&self) -> Option<String> {
@@ -172,16 +172,20 @@ impl Log {
     }
 
     /// Reserves disk space for an entry received from the leader. Fails if the disk is full or the log has failed.
-    pub(crate) async fn reserve(&self, entry: &kvd_journal::Encoded, purpose: Purpose) -> Result<Reservation, Refused> {
+    pub(crate) async fn reserve(
+        &self,
+        entry: &kvd_journal::Encoded,
+        purpose: Purpose,
+    ) -> Result<Reservation, ReserveError> {
         loop {
             let last = Revision(self.state().last.map_or(0, |last| last.index));
             match self.0.room.reserve(entry.size(), purpose, last) {
-                Err(Refused::Wait { .. } | Refused::Behind) => {
+                Err(ReserveError::Wait { .. } | ReserveError::Behind) => {
                     let (done, made) = oneshot::channel();
                     // Ignore the error if the caller has stopped waiting.
-                    self.send(Command::MakeRoom(Box::new(move || _ = done.send(()))));
+                    self.send(Command::EnsureSpace(Box::new(move || _ = done.send(()))));
                     if made.await.is_err() {
-                        return Err(Refused::Failed);
+                        return Err(ReserveError::Failed);
                     }
                 }
                 reserved => return reserved,
@@ -190,10 +194,10 @@ impl Log {
     }
 
     /// Blocks until a writer whose reservation was rejected may retry.
-    pub(crate) fn make_room(&self) {
+    pub(crate) fn ensure_space(&self) {
         // The caller may be on a runtime thread, where blocking on a tokio channel panics.
         let (done, made) = channel();
-        self.send(Command::MakeRoom(Box::new(move || _ = done.send(()))));
+        self.send(Command::EnsureSpace(Box::new(move || _ = done.send(()))));
         // If the log has stopped, the caller's next reservation fails.
         let _ = made.recv();
     }
@@ -270,13 +274,13 @@ impl Log {
     }
 
     /// Updates the hard state and waits until it is fsynced.
-    async fn remember(&self, change: impl FnOnce(&mut Remembered)) -> io::Result<()> {
+    async fn update_hard_state(&self, change: impl FnOnce(&mut HardState)) -> io::Result<()> {
         let (done, saved) = oneshot::channel();
         {
             // Send while holding the lock, so that the writer thread gets the updates in order.
             let mut state = self.state();
             change(&mut state.remembered);
-            self.send(Command::Remember { state: to_bytes(&state.remembered).into(), done });
+            self.send(Command::SaveHardState { state: to_bytes(&state.remembered).into(), done });
         }
         saved.await.map_err(|_| ended())?
     }
@@ -367,19 +371,19 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.remember(|remembered| remembered.vote = Some(Ballot::from(vote))).await
+        self.update_hard_state(|remembered| remembered.vote = Some(WireVote::from(vote))).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut state = self.state();
-        state.remembered.committed = committed.as_ref().map(At::from);
-        self.send(Command::Keep(to_bytes(&state.remembered).into()));
+        state.remembered.committed = committed.as_ref().map(LogPosition::from);
+        self.send(Command::StageHardState(to_bytes(&state.remembered).into()));
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let state = self.state();
-        let is_there = |committed: &At| state.last.is_some_and(|last| committed.index <= last.index);
+        let is_there = |committed: &LogPosition| state.last.is_some_and(|last| committed.index <= last.index);
         Ok(state.remembered.committed.filter(is_there).map(LogId::from))
     }
 
@@ -389,14 +393,14 @@ impl RaftLogStorage<Types> for Log {
         I::IntoIter: OptionalSend,
     {
         let room = |entry: &Entry| match &entry.payload {
-            EntryPayload::Normal(proposal) => proposal.take_room(),
+            EntryPayload::Normal(proposal) => proposal.take_reservation(),
             _ => None,
         };
         let entries: Vec<_> = entries.into_iter().map(|entry| (to_log(&entry), room(&entry))).collect();
         let mut state = self.state();
         for (entry, _) in &entries {
             state.newest_bytes += entry.encoded.memory_bytes();
-            state.last = Some(At { term: entry.term.into(), index: entry.index.0 });
+            state.last = Some(LogPosition { term: entry.term.into(), index: entry.index.0 });
             state.newest.push_back(entry.clone());
         }
         self.send(Command::Append { entries, done: callback });
@@ -407,7 +411,7 @@ impl RaftLogStorage<Types> for Log {
         let (done, truncated) = oneshot::channel();
         {
             let mut state = self.state();
-            let (after, end) = (last_log_id.as_ref().map(At::from), state.last.map_or(0, |last| last.index));
+            let (after, end) = (last_log_id.as_ref().map(LogPosition::from), state.last.map_or(0, |last| last.index));
             let last = after.map_or(0, |after| after.index);
             if last >= end {
                 return Ok(());
@@ -426,7 +430,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        let purged = At::from(&log_id);
+        let purged = LogPosition::from(&log_id);
         {
             let mut state = self.state();
             state.purged = Some(purged);
@@ -441,10 +445,7 @@ impl RaftLogStorage<Types> for Log {
         // Purging reads files and is slow. Nothing waits for it, so run it in the background.
         tokio::task::spawn_blocking(move || match snapshots.purge_through(Revision(purged.index)) {
             Ok(purged) => {
-                purged
-                    .damaged
-                    .iter()
-                    .for_each(|(file, what)| warn!("{file}: {what}; two newer snapshots replace it"));
+                purged.damaged.iter().for_each(|(file, what)| warn!("{file}: {what}; two newer snapshots replace it"));
                 if !purged.removed.is_empty() {
                     info!(files = purged.removed.len(), "purged log files that two snapshots cover");
                 }

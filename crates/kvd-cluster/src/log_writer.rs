@@ -7,14 +7,14 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_journal::{Batch, Error, LogEntry, Purpose, Refused, Reservation, Writer};
+use kvd_journal::{Batch, Error, LogEntry, Purpose, Reservation, ReserveError, Writer};
 use kvd_types::Revision;
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 use tracing::{Span, error, info, warn};
 
+use crate::failpoints::{self, Fault};
 use crate::log::Log;
-use crate::planted::{self, Bug};
 use crate::types::Types;
 
 /// The interval between write attempts while the disk is full.
@@ -24,13 +24,13 @@ pub(crate) enum Command {
     /// Appends entries, each with its disk space reservation if it already has one.
     Append { entries: Vec<(LogEntry, Option<Reservation>)>, done: IOFlushed<Types> },
     /// Saves the hard state and fsyncs it.
-    Remember { state: Bytes, done: oneshot::Sender<io::Result<()>> },
+    SaveHardState { state: Bytes, done: oneshot::Sender<io::Result<()>> },
     /// Updates the hard state without an fsync, for changes that are safe to lose.
-    Keep(Bytes),
+    StageHardState(Bytes),
     /// Removes all entries after `after`.
     Truncate { after: Revision, done: oneshot::Sender<io::Result<()>> },
     /// Allocates disk space, and then calls the callback.
-    MakeRoom(Box<dyn FnOnce() + Send>),
+    EnsureSpace(Box<dyn FnOnce() + Send>),
     /// Flushes the log and stops the thread.
     Close,
 }
@@ -64,7 +64,7 @@ impl Thread {
         log: Log,
         store: Box<dyn Store>,
     ) -> Result<Thread, Error> {
-        let end = End { writer, log, store, flushed: Vec::new(), bytes: 0 };
+        let end = LogWriter { writer, log, store, flushed: Vec::new(), bytes: 0 };
         let span = Span::current();
         let thread =
             std::thread::Builder::new().name("kvd-log".into()).spawn(move || span.in_scope(|| end.run(&commands)));
@@ -79,7 +79,7 @@ impl Thread {
     }
 }
 
-struct End {
+struct LogWriter {
     writer: Writer,
     log: Log,
     store: Box<dyn Store>,
@@ -89,7 +89,7 @@ struct End {
     bytes: u64,
 }
 
-impl End {
+impl LogWriter {
     fn run(mut self, commands: &Receiver<Command>) {
         loop {
             // Poll while the disk is full, because no command announces freed space.
@@ -128,18 +128,18 @@ impl End {
                     done.io_completed(Err(io::Error::other(error.to_string())));
                 }
             },
-            Command::Remember { state, done } => {
+            Command::SaveHardState { state, done } => {
                 self.flush();
-                let saved = match planted::is(Bug::VoteNotSynced) {
+                let saved = match failpoints::is(Fault::VoteNotSynced) {
                     true => {
-                        self.writer.keep_hard_state(state);
+                        self.writer.stage_hard_state(state);
                         Ok(())
                     }
                     false => self.retry_while_full(|writer| writer.save_hard_state(state.clone())),
                 };
                 self.answer(saved, done);
             }
-            Command::Keep(state) => self.writer.keep_hard_state(state),
+            Command::StageHardState(state) => self.writer.stage_hard_state(state),
             Command::Truncate { after, done } => {
                 self.flush();
                 let truncated = self.retry_while_full(|writer| writer.truncate_after(after));
@@ -149,7 +149,7 @@ impl End {
                 }
                 self.answer(truncated, done);
             }
-            Command::MakeRoom(done) => {
+            Command::EnsureSpace(done) => {
                 self.flush();
                 self.make_room();
                 done();
@@ -179,7 +179,7 @@ impl End {
     fn retry_while_full<T>(&mut self, attempt: impl Fn(&mut Writer) -> Result<T, Error>) -> Result<T, Error> {
         let mut result = attempt(&mut self.writer);
         for round in 0.. {
-            if !result.as_ref().is_err_and(Error::is_passing) || round > 0 && !self.log.wait_for_space(RETRY) {
+            if !result.as_ref().is_err_and(Error::is_transient) || round > 0 && !self.log.wait_for_space(RETRY) {
                 break;
             }
             self.flush();
@@ -212,10 +212,10 @@ impl End {
     }
 
     fn make_room(&mut self) {
-        match self.writer.make_room(|| self.store.snapshot_bytes()) {
+        match self.writer.ensure_space(|| self.store.snapshot_bytes()) {
             Ok(_) => {}
             // Writers get the error when they try to reserve space.
-            Err(error) if error.is_passing() => {}
+            Err(error) if error.is_transient() => {}
             Err(error) => self.fail(&error),
         }
     }
@@ -231,7 +231,7 @@ impl End {
 
     fn answer(&mut self, done: Result<(), Error>, to: oneshot::Sender<io::Result<()>>) {
         if let Err(error) = &done
-            && !error.is_passing()
+            && !error.is_transient()
         {
             self.fail(error);
         }
@@ -255,11 +255,11 @@ fn reserve(writer: &mut Writer, encoded: &kvd_journal::Encoded) -> Result<Reserv
     loop {
         match writer.room().reserve(encoded.size(), Purpose::Delete, writer.last()) {
             Ok(reservation) => return Ok(reservation),
-            Err(Refused::Behind) => writer.sync()?,
-            Err(Refused::Wait { needed } | Refused::DiskFull { needed }) => {
+            Err(ReserveError::Behind) => writer.sync()?,
+            Err(ReserveError::Wait { needed } | ReserveError::DiskFull { needed }) => {
                 return Err(Error::DiskFull { file: "the log".to_owned(), needed });
             }
-            Err(Refused::Failed) => return Err(Error::Closed),
+            Err(ReserveError::Failed) => return Err(Error::Closed),
         }
     }
 }

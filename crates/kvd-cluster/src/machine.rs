@@ -6,17 +6,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt as _};
-use kvd_journal::Arriving;
+use kvd_journal::IncomingSnapshot;
 use kvd_types::Revision;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
+use crate::applier::LogApplier;
+use crate::control::{ClusterMetadata, LogPosition};
 use crate::halt::Halt;
-use crate::helm::Helm;
 use crate::log::Log;
-use crate::note::{At, Known};
 use crate::offload::{offload, offload_if_large};
 use crate::types::{LogId, StoredMembership, Types, payload_bytes};
 
@@ -25,70 +25,74 @@ const APPLY_COST: usize = 16;
 
 /// How long to apply entries before yielding to other tasks. A member that catches up has thousands of entries, and the
 /// replicas of other partitions respond to heartbeats on the same threads.
-const TURN: Duration = Duration::from_millis(1);
+const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(crate) struct Machine {
-    pub(crate) helm: Arc<Helm>,
+    pub(crate) applier: Arc<LogApplier>,
     pub(crate) log: Log,
     /// Set when a snapshot from the leader has been installed and the store must be reopened.
     pub(crate) is_replaced: watch::Sender<bool>,
-    pub(crate) newest: Newest,
+    pub(crate) newest: LatestSnapshot,
 }
 
 /// The snapshot data passed to and from openraft.
-pub(crate) enum Carried {
+pub(crate) enum SnapshotSource {
     /// This member's own snapshot. It carries no data, because followers download it themselves.
     Own,
     /// A fully downloaded snapshot that has not yet been renamed to its final name.
-    Arriving(Box<Arriving>),
+    Arriving(Box<IncomingSnapshot>),
 }
 
 /// The newest snapshot that openraft knows of. The store may have a newer one, but the log reaches back to this one. So a
 /// follower that has downloaded this snapshot needs no other.
 #[derive(Clone)]
-pub(crate) struct Newest {
+pub(crate) struct LatestSnapshot {
     log: Log,
     known: Arc<Mutex<Option<SnapshotMetaOf<Types>>>>,
 }
 
-impl Newest {
-    pub(crate) fn new(log: Log) -> Newest {
-        Newest { log, known: Arc::default() }
+impl LatestSnapshot {
+    pub(crate) fn new(log: Log) -> LatestSnapshot {
+        LatestSnapshot { log, known: Arc::default() }
     }
 
-    fn get(&self, refreshes: bool) -> io::Result<Option<SnapshotOf<Types, Carried>>> {
+    fn get(&self, refreshes: bool) -> io::Result<Option<SnapshotOf<Types, SnapshotSource>>> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if refreshes || known.is_none() {
             *known = self.find()?;
         }
-        Ok(known.clone().map(|meta| SnapshotOf::<Types, Carried> { meta, snapshot: Carried::Own }))
+        Ok(known.clone().map(|meta| SnapshotOf::<Types, SnapshotSource> { meta, snapshot: SnapshotSource::Own }))
     }
 
     fn find(&self) -> io::Result<Option<SnapshotMetaOf<Types>>> {
         let Some(snapshot) = self.log.snapshots().newest().map_err(io::Error::other)? else { return Ok(None) };
         let Some(shared) = snapshot.shared() else { return Ok(None) };
-        let known = Known::from_bytes(&shared.note)?;
-        let at = At { term: known.term, index: snapshot.revision().0 };
+        let known = ClusterMetadata::from_bytes(&shared.note)?;
+        let at = LogPosition { term: known.term, index: snapshot.revision().0 };
         Ok(Some(SnapshotMetaOf::<Types> { last_log_id: Some(at.into()), last_membership: known.membership() }))
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Newest {
-    type SnapshotData = Carried;
+impl RaftSnapshotBuilder<Types> for LatestSnapshot {
+    type SnapshotData = SnapshotSource;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Carried>> {
-        self.get(true)?.ok_or_else(|| io::Error::other("the member has no snapshot, although every member starts \
-             with one"))
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, SnapshotSource>> {
+        self.get(true)?.ok_or_else(|| {
+            io::Error::other(
+                "the member has no snapshot, although every member starts \
+             with one",
+            )
+        })
     }
 }
 
 impl RaftStateMachine<Types> for Machine {
-    type SnapshotData = Carried;
-    type SnapshotBuilder = Newest;
+    type SnapshotData = SnapshotSource;
+    type SnapshotBuilder = LatestSnapshot;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let (index, known) = self.helm.known();
-        Ok((Some(At { term: known.term, index }.into()), known.membership()))
+        let (index, known) = self.applier.metadata();
+        Ok((Some(LogPosition { term: known.term, index }.into()), known.membership()))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
@@ -103,18 +107,18 @@ impl RaftStateMachine<Types> for Machine {
             if self.log.halt().is_some() {
                 continue;
             }
-            let outcome = match offload_if_large(APPLY_COST * payload_bytes(&entry), || self.helm.apply(&entry)) {
+            let outcome = match offload_if_large(APPLY_COST * payload_bytes(&entry), || self.applier.apply(&entry)) {
                 Ok(outcome) => outcome,
                 Err(error) => {
                     self.log.set_halt(Halt::of(&error).cloned().ok_or(error)?);
-                    self.helm.end();
+                    self.applier.shutdown();
                     continue;
                 }
             };
             if let Some(responder) = responder {
                 responder.send(outcome);
             }
-            if turn.elapsed() > TURN {
+            if turn.elapsed() > YIELD_INTERVAL {
                 tokio::task::yield_now().await;
                 turn = Instant::now();
             }
@@ -122,23 +126,23 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Newest {
+    async fn get_snapshot_builder(&mut self) -> LatestSnapshot {
         self.newest.clone()
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, snapshot: Carried) -> io::Result<()> {
-        let (Carried::Arriving(arriving), Some(end)) = (snapshot, &meta.last_log_id) else {
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, snapshot: SnapshotSource) -> io::Result<()> {
+        let (SnapshotSource::Arriving(arriving), Some(end)) = (snapshot, &meta.last_log_id) else {
             return Err(io::Error::other("only another member's snapshot replaces the store"));
         };
         offload(|| arriving.finish(Revision(end.index()))).map_err(io::Error::other)?;
-        self.helm.end();
+        self.applier.shutdown();
         self.is_replaced.send_replace(true);
         // Nothing more may be applied to the old store, so block until it is closed for reopening.
         self.is_replaced.closed().await;
         Err(io::Error::other("the store was replaced by another member's snapshot"))
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Carried>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, SnapshotSource>>> {
         self.newest.get(false)
     }
 }

@@ -6,27 +6,27 @@ use kvd_engine::ReplicatedLog;
 use kvd_journal::SharedState;
 use kvd_types::Revision;
 
-use crate::helm::Helm;
+use crate::applier::LogApplier;
 use crate::log::Log;
 
 pub(crate) struct MemberLog {
     /// Weak, because the applier holds the engine and a strong reference would form a cycle.
-    pub(crate) helm: Weak<Helm>,
+    pub(crate) applier: Weak<LogApplier>,
     pub(crate) log: Log,
 }
 
 impl ReplicatedLog for MemberLog {
     fn make_room(&self) {
-        self.log.make_room();
+        self.log.ensure_space();
     }
 
     fn applied(&self) -> Revision {
         // A member that has shut down takes no snapshots.
-        self.helm.upgrade().map_or(Revision(0), |helm| Revision(helm.applied()))
+        self.applier.upgrade().map_or(Revision(0), |helm| Revision(helm.applied()))
     }
 
     fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)> {
-        let (index, shared) = self.helm.upgrade()?.decided(commit)?;
+        let (index, shared) = self.applier.upgrade()?.decided(commit)?;
         self.log.wait_for(index.0).then_some((index, shared))
     }
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::About;
+use crate::cluster::MemberInfo;
 
 /// A member that has not responded for this long is considered unhealthy.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ pub enum OwnStep {
 
 /// The membership status of a node's own replica.
 #[derive(Clone, Copy, Debug)]
-pub struct Held {
+pub struct ReplicaStatus {
     /// Whether the replica is a voter according to its own log.
     pub votes: bool,
     /// Whether the replica is a voter according to the leader's last report. `None` if the leader does not list it.
@@ -39,41 +39,42 @@ pub enum LeaderStep {
     /// Removes this member.
     Remove(u64),
     /// Transfers leadership to this member.
-    HandOver(u64),
+    TransferLeadership(u64),
 }
 
 /// Returns the node's next step, if any. `is_wanted` is true if the layout places a replica on this node.
-pub fn own_step(is_wanted: bool, held: Option<Held>) -> Option<OwnStep> {
+pub fn own_step(is_wanted: bool, held: Option<ReplicaStatus>) -> Option<OwnStep> {
     match held {
         None => is_wanted.then_some(OwnStep::Copy),
-        Some(Held { votes: false, listed: None | Some(false) }) if is_wanted => Some(OwnStep::Enter),
-        Some(Held { listed: None, .. }) => Some(OwnStep::Drop),
+        Some(ReplicaStatus { votes: false, listed: None | Some(false) }) if is_wanted => Some(OwnStep::Enter),
+        Some(ReplicaStatus { listed: None, .. }) => Some(OwnStep::Drop),
         Some(_) => None,
     }
 }
 
 /// Returns the leader's next step, if any. `wanted` lists the addresses of the partition's nodes in the layout,
 /// preferred leader first. `is_ready` returns whether a node serves clients.
-pub fn leader_step(members: &[About], wanted: &[&str], is_ready: impl Fn(&str) -> bool) -> Option<LeaderStep> {
-    let is_well = |member: &About| {
-        let keeps_up = member.heard.is_some_and(|heard| heard < SILENCE)
+pub fn leader_step(members: &[MemberInfo], wanted: &[&str], is_ready: impl Fn(&str) -> bool) -> Option<LeaderStep> {
+    let is_well = |member: &MemberInfo| {
+        let keeps_up = member.last_contact.is_some_and(|heard| heard < SILENCE)
             && member.behind.is_some_and(|behind| behind <= BEHIND_MAX);
-        member.leads || keeps_up && !member.has_problem && is_ready(&member.address)
+        member.is_leader || keeps_up && !member.has_problem && is_ready(&member.address)
     };
     // If two members share an address, the node has lost the replica with the older ID.
     let newest_at =
         |address: &str| members.iter().filter(|member| member.address == address).max_by_key(|member| member.id);
-    let placed: Vec<&About> =
-        wanted.iter().filter_map(|address| newest_at(address)).filter(|member| member.votes).collect();
+    let placed: Vec<&MemberInfo> =
+        wanted.iter().filter_map(|address| newest_at(address)).filter(|member| member.is_voter).collect();
     let is_complete = !wanted.is_empty() && placed.len() == wanted.len();
     let are_well = is_complete && placed.iter().all(|member| is_well(member));
-    let is_surplus = |member: &&About| {
+    let is_surplus = |member: &&MemberInfo| {
         !wanted.contains(&&*member.address) || newest_at(&member.address).is_some_and(|newest| newest.id != member.id)
     };
-    let may_go = |member: &&About| !member.leads && (!member.votes || are_well || is_complete && !is_well(member));
+    let may_go =
+        |member: &&MemberInfo| !member.is_leader && (!member.is_voter || are_well || is_complete && !is_well(member));
     if let Some(surplus) = members.iter().filter(is_surplus).find(may_go) {
         return Some(LeaderStep::Remove(surplus.id));
     }
-    let next = placed.first().filter(|next| next.address == wanted[0] && !next.leads && is_well(next))?;
-    Some(LeaderStep::HandOver(next.id))
+    let next = placed.first().filter(|next| next.address == wanted[0] && !next.is_leader && is_well(next))?;
+    Some(LeaderStep::TransferLeadership(next.id))
 }

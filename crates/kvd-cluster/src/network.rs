@@ -20,13 +20,13 @@ use openraft::raft::{
 use openraft::type_config::alias::SnapshotOf;
 use tokio::task::JoinHandle;
 
-use crate::helm::Helm;
-use crate::machine::Carried;
-use crate::note::{At, Ballot, Peer};
+use crate::applier::LogApplier;
+use crate::control::{LogPosition, Peer, WireVote};
+use crate::machine::SnapshotSource;
 use crate::offload::offload_if_large;
 use crate::peers::{Kind, Peers};
 use crate::types::{Types, Vote, payload_bytes};
-use crate::wire::{Answered, Append, Candidate, Question, Transfer};
+use crate::wire::{Append, Candidate, PeerRequest, ResponseBody, Transfer};
 
 /// The slowest link that is supported: 1 MiB a second.
 const LINK_BYTES_PER_MS: usize = 1 << 10;
@@ -37,7 +37,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) peers: Peers,
-    pub(crate) helm: Arc<Helm>,
+    pub(crate) applier: Arc<LogApplier>,
     pub(crate) election_timeout: Duration,
     /// Until then the leader may hold a lease that this member granted before it restarted.
     pub(crate) campaigns_from: Instant,
@@ -69,19 +69,19 @@ impl Network {
 }
 
 impl Link {
-    async fn ask(&self, kind: Kind, question: Question, within: Duration) -> io::Result<Answered> {
-        self.network.peers.ask((self.to, &self.peer), kind, &question, within).await
+    async fn ask(&self, kind: Kind, question: PeerRequest, within: Duration) -> io::Result<ResponseBody> {
+        self.network.peers.request((self.to, &self.peer), kind, &question, within).await
     }
 
     /// openraft sends votes and transfers through the client for entries, where they would wait for the follower's disk.
-    async fn talk(&self, question: Question) -> io::Result<Answered> {
-        self.ask(Kind::Talk, question, self.network.election_timeout).await
+    async fn talk(&self, question: PeerRequest) -> io::Result<ResponseBody> {
+        self.ask(Kind::Heartbeat, question, self.network.election_timeout).await
     }
 
     /// Returns the ID of the process at the follower's address if it runs on an outdated directory. Either the follower has lost
     /// entries, or a member that it replaced is back.
     fn outdated_id(&self) -> Option<u64> {
-        let members = self.network.helm.members();
+        let members = self.network.applier.members();
         self.network.peers.followers.with(self.to, |follower| {
             let replaced = follower.displaced_by.filter(|id| *id < self.to && members.peer(*id).is_none());
             replaced.or((follower.has_lost_log && follower.displaced_by.is_none()).then_some(self.to))
@@ -90,28 +90,28 @@ impl Link {
 
     /// Drops the connections to an address that has led to another voter. The name may resolve correctly by now.
     fn reconnect_if_misdirected(&self) {
-        let (members, peers) = (self.network.helm.members(), &self.network.peers);
+        let (members, peers) = (self.network.applier.members(), &self.network.peers);
         let is_elsewhere = |id: &mut u64| members.votes(*id) && members.peer(*id) != Some(&self.peer);
         if peers.followers.with(self.to, |follower| follower.displaced_by.take_if(is_elsewhere)).is_some() {
-            peers.carrier.reconnect(&self.peer);
+            peers.transport.reconnect(&self.peer);
         }
     }
 
     async fn append(self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
-        let Network { peers, helm, election_timeout, .. } = &self.network;
+        let Network { peers, applier, election_timeout, .. } = &self.network;
         if let Some(id) = self.outdated_id() {
-            return Err(self.talk(Question::Rejoin(id)).await?.refused());
+            return Err(self.talk(PeerRequest::Rejoin(id)).await?.into_error());
         }
         self.reconnect_if_misdirected();
         // `reads` requires that no follower makes a commit visible before the leader does.
         let committed = rpc.leader_commit.as_ref().map(|committed| committed.index());
-        let shown = helm.applies(committed, self.network.pause()).await;
+        let shown = applier.wait_applied(committed, self.network.pause()).await;
         let bytes = rpc.entries.iter().map(payload_bytes).sum();
         let (mut append, is_heartbeat) =
-            (offload_if_large(bytes, || Append::new(&rpc, shown)), self.kind == Kind::Talk);
+            (offload_if_large(bytes, || Append::new(&rpc, shown)), self.kind == Kind::Heartbeat);
         append.is_heartbeat = is_heartbeat.then_some(true);
-        append.has_quorum = helm.own_reign().map(|_| true);
-        let (term, previous) = (Ballot::from(&rpc.vote).term, rpc.prev_log_id);
+        append.has_quorum = applier.current_leadership().map(|_| true);
+        let (term, previous) = (WireVote::from(&rpc.vote).term, rpc.prev_log_id);
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous).map_or(0, |id| id.index());
         // A heartbeat names the follower's last acknowledged entry. For other requests this is sampled beforehand, because an
         // acknowledgement on another connection may overtake an honest conflict.
@@ -119,7 +119,7 @@ impl Link {
         let was_acknowledged = previous.is_some_and(|id| is_heartbeat || is_acknowledged(id.index()));
         let within = 2 * *election_timeout + Duration::from_millis((bytes / LINK_BYTES_PER_MS) as u64);
         let sent = Instant::now();
-        let response = self.ask(self.kind, Question::Append(append), within).await?.into_appended()?;
+        let response = self.ask(self.kind, PeerRequest::Append(append), within).await?.into_appended()?;
         match &response {
             AppendEntriesResponse::Success => {
                 peers.followers.with(self.to, |follower| follower.acknowledge(term, last, sent));
@@ -163,7 +163,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Client {
-        self.client(target, node, Kind::Talk)
+        self.client(target, node, Kind::Heartbeat)
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &Peer) -> Client {
@@ -172,7 +172,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 impl RaftNetworkV2<Types> for Client {
-    type SnapshotData = Carried;
+    type SnapshotData = SnapshotSource;
 
     async fn append_entries(
         &mut self,
@@ -180,15 +180,15 @@ impl RaftNetworkV2<Types> for Client {
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let result = match self.link.kind {
-            Kind::Talk => self.heartbeat(rpc).await,
+            Kind::Heartbeat => self.heartbeat(rpc).await,
             _ => self.link.clone().append(rpc).await,
         };
         result.map_err(|error| unreachable(&error).into())
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let asked = self.link.talk(Question::Vote(Candidate::new(&rpc))).await;
-        asked.and_then(Answered::into_voted).map_err(|error| unreachable(&error).into())
+        let asked = self.link.talk(PeerRequest::Vote(Candidate::new(&rpc))).await;
+        asked.and_then(ResponseBody::into_voted).map_err(|error| unreachable(&error).into())
     }
 
     async fn pre_vote(
@@ -201,25 +201,25 @@ impl RaftNetworkV2<Types> for Client {
                 unreachable(&io::Error::other("this member has just started, and does not campaign yet")).into()
             );
         }
-        let asked = self.link.talk(Question::WouldVote(Candidate::new(&rpc))).await;
-        asked.and_then(Answered::into_voted).map_err(|error| unreachable(&error).into())
+        let asked = self.link.talk(PeerRequest::PreVote(Candidate::new(&rpc))).await;
+        asked.and_then(ResponseBody::into_voted).map_err(|error| unreachable(&error).into())
     }
 
     /// Asks the follower to download a snapshot. openraft repeats the request until the follower has restarted with it.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf<Types, Carried>,
+        snapshot: SnapshotOf<Types, SnapshotSource>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let (vote, needed) = (Ballot::from(&vote), snapshot.meta.last_log_id.as_ref().map(At::from));
-        let question = Question::Fetch(vote, needed, self.link.network.helm.members().peer(vote.member).cloned());
+        let (vote, needed) = (WireVote::from(&vote), snapshot.meta.last_log_id.as_ref().map(LogPosition::from));
+        let question = PeerRequest::Fetch(vote, needed, self.link.network.applier.members().peer(vote.member).cloned());
         tokio::select! {
             closed = cancel => Err(closed.into()),
             answered = self.link.ask(Kind::Snapshot, question, SNAPSHOT_TIMEOUT) => match answered {
-                Ok(Answered::Higher(vote)) => Ok(SnapshotResponse::new(vote.into())),
-                Ok(other) => Err(unreachable(&other.refused()).into()),
+                Ok(ResponseBody::HigherVote(vote)) => Ok(SnapshotResponse::new(vote.into())),
+                Ok(other) => Err(unreachable(&other.into_error()).into()),
                 Err(error) => Err(unreachable(&error).into()),
             },
         }
@@ -230,9 +230,9 @@ impl RaftNetworkV2<Types> for Client {
         req: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        match self.link.talk(Question::Lead(Transfer::new(&req))).await {
-            Ok(Answered::Done) => Ok(Ok(())),
-            Ok(other) => Err(unreachable(&other.refused()).into()),
+        match self.link.talk(PeerRequest::TransferLeadership(Transfer::new(&req))).await {
+            Ok(ResponseBody::Done) => Ok(Ok(())),
+            Ok(other) => Err(unreachable(&other.into_error()).into()),
             Err(error) => Err(unreachable(&error).into()),
         }
     }

@@ -4,11 +4,11 @@ use std::io;
 use std::sync::Arc;
 
 use kvd_engine::{Config, Engine, Worker};
-use kvd_journal::{Checked, Disk, EntryCommit, Error, Group, Load, LogEntry, Salvaged, Share, Snapshot};
+use kvd_journal::{Checked, Disk, EntryCommit, Error, Group, Load, LogEntry, ReplayProgress, Salvaged, Snapshot};
 use kvd_types::{Effect, Epoch, Revision};
 
+use crate::control::{ClusterMetadata, ControlEntry, HardState, Tokens, from_bytes};
 use crate::halt::Halt;
-use crate::note::{Known, Note, Remembered, Tokens, from_bytes};
 
 /// The result of [`check`] for a member's directory.
 #[non_exhaustive]
@@ -36,11 +36,11 @@ pub struct SalvagedMember {
     pub tokens: Tokens,
 }
 
-/// Selects the commits of a log that take effect, like `Helm::round`. A batch from another leadership or with a
+/// Selects the commits of a log that take effect, like `LogApplier::round`. A batch from another leadership or with a
 /// revision gap is skipped.
 #[derive(Default)]
 struct Replay {
-    known: Known,
+    known: ClusterMetadata,
     /// The newest revision. Unknown without a member's snapshot, until the first batch of commits.
     revision: Option<Revision>,
 }
@@ -48,15 +48,19 @@ struct Replay {
 impl Replay {
     fn after(snapshot: Option<&Snapshot>) -> Result<Replay, Error> {
         let Some(shared) = snapshot.and_then(Snapshot::shared) else { return Ok(Replay::default()) };
-        Ok(Replay { known: Known::from_bytes(&shared.note).map_err(unreadable)?, revision: Some(shared.revision) })
+        Ok(Replay {
+            known: ClusterMetadata::from_bytes(&shared.note).map_err(unreadable)?,
+            revision: Some(shared.revision),
+        })
     }
 
     fn commits(&mut self, entry: &LogEntry) -> Result<Vec<EntryCommit>, Error> {
-        match Note::of(&entry.encoded).map_err(unreadable)? {
-            Note::Opens(..) => self.known.reign = entry.index.0,
-            Note::Tokens(tokens) => self.known.tokens.extend(tokens),
-            Note::Round(round) | Note::Marked(round, _)
-                if round.reign == self.known.reign && self.revision.is_none_or(|last| round.first == last.0 + 1) =>
+        match ControlEntry::of(&entry.encoded).map_err(unreadable)? {
+            ControlEntry::StartLeadership(..) => self.known.leadership_id = entry.index.0,
+            ControlEntry::Tokens(tokens) => self.known.tokens.extend(tokens),
+            ControlEntry::Round(round) | ControlEntry::MarkedBatch(round, _)
+                if round.leadership_id == self.known.leadership_id
+                    && self.revision.is_none_or(|last| round.first == last.0 + 1) =>
             {
                 self.revision = Some(Revision(round.last));
                 return Ok(entry.encoded.commits());
@@ -83,7 +87,7 @@ impl Load for Checking<'_> {
         self.target.begin(epoch, snapshot)
     }
 
-    fn group(&mut self, group: Group, replayed: Share) -> Result<(), Error> {
+    fn group(&mut self, group: Group, replayed: ReplayProgress) -> Result<(), Error> {
         // The snapshot's own tail has no share of the journal, and is part of the state that the snapshot describes.
         if replayed.bytes_total > 0 && self.replay.revision.is_some() {
             group.entries(&mut |entry| self.replay.commits(&entry).map(drop))?;
@@ -102,7 +106,7 @@ pub fn check(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<CheckedMember
     let (Some(revision), Some(state)) = (checking.replay.revision, &files.hard_state) else {
         return Err(Error::NoMember { location });
     };
-    let Remembered { id, halt, .. } = from_bytes(state).map_err(unreadable)?;
+    let HardState { id, halt, .. } = from_bytes(state).map_err(unreadable)?;
     let partitions = checking.replay.known.layout.map(|layout| layout.places.len());
     Ok(CheckedMember { files, id, revision, partitions, halt })
 }

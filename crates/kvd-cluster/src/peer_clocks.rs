@@ -5,8 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::clock::agreed;
-use crate::note::Members;
-use crate::planted::{self, Bug};
+use crate::control::Members;
+use crate::failpoints::{self, Fault};
 
 /// An older reading is not reported, because the clock may have been set since.
 const RECENT: Duration = Duration::from_secs(10);
@@ -53,7 +53,7 @@ impl Clocks {
     pub(crate) fn agreed_ms(&self, members: &Members) -> Option<u64> {
         let readings = self.readings();
         let (now, own_ms) = (Instant::now(), wall_ms());
-        if planted::is(Bug::OwnClock) {
+        if failpoints::is(Fault::OwnClock) {
             return Some(own_ms);
         }
         let others = readings.iter().filter(|(id, _)| members.votes(**id));

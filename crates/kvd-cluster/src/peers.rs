@@ -1,4 +1,4 @@
-//! Sends requests to other members, and records what every response reveals about its sender. A [`Carrier`] moves the bytes.
+//! Sends requests to other members, and records what every response reveals about its sender. A [`Transport`] moves the bytes.
 
 use std::future::Future;
 use std::io;
@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use crate::control::{Peer, from_bytes, to_bytes};
 use crate::followers::Followers;
 use crate::levels::Levels;
-use crate::note::{Peer, from_bytes, to_bytes};
 use crate::offload::offload_if_large;
 use crate::peer_clocks::Clocks;
-use crate::wire::{Answer, Answered, Question};
+use crate::wire::{PeerRequest, PeerResponse, ResponseBody};
 
 /// A wildcard ID for whichever member listens at an address. No member has this ID.
 pub(crate) const ANY_MEMBER: u64 = 0;
 
 /// A pending response.
-pub type Asked = Pin<Box<dyn Future<Output = io::Result<Bytes>> + Send>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = io::Result<Bytes>> + Send>>;
 
 /// The kind of a request. Each kind may have its own connection, so that a slow request does not delay other kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -28,7 +28,7 @@ pub enum Kind {
     /// Log replication.
     Log,
     /// Heartbeats, votes and leadership transfers.
-    Talk,
+    Heartbeat,
     /// Snapshot transfers.
     Snapshot,
     /// Changes of members and tokens, which wait for a commit.
@@ -40,9 +40,9 @@ pub enum Kind {
 }
 
 /// The transport for requests to other members.
-pub trait Carrier: Send + Sync + 'static {
+pub trait Transport: Send + Sync + 'static {
     /// Sends a request to a member, which responds with [`Cluster::answer`](crate::Cluster::answer). It is sent at most once.
-    fn ask(&self, to: u64, peer: &Peer, kind: Kind, question: Bytes, within: Duration) -> Asked;
+    fn request(&self, to: u64, peer: &Peer, kind: Kind, question: Bytes, within: Duration) -> ResponseFuture;
 
     /// Makes the next requests to a member resolve its address and connect again.
     fn reconnect(&self, _peer: &Peer) {}
@@ -50,7 +50,7 @@ pub trait Carrier: Send + Sync + 'static {
 
 #[derive(Clone)]
 pub(crate) struct Peers {
-    pub(crate) carrier: Arc<dyn Carrier>,
+    pub(crate) transport: Arc<dyn Transport>,
     pub(crate) clocks: Arc<Clocks>,
     /// Set when the leader reports that this member was removed.
     pub(crate) is_removed: Arc<watch::Sender<bool>>,
@@ -59,9 +59,9 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new(carrier: Arc<dyn Carrier>) -> Peers {
+    pub(crate) fn new(transport: Arc<dyn Transport>) -> Peers {
         let (clocks, is_removed, levels, followers) = Default::default();
-        Peers { carrier, clocks, is_removed, levels, followers }
+        Peers { transport, clocks, is_removed, levels, followers }
     }
 
     /// Whether a member has reported a lower feature level. A member that has never responded does not count.
@@ -71,23 +71,23 @@ impl Peers {
 
     /// Sends a request to a member and returns its response. Fails on a timeout, if another member responds at that
     /// address, or if the member has lost its log.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         (to, peer): (u64, &Peer),
         kind: Kind,
-        question: &Question,
+        question: &PeerRequest,
         within: Duration,
-    ) -> io::Result<Answered> {
+    ) -> io::Result<ResponseBody> {
         let request = offload_if_large(question.payload_bytes(), || to_bytes(question));
         let sent = Instant::now();
-        let response = self.carrier.ask(to, peer, kind, request.into(), within).await;
+        let response = self.transport.request(to, peer, kind, request.into(), within).await;
         if response.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
             self.followers.with(to, |follower| follower.is_absent = true);
         }
-        let Answer { member, wall_ms, what, level, status } = from_bytes(&response?)?;
+        let PeerResponse { member, wall_ms, what, level, status } = from_bytes(&response?)?;
         self.followers.with(to, |follower| follower.is_absent = member != to);
         if member == ANY_MEMBER {
-            return Err(what.refused());
+            return Err(what.into_error());
         }
         if to != ANY_MEMBER {
             let has_lost_log = self.followers.with(to, |follower| {
@@ -109,7 +109,7 @@ impl Peers {
             self.clocks.note(to, wall_ms, sent);
         }
         self.levels.note(member, level);
-        if matches!(what, Answered::Removed) {
+        if matches!(what, ResponseBody::Removed) {
             self.is_removed.send_replace(true);
         }
         Ok(what)

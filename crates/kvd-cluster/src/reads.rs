@@ -26,15 +26,15 @@ use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
 
-use crate::cluster::Refused;
-use crate::helm::{Helm, Shown};
+use crate::applier::{LogApplier, VisibleState};
+use crate::cluster::ClusterError;
+use crate::coalescer::{Outcome, RequestCoalescer};
+use crate::control::Peer;
+use crate::failpoints::{self, Fault};
 use crate::log::Log;
-use crate::note::Peer;
 use crate::peers::{Kind, Peers};
-use crate::planted::{self, Bug};
-use crate::tickets::{Outcome, Tickets};
 use crate::types::Raft;
-use crate::wire::{Answered, Newest, Question, Word};
+use crate::wire::{PeerRequest, ReadIndex, ResponseBody, TermReport};
 
 /// If the usually fastest members have not responded after this long, the remaining members are asked too.
 const LATE: Duration = Duration::from_millis(5);
@@ -45,28 +45,28 @@ const TO_ALL: u64 = 256;
 type Asking = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// The handles needed to serve reads and other members' read index requests.
-pub(crate) struct Member {
+pub(crate) struct ReadContext {
     pub(crate) engine: Engine,
-    pub(crate) helm: Arc<Helm>,
+    pub(crate) applier: Arc<LogApplier>,
     pub(crate) log: Log,
     pub(crate) raft: Raft,
     pub(crate) peers: Peers,
     /// The timeout for requests to other members.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
     pub(crate) lease: Duration,
 }
 
 /// Makes reads linearizable. The reads on one thread share an instance, which batches their requests to other members.
 pub struct Reads {
     /// Coalesces the leader's quorum confirmations.
-    confirming: Tickets,
+    confirming: RequestCoalescer,
     /// Coalesces a follower's read index requests.
-    catching_up: Tickets,
-    asker: Arc<Asker>,
+    catching_up: RequestCoalescer,
+    asker: Arc<ReadIndexClient>,
 }
 
-struct Asker {
-    member: Arc<Member>,
+struct ReadIndexClient {
+    member: Arc<ReadContext>,
     kind: Kind,
     others: Mutex<Others>,
 }
@@ -74,7 +74,7 @@ struct Asker {
 #[derive(Default)]
 struct Others {
     /// A coalescer of term requests for each other member.
-    words: BTreeMap<u64, Arc<Tickets>>,
+    words: BTreeMap<u64, Arc<RequestCoalescer>>,
     /// The members that responded first to the last confirmation.
     first: Vec<u64>,
     questions: u64,
@@ -82,12 +82,12 @@ struct Others {
 
 impl Reads {
     /// Starts the background tasks on the current runtime. `number` must be unique to that runtime.
-    pub(crate) fn start(member: &Arc<Member>, number: usize) -> Reads {
+    pub(crate) fn start(member: &Arc<ReadContext>, number: usize) -> Reads {
         let (member, kind) = (Arc::clone(member), Kind::Reads(number));
-        let asker = Arc::new(Asker { member, kind, others: Mutex::default() });
-        let ask = |ask: fn(Arc<Asker>) -> Asking| {
+        let asker = Arc::new(ReadIndexClient { member, kind, others: Mutex::default() });
+        let ask = |ask: fn(Arc<ReadIndexClient>) -> Asking| {
             let asker = Arc::clone(&asker);
-            Tickets::start(move || ask(Arc::clone(&asker)))
+            RequestCoalescer::start(move || ask(Arc::clone(&asker)))
         };
         let confirming = ask(|asker| Box::pin(async move { asker.confirm().await }));
         let catching_up = ask(|asker| Box::pin(async move { asker.catch_up().await }));
@@ -96,20 +96,20 @@ impl Reads {
 
     /// Confirms with a quorum that this member is still the leader, which proves that the data it has just read was
     /// current.
-    pub async fn confirm(&self) -> Result<(), Refused> {
-        if planted::is(Bug::ReadUnconfirmed) { Ok(()) } else { self.confirming.take().await }
+    pub async fn confirm(&self) -> Result<(), ClusterError> {
+        if failpoints::is(Fault::ReadUnconfirmed) { Ok(()) } else { self.confirming.wait().await }
     }
 
     /// Confirms leadership without a round trip if a quorum has recently promised not to elect another leader (a leader
     /// lease). This relies on the members' clocks. Falls back to asking a quorum.
-    pub async fn has_lease(&self) -> Result<(), Refused> {
-        let Member { helm, log, raft, peers, lease, .. } = &*self.asker.member;
-        let (reign, members) = (helm.own_reign().ok_or(Refused::NotLeading)?, helm.members());
+    pub async fn has_lease(&self) -> Result<(), ClusterError> {
+        let ReadContext { applier, log, raft, peers, lease, .. } = &*self.asker.member;
+        let (reign, members) = (applier.current_leadership().ok_or(ClusterError::NotLeader)?, applier.members());
         // Check both: openraft tracks leadership transfers, which end a lease, but it treats late heartbeat responses
         // as recent.
         let holds =
             |id: &u64| *id == log.id() || peers.followers.with(*id, |other| other.holds_lease(reign.term, *lease));
-        if !members.is_majority(&members.ids().filter(holds).collect()) {
+        if !members.is_quorum(&members.ids().filter(holds).collect()) {
             return self.confirm().await;
         }
         check_lease(raft).await
@@ -117,33 +117,33 @@ impl Reads {
 
     /// Waits on a follower until every write acknowledged before this call is visible locally.
     ///
-    /// Fails with [`Refused::Members`] if this member is far behind or the leader is too old to provide a read index.
-    pub async fn catch_up(&self) -> Result<(), Refused> {
-        if planted::is(Bug::ReadUnconfirmed) { Ok(()) } else { self.catching_up.take().await }
+    /// Fails with [`ClusterError::Members`] if this member is far behind or the leader is too old to provide a read index.
+    pub async fn catch_up(&self) -> Result<(), ClusterError> {
+        if failpoints::is(Fault::ReadUnconfirmed) { Ok(()) } else { self.catching_up.wait().await }
     }
 }
 
-impl Member {
+impl ReadContext {
     /// Returns the latest term in which this member has voted.
-    pub(crate) fn word(&self) -> Answered {
-        Answered::Word(self.log.term())
+    pub(crate) fn term_report(&self) -> ResponseBody {
+        ResponseBody::Word(self.log.term())
     }
 
     /// Responds to a follower's read index request using only the follower's term report. Returns `None` if the two
     /// members are not a quorum, so that a full confirmation is needed.
-    pub(crate) fn newest_by(&self, Word { member, term }: Word) -> Option<Answered> {
-        if self.helm.own_reign().is_none_or(|reign| term.max(self.log.term()) > reign.term) {
-            return Some(Answered::NotLeading);
+    pub(crate) fn read_index_for(&self, TermReport { member, term }: TermReport) -> Option<ResponseBody> {
+        if self.applier.current_leadership().is_none_or(|reign| term.max(self.log.term()) > reign.term) {
+            return Some(ResponseBody::NotLeader);
         }
-        let is_quorum = self.helm.members().is_majority(&BTreeSet::from([member, self.log.id()]));
-        (is_quorum && !self.peers.followers.has_lost_log(member)).then(|| self.newest())
+        let is_quorum = self.applier.members().is_quorum(&BTreeSet::from([member, self.log.id()]));
+        (is_quorum && !self.peers.followers.has_lost_log(member)).then(|| self.read_index())
     }
 
     /// Returns the read index. The time is read first, so that it is never newer than the revision.
-    pub(crate) fn newest(&self) -> Answered {
+    pub(crate) fn read_index(&self) -> ResponseBody {
         let now_ms = self.engine.readers_now().wall_ms();
-        let (revision, index) = (self.engine.revision().0, self.helm.shown().borrow().at.index);
-        Answered::Newest(Newest { revision, now_ms, index })
+        let (revision, index) = (self.engine.revision().0, self.applier.shown().borrow().at.index);
+        ResponseBody::ReadIndex(ReadIndex { revision, now_ms, index })
     }
 
     /// Returns the leader, unless it is unknown or is this member.
@@ -155,24 +155,24 @@ impl Member {
     }
 }
 
-impl Asker {
+impl ReadIndexClient {
     fn others(&self) -> MutexGuard<'_, Others> {
         self.others.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn confirm(self: Arc<Asker>) -> Outcome {
-        let Member { helm, log, .. } = &*self.member;
-        let reign = helm.own_reign().ok_or(Refused::NotLeading)?;
-        let (members, own) = (helm.members(), log.id());
+    async fn confirm(self: Arc<ReadIndexClient>) -> Outcome {
+        let ReadContext { applier, log, .. } = &*self.member;
+        let reign = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
+        let (members, own) = (applier.members(), log.id());
         let mut others: Vec<u64> = members.ids().filter(|id| *id != own && members.votes(*id)).collect();
         let mut later = self.sort(&mut others);
         let ask = |id: u64| {
-            let words = self.words_of(id);
-            async move { (id, words.take().await) }
+            let words = self.term_requests(id);
+            async move { (id, words.wait().await) }
         };
         let mut asked: FuturesUnordered<_> = others.into_iter().map(ask).collect();
         let (mut said, mut first) = (BTreeSet::from([own]), Vec::new());
-        while !members.is_majority(&said) {
+        while !members.is_quorum(&said) {
             let answered = match later.is_empty() {
                 true => asked.next().await,
                 false => tokio::time::timeout(LATE, asked.next()).await.unwrap_or(None),
@@ -182,14 +182,18 @@ impl Asker {
                     said.insert(id);
                     first.push(id);
                 }
-                Some((_, Err(Refused::NotLeading))) => return Err(Refused::NotLeading),
+                Some((_, Err(ClusterError::NotLeader))) => return Err(ClusterError::NotLeader),
                 _ if !later.is_empty() => asked.extend(later.drain(..).map(ask)),
                 Some(_) => {}
-                None => return Err(Refused::NoMajority),
+                None => return Err(ClusterError::NoQuorum),
             }
         }
         self.others().first = first;
-        if helm.own_reign() == Some(reign) && log.term() <= reign.term { Ok(()) } else { Err(Refused::NotLeading) }
+        if applier.current_leadership() == Some(reign) && log.term() <= reign.term {
+            Ok(())
+        } else {
+            Err(ClusterError::NotLeader)
+        }
     }
 
     /// Keeps in `members` just enough of the usually fastest members for a quorum, and returns the rest.
@@ -206,16 +210,16 @@ impl Asker {
     }
 
     /// Returns the coalescer of term requests for member `id`.
-    fn words_of(self: &Arc<Asker>, id: u64) -> Arc<Tickets> {
+    fn term_requests(self: &Arc<ReadIndexClient>, id: u64) -> Arc<RequestCoalescer> {
         let start = || {
             // A strong reference would form a cycle.
             let asker = Arc::downgrade(self);
-            Arc::new(Tickets::start(move || {
+            Arc::new(RequestCoalescer::start(move || {
                 let asker = asker.upgrade();
                 async move {
                     match asker {
-                        Some(asker) => asker.ask_word(id).await,
-                        None => Err(Refused::NotLeading),
+                        Some(asker) => asker.request_term(id).await,
+                        None => Err(ClusterError::NotLeader),
                     }
                 }
             }))
@@ -223,31 +227,32 @@ impl Asker {
         Arc::clone(self.others().words.entry(id).or_insert_with(start))
     }
 
-    async fn ask_word(&self, id: u64) -> Outcome {
-        let Member { helm, peers, patience, .. } = &*self.member;
-        let reign = helm.own_reign().ok_or(Refused::NotLeading)?;
-        let members = helm.members();
-        let peer = members.peer(id).ok_or(Refused::NoMajority)?;
-        match peers.ask((id, peer), self.kind, &Question::Word, *patience).await {
-            Ok(Answered::Word(term)) if term <= reign.term => Ok(()),
-            Ok(Answered::Word(_)) => Err(Refused::NotLeading),
-            Ok(_) | Err(_) => Err(Refused::NoMajority),
+    async fn request_term(&self, id: u64) -> Outcome {
+        let ReadContext { applier, peers, timeout, .. } = &*self.member;
+        let reign = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
+        let members = applier.members();
+        let peer = members.peer(id).ok_or(ClusterError::NoQuorum)?;
+        match peers.request((id, peer), self.kind, &PeerRequest::Word, *timeout).await {
+            Ok(ResponseBody::Word(term)) if term <= reign.term => Ok(()),
+            Ok(ResponseBody::Word(_)) => Err(ClusterError::NotLeader),
+            Ok(_) | Err(_) => Err(ClusterError::NoQuorum),
         }
     }
 
-    async fn catch_up(self: Arc<Asker>) -> Outcome {
-        let Member { engine, helm, log, peers, patience, .. } = &*self.member;
-        let (id, leader) = self.member.leader().ok_or(Refused::NotLeading)?;
-        let question = Question::Newest(Word { member: log.id(), term: log.term() });
-        let Newest { revision, now_ms, index } = match peers.ask((id, &leader), self.kind, &question, *patience).await {
-            Ok(Answered::Newest(newest)) => newest,
-            Ok(Answered::NotLeading) => return Err(Refused::NotLeading),
-            Ok(other) => return Err(Refused::Members(other.refused().to_string())),
-            Err(_) => return Err(Refused::NoMajority),
-        };
-        let mut shown = helm.shown();
+    async fn catch_up(self: Arc<ReadIndexClient>) -> Outcome {
+        let ReadContext { engine, applier, log, peers, timeout, .. } = &*self.member;
+        let (id, leader) = self.member.leader().ok_or(ClusterError::NotLeader)?;
+        let question = PeerRequest::ReadIndex(TermReport { member: log.id(), term: log.term() });
+        let ReadIndex { revision, now_ms, index } =
+            match peers.request((id, &leader), self.kind, &question, *timeout).await {
+                Ok(ResponseBody::ReadIndex(newest)) => newest,
+                Ok(ResponseBody::NotLeader) => return Err(ClusterError::NotLeader),
+                Ok(other) => return Err(ClusterError::Members(other.into_error().to_string())),
+                Err(_) => return Err(ClusterError::NoQuorum),
+            };
+        let mut shown = applier.shown();
         let has_all = async {
-            let is_there = |shown: &Shown| shown.revision >= revision && shown.at.index >= index;
+            let is_there = |shown: &VisibleState| shown.revision >= revision && shown.at.index >= index;
             while shown.wait_for(is_there).await.is_ok() && engine.has_expiries() {
                 // Keys that have expired on the leader must be expired here too. While an entry is being applied, the
                 // new time takes effect only when it finishes.
@@ -257,16 +262,16 @@ impl Asker {
                 }
             }
         };
-        let in_time = tokio::time::timeout(*patience, has_all).await;
-        in_time.map_err(|_| Refused::Members("this member is far behind the leader".to_owned()))
+        let in_time = tokio::time::timeout(*timeout, has_all).await;
+        in_time.map_err(|_| ClusterError::Members("this member is far behind the leader".to_owned()))
     }
 }
 
 async fn check_lease(raft: &Raft) -> Outcome {
     match raft.ensure_linearizable(ReadPolicy::LeaseRead).await {
         Ok(_) => Ok(()),
-        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(Refused::NotLeading),
-        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(Refused::NoMajority),
-        Err(RaftError::Fatal(fatal)) => Err(Refused::Stopped(fatal.to_string())),
+        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ClusterError::NotLeader),
+        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ClusterError::NoQuorum),
+        Err(RaftError::Fatal(fatal)) => Err(ClusterError::Stopped(fatal.to_string())),
     }
 }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use minicbor::bytes::ByteVec;
 
 use crate::cluster::Cluster;
-use crate::note::{RECORDS_LEVEL, from_bytes};
+use crate::control::{RECORDS_LEVEL, from_bytes};
 
 pub type Records = BTreeMap<ByteVec, ByteVec>;
 
 /// A guard that prevents this member from starting a new leadership. It ensures that work admitted under one leadership
 /// cannot commit under another.
-pub struct InReign(#[expect(dead_code, reason = "only its reference count is used")] Arc<()>);
+pub struct LeadershipGuard(#[expect(dead_code, reason = "only its reference count is used")] Arc<()>);
 
 /// Applies a mark, which is a CBOR map from record keys to new values, or to null for a deletion.
 pub(crate) fn apply(records: &mut Option<Records>, mark: &[u8]) -> io::Result<()> {
@@ -32,19 +32,19 @@ pub(crate) fn apply(records: &mut Option<Records>, mark: &[u8]) -> io::Result<()
 impl Cluster {
     /// Returns the leadership ID and the committed records, or `None` if this member is not the leader.
     pub fn records(&self) -> Option<(u64, Records)> {
-        let (_, known) = self.helm.known();
-        (self.reign()? == known.reign).then(|| (known.reign, known.records.unwrap_or_default()))
+        let (_, known) = self.applier.metadata();
+        (self.leadership_id()? == known.leadership_id).then(|| (known.leadership_id, known.records.unwrap_or_default()))
     }
 
     /// Returns whether all members support marks.
-    pub fn takes_marks(&self) -> bool {
-        self.helm.level() >= RECORDS_LEVEL
+    pub fn supports_marks(&self) -> bool {
+        self.applier.level() >= RECORDS_LEVEL
     }
 
     /// Returns a guard for the leadership `reign`, or `None` if that is not this member's current leadership.
-    pub fn in_reign(&self, reign: u64) -> Option<InReign> {
+    pub fn leadership_guard(&self, reign: u64) -> Option<LeadershipGuard> {
         // Take the guard before checking, so that any leadership that starts after the check sees the guard.
-        let kept = InReign(Arc::clone(&self.helm.unfinished));
-        (self.reign() == Some(reign)).then_some(kept)
+        let kept = LeadershipGuard(Arc::clone(&self.applier.unfinished));
+        (self.leadership_id() == Some(reign)).then_some(kept)
     }
 }

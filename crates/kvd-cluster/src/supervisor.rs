@@ -10,11 +10,11 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
-use crate::cluster::{Cluster, Refused};
+use crate::cluster::{Cluster, ClusterError};
+use crate::control::{CHECKPOINTS_LEVEL, ControlEntry, Peer};
 use crate::health::{Alarm, TRANSIENT};
-use crate::note::{CHECKPOINTS_LEVEL, Note, Peer};
 use crate::peers::Kind;
-use crate::wire::Question;
+use crate::wire::PeerRequest;
 
 /// A learner is removed when it has been unreachable for this long. It asks to be added again if it returns.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,13 +53,13 @@ pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
         }
         cluster.purge_if_due().await;
         let is_unfit = cluster.log.is_full() || cluster.has_other_data(cluster.id());
-        if is_unfit && cluster.raft.is_leader() && cluster.hand_over_to_healthy().await {
+        if is_unfit && cluster.raft.is_leader() && cluster.transfer_to_healthy().await {
             warn!(
                 "transferring the leadership, because this member's disk is full or its data differs from the majority's"
             );
             continue;
         }
-        match cluster.reign() {
+        match cluster.leadership_id() {
             Some(reign) => {
                 if let Err(error) = supervisor.lead(&cluster, reign).await {
                     debug!("maintenance of the Raft group failed, retrying: {error}");
@@ -77,16 +77,16 @@ impl Supervisor {
             return;
         }
         self.clock_read = Some(Instant::now());
-        for other in cluster.members().into_iter().filter(|member| member.votes && member.id != cluster.id()) {
+        for other in cluster.members().into_iter().filter(|member| member.is_voter && member.id != cluster.id()) {
             let (peers, peer, within) = (cluster.peers.clone(), Peer { address: other.address }, cluster.silence());
             // Every response carries the clock. Without a response, the previous reading remains.
-            tokio::spawn(
-                async move { peers.ask((other.id, &peer), Kind::Talk, &Question::Word, within).await.is_ok() },
-            );
+            tokio::spawn(async move {
+                peers.request((other.id, &peer), Kind::Heartbeat, &PeerRequest::Word, within).await.is_ok()
+            });
         }
     }
 
-    async fn lead(&mut self, cluster: &Cluster, reign: u64) -> Result<(), Refused> {
+    async fn lead(&mut self, cluster: &Cluster, reign: u64) -> Result<(), ClusterError> {
         self.advance_mark(cluster);
         self.log_alarms(cluster);
         if cluster.changing.try_lock().is_ok() {
@@ -117,7 +117,7 @@ impl Supervisor {
         self.logged = alarms;
     }
 
-    async fn repair_membership(&mut self, cluster: &Cluster) -> Result<(), Refused> {
+    async fn repair_membership(&mut self, cluster: &Cluster) -> Result<(), ClusterError> {
         if cluster.is_joint() {
             cluster.complete_change().await?;
             info!("completed an interrupted membership change");
@@ -126,12 +126,13 @@ impl Supervisor {
         let members = cluster.members();
         let is_heard = |heard: Option<Duration>| heard.is_some_and(|heard| heard < cluster.silence());
         // Older versions added a wiped member as a voter without removing its old ID.
-        let mut voters = members.iter().filter(|member| member.votes && (member.leads || is_heard(member.heard)));
+        let mut voters =
+            members.iter().filter(|member| member.is_voter && (member.is_leader || is_heard(member.last_contact)));
         if let Some(successor) = voters.find(|member| !cluster.predecessors(&members, member).is_empty()) {
             return cluster.promote(successor.id).await;
         }
         let since = |id| self.unreachable.get(&id).copied().unwrap_or_else(Instant::now);
-        let learners = members.iter().filter(|member| !member.votes && !is_heard(member.heard));
+        let learners = members.iter().filter(|member| !member.is_voter && !is_heard(member.last_contact));
         self.unreachable = learners.map(|learner| (learner.id, since(learner.id))).collect();
         match self.unreachable.iter().find(|(_, since)| since.elapsed() >= LEARNER_TIMEOUT) {
             Some((id, _)) => cluster.remove(*id).await,
@@ -139,16 +140,16 @@ impl Supervisor {
         }
     }
 
-    async fn checkpoint_if_due(&mut self, cluster: &Cluster, reign: u64) -> Result<(), Refused> {
+    async fn checkpoint_if_due(&mut self, cluster: &Cluster, reign: u64) -> Result<(), ClusterError> {
         let [first, later] = CHECKPOINT_TIMEOUTS.map(|count| count * cluster.election_timeout);
         match self.checkpoint.filter(|(scheduled_in, _)| *scheduled_in == reign) {
             None => self.checkpoint = Some((reign, Instant::now() + first)),
-            Some((_, due)) if Instant::now() >= due && cluster.helm.level() >= CHECKPOINTS_LEVEL => {
+            Some((_, due)) if Instant::now() >= due && cluster.applier.level() >= CHECKPOINTS_LEVEL => {
                 let scan = Duration::from_secs(cluster.engine().snapshot_bytes() / SCAN_BYTES_PER_SECOND);
                 self.checkpoint = Some((reign, Instant::now() + later.max(scan)));
                 // A full disk keeps its last space for deletes.
                 if !cluster.log.is_full() {
-                    cluster.decide(Note::Checkpoint).await?;
+                    cluster.commit_control_entry(ControlEntry::Checkpoint).await?;
                 }
             }
             Some(_) => {}

@@ -10,7 +10,7 @@ use kvd_types::Now;
 use tokio::sync::{Notify, watch};
 
 use crate::clock::{Grant, LeaderClock};
-use crate::note::Members;
+use crate::control::Members;
 use crate::peer_clocks::Clocks;
 
 pub(crate) struct Timekeeper {

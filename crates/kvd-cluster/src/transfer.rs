@@ -5,12 +5,12 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use kvd_journal::{Arriving, Snapshot, Snapshots};
+use kvd_journal::{IncomingSnapshot, Snapshot, Snapshots};
 
-use crate::note::{At, Known, Peer};
+use crate::control::{ClusterMetadata, LogPosition, Peer};
 use crate::offload::offload;
 use crate::peers::{Kind, Peers};
-use crate::wire::{Answered, FilePart, Part, Question};
+use crate::wire::{FilePart, Part, PeerRequest, ResponseBody};
 
 /// The size of the first part, and of every part from an older member.
 const PART_BYTES_MIN: u64 = 256 << 10;
@@ -33,7 +33,7 @@ pub(crate) async fn download(
     first: FilePart,
     snapshots: &Snapshots,
     after_part: impl Fn(),
-) -> io::Result<Arriving> {
+) -> io::Result<IncomingSnapshot> {
     let mut arriving = offload(|| snapshots.receive()).map_err(io::Error::other)?;
     let (mut part, mut offset, mut size) = (first, 0, PART_BYTES_MIN);
     loop {
@@ -69,9 +69,9 @@ fn next_size(size: u64, took: Duration) -> u64 {
 }
 
 async fn request(peers: &Peers, from: (u64, &Peer), part: Part) -> io::Result<FilePart> {
-    match peers.ask(from, Kind::Snapshot, &Question::Part(part), PART_TIMEOUT).await? {
-        Answered::Part(part) => Ok(part),
-        other => Err(other.refused()),
+    match peers.request(from, Kind::Snapshot, &PeerRequest::Part(part), PART_TIMEOUT).await? {
+        ResponseBody::Part(part) => Ok(part),
+        other => Err(other.into_error()),
     }
 }
 
@@ -100,8 +100,8 @@ impl Uploads {
             }
         };
         let shared = snapshot.shared().ok_or_else(|| io::Error::other("the snapshot does not belong to a cluster"))?;
-        let Known { term, term_ends, .. } = Known::from_bytes(&shared.note)?;
-        let (at, file_bytes) = (At { term, index: snapshot.revision().0 }, snapshot.file_bytes());
+        let ClusterMetadata { term, term_ends, .. } = ClusterMetadata::from_bytes(&shared.note)?;
+        let (at, file_bytes) = (LogPosition { term, index: snapshot.revision().0 }, snapshot.file_bytes());
         let file_bytes = file_bytes.map_err(io::Error::other)?;
         let size = bytes.unwrap_or(PART_BYTES_MIN).min(PART_BYTES_MAX);
         let mut bytes = vec![0; file_bytes.saturating_sub(offset).min(size) as usize];

@@ -1,4 +1,4 @@
-//! The type configuration for openraft. These types are never sent or stored; `note` defines the serialized forms.
+//! The type configuration for openraft. These types are never sent or stored; `control` defines the serialized forms.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,8 +8,8 @@ use openraft::EntryPayload;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf};
 
+use crate::control::Peer;
 use crate::machine::Machine;
-use crate::note::Peer;
 
 openraft::declare_raft_types!(
     /// kvd's openraft type configuration.
@@ -50,7 +50,7 @@ impl Proposal {
         Proposal { encoded, room: Arc::new(Mutex::new(room)) }
     }
 
-    pub(crate) fn take_room(&self) -> Option<Reservation> {
+    pub(crate) fn take_reservation(&self) -> Option<Reservation> {
         self.room.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }

@@ -8,34 +8,34 @@ use kvd_journal::Encoded;
 use minicbor::{Decode, Encode};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
 
+use crate::control::{LogPosition, Peer, Tokens, WireVote};
 use crate::entry::{from_encoded, to_log};
 use crate::health::Health;
-use crate::note::{At, Ballot, Peer, Tokens};
 use crate::types::{Entry, LogId, Types};
 
 /// A request to another member.
 #[derive(Encode, Decode)]
-pub(crate) enum Question {
+pub(crate) enum PeerRequest {
     #[n(0)]
     Append(#[n(0)] Append),
     #[n(1)]
     Vote(#[n(0)] Candidate),
     /// A Raft pre-vote request, which asks whether a vote would be granted.
     #[n(2)]
-    WouldVote(#[n(0)] Candidate),
+    PreVote(#[n(0)] Candidate),
     #[n(3)]
-    Lead(#[n(0)] Transfer),
+    TransferLeadership(#[n(0)] Transfer),
     /// Asks a follower to download the latest snapshot, unless it has applied the given entry, because the entries it
     /// needs were purged. The address is the leader's, which may have joined while the follower was down. Older
     /// versions send only the vote.
     #[n(4)]
-    Fetch(#[n(0)] Ballot, #[n(1)] Option<At>, #[n(2)] Option<Peer>),
+    Fetch(#[n(0)] WireVote, #[n(1)] Option<LogPosition>, #[n(2)] Option<Peer>),
     /// Requests a part of a snapshot file.
     #[n(5)]
     Part(#[n(0)] Part),
     /// Requests an ID for a joining member.
     #[n(6)]
-    Name,
+    AllocateId,
     /// Asks the leader to add the sender, which has a snapshot and is accepting requests.
     #[n(7)]
     Enter(#[n(0)] Enter),
@@ -47,7 +47,7 @@ pub(crate) enum Question {
     Word,
     /// Requests the leader's read index.
     #[n(10)]
-    Newest(#[n(0)] Word),
+    ReadIndex(#[n(0)] TermReport),
     /// The health of the group, as its leader sees it.
     #[n(12)]
     Health,
@@ -88,7 +88,7 @@ pub(crate) struct Checksum {
 
 /// The latest term in which a member has voted.
 #[derive(Clone, Copy, Encode, Decode)]
-pub(crate) struct Word {
+pub(crate) struct TermReport {
     #[n(0)]
     pub(crate) member: u64,
     #[n(1)]
@@ -97,7 +97,7 @@ pub(crate) struct Word {
 
 /// The read index: the state that is visible to readers on the leader.
 #[derive(Encode, Decode)]
-pub(crate) struct Newest {
+pub(crate) struct ReadIndex {
     #[n(0)]
     pub(crate) revision: u64,
     /// The time that the leader's readers use for expiry, in ms since the Unix epoch.
@@ -124,14 +124,14 @@ pub(crate) struct Enter {
 #[derive(Encode, Decode)]
 pub(crate) struct Append {
     #[n(0)]
-    vote: Ballot,
+    vote: WireVote,
     /// The entry that precedes `entries` in the leader's log.
     #[n(1)]
-    before: Option<At>,
+    before: Option<LogPosition>,
     #[n(2)]
-    committed: Option<At>,
+    committed: Option<LogPosition>,
     #[n(3)]
-    entries: Vec<Sent>,
+    entries: Vec<WireEntry>,
     /// True if the leader does not take the response as proof that entries are on disk. Older versions omit it.
     #[n(4)]
     pub(crate) is_heartbeat: Option<bool>,
@@ -141,9 +141,9 @@ pub(crate) struct Append {
 }
 
 #[derive(Encode, Decode)]
-struct Sent {
+struct WireEntry {
     #[n(0)]
-    at: At,
+    at: LogPosition,
     #[cbor(n(1), with = "minicbor::bytes")]
     bytes: Vec<u8>,
 }
@@ -151,9 +151,9 @@ struct Sent {
 #[derive(Encode, Decode)]
 pub(crate) struct Candidate {
     #[n(0)]
-    vote: Ballot,
+    vote: WireVote,
     #[n(1)]
-    last: Option<At>,
+    last: Option<LogPosition>,
     /// Whether the election is part of a leadership transfer.
     #[n(2)]
     is_asked_for: bool,
@@ -162,11 +162,11 @@ pub(crate) struct Candidate {
 #[derive(Encode, Decode)]
 pub(crate) struct Transfer {
     #[n(0)]
-    from: Ballot,
+    from: WireVote,
     #[n(1)]
     to: u64,
     #[n(2)]
-    last: Option<At>,
+    last: Option<LogPosition>,
 }
 
 /// A request for a range of a snapshot file.
@@ -184,14 +184,14 @@ pub(crate) struct Part {
 
 /// A response, with the responder's ID, system clock, feature level and status.
 #[derive(Encode, Decode)]
-pub(crate) struct Answer {
+pub(crate) struct PeerResponse {
     #[n(0)]
     pub(crate) member: u64,
     #[n(1)]
     pub(crate) wall_ms: u64,
     #[n(2)]
-    pub(crate) what: Answered,
-    /// The responder's feature level (see [`LEVEL`](crate::note::LEVEL)). 0 from the earliest version.
+    pub(crate) what: ResponseBody,
+    /// The responder's feature level (see [`LEVEL`](crate::control::LEVEL)). 0 from the earliest version.
     #[n(3)]
     #[cbor(default)]
     pub(crate) level: u32,
@@ -200,18 +200,18 @@ pub(crate) struct Answer {
 }
 
 #[derive(Encode, Decode)]
-pub(crate) enum Answered {
+pub(crate) enum ResponseBody {
     #[n(0)]
     Done,
     /// Only the entries up to this one were appended.
     #[n(1)]
-    DoneUpTo(#[n(0)] Option<At>),
+    DoneUpTo(#[n(0)] Option<LogPosition>),
     /// The follower's log does not contain the entry that precedes the new entries.
     #[n(2)]
     Conflict,
     /// The responder has a higher vote: another member is the leader or a candidate.
     #[n(3)]
-    Higher(#[n(0)] Ballot),
+    HigherVote(#[n(0)] WireVote),
     #[n(4)]
     Voted(#[n(0)] Voted),
     #[n(5)]
@@ -220,10 +220,10 @@ pub(crate) enum Answered {
     #[n(6)]
     Refused(#[n(0)] String),
     #[n(7)]
-    Named(#[n(0)] Named),
+    Named(#[n(0)] AllocatedId),
     /// A redirect to the leader at this address.
     #[n(8)]
-    Elsewhere(#[n(0)] Peer),
+    Redirect(#[n(0)] Peer),
     /// The requester has been removed from the cluster.
     #[n(9)]
     Removed,
@@ -231,17 +231,17 @@ pub(crate) enum Answered {
     #[n(10)]
     Word(#[n(0)] u64),
     #[n(11)]
-    Newest(#[n(0)] Newest),
+    ReadIndex(#[n(0)] ReadIndex),
     /// The responder is not the leader, or not yet.
     #[n(12)]
-    NotLeading,
+    NotLeader,
     /// `None` if the member is not the leader.
     #[n(13)]
     Health(#[n(0)] Option<Health>),
 }
 
 #[derive(Encode, Decode)]
-pub(crate) struct Named {
+pub(crate) struct AllocatedId {
     #[n(0)]
     pub(crate) id: u64,
     #[n(1)]
@@ -251,18 +251,18 @@ pub(crate) struct Named {
 #[derive(Encode, Decode)]
 pub(crate) struct Voted {
     #[n(0)]
-    vote: Ballot,
+    vote: WireVote,
     #[n(1)]
     is_granted: bool,
     #[n(2)]
-    last: Option<At>,
+    last: Option<LogPosition>,
 }
 
 #[derive(Encode, Decode)]
 pub(crate) struct FilePart {
     /// The snapshot's last entry.
     #[n(0)]
-    pub(crate) at: At,
+    pub(crate) at: LogPosition,
     /// The size of the entire file.
     #[n(1)]
     pub(crate) file_bytes: u64,
@@ -270,26 +270,29 @@ pub(crate) struct FilePart {
     pub(crate) bytes: Vec<u8>,
     /// In the first part, the snapshot's `Known::term_ends`.
     #[n(3)]
-    pub(crate) term_ends: Option<Vec<At>>,
+    pub(crate) term_ends: Option<Vec<LogPosition>>,
 }
 
-fn at(id: Option<&LogId>) -> Option<At> {
-    id.map(At::from)
+fn at(id: Option<&LogId>) -> Option<LogPosition> {
+    id.map(LogPosition::from)
 }
 
-impl Question {
+impl PeerRequest {
     /// Returns the size of the entries that the request carries.
     pub(crate) fn payload_bytes(&self) -> usize {
-        if let Question::Append(append) = self { append.bytes() } else { 0 }
+        if let PeerRequest::Append(append) = self { append.bytes() } else { 0 }
     }
 }
 
 impl Append {
     /// Builds the request, capping the commit index at `shown`, the last entry that is visible on the leader.
-    pub(crate) fn new(request: &AppendEntriesRequest<Types>, shown: At) -> Append {
-        let sent = |entry: &Entry| Sent { at: At::from(&entry.log_id), bytes: to_log(entry).encoded.to_bytes().into() };
+    pub(crate) fn new(request: &AppendEntriesRequest<Types>, shown: LogPosition) -> Append {
+        let sent = |entry: &Entry| WireEntry {
+            at: LogPosition::from(&entry.log_id),
+            bytes: to_log(entry).encoded.to_bytes().into(),
+        };
         Append {
-            vote: Ballot::from(&request.vote),
+            vote: WireVote::from(&request.vote),
             before: at(request.prev_log_id.as_ref()),
             committed: at(request.leader_commit.as_ref())
                 .map(|committed| if committed.index < shown.index { committed } else { shown }),
@@ -306,7 +309,7 @@ impl Append {
 
     /// Decodes the entries. Fails if one is damaged or needs a newer version.
     pub(crate) fn into_request(self) -> io::Result<AppendEntriesRequest<Types>> {
-        let entry = |Sent { at, bytes }: Sent| {
+        let entry = |WireEntry { at, bytes }: WireEntry| {
             let told = |what| io::Error::new(io::ErrorKind::InvalidData, format!("entry {}: {what}", at.index));
             from_encoded(at, Encoded::parse(&Bytes::from(bytes)).map_err(told)?)
         };
@@ -322,7 +325,7 @@ impl Append {
 impl Candidate {
     pub(crate) fn new(request: &VoteRequest<Types>) -> Candidate {
         let VoteRequest { vote, last_log_id, leadership_transfer } = request;
-        Candidate { vote: Ballot::from(vote), last: at(last_log_id.as_ref()), is_asked_for: *leadership_transfer }
+        Candidate { vote: WireVote::from(vote), last: at(last_log_id.as_ref()), is_asked_for: *leadership_transfer }
     }
 
     /// Returns the candidate's member ID.
@@ -345,7 +348,7 @@ impl Candidate {
 impl Transfer {
     pub(crate) fn new(request: &TransferLeaderRequest<Types>) -> Transfer {
         let (from, to, last) = (request.from_leader(), request.to_node_id(), request.last_log_id());
-        Transfer { from: Ballot::from(from), to: *to, last: at(last) }
+        Transfer { from: WireVote::from(from), to: *to, last: at(last) }
     }
 
     pub(crate) fn into_request(self) -> TransferLeaderRequest<Types> {
@@ -353,50 +356,50 @@ impl Transfer {
     }
 }
 
-impl From<AppendEntriesResponse<Types>> for Answered {
-    fn from(response: AppendEntriesResponse<Types>) -> Answered {
+impl From<AppendEntriesResponse<Types>> for ResponseBody {
+    fn from(response: AppendEntriesResponse<Types>) -> ResponseBody {
         match response {
-            AppendEntriesResponse::Success => Answered::Done,
-            AppendEntriesResponse::PartialSuccess(last) => Answered::DoneUpTo(at(last.as_ref())),
-            AppendEntriesResponse::Conflict => Answered::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Answered::Higher(Ballot::from(&vote)),
+            AppendEntriesResponse::Success => ResponseBody::Done,
+            AppendEntriesResponse::PartialSuccess(last) => ResponseBody::DoneUpTo(at(last.as_ref())),
+            AppendEntriesResponse::Conflict => ResponseBody::Conflict,
+            AppendEntriesResponse::HigherVote(vote) => ResponseBody::HigherVote(WireVote::from(&vote)),
         }
     }
 }
 
-impl From<VoteResponse<Types>> for Answered {
-    fn from(VoteResponse { vote, vote_granted, last_log_id }: VoteResponse<Types>) -> Answered {
+impl From<VoteResponse<Types>> for ResponseBody {
+    fn from(VoteResponse { vote, vote_granted, last_log_id }: VoteResponse<Types>) -> ResponseBody {
         let last = at(last_log_id.as_ref());
-        Answered::Voted(Voted { vote: Ballot::from(&vote), is_granted: vote_granted, last })
+        ResponseBody::Voted(Voted { vote: WireVote::from(&vote), is_granted: vote_granted, last })
     }
 }
 
-impl Answered {
+impl ResponseBody {
     /// Converts to an AppendEntries response. Fails on an error or on any other type of response.
     pub(crate) fn into_appended(self) -> io::Result<AppendEntriesResponse<Types>> {
         Ok(match self {
-            Answered::Done => AppendEntriesResponse::Success,
-            Answered::DoneUpTo(last) => AppendEntriesResponse::PartialSuccess(last.map(LogId::from)),
-            Answered::Conflict => AppendEntriesResponse::Conflict,
-            Answered::Higher(vote) => AppendEntriesResponse::HigherVote(vote.into()),
-            other => return Err(other.refused()),
+            ResponseBody::Done => AppendEntriesResponse::Success,
+            ResponseBody::DoneUpTo(last) => AppendEntriesResponse::PartialSuccess(last.map(LogId::from)),
+            ResponseBody::Conflict => AppendEntriesResponse::Conflict,
+            ResponseBody::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+            other => return Err(other.into_error()),
         })
     }
 
     /// Converts to a vote response. Fails on an error or on any other type of response.
     pub(crate) fn into_voted(self) -> io::Result<VoteResponse<Types>> {
         match self {
-            Answered::Voted(Voted { vote, is_granted, last }) => {
+            ResponseBody::Voted(Voted { vote, is_granted, last }) => {
                 Ok(VoteResponse { vote: vote.into(), vote_granted: is_granted, last_log_id: last.map(LogId::from) })
             }
-            other => Err(other.refused()),
+            other => Err(other.into_error()),
         }
     }
 
     /// Converts an error response, or a response of an unexpected type, into an error.
-    pub(crate) fn refused(self) -> io::Error {
+    pub(crate) fn into_error(self) -> io::Error {
         match self {
-            Answered::Refused(why) => io::Error::other(why),
+            ResponseBody::Refused(why) => io::Error::other(why),
             _ => io::Error::new(io::ErrorKind::InvalidData, "a member sent an unexpected type of response"),
         }
     }

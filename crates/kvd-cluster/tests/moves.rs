@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use kvd_cluster::{About, Held, LeaderStep, OwnStep, leader_step, own_step};
+use kvd_cluster::{LeaderStep, MemberInfo, OwnStep, ReplicaStatus, leader_step, own_step};
 
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -69,7 +69,7 @@ impl State {
     }
 
     fn is_safe(&self) -> bool {
-        let voters = || self.members.iter().filter(|(_, (_, votes))| *votes);
+        let voters = || self.members.iter().filter(|(_, (_, is_voter))| *is_voter);
         voters().count() >= 3 && voters().all(|(id, (node, _))| self.replicas[*node].is_some_and(|one| one.id == *id))
     }
 
@@ -113,13 +113,13 @@ impl State {
             }
         }
         let wanted = LAYOUTS[self.layouts[self.members[&self.leader].0]];
-        let about = |(&id, &(node, votes)): (&u64, &(usize, bool))| About {
+        let about = |(&id, &(node, is_voter)): (&u64, &(usize, bool))| MemberInfo {
             id,
             address: NODES[node].to_owned(),
-            leads: id == self.leader,
-            votes: votes || mistake == Mistake::RemovesAtOnce,
+            is_leader: id == self.leader,
+            is_voter: is_voter || mistake == Mistake::RemovesAtOnce,
             behind: Some(0),
-            heard: self.runs(id, node).then_some(Duration::ZERO),
+            last_contact: self.runs(id, node).then_some(Duration::ZERO),
             clock_ahead_ms: None,
             has_problem: false,
         };
@@ -127,7 +127,7 @@ impl State {
             true
         }) {
             Some(LeaderStep::Remove(id)) => step(&|state| _ = state.members.remove(&id)),
-            Some(LeaderStep::HandOver(id)) => step(&|state| state.leader = id),
+            Some(LeaderStep::TransferLeadership(id)) => step(&|state| state.leader = id),
             None => {}
         }
         next
@@ -152,12 +152,12 @@ impl State {
             Phase::Closed => return set(Some(Replica { phase: Phase::Open, ..replica })),
             Phase::AskedAgain => return set(None),
         }
-        if let Some(votes) = listed {
+        if let Some(is_voter) = listed {
             set(Some(Replica { votes, ..replica }));
         }
         // The report is new, or of before the replica has entered.
         for reported in [listed, None] {
-            match own_step(is_wanted, Some(Held { votes: replica.votes, listed: reported })) {
+            match own_step(is_wanted, Some(ReplicaStatus { votes: replica.votes, listed: reported })) {
                 Some(OwnStep::Enter) if self.entering.iter().all(|one| one.1 != node) => {
                     step(&|state| _ = state.entering.insert((replica.id, node)));
                 }

@@ -26,7 +26,7 @@ impl Engine {
     pub fn cursor_in(&self, worker: &mut Worker, database: Database, next_hash: u64) -> Cursor {
         let store = self.store(worker);
         let is_keyed = store.index_of(database).is_keyed(Newest, &worker.reader.pin());
-        Cursor { epoch: store.walks(database), next_hash, is_keyed }
+        Cursor { epoch: store.scan_order_id(database), next_hash, is_keyed }
     }
 
     /// Returns whether a list that continues at `cursor` would include `key`.
@@ -75,21 +75,21 @@ impl Engine {
 
     /// Advances the store's monotonic time, in milliseconds. The time never goes backward and only changes on a tick.
     pub fn tick(&self, elapsed_ms: u64) {
-        self.0.sequence.tick(|before| Now { elapsed_ms, ..before });
+        self.0.sequencer.tick(|before| Now { elapsed_ms, ..before });
     }
 
     /// Updates the monotonic time and the system clock offset from one reading of both clocks. Stale readings are
     /// ignored.
     pub fn tick_to(&self, now: Now) {
-        if self.0.sequence.clocks.is_behind(now) {
-            self.0.sequence.tick(|_| now);
+        if self.0.sequencer.clocks.is_behind(now) {
+            self.0.sequencer.tick(|_| now);
         }
     }
 
     /// Returns whether the disk holds TTLs written before the system clock was changed. No further sync is reported
     /// until a snapshot corrects them.
     pub fn has_outdated_times(&self) -> bool {
-        self.0.sequence.clocks.are_outdated()
+        self.0.sequencer.clocks.are_outdated()
     }
 
     /// Returns whether any key was ever given an expiry. If not, frequent ticks are unnecessary.
@@ -123,23 +123,23 @@ impl Engine {
     /// Seals the current commit group and returns its last revision and its batches in order. Only the consumer of the
     /// commit queue may call this.
     pub fn seal(&self) -> (Revision, Vec<Batch>) {
-        let (sealed, batches) = self.0.sequence.seal(&mut Queue::default());
-        self.0.sequence.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
+        let (sealed, batches) = self.0.sequencer.seal(&mut Queue::default());
+        self.0.sequencer.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
         (sealed, batches)
     }
 
     /// Reports that the sealed commits up to `revision` are durable, and makes them visible. Only the consumer of the
     /// commit queue may call this.
     pub fn make_visible(&self, revision: Revision) {
-        self.0.sequence.make_visible(revision);
-        self.0.waiting.wake(&self.0.sequence, Halt::None);
+        self.0.sequencer.make_visible(revision);
+        self.0.waiting.wake(&self.0.sequencer, Halt::None);
     }
 
     /// Returns the operation counters and the sizes of the store. The data sizes all belong to one revision.
     pub fn stats(&self) -> Stats {
         // Read the counters first, so that the sizes include every counted operation.
         let (operations, rekeyed) = (self.0.registry.sum(), self.0.indexes().map(Index::rekeyed).sum());
-        let seq = self.0.sequence.enter();
+        let seq = self.0.sequencer.enter();
         let ((mut totals, revision), databases) = (seq.totals(), seq.databases());
         drop(seq);
         let (mut reader, _trash) = self.0.collector.join();
@@ -147,7 +147,7 @@ impl Engine {
         totals.index_bytes = self.0.index_bytes(&guard);
         totals.history_bytes = self.0.held_bytes(&guard);
         totals.retired_bytes = self.0.collector.retired_bytes();
-        totals.queue_bytes = self.0.sequence.queue_bytes();
+        totals.queue_bytes = self.0.sequencer.queue_bytes();
         totals.frequency_bytes = self.0.eviction.bytes();
         totals.buffer_bytes = self.0.buffers.bytes();
         totals.watch_bytes = self.0.changes.bytes();
@@ -159,7 +159,7 @@ impl Engine {
             revision,
             rekeyed,
             watching: self.0.changes.watching(),
-            listed: self.0.remainders.looks(),
+            listed: self.0.remainders.examined(),
         }
     }
 
@@ -205,17 +205,17 @@ impl Engine {
 
     /// Returns the store's time as of the last tick.
     pub fn now(&self) -> Now {
-        self.0.sequence.now()
+        self.0.sequencer.now()
     }
 
     /// Returns the time against which reads check expiry. It lags behind `now` while commits wait for fsync.
     pub fn readers_now(&self) -> Now {
-        self.0.sequence.clocks.readers()
+        self.0.sequencer.clocks.readers()
     }
 
     /// Returns the newest revision that readers see.
     pub fn revision(&self) -> Revision {
-        self.0.sequence.visible()
+        self.0.sequencer.visible()
     }
 
     /// Closes the store. Commits in flight finish, and later ones fail with [`Error::Closed`].
@@ -223,6 +223,6 @@ impl Engine {
         // Release: pairs with the load in `check_open`.
         self.0.closed.store(true, Ordering::Release);
         // Commits check `closed` under the sequencer lock, so none can succeed after this thread has taken that lock.
-        drop(self.0.sequence.enter());
+        drop(self.0.sequencer.enter());
     }
 }

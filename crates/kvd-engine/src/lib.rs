@@ -84,7 +84,7 @@
 //! |---|---|---|---|
 //! | [`Transaction`](kvd_types::Transaction) | The newest versions, locked | Buffered, one commit | Never |
 //! | [`Update`] | One revision | Buffered, one commit | If data in a response has changed |
-//! | [`Attempt`] | The newest versions, or a pinned revision | Buffered, one commit | If a key that it read has changed |
+//! | [`OptimisticTxn`] | The newest versions, or a pinned revision | Buffered, one commit | If a key that it read has changed |
 //! | [`View`] | One revision | None | Never |
 //!
 //! The first three share the code that executes commands (`overlay`).
@@ -151,10 +151,10 @@ mod config;
 mod databases;
 mod durability;
 mod engine;
+mod failpoints;
 mod index;
 mod large_commit;
 mod memory;
-mod planted;
 mod prefetch;
 mod rehash;
 mod stats;
@@ -165,11 +165,11 @@ mod txn;
 pub use awaited::{Awaited, Waiter};
 pub use command::read::Found;
 pub use commit::apply::NotApplied;
-pub use commit::change_feed::{Change, NotKept};
+pub use commit::change_feed::{Change, NotRetained};
 pub use commit::position::Position;
 pub use commit::queue::Batch;
 pub use commit::sequencer::Visibility;
-pub use commit::visibility::Reached;
+pub use commit::visibility::VisibilityFuture;
 pub use commit::watch::Watch;
 pub use config::Config;
 pub use durability::flusher::{Durability, Flushed};
@@ -178,18 +178,18 @@ pub use durability::pause::Pause;
 pub use durability::recover::Loading;
 pub use durability::replicated_log::ReplicatedLog;
 pub use durability::schedule::Schedule;
-pub use durability::snapshot::{SnapshotRun, Snapshotted};
-pub use kvd_journal::Place;
+pub use durability::snapshot::{SnapshotResult, SnapshotRun};
+pub use kvd_journal::EffectCursor;
 pub use memory::buffers::Buffers;
 pub use memory::policy::MemoryPolicy;
-pub use stats::{DatabaseTotals, Operations, Stats, Totals, Watching};
+pub use stats::{DatabaseTotals, Operations, Stats, Totals, WatchStats};
 pub use store::{Engine, Worker};
-pub use txn::batch_transaction::fill_in;
+pub use txn::batch_transaction::fill_in_revision;
 pub use txn::interactive::{Update, View};
-pub use txn::optimistic::{Abort, Attempt, Draft, Given, Scope};
+pub use txn::optimistic::{Abort, OptimisticTxn, Scope, SuppliedKeys, WriteSet};
 
 #[cfg(any(kvd_loom, kvd_shuttle, feature = "planted"))]
-pub use planted::{Bug, plant};
+pub use failpoints::{Fault, inject};
 
 /// The length in bytes from which the store shares a value with its writer instead of copying it.
 pub const SHARED_BYTES: usize = index::SHARED_BYTES;

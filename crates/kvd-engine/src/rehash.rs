@@ -15,7 +15,7 @@ pub(crate) fn move_some(store: &Store, worker: &mut Worker, buckets: usize) -> b
 /// Finishes the rehash of the root at `horizon`, for a scan that needs all keys in one hash order.
 pub(crate) fn move_all_at(store: &Store, worker: &mut Worker, database: Database, horizon: impl Horizon) {
     while move_some_at(store, worker, database, horizon, 256) {
-        worker.trash.tidy();
+        worker.trash.submit_if_full();
     }
 }
 

@@ -17,7 +17,7 @@ pub struct Stats {
     pub databases: [DatabaseTotals; Database::COUNT],
     /// The revision of the newest commit.
     pub revision: Revision,
-    pub watching: Watching,
+    pub watching: WatchStats,
     /// The number of rehashes started because of hash flooding.
     pub rekeyed: u64,
     /// The number of keys scanned for sorted lists.
@@ -26,7 +26,7 @@ pub struct Stats {
 
 /// Statistics about watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Watching {
+pub struct WatchStats {
     pub watches: u64,
     /// The number of watches that have failed since startup because they fell too far behind.
     pub lagged: u64,

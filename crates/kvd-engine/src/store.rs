@@ -2,27 +2,27 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic};
 
-use kvd_journal::{ENTRY_BYTES, Space};
+use kvd_journal::{ENTRY_BYTES, EncodeBuffer};
 use kvd_types::{Database, Databases, Epoch, Error, Key, Limits, Now, Revision};
 
 use crate::awaited::Awaited;
+use crate::command::list_cache::ListCache;
 use crate::command::moment::Moment;
-use crate::command::remainders::Remainders;
 use crate::commit::change_feed::ChangeFeed;
 use crate::commit::history_range::History;
 use crate::commit::position::Position;
 use crate::commit::queue::Mark;
-use crate::commit::sequencer::{CommitOrder, PINS_AT_FIRST};
+use crate::commit::sequencer::{INITIAL_PINS, Sequencer};
 use crate::commit::waiting::Waiting;
 use crate::config::Config;
 use crate::databases::InUse;
 use crate::durability::journal::Journal;
-use crate::index::{Depth, Hashed, Index, ReadPoints, Shape};
+use crate::index::{Hashed, HistoryLimits, Index, ReadPoints, Shape};
 use crate::memory::access_log::AccessLog;
 use crate::memory::buffers::Buffers;
 use crate::memory::policy::Eviction;
 use crate::memory::reclaim::{Collector, Guard, Reader, Trash};
-use crate::memory::unsettled::Settling;
+use crate::memory::unsettled::GcQueue;
 use crate::stats::{Counters, Registry};
 use crate::sync::{AtomicBool, Ordering};
 
@@ -37,9 +37,9 @@ pub struct Engine(pub(crate) Arc<Store>);
 pub(crate) struct Store {
     indexes: [Index; Database::COUNT],
     pub(crate) in_use: InUse,
-    pub(crate) sequence: CommitOrder,
+    pub(crate) sequencer: Sequencer,
     pub(crate) collector: Arc<Collector>,
-    pub(crate) settling: Settling,
+    pub(crate) settling: GcQueue,
     pub(crate) history: History,
     pub(crate) epoch: Epoch,
     pub(crate) limits: Limits,
@@ -56,7 +56,7 @@ pub(crate) struct Store {
     pub(crate) memory_max: MemoryMax,
     pub(crate) eviction: Eviction,
     /// Key names that sorted lists have found and cached for later pages.
-    pub(crate) remainders: Remainders,
+    pub(crate) remainders: ListCache,
     /// Memory outside the store that counts toward its limit.
     pub(crate) buffers: Buffers,
     /// The bytes held by open read-write transactions. The atomic is not replaced under a model checker, because it
@@ -87,7 +87,7 @@ pub struct Worker {
     pub(crate) reader: Reader,
     pub(crate) trash: Trash,
     /// The buffer in which this worker's commits are encoded.
-    pub(crate) space: Space,
+    pub(crate) space: EncodeBuffer,
     /// A reusable buffer for read points, which avoids allocating under the sequencer lock.
     pub(crate) points: ReadPoints,
     /// The position that the response to the last command must wait for.
@@ -156,7 +156,7 @@ impl Worker {
     }
 
     /// Makes this worker's full scans fail with [`Error::Abandoned`] soon after the waiter is dropped.
-    pub fn walk_while(&mut self, awaited: Awaited) {
+    pub fn scan_while(&mut self, awaited: Awaited) {
         self.awaited = Some(awaited);
     }
 
@@ -177,7 +177,7 @@ impl Engine {
         let engine = Engine::with(config, Some(keys));
         // There are no readers during recovery. Treat everything as visible, so that versions beyond the history limit
         // are pruned.
-        engine.0.sequence.resume(Revision(u64::MAX), Now::default());
+        engine.0.sequencer.resume(Revision(u64::MAX), Now::default());
         engine
     }
 
@@ -191,9 +191,9 @@ impl Engine {
         Engine(Arc::new(Store {
             indexes,
             in_use: InUse::default(),
-            sequence: CommitOrder::new(config.visibility, config.history, config.transactions_max, config.journal),
+            sequencer: Sequencer::new(config.visibility, config.history, config.transactions_max, config.journal),
             collector: Collector::new(),
-            settling: Settling::default(),
+            settling: GcQueue::default(),
             history: History::new(config.history > 0 && config.history_loaded, config.history_deleted_max),
             epoch: config.epoch,
             update_keys_max: config.update_keys_max.min(config.limits.batch_items_max),
@@ -204,7 +204,7 @@ impl Engine {
             watch_bytes: config.watch_bytes,
             memory_max: MemoryMax::new(config.memory_bytes_max),
             eviction: Eviction::new(config.memory_policy),
-            remainders: Remainders::new(config.buffers.clone()),
+            remainders: ListCache::new(config.buffers.clone()),
             buffers: config.buffers,
             transactions_bytes: atomic::AtomicU64::new(0),
             attempts_bytes: atomic::AtomicU64::new(0),
@@ -221,8 +221,8 @@ impl Engine {
     pub fn worker(&self) -> Worker {
         let (reader, trash) = self.0.collector.join();
         let (counters, uses) = (self.0.registry.counters(), self.0.eviction.join());
-        let points = ReadPoints { points: Vec::with_capacity(PINS_AT_FIRST + 2), ..ReadPoints::default() };
-        let (store, space, position) = (Arc::clone(&self.0), Space::default(), Position::NONE);
+        let points = ReadPoints { points: Vec::with_capacity(INITIAL_PINS + 2), ..ReadPoints::default() };
+        let (store, space, position) = (Arc::clone(&self.0), EncodeBuffer::default(), Position::NONE);
         let (request_bytes, is_applying, awaited) = (0, false, None);
         Worker {
             store,
@@ -305,7 +305,7 @@ impl Store {
     }
 
     /// Returns the ID of a database's scan order, which cursors carry. It differs between databases, stores and runs.
-    pub(crate) fn walks(&self, database: Database) -> Epoch {
+    pub(crate) fn scan_order_id(&self, database: Database) -> Epoch {
         Epoch(self.epoch.0 ^ self.index_of(database).hash(b"").fast() as u32)
     }
 
@@ -346,21 +346,21 @@ impl Store {
         // Release: pairs with the load in `check_writable`.
         self.failed.store(true, Ordering::Release);
         // This takes the sequencer lock, so every later commit sees the flag.
-        self.sequence.free_readers();
+        self.sequencer.detach_reader_time();
     }
 
     /// Returns the current limits on per-key history.
-    pub(crate) fn depth(&self) -> Depth {
-        self.sequence.depth()
+    pub(crate) fn depth(&self) -> HistoryLimits {
+        self.sequencer.depth()
     }
 
     pub(crate) fn keeps_history(&self) -> bool {
-        self.sequence.keeps_history()
+        self.sequencer.keeps_history()
     }
 
     /// Estimates the size of a snapshot in bytes, including older versions if history is on.
     pub(crate) fn snapshot_bytes(&self) -> u64 {
-        let totals = self.sequence.enter().totals().0;
+        let totals = self.sequencer.enter().totals().0;
         let newest = totals.key_bytes + totals.value_bytes + totals.keys * ENTRY_BYTES;
         if !self.keeps_history() {
             return newest;
@@ -380,7 +380,7 @@ impl Store {
 
     /// Converts a monotonic time to system time. Times in the past are treated as the store's current time.
     pub(crate) fn wall_ms(&self, elapsed_ms: u64) -> u64 {
-        let now = self.sequence.now();
+        let now = self.sequencer.now();
         Now { elapsed_ms: now.elapsed_ms.max(elapsed_ms), ..now }.wall_ms()
     }
 

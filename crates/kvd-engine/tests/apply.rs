@@ -43,7 +43,7 @@ fn follow(watch: &mut Watch, to: &Engine, worker: &mut Worker, mut applied: impl
         for commit in commits {
             to.apply(worker, commit.revision(), &commit.effects()).unwrap();
             applied(worker, commit.revision());
-            watch.saw(commit.revision());
+            watch.advance_past(commit.revision());
         }
     }
     false

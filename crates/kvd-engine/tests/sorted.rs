@@ -320,7 +320,7 @@ fn a_walk_that_nobody_waits_for_ends() {
     let (engine, buffers) = filled(Config::default(), KEYS);
     let mut worker = engine.worker();
     let waiter = Waiter::default();
-    worker.walk_while(waiter.awaited());
+    worker.scan_while(waiter.awaited());
     page(&engine, &mut worker, all(10));
     let before = engine.stats().listed;
     drop(waiter);

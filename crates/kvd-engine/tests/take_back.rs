@@ -84,7 +84,7 @@ fn taken_back(seed: u64) {
             one.maintain(&mut worker);
         }
     }
-    one.take_back(&mut worker, &lost);
+    one.discard_uncommitted(&mut worker, &lost);
     assert_eq!(everything(&one, &mut worker), follow(&[]), "seed {seed}");
 
     // Both go on by what a third store commits, which has the same keys.

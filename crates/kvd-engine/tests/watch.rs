@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use kvd_engine::{Change, Config, Engine, NotKept, Place, Watch, Worker};
+use kvd_engine::{Change, Config, EffectCursor, Engine, NotRetained, Watch, Worker};
 use kvd_journal::{Options, Policy, REVISION_JUMP};
 use kvd_testkit::disk::SimDisk;
 use kvd_testkit::durability::{Replica, State, Version};
@@ -32,7 +32,7 @@ fn set(engine: &Engine, worker: &mut Worker, name: &str, value: impl Into<bytes:
 }
 
 /// What is there without waiting.
-fn poll(watch: &mut Watch, most: usize) -> Option<Result<Vec<Change>, NotKept>> {
+fn poll(watch: &mut Watch, most: usize) -> Option<Result<Vec<Change>, NotRetained>> {
     match watch.poll_commits(&mut Context::from_waker(Waker::noop()), most) {
         Poll::Ready(commits) => Some(commits),
         Poll::Pending => None,
@@ -44,7 +44,7 @@ fn drain(watch: &mut Watch) -> Vec<(u64, Vec<Effect<'static>>)> {
     let mut seen = Vec::new();
     while let Some(commits) = poll(watch, 3) {
         for commit in commits.unwrap() {
-            watch.saw(commit.revision());
+            watch.advance_past(commit.revision());
             seen.push((commit.revision().0, commit.effects()));
         }
     }
@@ -83,7 +83,7 @@ impl Wake for Unpark {
 }
 
 /// Waits for the next commits; none when there will be no more.
-fn wait(watch: &mut Watch, most: usize) -> Result<Vec<Change>, NotKept> {
+fn wait(watch: &mut Watch, most: usize) -> Result<Vec<Change>, NotRetained> {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut commits = pin!(poll_fn(|context| watch.poll_commits(context, most)));
     loop {
@@ -178,7 +178,7 @@ fn a_store_can_be_rebuilt_from_its_commits() {
                 for commit in commits {
                     assert_eq!(commit.revision().0, watch.place().0 + 1);
                     assert!(commit.revision() <= engine.revision(), "ahead of readers");
-                    watch.saw(commit.revision());
+                    watch.advance_past(commit.revision());
                     replica.apply(commit.revision(), &commit.effects());
                 }
             }
@@ -202,10 +202,10 @@ fn with_little_kept_a_watch_sees_every_commit_or_is_told_that_it_does_not() {
                 Ok(commits) if commits.is_empty() => return (seen, lagged),
                 Ok(commits) => {
                     assert_eq!(commits[0].revision().0, watch.place().0 + 1);
-                    watch.saw(commits[0].revision());
+                    watch.advance_past(commits[0].revision());
                     seen += 1;
                 }
-                Err(NotKept { wanted, oldest, .. }) => {
+                Err(NotRetained { wanted, oldest, .. }) => {
                     assert!(wanted < oldest && wanted.0 == watch.place().0 + 1);
                     lagged += 1;
                     watch = engine.watch(None).unwrap();
@@ -278,7 +278,7 @@ fn what_is_not_wanted_is_passed_over() {
     assert_eq!(commits[0].effects_count(), 4);
     for (wanted, found) in [("bd", vec!["b", "d"]), ("ac", vec!["a", "c"]), ("c", vec!["c"]), ("x", vec![])] {
         let is_wanted = |key: &[u8]| wanted.as_bytes().contains(&key[0]);
-        let (mut place, mut keys) = (Place::default(), Vec::new());
+        let (mut place, mut keys) = (EffectCursor::default(), Vec::new());
         while let Some(Effect::Put { key, value, .. }) = commits[0].next_effect(&mut place, is_wanted) {
             assert_eq!(value.len(), [1, 100_000, 0, 100_000][usize::from(key.as_bytes()[0] - b'a')]);
             keys.push(key.as_text().unwrap().to_owned());
@@ -299,7 +299,7 @@ fn a_store_without_a_journal_queues_nothing_until_someone_watches() {
     assert!(engine.seal().1.is_empty());
     assert_eq!(engine.stats().totals.watch_bytes, 0);
     let old = engine.watch(Some(Revision(5))).err().unwrap();
-    assert_eq!(old, NotKept { wanted: Revision(5), oldest: Revision(12), newest: Revision(11) });
+    assert_eq!(old, NotRetained { wanted: Revision(5), oldest: Revision(12), newest: Revision(11) });
     assert!(old.to_string().contains("the commits from 5 on are not kept any more, only those from 12 on"), "{old}");
     // That it was asked is enough: who asks again finds all since.
     set(&engine, &mut worker, "a", "2");
@@ -395,7 +395,7 @@ fn watches_end_when_they_have_seen_all() {
     });
     let commits = wait(&mut behind, 1).unwrap();
     assert_eq!(commits.len(), 1);
-    behind.saw(commits[0].revision());
+    behind.advance_past(commits[0].revision());
     assert!(wait(&mut behind, 1).unwrap().is_empty());
     assert!(wait(&mut engine.watch(None).unwrap(), 1).unwrap().is_empty());
 }

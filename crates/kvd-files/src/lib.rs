@@ -4,20 +4,20 @@
 //! |---|---|
 //! | `tilde` | expands a leading `~` |
 //! | `directory` | creates and syncs directories |
-//! | `draft` | writes files atomically and durably |
+//! | `atomic_file` | writes files atomically and durably |
 //! | `manual` | generates manual pages |
-//! | `unfinished` | removes temporary files when a signal terminates the process |
+//! | `signal_cleanup` | removes temporary files when a signal terminates the process |
 //!
 //! The journal crate manages the store's data files.
 
+mod atomic_file;
 mod directory;
-mod draft;
 mod manual;
+mod signal_cleanup;
 mod tilde;
-mod unfinished;
 
+pub use atomic_file::AtomicFile;
 pub use directory::{make_dir, make_shared_dir, sync_dir};
-pub use draft::Draft;
 pub use manual::write_manual;
+pub use signal_cleanup::{SignalCleanup, skip_cleanup_on_sigint};
 pub use tilde::{TildeError, expand, expand_in};
-pub use unfinished::{Unfinished, leave_interrupts};

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use clap::Command;
 use clap_mangen::Man;
 
-use crate::draft::fill;
+use crate::atomic_file::fill;
 
 /// Writes one manual page per command of `program` into `directory`. The pages carry the current date, or
 /// `SOURCE_DATE_EPOCH` if it is set for a reproducible build.

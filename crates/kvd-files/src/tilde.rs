@@ -9,17 +9,11 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TildeError {
     /// The path starts with `~user`. Only the current user's home directory is supported.
-    #[error(
-        "cannot expand `{path}`: ~user is not supported; use the full path, or ./{path} for a file with this name"
-    )]
-    OtherUser {
-        path: String,
-    },
+    #[error("cannot expand `{path}`: ~user is not supported; use the full path, or ./{path} for a file with this name")]
+    OtherUser { path: String },
     /// The home directory is unknown.
     #[error("cannot expand `{path}`: the home directory is unknown; set HOME, or use the full path")]
-    NoHome {
-        path: String,
-    },
+    NoHome { path: String },
 }
 
 /// Replaces a leading `~` with the user's home directory, and returns other paths unchanged.

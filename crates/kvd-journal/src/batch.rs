@@ -46,7 +46,7 @@ const SPACE_BYTES: usize = 64 << 10;
 /// A per-thread buffer for encoding commits. Hundreds of commits share one allocation, which is freed when the last of
 /// them is dropped.
 #[derive(Debug, Default)]
-pub struct Space(BytesMut);
+pub struct EncodeBuffer(BytesMut);
 
 /// The encoded effects of one commit, whose revision is filled in later.
 #[derive(Clone, Debug)]
@@ -87,11 +87,11 @@ impl Encoded {
 
     /// Encodes a commit into the reusable buffer `space`, to avoid an allocation per commit. Fails at 2 GiB or more.
     pub fn within<'a, 'k: 'a>(
-        space: &mut Space,
+        space: &mut EncodeBuffer,
         time_ms: Option<u64>,
         effects: impl IntoIterator<Item = &'a Effect<'k>>,
     ) -> Result<Encoded, TooLarge> {
-        let Space(memory) = space;
+        let EncodeBuffer(memory) = space;
         if memory.capacity() == 0 {
             // `BytesMut` remembers its initial capacity and allocates that much again when it runs out.
             *memory = BytesMut::with_capacity(SPACE_BYTES);
@@ -310,8 +310,10 @@ impl<'a> RawBatch<'a> {
         let (stamp, whole) = (Stamp { revision, time_ms: None }, &from_here[..BATCH_HEAD_BYTES + bytes.len()]);
         let mut batch = RawBatch { stamp, whole, is_entry: false, count, bytes };
         if batch.is_next(NOTE) {
-            let [NOTE, 0, 0, 0] = *take(&mut batch.bytes, 4)? else { return Err("an entry's control data has an \
-                 unknown flag") };
+            let [NOTE, 0, 0, 0] = *take(&mut batch.bytes, 4)? else {
+                return Err("an entry's control data has an \
+                 unknown flag");
+            };
             let len = take(&mut batch.bytes, 4)?.get_u32_le() as usize;
             take(&mut batch.bytes, len)?;
             (batch.is_entry, batch.count) = (true, batch.count - 1);

@@ -7,42 +7,33 @@ use kvd_types::Revision;
 use rustix::io::Errno;
 
 /// Advice that is appended to errors about a damaged directory.
-const MENDING: &str = "To recover, run kvd salvage, which copies the intact data to a new directory and reports how \
+const RECOVERY_ADVICE: &str = "To recover, run kvd salvage, which copies the intact data to a new directory and reports how \
      much was saved. Alternatively, restore a backup or a kvcli export into an empty directory";
 
 /// An error of the journal or its data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{location} is in use by another kvd: stop that process, or use another directory")]
-    InUse {
-        location: String,
-    },
+    InUse { location: String },
     /// A file was written by a newer version of kvd.
     #[error(
         "{file} has format {found}, but this kvd reads formats up to {}: use the newer kvd that wrote it",
         crate::FORMAT
     )]
-    NewerFormat {
-        file: String,
-        found: u32,
-    },
+    NewerFormat { file: String, found: u32 },
     /// A cluster member's directory was opened as a standalone server's.
-    #[error("{location} belongs to a cluster member and would lose its Raft vote if run standalone: start it as \
-         that member")]
-    Replicated {
-        location: String,
-    },
-    /// A standalone server's directory was opened as a cluster member's.
     #[error(
-        "{location} belongs to a standalone server: start it standalone, or convert it with kvd cluster init"
+        "{location} belongs to a cluster member and would lose its Raft vote if run standalone: start it as \
+         that member"
     )]
-    NoMember {
-        location: String,
-    },
+    Replicated { location: String },
+    /// A standalone server's directory was opened as a cluster member's.
+    #[error("{location} belongs to a standalone server: start it standalone, or convert it with kvd cluster init")]
+    NoMember { location: String },
     /// A file is corrupt in a way that a power failure cannot explain.
     #[error(
         "{file} is damaged at byte {offset}: {what}. Acknowledged writes may be lost, so kvd has stopped without \
-         changing anything. {MENDING}. Use kvd dump to inspect the file"
+         changing anything. {RECOVERY_ADVICE}. Use kvd dump to inspect the file"
     )]
     Damaged {
         file: String,
@@ -53,7 +44,7 @@ pub enum Error {
     /// A file that recovery needs does not exist.
     #[error(
         "{file} is missing: {what}. Acknowledged writes may be lost, so kvd has stopped without changing anything. \
-         If the file was moved, put it back. {MENDING}"
+         If the file was moved, put it back. {RECOVERY_ADVICE}"
     )]
     Missing {
         file: String,
@@ -74,11 +65,11 @@ pub enum Error {
         others: Vec<String>,
     },
     /// A damaged directory contains nothing from which a store could be salvaged.
-    #[error("nothing can be salvaged from {location}: it has no intact snapshot, and the start of its journal is \
-         missing or damaged")]
-    NothingWhole {
-        location: String,
-    },
+    #[error(
+        "nothing can be salvaged from {location}: it has no intact snapshot, and the start of its journal is \
+         missing or damaged"
+    )]
+    NothingIntact { location: String },
     /// The requested commits have been purged from the journal.
     #[error(
         "the journal starts after revision {begins}, so the commits after {after} are no longer available: start \
@@ -99,15 +90,17 @@ pub enum Error {
         snapshot: Revision,
     },
     /// There is not enough disk space for a required file.
-    #[error("no space for {needed} bytes of {file}; nothing was changed. Free at least that much disk space and \
-         retry")]
+    #[error(
+        "no space for {needed} bytes of {file}; nothing was changed. Free at least that much disk space and \
+         retry"
+    )]
     DiskFull {
         file: String,
         /// The required size in bytes.
         needed: u64,
     },
     /// The system is out of file descriptors or memory.
-    #[error("cannot {action} {file}: {cause}; nothing was changed. {}, then retry", supply(cause))]
+    #[error("cannot {action} {file}: {cause}; nothing was changed. {}, then retry", shortage_advice(cause))]
     Shortage {
         action: &'static str,
         file: String,
@@ -159,18 +152,13 @@ pub enum Error {
     Closed,
     /// A batch's revision is not the next one in sequence.
     #[error("cannot append revision {found}: expected revision {expected}")]
-    OutOfOrder {
-        expected: Revision,
-        found: Revision,
-    },
+    OutOfOrder { expected: Revision, found: Revision },
     /// A batch was appended without a sufficient disk space reservation.
     #[error("the batch of revision {revision} has no disk space reservation")]
-    Unreserved {
-        revision: Revision,
-    },
+    Unreserved { revision: Revision },
     /// A snapshot includes writes that were discarded after a leadership change.
     #[error("the cluster's leader changed while the snapshot was being taken: take it again")]
-    TakenBack,
+    LeadershipChanged,
     /// A snapshot cannot be finished because the journal has not yet fsynced its last commits.
     #[error("the snapshot ends at revision {end}, but the journal is only durable up to {durable}: sync it first")]
     NotDurable {
@@ -182,7 +170,7 @@ pub enum Error {
 
 /// The reason why a disk space reservation was rejected. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum ReserveError {
     /// The flusher must allocate more space first. Retry after its next cycle, and once more if a larger request took
     /// precedence.
     #[error("waiting for {needed} bytes of space in the journal")]
@@ -191,8 +179,10 @@ pub enum Refused {
         needed: u64,
     },
     /// The disk is full.
-    #[error("no space for {needed} bytes in addition to the next snapshot; nothing was changed. Free disk space, or \
-         delete keys")]
+    #[error(
+        "no space for {needed} bytes in addition to the next snapshot; nothing was changed. Free disk space, or \
+         delete keys"
+    )]
     DiskFull {
         /// The size of the write in bytes.
         needed: u64,
@@ -213,11 +203,11 @@ impl Error {
             Error::NewerFormat { .. } => "newer-format",
             Error::Replicated { .. } => "replicated",
             Error::NoMember { .. } => "no-member",
-            Error::TakenBack => "taken-back",
+            Error::LeadershipChanged => "taken-back",
             Error::Damaged { .. } => "damaged",
             Error::Missing { .. } => "missing",
             Error::TwoStores { .. } => "two-stores",
-            Error::NothingWhole { .. } => "nothing-whole",
+            Error::NothingIntact { .. } => "nothing-whole",
             Error::Gone { .. } => "gone",
             Error::Committed { .. } => "committed",
             Error::DiskFull { .. } | Error::Unwritten { .. } => "disk-full",
@@ -237,7 +227,7 @@ impl Error {
     }
 
     /// Returns whether the error is transient: nothing was lost, and the operation can be retried.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Error::DiskFull { .. } | Error::Shortage { .. } | Error::Unwritten { .. })
     }
 
@@ -292,14 +282,14 @@ impl Error {
     }
 }
 
-impl Refused {
+impl ReserveError {
     /// Returns a stable error code for use in scripts.
     pub fn code(&self) -> &'static str {
         match self {
-            Refused::Wait { .. } => "wait",
-            Refused::DiskFull { .. } => "disk-full",
-            Refused::Behind => "behind",
-            Refused::Failed => "journal-failed",
+            ReserveError::Wait { .. } => "wait",
+            ReserveError::DiskFull { .. } => "disk-full",
+            ReserveError::Behind => "behind",
+            ReserveError::Failed => "journal-failed",
         }
     }
 }
@@ -313,10 +303,12 @@ fn is_shortage(cause: &io::Error) -> bool {
 }
 
 /// Returns advice for a shortage of file descriptors or memory.
-fn supply(cause: &io::Error) -> &'static str {
+fn shortage_advice(cause: &io::Error) -> &'static str {
     match Errno::from_io_error(cause) {
-        Some(Errno::MFILE) => "Raise kvd's open file limit (`ulimit -n`, or LimitNOFILE in systemd), or close \
-             connections",
+        Some(Errno::MFILE) => {
+            "Raise kvd's open file limit (`ulimit -n`, or LimitNOFILE in systemd), or close \
+             connections"
+        }
         Some(Errno::NFILE) => "Raise the system's open file limit (`sysctl fs.file-max`)",
         _ => "Free memory",
     }

@@ -10,7 +10,7 @@ use kvd_types::{Database, Effect, Revision};
 use crate::batch::{Encoded, RawBatch, Stamp, Values, database_of};
 use crate::entry::LogEntry;
 use crate::error::Error;
-use crate::record::Head;
+use crate::record::RecordHeader;
 
 /// Commits that were written as one record, with consecutive revisions.
 #[derive(Clone, Debug)]
@@ -42,11 +42,11 @@ impl Group {
     pub(crate) fn new(
         file: &Arc<str>,
         offset: u64,
-        head: &Head,
+        head: &RecordHeader,
         wanted: RangeInclusive<Revision>,
         body: Bytes,
     ) -> Group {
-        let Head { revision: first, count, term, .. } = *head;
+        let RecordHeader { revision: first, count, term, .. } = *head;
         Group { file: Arc::clone(file), offset, first, count, term, wanted, body }
     }
 

@@ -8,21 +8,21 @@ use crate::disk::Disk;
 use crate::error::Error;
 use crate::group::{Commit, Group};
 use crate::read::Source;
-use crate::record::{ALIGN, Head, Kind, Salt};
+use crate::record::{ALIGN, Kind, RecordHeader, Salt};
 use crate::segment::{self, HEADER_BYTES, Header};
-use crate::snapshot::{self, Entry, History, Past, Sums};
+use crate::snapshot::{self, Entry, History, HistoryMetadata, Totals};
 
 /// A byte range of a file and its contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspected {
     pub offset: u64,
     pub bytes: u64,
-    pub what: What,
+    pub what: PartContents,
 }
 
 /// The contents of a byte range of a segment or snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum PartContents {
     /// The header of a segment.
     Segment {
         number: u64,
@@ -73,7 +73,7 @@ pub enum What {
     /// A snapshot chunk of keys with their older versions.
     Histories(Vec<History<'static>>),
     /// The revision metadata of a snapshot with history.
-    Past(Past),
+    Past(HistoryMetadata),
     /// The last record of a snapshot.
     Trailer {
         /// The revision at which the snapshot ends (R1).
@@ -100,10 +100,10 @@ pub fn inspect(disk: &dyn Disk, name: &str, visit: &mut dyn FnMut(Inspected)) ->
     let (salt, mut offset, what) = if let Some(number) = segment::number_in(name, ".journal") {
         let header = Header::read(source.file(), number)?;
         let Header { number, size, filled, previous_end, base, .. } = header;
-        (header.salt(), HEADER_BYTES, What::Segment { number, size, filled, previous_end, base })
+        (header.salt(), HEADER_BYTES, PartContents::Segment { number, size, filled, previous_end, base })
     } else if segment::number_in(name, ".snapshot").is_some() {
         let (salt, begin) = snapshot::Header::read(source.file(), name)?.describe();
-        (salt, snapshot::HEADER_BYTES, What::Snapshot { begin })
+        (salt, snapshot::HEADER_BYTES, PartContents::Snapshot { begin })
     } else {
         return Err(Error::damaged(name, 0, "the name is not that of a segment or a snapshot"));
     };
@@ -120,7 +120,7 @@ pub fn inspect(disk: &dyn Disk, name: &str, visit: &mut dyn FnMut(Inspected)) ->
 fn part(source: &mut Source, salt: Salt, offset: u64) -> Result<Inspected, Error> {
     let flaw = match source.record(salt, offset) {
         Ok(Ok((head, body))) => {
-            let what = decode(&head, body).unwrap_or_else(What::Bad);
+            let what = decode(&head, body).unwrap_or_else(PartContents::Bad);
             return Ok(Inspected { offset, bytes: head.record_bytes(), what });
         }
         Ok(Err(flaw)) => flaw.to_owned(),
@@ -129,14 +129,14 @@ fn part(source: &mut Source, salt: Salt, offset: u64) -> Result<Inspected, Error
     };
     let (next, used_end) = source.search(salt, offset, |at, _| at > offset)?;
     Ok(match next {
-        Some(next) => Inspected { offset, bytes: next - offset, what: What::Bad(flaw) },
-        None if used_end == offset => Inspected { offset, bytes: source.len() - offset, what: What::Unused },
-        None => Inspected { offset, bytes: used_end - offset, what: What::Bad(flaw) },
+        Some(next) => Inspected { offset, bytes: next - offset, what: PartContents::Bad(flaw) },
+        None if used_end == offset => Inspected { offset, bytes: source.len() - offset, what: PartContents::Unused },
+        None => Inspected { offset, bytes: used_end - offset, what: PartContents::Bad(flaw) },
     })
 }
 
-fn decode(head: &Head, body: Bytes) -> Result<What, String> {
-    let Head { synced, now_ms, revision: last, clean, .. } = *head;
+fn decode(head: &RecordHeader, body: Bytes) -> Result<PartContents, String> {
+    let RecordHeader { synced, now_ms, revision: last, clean, .. } = *head;
     Ok(match head.kind {
         Kind::Group => {
             let mut batches = Vec::new();
@@ -149,20 +149,20 @@ fn decode(head: &Head, body: Bytes) -> Result<What, String> {
                 Error::Damaged { what, .. } => what,
                 other => other.to_string(),
             })?;
-            What::Group { synced, now_ms, batches }
+            PartContents::Group { synced, now_ms, batches }
         }
-        Kind::Mark => What::Mark { synced, now_ms, last, clean },
-        Kind::HardState => What::HardState(body),
-        Kind::Resume => What::Resume { now_ms, last },
+        Kind::Mark => PartContents::Mark { synced, now_ms, last, clean },
+        Kind::HardState => PartContents::HardState(body),
+        Kind::Resume => PartContents::Resume { now_ms, last },
         Kind::Entries => {
             let entries = snapshot::decode_entries(&body, head.count).map(|entry| entry.map(Entry::into_owned));
-            What::Entries(entries.collect::<Result<_, _>>()?)
+            PartContents::Entries(entries.collect::<Result<_, _>>()?)
         }
-        Kind::Histories => What::Histories(snapshot::decode_histories(&body, head.count)?),
-        Kind::Past => What::Past(Past::parse(&body, head.count)?),
+        Kind::Histories => PartContents::Histories(snapshot::decode_histories(&body, head.count)?),
+        Kind::Past => PartContents::Past(HistoryMetadata::parse(&body, head.count)?),
         Kind::Trailer => {
-            let Sums { entries, batches } = Sums::parse(&body).ok_or("the trailer has the wrong length")?;
-            What::Trailer { end: last, now_ms, entries, batches }
+            let Totals { entries, batches } = Totals::parse(&body).ok_or("the trailer has the wrong length")?;
+            PartContents::Trailer { end: last, now_ms, entries, batches }
         }
     })
 }

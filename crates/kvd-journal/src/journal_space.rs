@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use kvd_types::Revision;
 
 use crate::batch_size::BatchSize;
-use crate::error::{Error, Refused};
-use crate::planted::{self, Bug};
+use crate::error::{Error, ReserveError};
+use crate::failpoints::{self, Fault};
 use crate::record::record_bytes;
 
 /// How far the last assigned revision may run ahead of the last fsync. The other half of `REVISION_JUMP` is a margin
@@ -33,7 +33,7 @@ pub enum Purpose {
 
 /// The journal's available disk space, shared by the committing threads and the flusher.
 #[derive(Debug)]
-pub struct Room {
+pub struct JournalSpace {
     /// The preallocated bytes that are not reserved.
     free: AtomicU64,
     /// The part of `free` that only deletes may reserve.
@@ -55,13 +55,13 @@ pub struct Room {
 /// Reserved journal space. The unwritten part is released on drop.
 #[derive(Debug)]
 pub struct Reservation {
-    room: Arc<Room>,
+    room: Arc<JournalSpace>,
     bytes: u64,
 }
 
-impl Room {
-    pub(crate) fn new(free: u64, headroom: u64, durable: Revision) -> Room {
-        Room {
+impl JournalSpace {
+    pub(crate) fn new(free: u64, headroom: u64, durable: Revision) -> JournalSpace {
+        JournalSpace {
             free: AtomicU64::new(free),
             headroom: AtomicU64::new(headroom),
             durable: AtomicU64::new(durable.0),
@@ -76,25 +76,25 @@ impl Room {
     /// Reserves space for a batch of at most this size, before its commit has any effect. `last` is the last assigned
     /// revision. Unused space is released later.
     pub fn reserve(
-        self: &Arc<Room>,
+        self: &Arc<JournalSpace>,
         batch: BatchSize,
         purpose: Purpose,
         last: Revision,
-    ) -> Result<Reservation, Refused> {
+    ) -> Result<Reservation, ReserveError> {
         // In the worst case, the batch is alone in its record.
         let needed = record_bytes(batch.bytes() as u64);
-        if planted::is(Bug::UnreservedRoom) {
+        if failpoints::is(Fault::UnreservedRoom) {
             return Ok(Reservation { room: Arc::clone(self), bytes: 0 });
         }
-        // Pairs with the stores in `stall`, `go_on` and `shut`.
+        // Pairs with the stores in `stall`, `resume` and `shut`.
         match self.state.load(Ordering::Acquire) {
             OPEN => {}
-            STALLED => return Err(Refused::DiskFull { needed }),
-            _ => return Err(Refused::Failed),
+            STALLED => return Err(ReserveError::DiskFull { needed }),
+            _ => return Err(ReserveError::Failed),
         }
         // Pairs with the store in `synced`. A stale value can only cause a needless rejection.
         if last.0.saturating_sub(self.durable.load(Ordering::Acquire)) >= AHEAD_MAX {
-            return Err(Refused::Behind);
+            return Err(ReserveError::Behind);
         }
         let kept = if purpose == Purpose::Delete { 0 } else { self.headroom() };
         if self.take(needed, kept) {
@@ -104,7 +104,7 @@ impl Room {
         self.wanted.fetch_max(needed, Ordering::AcqRel);
         // Pairs with the stores in `refuse_from` and `refuse_none`.
         let full = needed >= self.refused.load(Ordering::Acquire);
-        Err(if full { Refused::DiskFull { needed } } else { Refused::Wait { needed } })
+        Err(if full { ReserveError::DiskFull { needed } } else { ReserveError::Wait { needed } })
     }
 
     /// Returns the preallocated bytes that are not reserved.
@@ -115,7 +115,7 @@ impl Room {
     /// Returns whether the last preallocation or the last write failed for lack of space.
     pub fn is_full(&self) -> bool {
         self.refused.load(Ordering::Acquire) != u64::MAX // pairs with the stores in `refuse_from` and `refuse_none`
-            || self.state.load(Ordering::Acquire) == STALLED // pairs with the stores in `stall` and `go_on`
+            || self.state.load(Ordering::Acquire) == STALLED // pairs with the stores in `stall` and `resume`
     }
 
     /// Returns why committed data cannot currently be written, if the journal is stalled.
@@ -148,7 +148,7 @@ impl Room {
         self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
-    pub(crate) fn give(&self, bytes: u64) {
+    pub(crate) fn release(&self, bytes: u64) {
         self.free.fetch_add(bytes, Ordering::Relaxed); // no partner: see `take`
     }
 
@@ -178,7 +178,7 @@ impl Room {
     }
 
     /// Accepts reservations again after a stall.
-    pub(crate) fn go_on(&self) {
+    pub(crate) fn resume(&self) {
         self.state.store(OPEN, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
         *self.locked_stall_reason() = None;
     }
@@ -212,7 +212,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            self.room.give(self.bytes);
+            self.room.release(self.bytes);
         }
     }
 }

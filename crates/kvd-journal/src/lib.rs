@@ -7,7 +7,7 @@
 //!
 //! | Step | Thread | Purpose |
 //! |---|---|---|
-//! | [`Room::reserve`] | committer | reserves preallocated space for a [`BatchSize`]; the last step that can reject the write |
+//! | [`JournalSpace::reserve`] | committer | reserves preallocated space for a [`BatchSize`]; the last step that can reject the write |
 //! | [`Encoded::new`] | committer | encodes the effects, before the commit has a revision |
 //! | [`Writer::append`] | flusher | fills in the revisions and writes the batches as one record, a *group* |
 //! | [`Writer::sync_if_due`] | flusher | fsyncs according to the [`Policy`], which advances [`Writer::durable`] |
@@ -18,7 +18,7 @@
 //! after it was appended. Such a failure is permanent: the kernel may have dropped the dirty pages and report the next
 //! fsync as successful. So nothing is retried, and every later call fails until the process restarts.
 //!
-//! Failures that change nothing are retried ([`Error::is_passing`]). These are a lack of space, file descriptors or
+//! Failures that change nothing are retried ([`Error::is_transient`]). These are a lack of space, file descriptors or
 //! memory when creating a segment, and a lack of space when appending to preallocated space. The latter leaves at most
 //! a torn record, which the retry overwrites.
 //!
@@ -53,7 +53,7 @@
 //! replaying the tail yields exactly the state at R1.
 //!
 //! With [`Recovery::keep_history`], a snapshot also holds each key's older versions, newest first, including those of
-//! deleted keys, and commits carry timestamps. Such files have format 2. [`Past`] holds the history metadata that the
+//! deleted keys, and commits carry timestamps. Such files have format 2. [`HistoryMetadata`] holds the history metadata that the
 //! keys do not imply.
 //!
 //! # The rule of replay
@@ -82,20 +82,21 @@
 //! | truncate a suffix | [`Writer::truncate_after`] |
 //! | purge a prefix | [`Snapshots::purge`] |
 //! | save the vote | [`Writer::save_hard_state`], ordered with the entries |
-//! | save the commit index | [`Writer::keep_hard_state`], written with the next entry |
+//! | save the commit index | [`Writer::stage_hard_state`], written with the next entry |
 //! | install a snapshot | [`Snapshots::receive`]; the next startup continues after it |
 //!
 //! `docs/decisions/0018-replicated-log.md` records the design.
 
 mod batch;
 mod batch_size;
+mod cursor;
 mod disk;
 mod entry;
 mod error;
+mod failpoints;
 mod group;
 mod inspect;
 mod journal_space;
-mod planted;
 mod purge;
 mod read;
 mod real_disk;
@@ -106,30 +107,31 @@ mod salvage;
 mod segment;
 mod snapshot;
 mod start;
-mod walk;
 mod writer;
 
-pub use batch::{Batch, COPIED_BYTES_MIN, Encoded, Space, Stamp};
+pub use batch::{Batch, COPIED_BYTES_MIN, EncodeBuffer, Encoded, Stamp};
 pub use batch_size::{BatchSize, NOTE_BYTES_MAX, TooLarge};
+pub use cursor::EffectCursor;
 pub use disk::{Disk, DiskFile, DiskLock};
 pub use entry::{EntryCommit, LogEntry};
-pub use error::{Error, Refused};
-pub use group::{Commit, Group};
-pub use inspect::{Inspected, What, inspect};
-pub use journal_space::{Purpose, Reservation, Room};
+pub use error::{Error, ReserveError};
 #[cfg(feature = "planted")]
-pub use planted::{Bug, plant};
+pub use failpoints::{Fault, inject};
+pub use group::{Commit, Group};
+pub use inspect::{Inspected, PartContents, inspect};
+pub use journal_space::{JournalSpace, Purpose, Reservation};
 pub use purge::Purged;
 pub use read::{between, entries_between};
 pub use real_disk::{RealDisk, make_for_owner};
-pub use recover::{Checked, Load, Options, Recovery, Replayed, Share, check, check_files, check_member, lock_shared};
-pub use report::{Cut, Jump, Report};
+pub use recover::{
+    Checked, Load, Options, Recovery, ReplayProgress, Replayed, check, check_files, check_member, lock_shared,
+};
+pub use report::{Jump, Report, TornTail};
 pub use salvage::{Salvaged, create_store, is_member, read_member, salvage};
 pub use snapshot::{
-    Arriving, Chunk, Content, ENTRY_BYTES, Entry, History, Past, SharedState, Snapshot, SnapshotWriter, Snapshots,
-    Version,
+    Chunk, Content, ENTRY_BYTES, Entry, History, HistoryMetadata, IncomingSnapshot, SharedState, Snapshot,
+    SnapshotWriter, Snapshots, Version,
 };
-pub use walk::Place;
 pub use writer::{Policy, Writer};
 
 /// The newest file format version that this crate can read.

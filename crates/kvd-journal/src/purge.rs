@@ -5,7 +5,7 @@ use kvd_types::Revision;
 
 use crate::disk::Disk;
 use crate::error::Error;
-use crate::planted::{self, Bug};
+use crate::failpoints::{self, Fault};
 use crate::segment::{self, Header};
 use crate::snapshot::{self, Snapshot, Snapshots};
 
@@ -29,7 +29,7 @@ pub(crate) fn purge(
     let location = disk.location();
     let names = disk.list().map_err(Error::trying("list", &location))?;
     let mut purged = Purged::default();
-    let keep = if planted::is(Bug::PurgeToNewest) { 1 } else { 2 };
+    let keep = if failpoints::is(Fault::PurgeToNewest) { 1 } else { 2 };
     let mut whole: Vec<Revision> = Vec::new();
     let snapshots = snapshot::revisions(&names);
     for revision in snapshots.iter().rev() {
@@ -52,15 +52,15 @@ pub(crate) fn purge(
     // A name from an earlier process can vanish in a power failure, and if an fsync of it once failed, another fsync
     // does not help. So it is renamed again. A power failure during that can lose the snapshot, so first require a
     // newer one from this process.
-    if !planted::is(Bug::SeenSnapshotTrusted) {
-        if directory.has_only_seen(whole[0]) {
+    if !failpoints::is(Fault::SeenSnapshotTrusted) {
+        if directory.name_may_be_unsynced(whole[0]) {
             return Ok(purged);
         }
-        if directory.has_only_seen(oldest) {
-            directory.name_anew(oldest)?;
+        if directory.name_may_be_unsynced(oldest) {
+            directory.rewrite_name(oldest)?;
         }
     }
-    if !planted::is(Bug::SnapshotNameNotSynced) {
+    if !failpoints::is(Fault::SnapshotNameNotSynced) {
         directory.sync_dir("fsync the directory", &location)?;
     }
     let mut remove = |name: String| {

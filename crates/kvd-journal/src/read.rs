@@ -12,9 +12,9 @@ use kvd_types::Revision;
 use crate::disk::{Disk, DiskFile};
 use crate::entry::LogEntry;
 use crate::error::Error;
+use crate::failpoints::{self, Fault};
 use crate::group::{Commit, Group};
-use crate::planted::{self, Bug};
-use crate::record::{ALIGN, HEAD_BYTES, Head, Kind, Salt};
+use crate::record::{ALIGN, HEAD_BYTES, Kind, RecordHeader, Salt};
 use crate::segment::{self, HEADER_BYTES, Header};
 
 /// The maximum size of the read buffer. Small files use less, because a node reads one file per replica and the memory
@@ -92,13 +92,19 @@ impl Source {
     }
 
     /// Returns the record header at `offset`, or `None` if there is no valid one.
-    pub(crate) fn head(&mut self, salt: Salt, offset: u64) -> Result<Option<Head>, Error> {
+    pub(crate) fn head(&mut self, salt: Salt, offset: u64) -> Result<Option<RecordHeader>, Error> {
         let bytes = self.bytes(offset, HEAD_BYTES as u64)?;
-        Ok(bytes.and_then(|bytes| Head::parse(bytes.try_into().expect("the slice has the requested length"), salt, offset)))
+        Ok(bytes.and_then(|bytes| {
+            RecordHeader::parse(bytes.try_into().expect("the slice has the requested length"), salt, offset)
+        }))
     }
 
     /// Returns the record at `offset`, or a description of why it is invalid.
-    pub(crate) fn record(&mut self, salt: Salt, offset: u64) -> Result<Result<(Head, Bytes), &'static str>, Error> {
+    pub(crate) fn record(
+        &mut self,
+        salt: Salt,
+        offset: u64,
+    ) -> Result<Result<(RecordHeader, Bytes), &'static str>, Error> {
         let Some(head) = self.head(salt, offset)? else {
             return Ok(Err("a record's header has a wrong checksum"));
         };
@@ -131,7 +137,7 @@ impl Source {
         &mut self,
         salt: Salt,
         from: u64,
-        wanted: impl Fn(u64, &Head) -> bool,
+        wanted: impl Fn(u64, &RecordHeader) -> bool,
     ) -> Result<(Option<u64>, u64), Error> {
         let (mut found, mut used_end, mut at) = (None, from, from);
         while at < self.len {
@@ -167,7 +173,7 @@ fn readable<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
 
 /// The state of the end of a segment.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct End {
+pub(crate) struct SegmentEnd {
     /// The offset after the last valid record.
     pub(crate) offset: u64,
     /// The offset after the last record known to be durable, and the last revision at that point.
@@ -178,7 +184,7 @@ pub(crate) struct End {
     pub(crate) clean: bool,
 }
 
-impl End {
+impl SegmentEnd {
     /// Returns whether nothing was appended to the segment after it was created.
     pub(crate) fn is_as_made(&self, header: &Header) -> bool {
         self.offset == header.filled && self.cut_bytes == 0
@@ -186,7 +192,7 @@ impl End {
 }
 
 /// A callback that receives each record with its offset, and can stop the scan.
-type Visit<'a> = dyn FnMut(u64, &Head, Bytes) -> Result<ControlFlow<()>, Error> + 'a;
+type Visit<'a> = dyn FnMut(u64, &RecordHeader, Bytes) -> Result<ControlFlow<()>, Error> + 'a;
 
 /// Reads a segment's records, starting at offset `from`. `last` is the last revision before that offset, and is
 /// advanced as records are read. `until` is the end offset recorded by the next segment, if there is one.
@@ -197,10 +203,10 @@ pub(crate) fn segment(
     until: Option<u64>,
     last: &mut Revision,
     visit: &mut Visit<'_>,
-) -> Result<End, Error> {
+) -> Result<SegmentEnd, Error> {
     let salt = header.salt();
     let name = source.name().to_owned();
-    let mut end = End { offset: from, durable: (from, *last), cut_bytes: 0, clean: false };
+    let mut end = SegmentEnd { offset: from, durable: (from, *last), cut_bytes: 0, clean: false };
     // The end offset and last revision of each record that is not yet proven durable.
     let mut unproven = VecDeque::new();
     let mut synced = header.filled;
@@ -238,7 +244,7 @@ pub(crate) fn segment(
 }
 
 /// Checks that a record may follow revision `last`, and returns the last revision after it.
-fn follow(head: &Head, last: Revision) -> Result<Revision, String> {
+fn follow(head: &RecordHeader, last: Revision) -> Result<Revision, String> {
     let expected = match head.kind {
         Kind::Group => Revision(last.0 + 1),
         Kind::Mark | Kind::HardState => last,
@@ -257,10 +263,10 @@ fn follow(head: &Head, last: Revision) -> Result<Revision, String> {
 /// record proves that this one was durable.
 fn cut(source: &mut Source, salt: Salt, offset: u64, flaw: &str) -> Result<u64, Error> {
     // A valid header is proof enough, even if its body is torn: it was written after `offset` became durable.
-    let says_durable = |_, head: &Head| head.synced > offset || planted::is(Bug::NaiveTail);
+    let says_durable = |_, head: &RecordHeader| head.synced > offset || failpoints::is(Fault::NaiveTail);
     let (evidence, used_end) = source.search(salt, offset + ALIGN, says_durable)?;
     match evidence {
-        Some(at) if !planted::is(Bug::CutAnyway) => {
+        Some(at) if !failpoints::is(Fault::CutAnyway) => {
             let what = format!("{flaw}, and the record at byte {at} shows that it had been fsynced");
             Err(Error::damaged(source.name(), offset, what))
         }
@@ -274,11 +280,11 @@ fn cut(source: &mut Source, salt: Salt, offset: u64, flaw: &str) -> Result<u64, 
 
 /// Returns the last valid revision for each segment. After a Raft log is truncated, the next segment starts at a lower
 /// revision, which invalidates all higher revisions in earlier segments.
-pub(crate) fn standing<'a>(chain: impl DoubleEndedIterator<Item = &'a Header>) -> Vec<Revision> {
+pub(crate) fn valid_through<'a>(chain: impl DoubleEndedIterator<Item = &'a Header>) -> Vec<Revision> {
     let (mut standing, mut newest) = (Vec::new(), Revision(u64::MAX));
     for header in chain.rev() {
         standing.push(newest);
-        if header.format >= crate::FORMAT_REPLICATED && !planted::is(Bug::SuffixStays) {
+        if header.format >= crate::FORMAT_REPLICATED && !failpoints::is(Fault::SuffixStays) {
             newest = newest.min(header.base);
         }
     }
@@ -331,7 +337,7 @@ pub(crate) fn groups_between(
     if last > after {
         return Err(Error::Gone { after, begins: last });
     }
-    let mut standing = standing(chain.iter().rev().map(|(_, header)| header)).into_iter();
+    let mut standing = valid_through(chain.iter().rev().map(|(_, header)| header)).into_iter();
     while let Some((mut source, header)) = chain.pop() {
         let stands_to = standing.next().expect("one limit per segment").min(through);
         // A segment that was just created may have a partly written first record.

@@ -40,7 +40,7 @@ pub(crate) enum Kind {
 
 /// A record header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct RecordHeader {
     pub(crate) kind: Kind,
     /// Set on the mark that is written at a clean shutdown.
     pub(crate) clean: bool,
@@ -60,10 +60,10 @@ pub(crate) struct Head {
     pub(crate) term: u32,
 }
 
-impl Head {
+impl RecordHeader {
     /// Creates the header of a record without a body.
-    pub(crate) fn bare(kind: Kind, synced: u64, revision: Revision, now_ms: u64) -> Head {
-        Head { kind, clean: false, body_len: 0, body_sum: 0, synced, revision, now_ms, count: 0, term: 0 }
+    pub(crate) fn bare(kind: Kind, synced: u64, revision: Revision, now_ms: u64) -> RecordHeader {
+        RecordHeader { kind, clean: false, body_len: 0, body_sum: 0, synced, revision, now_ms, count: 0, term: 0 }
     }
 
     /// Encodes the header with a checksum for this file and offset.
@@ -86,7 +86,7 @@ impl Head {
     }
 
     /// Decodes a header, or returns `None` if it is not valid for this file and offset.
-    pub(crate) fn parse(bytes: &[u8; HEAD_BYTES], salt: Salt, offset: u64) -> Option<Head> {
+    pub(crate) fn parse(bytes: &[u8; HEAD_BYTES], salt: Salt, offset: u64) -> Option<RecordHeader> {
         // Do the cheap checks first, because a search for headers calls this at every offset.
         let kind = match bytes[4] {
             1 => Kind::Group,
@@ -110,7 +110,7 @@ impl Head {
             return None;
         }
         from.advance(4);
-        Some(Head {
+        Some(RecordHeader {
             kind,
             clean,
             body_len: from.get_u32_le(),
@@ -178,8 +178,8 @@ pub(crate) fn secret(entropy: u64, number: u64) -> u32 {
 mod tests {
     use super::*;
 
-    fn head() -> Head {
-        Head {
+    fn head() -> RecordHeader {
+        RecordHeader {
             kind: Kind::Group,
             clean: false,
             body_len: 13,
@@ -196,10 +196,10 @@ mod tests {
     fn header_is_valid_only_at_its_offset_and_file() {
         let salt = Salt::of(Epoch(1), 2, 3);
         let bytes = head().seal(salt, 64);
-        assert_eq!(Head::parse(&bytes, salt, 64), Some(head()));
-        assert_eq!(Head::parse(&bytes, salt, 72), None);
+        assert_eq!(RecordHeader::parse(&bytes, salt, 64), Some(head()));
+        assert_eq!(RecordHeader::parse(&bytes, salt, 72), None);
         for other in [Salt::of(Epoch(2), 2, 3), Salt::of(Epoch(1), 3, 3), Salt::of(Epoch(1), 2, 4)] {
-            assert_eq!(Head::parse(&bytes, other, 64), None);
+            assert_eq!(RecordHeader::parse(&bytes, other, 64), None);
         }
     }
 
@@ -209,7 +209,7 @@ mod tests {
         for bit in 0..8 * HEAD_BYTES {
             let mut bytes = head().seal(salt, 64);
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Head::parse(&bytes, salt, 64), None, "bit {bit}");
+            assert_eq!(RecordHeader::parse(&bytes, salt, 64), None, "bit {bit}");
         }
     }
 

@@ -13,11 +13,11 @@ use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskLock};
 use crate::error::Error;
+use crate::failpoints::{self, Fault};
 use crate::group::Group;
-use crate::planted::{self, Bug};
-use crate::read::{self, End, Source};
+use crate::read::{self, SegmentEnd, Source};
 use crate::record::Kind;
-use crate::report::{Cut, Jump, Report};
+use crate::report::{Jump, Report, TornTail};
 use crate::segment::{self, HEADER_BYTES, HardState, Header};
 use crate::snapshot::{self, Snapshot, Snapshots};
 use crate::start::Start;
@@ -44,12 +44,12 @@ pub trait Load {
     fn begin(&mut self, epoch: Epoch, snapshot: Option<&Snapshot>) -> Result<(), Error>;
 
     /// Applies the next commits according to the [replay rule](crate#the-rule-of-replay).
-    fn group(&mut self, group: Group, replayed: Share) -> Result<(), Error>;
+    fn group(&mut self, group: Group, replayed: ReplayProgress) -> Result<(), Error>;
 }
 
 /// The progress of a replay in journal bytes. The total includes the unused space of the last segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Share {
+pub struct ReplayProgress {
     /// The bytes replayed so far.
     pub bytes: u64,
     pub bytes_total: u64,
@@ -84,7 +84,7 @@ pub struct Replayed {
     options: Options,
     epoch: Epoch,
     /// The last segment and the state of its end.
-    tail: Option<(Header, End)>,
+    tail: Option<(Header, SegmentEnd)>,
     /// Whether the log ends before the snapshot, because the snapshot came from another member.
     is_replaced: bool,
     report: Report,
@@ -204,7 +204,7 @@ impl Recovery {
             // Validate now: `target` may decode the group later, when it is too late to fall back to an older snapshot.
             group.check()?;
             batches += group.commits_count();
-            target.group(group, Share::default())?;
+            target.group(group, ReplayProgress::default())?;
         }
         Ok(batches)
     }
@@ -226,7 +226,7 @@ impl Recovery {
             None => Vec::new(),
         };
         let (mut tail, mut hard_state) = (None, None);
-        let standing = read::standing(chain.iter());
+        let standing = read::valid_through(chain.iter());
         for ((header, until), stands_to) in chain.iter().zip(ends().map(Some).chain([None])).zip(standing) {
             if header.base > stands_to {
                 // The entire segment was truncated.
@@ -251,7 +251,7 @@ impl Recovery {
                     before = Revision(head.revision.0 + u64::from(head.count.saturating_sub(1)));
                     let group = Group::new(&name, offset, head, Revision(start.0 + 1)..=stands_to, body);
                     report.batches += group.commits_count();
-                    target.group(group, Share { bytes: bytes_before + offset, bytes_total })?;
+                    target.group(group, ReplayProgress { bytes: bytes_before + offset, bytes_total })?;
                 } else if head.kind == Kind::Resume && head.revision > before {
                     let jump = Jump { from: before, to: head.revision };
                     // The snapshot may already list this jump.
@@ -280,7 +280,7 @@ impl Recovery {
         }
         report.last = last;
         report.clean = tail.is_none_or(|(_, end)| end.clean && end.cut_bytes == 0);
-        report.cut = tail.filter(|(_, end)| end.cut_bytes > 0).map(|(header, end)| Cut {
+        report.cut = tail.filter(|(_, end)| end.cut_bytes > 0).map(|(header, end)| TornTail {
             file: header.name(),
             offset: end.offset,
             bytes: end.cut_bytes,
@@ -316,7 +316,8 @@ impl Replayed {
         let was_replicated = tail.is_some_and(|(header, _)| header.format >= crate::FORMAT_REPLICATED);
         snapshot::remove_leftover(&*disk)?;
         // A Raft log needs no jump, because an entry becomes visible only after a quorum has it on disk.
-        let jump = if report.clean || was_replicated || planted::is(Bug::NoJump) { 0 } else { crate::REVISION_JUMP };
+        let jump =
+            if report.clean || was_replicated || failpoints::is(Fault::NoJump) { 0 } else { crate::REVISION_JUMP };
         let (entropy, found, last) = (options.entropy, report.last, Revision(report.last.0 + jump));
         let start = Start { epoch, entropy, format, tail, is_replaced, found, last, now_ms };
         let snapshots = Snapshots::new(Arc::clone(&disk), lock, epoch, entropy, report.snapshot, found);

@@ -25,7 +25,7 @@ pub struct Report {
     /// The wall-clock time of the last record, in ms since the Unix epoch.
     pub now_ms: u64,
     /// The torn tail that was discarded, if any.
-    pub cut: Option<Cut>,
+    pub cut: Option<TornTail>,
     /// Whether the store was shut down cleanly or is new.
     pub clean: bool,
     /// The known revision jumps after unclean shutdowns, oldest first.
@@ -49,14 +49,14 @@ impl Jump {
     }
 
     /// Returns whether this jump may have skipped `revision`.
-    pub fn is_over(&self, revision: Revision) -> bool {
+    pub fn may_skip(&self, revision: Revision) -> bool {
         revision < self.to && (self.from < revision || self.from == self.to)
     }
 }
 
 /// The torn tail of a journal, which was never known to be durable and is discarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cut {
+pub struct TornTail {
     /// The name of the segment.
     pub file: String,
     pub offset: u64,

@@ -14,9 +14,9 @@ pub use self::member::{create_store, is_member, read_member};
 use crate::disk::{Disk, DiskLock};
 use crate::error::Error;
 use crate::read::{self, Source};
-use crate::record::{ALIGN, HEAD_BYTES, Head, Kind};
+use crate::record::{ALIGN, HEAD_BYTES, Kind, RecordHeader};
 use crate::recover::{lock, lock_shared, one_store};
-use crate::segment::{self, Draft, HEADER_BYTES, Header, Place};
+use crate::segment::{self, HEADER_BYTES, Header, NewSegment, SegmentPosition};
 use crate::snapshot::{self, Snapshot, Snapshots};
 
 /// The chunk size for copying a file.
@@ -56,13 +56,13 @@ fn or_empty<T>(to: &dyn Disk, saved: Result<T, Error>) -> Result<T, Error> {
 fn save(from: &dyn Disk, to: &Arc<dyn Disk>, lock: Arc<dyn DiskLock>, entropy: u64) -> Result<Salvaged, Error> {
     let names = from.list().map_err(Error::io("list", &from.location()))?;
     let mut damaged = Vec::new();
-    let snapshot = newest_whole(from, &names, &mut damaged)?;
+    let snapshot = newest_intact(from, &names, &mut damaged)?;
     let start = snapshot.as_ref().map_or(Revision(0), Snapshot::revision);
     let headers = headers(from, &names, &mut damaged)?;
     one_store(&from.location(), &headers, snapshot.as_ref())?;
     let chain = chain(&headers, start);
     let Some(epoch) = snapshot.as_ref().map(Snapshot::epoch).or(chain.first().map(|header| header.epoch)) else {
-        return Err(Error::NothingWhole { location: from.location() });
+        return Err(Error::NothingIntact { location: from.location() });
     };
     let format = headers.iter().map(|header| header.format).max().unwrap_or(crate::FORMAT_PLAIN);
     if format >= crate::FORMAT_REPLICATED {
@@ -73,21 +73,29 @@ fn save(from: &dyn Disk, to: &Arc<dyn Disk>, lock: Arc<dyn DiskLock>, entropy: u
     }
     let size = HEADER_BYTES + chain.iter().map(|header| header.size).sum::<u64>() + HEAD_BYTES as u64;
     let has_databases = chain.iter().any(|header| header.has_databases);
-    let place =
-        Place { epoch, number: 1, previous_end: 0, base: start, entropy, format, has_databases, hard_state: None };
-    let mut target = Target { draft: Draft::new(&**to, place, size)?, start, has_begun: false, now_ms: 0 };
+    let place = SegmentPosition {
+        epoch,
+        number: 1,
+        previous_end: 0,
+        base: start,
+        entropy,
+        format,
+        has_databases,
+        hard_state: None,
+    };
+    let mut target = Target { draft: NewSegment::new(&**to, place, size)?, start, has_begun: false, now_ms: 0 };
     target.now_ms = snapshot.as_ref().map_or(0, Snapshot::now_ms);
-    let mut take = |_: &Header, _, head: &Head, body: Bytes, (before, _)| target.take(head, &body, before);
+    let mut take = |_: &Header, _, head: &RecordHeader, body: Bytes, (before, _)| target.take(head, &body, before);
     let (last, is_cut) = journal(from, chain, start, &mut take, &mut damaged)?;
     if last == Revision(0) && !damaged.is_empty() {
-        return Err(Error::NothingWhole { location: from.location() });
+        return Err(Error::NothingIntact { location: from.location() });
     }
     // Each restart after a crash made revisions jump, and the damage hides how many restarts there were. Allow for
     // 65,536.
     let given = headers.iter().map(|header| header.base).fold(last, Revision::max);
     let next = Revision(given.0 + (crate::REVISION_JUMP << 16));
     let Target { mut draft, now_ms, .. } = target;
-    draft.fill(Head::bare(Kind::Resume, 0, next, now_ms), &[])?;
+    draft.fill(RecordHeader::bare(Kind::Resume, 0, next, now_ms), &[])?;
     draft.finish(&Snapshots::new(Arc::clone(to), lock, epoch, entropy, None, last))?;
     Ok(Salvaged { last, is_cut: is_cut || given > last, damaged })
 }
@@ -99,11 +107,11 @@ fn chain(headers: &[Header], start: Revision) -> &[Header] {
 
 /// Receives a record with its segment and offset. The pair is the newest revision before the record, and the last revision of the
 /// segment that a later segment has not replaced.
-type Take<'a> = dyn FnMut(&Header, u64, &Head, Bytes, (Revision, Revision)) -> Result<(), Error> + 'a;
+type Take<'a> = dyn FnMut(&Header, u64, &RecordHeader, Bytes, (Revision, Revision)) -> Result<(), Error> + 'a;
 
 /// The new journal, which is a single segment with the commits after the snapshot.
 struct Target<'a> {
-    draft: Draft<'a>,
+    draft: NewSegment<'a>,
     /// The snapshot's revision.
     start: Revision,
     has_begun: bool,
@@ -112,7 +120,7 @@ struct Target<'a> {
 
 impl Target<'_> {
     /// Copies a record unless the snapshot covers it. `last` is the last revision before the record.
-    fn take(&mut self, head: &Head, body: &[u8], last: Revision) -> Result<(), Error> {
+    fn take(&mut self, head: &RecordHeader, body: &[u8], last: Revision) -> Result<(), Error> {
         self.now_ms = head.now_ms;
         let newest = head.revision.0 + u64::from(head.count.saturating_sub(1));
         if newest <= self.start.0 || !matches!(head.kind, Kind::Group | Kind::Resume) {
@@ -135,7 +143,7 @@ fn journal(
     damaged: &mut Vec<(String, String)>,
 ) -> Result<(Revision, bool), Error> {
     let (mut last, mut is_cut) = (chain.first().map_or(start, |header| header.base), false);
-    for ((index, header), stands_to) in chain.iter().enumerate().zip(read::standing(chain.iter())) {
+    for ((index, header), stands_to) in chain.iter().enumerate().zip(read::valid_through(chain.iter())) {
         if header.base > stands_to {
             continue;
         }
@@ -164,7 +172,7 @@ fn journal(
                 break;
             }
             // Look for a later group that continues without a gap from the last revision read or from the snapshot.
-            let goes_on = |at, head: &Head| {
+            let goes_on = |at, head: &RecordHeader| {
                 until.is_none_or(|until| at < until)
                     && head.kind == Kind::Group
                     && (last.0 + 1..=last.max(start).0 + 1).contains(&head.revision.0)
@@ -182,7 +190,8 @@ fn journal(
             Some(next) if until.is_none() || next.base.min(stands_to) != last => {
                 let missing = segment::name(next.number - 1);
                 if until.is_some() {
-                    let what = format!("it starts after revision {}, but the previous segment ends at {last}", next.base);
+                    let what =
+                        format!("it starts after revision {}, but the previous segment ends at {last}", next.base);
                     damaged.push((next.name(), what));
                 } else if damaged.iter().all(|(file, _)| *file != missing) {
                     damaged.push((missing, format!("some of the revisions up to {} are missing", next.base)));
@@ -200,7 +209,7 @@ fn journal(
     Ok((last.max(start), is_behind || is_cut))
 }
 
-fn newest_whole(
+fn newest_intact(
     disk: &dyn Disk,
     names: &[String],
     damaged: &mut Vec<(String, String)>,

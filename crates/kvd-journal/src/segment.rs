@@ -8,8 +8,8 @@ use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::planted::{self, Bug};
-use crate::record::{self, Head, Salt};
+use crate::failpoints::{self, Fault};
+use crate::record::{self, RecordHeader, Salt};
 use crate::snapshot::Snapshots;
 
 /// The size of a segment header, which the first record follows.
@@ -167,17 +167,17 @@ pub(crate) fn numbers(names: &[String]) -> Vec<u64> {
 }
 
 /// A segment that is being created under a temporary name.
-pub(crate) struct Draft<'a> {
+pub(crate) struct NewSegment<'a> {
     disk: &'a dyn Disk,
     file: Box<dyn DiskFile>,
     header: Header,
 }
 
 /// A cluster member's Raft hard state, with its record header.
-pub(crate) type HardState = (Head, Bytes);
+pub(crate) type HardState = (RecordHeader, Bytes);
 
 /// The position of a new segment in the journal, and its initial contents.
-pub(crate) struct Place<'a> {
+pub(crate) struct SegmentPosition<'a> {
     pub(crate) epoch: Epoch,
     pub(crate) number: u64,
     pub(crate) previous_end: u64,
@@ -192,26 +192,26 @@ pub(crate) struct Place<'a> {
     pub(crate) hard_state: Option<&'a HardState>,
 }
 
-impl<'a> Draft<'a> {
+impl<'a> NewSegment<'a> {
     /// Creates the file and preallocates `size` bytes in addition to the hard state. On a full disk, it removes the
     /// file and returns `DiskFull`.
-    pub(crate) fn new(disk: &'a dyn Disk, place: Place<'_>, size: u64) -> Result<Draft<'a>, Error> {
+    pub(crate) fn new(disk: &'a dyn Disk, place: SegmentPosition<'_>, size: u64) -> Result<NewSegment<'a>, Error> {
         remove_leftover(disk, DRAFT)?;
-        let Place { epoch, number, previous_end, base, entropy, format, has_databases, hard_state } = place;
+        let SegmentPosition { epoch, number, previous_end, base, entropy, format, has_databases, hard_state } = place;
         let size = size + hard_state.map_or(0, |(head, _)| head.record_bytes());
         let secret = record::secret(entropy, number);
         let header =
             Header { epoch, number, size, filled: HEADER_BYTES, previous_end, base, secret, format, has_databases };
         let file = disk.create(DRAFT).map_err(Error::growing("create", DRAFT, size))?;
-        let mut draft = Draft { disk, file, header };
-        let allocated = if planted::is(Bug::UnreservedRoom) {
+        let mut draft = NewSegment { disk, file, header };
+        let allocated = if failpoints::is(Fault::UnreservedRoom) {
             draft.file.write_at(size - 1, &mut [IoSlice::new(&[0])])
         } else {
             draft.file.allocate(size)
         };
-        draft.cleared(allocated.map_err(Error::growing("allocate space for", &header.name(), size)))?;
-        if let Some((head, state)) = hard_state.filter(|_| !planted::is(Bug::VoteStays)) {
-            draft.fill(Head { revision: base, ..*head }, state)?;
+        draft.remove_on_error(allocated.map_err(Error::growing("allocate space for", &header.name(), size)))?;
+        if let Some((head, state)) = hard_state.filter(|_| !failpoints::is(Fault::VoteStays)) {
+            draft.fill(RecordHeader { revision: base, ..*head }, state)?;
         }
         Ok(draft)
     }
@@ -222,14 +222,14 @@ impl<'a> Draft<'a> {
     }
 
     /// Writes a record, which becomes durable when the segment is finished.
-    pub(crate) fn fill(&mut self, head: Head, body: &[u8]) -> Result<(), Error> {
+    pub(crate) fn fill(&mut self, head: RecordHeader, body: &[u8]) -> Result<(), Error> {
         let (offset, salt) = (self.header.filled, self.header.salt());
         let padding = record::padding(body.len() as u64);
-        let head = Head { body_sum: salt.sum(offset, [body, padding]), synced: HEADER_BYTES, ..head };
+        let head = RecordHeader { body_sum: salt.sum(offset, [body, padding]), synced: HEADER_BYTES, ..head };
         let bytes = head.seal(salt, offset);
         let written =
             self.file.write_at(offset, &mut [IoSlice::new(&bytes), IoSlice::new(body), IoSlice::new(padding)]);
-        self.cleared(written.map_err(Error::growing("write", &self.header.name(), self.header.size)))?;
+        self.remove_on_error(written.map_err(Error::growing("write", &self.header.name(), self.header.size)))?;
         self.header.filled += head.record_bytes();
         Ok(())
     }
@@ -243,12 +243,12 @@ impl<'a> Draft<'a> {
         let before = match self.disk.open_to_write(&before_name) {
             // This is the first segment, or the previous one was purged.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            opened => Some(self.cleared(opened.map_err(Error::trying("open", &before_name)))?),
+            opened => Some(self.remove_on_error(opened.map_err(Error::trying("open", &before_name)))?),
         };
         let written = self.file.write_at(0, &mut [IoSlice::new(&self.header.to_bytes())]);
-        self.cleared(written.map_err(Error::growing("write", &name, size)))?;
-        self.cleared(self.file.sync().map_err(Error::growing("sync", &name, size)))?;
-        self.cleared(self.disk.rename(DRAFT, &name).map_err(Error::growing("name", &name, size)))?;
+        self.remove_on_error(written.map_err(Error::growing("write", &name, size)))?;
+        self.remove_on_error(self.file.sync().map_err(Error::growing("sync", &name, size)))?;
+        self.remove_on_error(self.disk.rename(DRAFT, &name).map_err(Error::growing("name", &name, size)))?;
         directory.sync_dir("fsync the directory entry of", &name)?;
         if let Some(before) = before {
             before.truncate(self.header.previous_end).map_err(Error::io("cut", &before_name))?;
@@ -257,7 +257,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Removes the temporary file if `result` is an error, because its space may be needed to recover from a full disk.
-    pub(crate) fn cleared<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn remove_on_error<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         if result.is_err() {
             // Report the original error. If the removal fails too, the next draft retries it and reports that.
             let _ = self.disk.remove(DRAFT);

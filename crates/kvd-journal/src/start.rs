@@ -4,7 +4,7 @@
 //!
 //! 1. Create a segment of the usual size.
 //! 2. [`release`](Start::release) the unused, preallocated end of the last segment.
-//! 3. [`settle`](Start::settle) the unsynced records in place instead of copying them, so that the new segment needs
+//! 3. [`sync_in_place`](Start::sync_in_place) the unsynced records in place instead of copying them, so that the new segment needs
 //!    only a few KiB.
 //! 4. Start without a segment. The writer rejects writes, and creates the segment as soon as there is space.
 
@@ -15,10 +15,10 @@ use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::planted::{self, Bug};
-use crate::read::{End, Source};
-use crate::record::{self, Head, Kind};
-use crate::segment::{Draft, HEADER_BYTES, HardState, Header, Place};
+use crate::failpoints::{self, Fault};
+use crate::read::{SegmentEnd, Source};
+use crate::record::{self, Kind, RecordHeader};
+use crate::segment::{HEADER_BYTES, HardState, Header, NewSegment, SegmentPosition};
 use crate::snapshot::Snapshots;
 
 /// The inputs for creating the first segment after startup.
@@ -29,7 +29,7 @@ pub(crate) struct Start {
     /// The format version for new records.
     pub(crate) format: u32,
     /// The last existing segment and the state of its end. `None` in a new directory.
-    pub(crate) tail: Option<(Header, End)>,
+    pub(crate) tail: Option<(Header, SegmentEnd)>,
     /// Whether a newer snapshot from another member has superseded the existing log.
     pub(crate) is_replaced: bool,
     /// The last revision that recovery found.
@@ -56,21 +56,21 @@ impl Start {
         size: u64,
     ) -> Result<(Header, Box<dyn DiskFile>), Error> {
         let (place, copied) = self.place(hard_state);
-        let mut draft = Draft::new(disk, place, size)?;
+        let mut draft = NewSegment::new(disk, place, size)?;
         if let Some((header, _)) = &self.tail {
             let copy = records(disk, header, copied, |_, head, body| {
                 if matches!(head.kind, Kind::Group | Kind::Resume) { draft.fill(*head, body) } else { Ok(()) }
             });
-            draft.cleared(copy)?;
+            draft.remove_on_error(copy)?;
         }
-        draft.fill(Head::bare(Kind::Resume, 0, self.last, self.now_ms), &[])?;
+        draft.fill(RecordHeader::bare(Kind::Resume, 0, self.last, self.now_ms), &[])?;
         draft.finish(directory)
     }
 
     /// Returns the new segment's position, and the byte range of the last segment to copy into it.
-    fn place<'a>(&self, hard_state: Option<&'a HardState>) -> (Place<'a>, Range<u64>) {
+    fn place<'a>(&self, hard_state: Option<&'a HardState>) -> (SegmentPosition<'a>, Range<u64>) {
         let Start { epoch, entropy, format, found, .. } = *self;
-        let first = Place {
+        let first = SegmentPosition {
             epoch,
             number: 1,
             previous_end: 0,
@@ -83,15 +83,15 @@ impl Start {
         let Some((header, end)) = &self.tail else { return (first, 0..0) };
         if self.is_replaced {
             let (number, previous_end) = (header.number + 1, end.offset);
-            return (Place { number, previous_end, base: found, ..first }, 0..0);
+            return (SegmentPosition { number, previous_end, base: found, ..first }, 0..0);
         }
-        let (mut place, copied) = if self.is_made_anew() {
+        let (mut place, copied) = if self.must_recreate() {
             let Header { number, previous_end, base, .. } = *header;
-            (Place { number, previous_end, base, ..first }, HEADER_BYTES..end.offset)
+            (SegmentPosition { number, previous_end, base, ..first }, HEADER_BYTES..end.offset)
         } else {
-            let stays = planted::is(Bug::TailStays);
+            let stays = failpoints::is(Fault::TailStays);
             let (previous_end, base) = if stays { (end.offset, found) } else { end.durable };
-            (Place { number: header.number + 1, previous_end, base, ..first }, previous_end..end.offset)
+            (SegmentPosition { number: header.number + 1, previous_end, base, ..first }, previous_end..end.offset)
         };
         if place.base < found {
             // The copied groups keep their format, so the new segment must allow it.
@@ -103,10 +103,10 @@ impl Start {
 
     /// Returns whether the last segment must be recreated. If nothing was appended to it, its name may not be durable:
     /// the directory fsync may have failed, and a later fsync would not fix that.
-    pub(crate) fn is_made_anew(&self) -> bool {
+    pub(crate) fn must_recreate(&self) -> bool {
         !self.is_replaced
             && self.tail.is_some_and(|(header, end)| end.is_as_made(&header))
-            && !planted::is(Bug::SeenNameTrusted)
+            && !failpoints::is(Fault::SeenNameTrusted)
     }
 
     /// Frees the disk space after the last segment's records. The file keeps its length, which shows a later startup
@@ -132,11 +132,11 @@ impl Start {
 
     /// Makes the last segment's unsynced records durable in place, so that they can be served. They are rewritten
     /// first, because the kernel may have marked pages as clean after an earlier process's fsync failed.
-    pub(crate) fn settle(&mut self, disk: &dyn Disk) -> Result<(), Error> {
+    pub(crate) fn sync_in_place(&mut self, disk: &dyn Disk) -> Result<(), Error> {
         let Some((header, end)) = &mut self.tail else { return Ok(()) };
         let unproven = end.durable.0..end.offset;
         end.durable = (end.offset, self.found);
-        if planted::is(Bug::TailNotSettled) {
+        if failpoints::is(Fault::TailNotSettled) {
             return Ok(());
         }
         let name = header.name();
@@ -155,7 +155,7 @@ fn records(
     disk: &dyn Disk,
     header: &Header,
     range: Range<u64>,
-    mut visit: impl FnMut(u64, &Head, &[u8]) -> Result<(), Error>,
+    mut visit: impl FnMut(u64, &RecordHeader, &[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     if range.is_empty() {
         return Ok(());
@@ -163,8 +163,16 @@ fn records(
     let mut source = Source::open(disk, &header.name())?;
     let mut offset = range.start;
     while offset < range.end {
-        let damaged = |flaw: &str| Error::damaged(&header.name(), offset, format!("{flaw}, although it was valid \
-             when first read"));
+        let damaged = |flaw: &str| {
+            Error::damaged(
+                &header.name(),
+                offset,
+                format!(
+                    "{flaw}, although it was valid \
+             when first read"
+                ),
+            )
+        };
         let (head, body) = source.record(header.salt(), offset)?.map_err(damaged)?;
         visit(offset, &head, &body)?;
         offset += head.record_bytes();

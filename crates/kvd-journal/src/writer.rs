@@ -12,13 +12,13 @@ use std::sync::Arc;
 use kvd_types::{Epoch, Revision};
 
 use self::gather::gather;
-use self::rotate::{headroom, segment_room};
+use self::rotate::{headroom, segment_capacity};
 use crate::batch::{Batch, Encoded};
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::journal_space::{AHEAD_MAX, Reservation, Room};
-use crate::planted::{self, Bug};
-use crate::record::{self, HEAD_BYTES, Head, Kind};
+use crate::failpoints::{self, Fault};
+use crate::journal_space::{AHEAD_MAX, JournalSpace, Reservation};
+use crate::record::{self, HEAD_BYTES, Kind, RecordHeader};
 use crate::recover::Options;
 use crate::segment::{self, HEADER_BYTES, HardState, Header};
 use crate::snapshot::Snapshots;
@@ -57,7 +57,7 @@ pub struct Writer {
     options: Options,
     segment: Header,
     file: Box<dyn DiskFile>,
-    room: Arc<Room>,
+    room: Arc<JournalSpace>,
     /// The file offset of the next record.
     end: u64,
     /// The offset up to which the segment is durable.
@@ -79,7 +79,7 @@ pub struct Writer {
     /// The latest hard state of a Raft log.
     hard_state: Option<HardState>,
     /// Whether `hard_state` has yet to be written.
-    is_state_kept: bool,
+    is_state_pending: bool,
     /// Set while the first segment could not be created for lack of space. `segment` is then the previous process's
     /// last segment, treated as full.
     start: Option<Start>,
@@ -108,8 +108,8 @@ impl Writer {
     ) -> Writer {
         let end = segment.filled;
         let options = Options { segment_bytes: options.segment_bytes.max(SEGMENT_BYTES_MIN), ..options };
-        let headroom = headroom(&options, segment_room(&options, &*disk));
-        let room = Arc::new(Room::new(segment.size - end - SET_ASIDE_BYTES, headroom, last));
+        let headroom = headroom(&options, segment_capacity(&options, &*disk));
+        let room = Arc::new(JournalSpace::new(segment.size - end - SET_ASIDE_BYTES, headroom, last));
         Writer {
             disk,
             snapshots,
@@ -127,14 +127,14 @@ impl Writer {
             synced_at_ms: now_ms,
             gathered: Vec::new(),
             hard_state,
-            is_state_kept: false,
+            is_state_pending: false,
             start: None,
             unwritten: None,
         }
     }
 
     /// Returns the handle through which committing threads reserve space.
-    pub fn room(&self) -> Arc<Room> {
+    pub fn room(&self) -> Arc<JournalSpace> {
         Arc::clone(&self.room)
     }
 
@@ -176,16 +176,16 @@ impl Writer {
         let before = self.last.0 + waiting.as_ref().map_or(0, |waiting| waiting.len() as u64);
         for (index, batch) in batches.iter_mut().enumerate() {
             let (expected, found) = (Revision(before + index as u64 + 1), batch.revision);
-            if found != expected && !planted::is(Bug::AnyOrder) {
+            if found != expected && !failpoints::is(Fault::AnyOrder) {
                 return Err(self.fail(Error::OutOfOrder { expected, found }));
             }
             let needed = record::record_bytes(batch.encoded.len() as u64);
-            if batch.reservation.bytes() < needed && !planted::is(Bug::UnreservedRoom) {
+            if batch.reservation.bytes() < needed && !failpoints::is(Fault::UnreservedRoom) {
                 return Err(self.fail(Error::Unreserved { revision: found }));
             }
             batch.encoded.stamp(found);
         }
-        self.write_kept_state()?;
+        self.write_pending_state()?;
         let had_waiting = waiting.is_some();
         if let Some(mut waiting) = waiting {
             waiting.append(&mut batches);
@@ -215,7 +215,7 @@ impl Writer {
             batches = rest;
         }
         if had_waiting {
-            self.room.go_on();
+            self.room.resume();
         }
         Ok(appended)
     }
@@ -241,18 +241,18 @@ impl Writer {
         let mut gathered = std::mem::take(&mut self.gathered);
         let body = gather(batches.iter().flat_map(|batch| batch.encoded.parts()), &mut gathered);
         let body_len: usize = body.iter().map(|part| part.len()).sum();
-        let head = Head {
+        let head = RecordHeader {
             body_len: u32::try_from(body_len).expect("a group is one batch or at most 8 MiB"),
             count: u32::try_from(batches.len()).expect("each batch has at least 16 bytes, so the count fits"),
             term: batches[0].term,
-            ..Head::bare(Kind::Group, self.synced, batches[0].revision, self.now_ms)
+            ..RecordHeader::bare(Kind::Group, self.synced, batches[0].revision, self.now_ms)
         };
         let spent = self.write(head, &body)?;
         gathered.clear();
         gathered.shrink_to(GATHERED_BYTES_KEPT);
         self.gathered = gathered;
         self.last = Revision(self.last.0 + batches.len() as u64);
-        if planted::is(Bug::DurableBeforeSync) {
+        if failpoints::is(Fault::DurableBeforeSync) {
             self.durable = self.last;
         }
         let mut reserved: Option<Reservation> = None;
@@ -275,7 +275,7 @@ impl Writer {
         let raised = Header { has_databases: true, ..self.segment };
         if let Err(error) = segment::raise_version(&*self.file, raised.format) {
             let error = Error::appending(&raised.name(), HEADER_BYTES)(error);
-            return Err(if error.is_passing() { error } else { self.fail(error) });
+            return Err(if error.is_transient() { error } else { self.fail(error) });
         }
         self.file.sync().map_err(|error| self.fail(Error::io("sync", &raised.name())(error)))?;
         self.segment = raised;
@@ -316,7 +316,7 @@ impl Writer {
         if self.end > self.synced {
             if let Err(error) = self.file.sync() {
                 let error = Error::io("sync", &self.segment.name())(error);
-                return Err(if planted::is(Bug::SyncRetried) { error } else { self.fail(error) });
+                return Err(if failpoints::is(Fault::SyncRetried) { error } else { self.fail(error) });
             }
             self.synced = self.end;
             self.durable = self.last;
@@ -342,9 +342,9 @@ impl Writer {
         if !self.room.take(HEAD_BYTES as u64, 0) {
             return Ok(false);
         }
-        match self.write(Head::bare(Kind::Mark, self.synced, self.last, self.now_ms), &[]) {
+        match self.write(RecordHeader::bare(Kind::Mark, self.synced, self.last, self.now_ms), &[]) {
             Err(Error::Unwritten { .. }) => {
-                self.room.give(HEAD_BYTES as u64);
+                self.room.release(HEAD_BYTES as u64);
                 return Ok(false);
             }
             written => written?,
@@ -380,23 +380,26 @@ impl Writer {
             // No segment was created, so the directory is as startup found it.
             return Ok(());
         }
-        self.write_kept_state()?;
-        self.write(Head { clean: true, ..Head::bare(Kind::Mark, self.synced, self.last, now_ms) }, &[])?;
+        self.write_pending_state()?;
+        self.write(
+            RecordHeader { clean: true, ..RecordHeader::bare(Kind::Mark, self.synced, self.last, now_ms) },
+            &[],
+        )?;
         self.sync()
     }
 
     /// Writes one record to reserved space. After [`Error::Unwritten`] the write can be retried; any other error is
     /// fatal.
-    fn write(&mut self, head: Head, body: &[&[u8]]) -> Result<u64, Error> {
+    fn write(&mut self, head: RecordHeader, body: &[&[u8]]) -> Result<u64, Error> {
         let salt = self.segment.salt();
         let padding = record::padding(u64::from(head.body_len));
         let parts = || body.iter().copied().chain([padding]);
-        let head = Head { body_sum: salt.sum(self.end, parts()), ..head };
+        let head = RecordHeader { body_sum: salt.sum(self.end, parts()), ..head };
         let bytes = head.seal(salt, self.end);
         let mut slices: Vec<IoSlice<'_>> = [&bytes[..]].into_iter().chain(parts()).map(IoSlice::new).collect();
         if let Err(error) = self.file.write_at(self.end, &mut slices) {
             let error = Error::appending(&self.segment.name(), head.record_bytes())(error);
-            return Err(if error.is_passing() { error } else { self.fail(error) });
+            return Err(if error.is_transient() { error } else { self.fail(error) });
         }
         self.end += head.record_bytes();
         Ok(head.record_bytes())

@@ -49,7 +49,7 @@ impl Context {
 
     pub(crate) fn string(&self, lua: &Lua, bytes: &[u8]) -> Outcome<Value> {
         self.limits.spend(bytes.len())?;
-        self.limits.make_room(lua, bytes.len())?;
+        self.limits.collect_if_needed(lua, bytes.len())?;
         Ok(Value::String(lua.create_string(bytes)?))
     }
 
@@ -74,7 +74,7 @@ impl Context {
             Fault::Argument(number, message) => placed(argument_message(lua, number, &message)),
             Fault::Value(value) => Ok(*value),
             Fault::Lua(error) => Err(*error),
-            Fault::Breach => Ok(Value::Nil),
+            Fault::Aborted => Ok(Value::Nil),
         };
         match value {
             Ok(value) => {
@@ -92,13 +92,13 @@ impl Context {
         match error {
             Value::Error(error) => match cause(&error) {
                 Error::ExternalError(_) => Ok(thrown),
-                Error::MemoryError(_) => Err(self.limits.end(Failure::Memory)),
-                Error::StackError => Err(self.limits.end_for_stack(lua)),
+                Error::MemoryError(_) => Err(self.limits.abort(Failure::Memory)),
+                Error::StackError => Err(self.limits.abort_for_stack(lua)),
                 Error::RuntimeError(text) => self.string(lua, text.lines().next().unwrap_or_default().as_bytes()),
                 other => self.string(lua, other.to_string().as_bytes()),
             },
             // This message is the only sign of an allocation failure that Lua's `pcall` gives.
-            Value::String(text) if text == "not enough memory" => Err(self.limits.end(Failure::Memory)),
+            Value::String(text) if text == "not enough memory" => Err(self.limits.abort(Failure::Memory)),
             Value::String(text) => self.without_own_place(lua, text),
             other => Ok(other),
         }

@@ -222,7 +222,7 @@ impl Writer<'_> {
 
     fn line(&mut self, kind: &[u8], text: &[u8]) -> Outcome<()> {
         if self.out.len() + kind.len() + text.len() + 2 > self.end_max {
-            return Err(self.context.limits.end(Failure::Memory));
+            return Err(self.context.limits.abort(Failure::Memory));
         }
         self.context.limits.spend(text.len())?;
         for part in [kind, text, b"\r\n"] {

@@ -14,7 +14,7 @@ pub(crate) enum Fault {
     /// An mlua error, usually an allocation failure.
     Lua(Box<mlua::Error>),
     /// The run has been aborted. `Limits` records the reason.
-    Breach,
+    Aborted,
 }
 
 impl From<mlua::Error> for Fault {

@@ -98,7 +98,7 @@ impl Interpreter {
         };
         state.context.limits.start(deadline, stop);
         let outcome = work(&mut state);
-        let result = match (state.context.limits.take_breach(), outcome) {
+        let result = match (state.context.limits.take_abort_reason(), outcome) {
             (Some(breach @ (Failure::Memory | Failure::Stack)), _) => return Err(breach),
             (Some(breach), _) => Err(breach),
             (None, Ok(())) => Ok(()),

@@ -58,7 +58,7 @@ pub(crate) struct Limits {
     /// An address on the stack at the start of the run.
     stack_start: Cell<usize>,
     /// The reason the run was aborted, if it was.
-    breach: RefCell<Option<Failure>>,
+    abort_reason: RefCell<Option<Failure>>,
 }
 
 impl Limits {
@@ -75,7 +75,7 @@ impl Limits {
             collect_at_bytes: Cell::new(2 * GARBAGE_BYTES_MIN),
             held_bytes: Cell::new(0),
             stack_start: Cell::new(0),
-            breach: RefCell::new(None),
+            abort_reason: RefCell::new(None),
         })
     }
 
@@ -102,22 +102,22 @@ impl Limits {
         if used > self.collect_at_bytes.get() { self.collect(lua) } else { Ok(()) }
     }
 
-    pub(crate) fn take_breach(&self) -> Option<Failure> {
-        self.breach.take()
+    pub(crate) fn take_abort_reason(&self) -> Option<Failure> {
+        self.abort_reason.take()
     }
 
     /// Aborts the run. Only the first reason is recorded.
-    pub(crate) fn end(&self, reason: Failure) -> Fault {
-        self.breach.borrow_mut().get_or_insert(reason);
+    pub(crate) fn abort(&self, reason: Failure) -> Fault {
+        self.abort_reason.borrow_mut().get_or_insert(reason);
         self.steps_left.set(0);
-        Fault::Breach
+        Fault::Aborted
     }
 
     /// Aborts the run because a Lua stack could not grow. mlua does not report whether slots or memory ran out, so this
     /// infers the cause.
-    pub(crate) fn end_for_stack(&self, lua: &Lua) -> Fault {
+    pub(crate) fn abort_for_stack(&self, lua: &Lua) -> Fault {
         let has_memory = lua.used_memory() + FULL_STACK_BYTES <= self.memory_bytes_max;
-        self.end(if has_memory { Failure::Stack } else { Failure::Memory })
+        self.abort(if has_memory { Failure::Stack } else { Failure::Memory })
     }
 
     /// Charges `steps` of work, and checks the deadline when due. Examining one byte is one step.
@@ -134,15 +134,15 @@ impl Limits {
 
     /// Fails if the run has been aborted, the stop flag is set, or the deadline has passed.
     pub(crate) fn check(&self) -> Outcome<()> {
-        if self.breach.borrow().is_some() {
-            return Err(Fault::Breach);
+        if self.abort_reason.borrow().is_some() {
+            return Err(Fault::Aborted);
         }
         // Relaxed: the flag publishes no other data.
         if self.stop.borrow().as_ref().is_some_and(|stop| stop.load(Ordering::Relaxed)) {
-            return Err(self.end(Failure::Stopped));
+            return Err(self.abort(Failure::Stopped));
         }
         if Instant::now() >= self.deadline.get() {
-            return Err(self.end(Failure::Time));
+            return Err(self.abort(Failure::Time));
         }
         self.steps_left.set(STEPS_BETWEEN_CHECKS);
         Ok(())
@@ -151,7 +151,7 @@ impl Limits {
     /// Checks the size of a Rust-side buffer against the memory limit, because Lua does not account for such buffers.
     pub(crate) fn allow_bytes(&self, bytes: usize) -> Outcome<()> {
         if bytes.saturating_add(self.held_bytes.get()) > self.memory_bytes_max {
-            Err(self.end(Failure::Memory))
+            Err(self.abort(Failure::Memory))
         } else {
             Ok(())
         }
@@ -174,7 +174,7 @@ impl Limits {
     }
 
     /// Collects garbage if allocating `bytes` would cross the collection threshold.
-    pub(crate) fn make_room(&self, lua: &Lua, bytes: usize) -> Outcome<()> {
+    pub(crate) fn collect_if_needed(&self, lua: &Lua, bytes: usize) -> Outcome<()> {
         if lua.used_memory() + bytes > self.collect_at_bytes.get() { self.collect(lua) } else { Ok(()) }
     }
 
@@ -190,7 +190,7 @@ impl Limits {
             return self.check();
         }
         // Unless the run was already aborted, a failed collection means that memory or stack ran out.
-        collected.map_err(|_| self.end(Failure::Memory))?;
+        collected.map_err(|_| self.abort(Failure::Memory))?;
         let live = lua.used_memory();
         let free = self.memory_bytes_max.saturating_sub(live);
         self.collect_at_bytes.set(live + (free / 4).max(self.memory_bytes_max / 64).min(live.max(GARBAGE_BYTES_MIN)));

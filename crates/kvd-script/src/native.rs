@@ -126,13 +126,13 @@ impl Call<'_> {
     }
 
     /// Returns the underlying table if `table` is a read-only proxy. The result must never be exposed to a script.
-    pub(crate) fn behind(&self, table: &Table) -> Outcome<Option<Table>> {
+    pub(crate) fn proxy_target(&self, table: &Table) -> Outcome<Option<Table>> {
         if table.has_metatable() { Ok(self.context.proxies.raw_get(table)?) } else { Ok(None) }
     }
 
     pub(crate) fn writable_table(&self, at: usize) -> Outcome<&Table> {
         let table = self.table(at)?;
-        if self.behind(table)?.is_some() { raise(self.string(READ_ONLY.as_bytes())?) } else { Ok(table) }
+        if self.proxy_target(table)?.is_some() { raise(self.string(READ_ONLY.as_bytes())?) } else { Ok(table) }
     }
 
     pub(crate) fn string(&self, bytes: &[u8]) -> Outcome<Value> {

@@ -53,8 +53,10 @@ pub enum Error {
     )]
     HistoryOff,
     /// The key's version at the requested revision has been discarded.
-    #[error("the key's version at revision {revision} is no longer kept; the key's history lists the available \
-         versions")]
+    #[error(
+        "the key's version at revision {revision} is no longer kept; the key's history lists the available \
+         versions"
+    )]
     VersionDropped {
         /// The requested revision.
         revision: Revision,
@@ -103,8 +105,10 @@ pub enum Error {
         error: Box<Error>,
     },
     /// The limit on open transactions has been reached.
-    #[error("the limit of {max} open transactions has been reached; commit or abort a transaction, or try again \
-         later")]
+    #[error(
+        "the limit of {max} open transactions has been reached; commit or abort a transaction, or try again \
+         later"
+    )]
     TooManyTransactions {
         /// The limit.
         max: usize,

@@ -8,6 +8,8 @@
 //!
 //! Nothing in this crate does I/O, starts a thread, or reads a clock.
 
+#![warn(missing_docs)]
+
 mod command;
 mod database;
 mod effect;

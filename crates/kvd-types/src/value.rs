@@ -16,8 +16,10 @@ pub struct ContentType(Bytes);
 
 /// The error returned for a content type that cannot be sent in an HTTP header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a content type must be 1 to {CONTENT_TYPE_BYTES_MAX} visible ASCII characters, with spaces only between \
-     them")]
+#[error(
+    "a content type must be 1 to {CONTENT_TYPE_BYTES_MAX} visible ASCII characters, with spaces only between \
+     them"
+)]
 pub struct InvalidContentType;
 
 impl ContentType {

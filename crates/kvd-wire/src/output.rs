@@ -43,7 +43,7 @@ impl Output {
 
     /// Returns the unsent bytes if they are contiguous.
     #[inline]
-    pub fn as_one(&self) -> Option<&[u8]> {
+    pub fn as_contiguous(&self) -> Option<&[u8]> {
         self.parts.is_empty().then(|| &self.tail[self.sent..])
     }
 
@@ -54,7 +54,7 @@ impl Output {
     /// Discards everything after the first `len` unsent bytes.
     pub fn truncate(&mut self, len: usize) {
         while self.parts_bytes > len {
-            self.forget_tail();
+            self.clear_tail();
             let mut part = self.parts.pop_back().expect("parts_bytes is positive, so a part exists");
             self.parts_bytes -= part.bytes.len();
             part.bytes.truncate(len.saturating_sub(self.parts_bytes));
@@ -64,7 +64,7 @@ impl Output {
     }
 
     /// Clears the write buffer and keeps its capacity.
-    fn forget_tail(&mut self) {
+    fn clear_tail(&mut self) {
         self.tail.clear();
         self.sent = 0;
     }
@@ -137,7 +137,7 @@ impl Buf for Output {
         }
         self.sent += bytes;
         if self.sent == self.tail.len() {
-            self.forget_tail();
+            self.clear_tail();
         }
     }
 }

@@ -64,7 +64,7 @@ impl Decoder {
                 if !is_end && MARKS.iter().any(is_open) {
                     return Ok(Vec::new());
                 }
-                let (encoding, mark_bytes) = begin(&self.rest)?;
+                let (encoding, mark_bytes) = detect_encoding(&self.rest)?;
                 self.rest.drain(..mark_bytes);
                 *self.encoding.insert(encoding)
             }
@@ -86,7 +86,7 @@ impl Decoder {
 }
 
 /// Detects the encoding from the first bytes, and returns it with the length of its BOM.
-fn begin(bytes: &[u8]) -> Result<(Encoding, usize), NotText> {
+fn detect_encoding(bytes: &[u8]) -> Result<(Encoding, usize), NotText> {
     if let Some((mark, encoding)) = MARKS.iter().find(|(mark, _)| bytes.starts_with(mark)) {
         return encoding.map(|encoding| (encoding, mark.len()));
     }
@@ -106,8 +106,8 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<u8>, NotText> {
 }
 
 /// Strips a UTF-8 BOM without copying. Fails for other recognized encodings, including UTF-16.
-pub fn without_mark(bytes: &[u8]) -> Result<&[u8], NotText> {
-    match begin(bytes)? {
+pub fn strip_bom(bytes: &[u8]) -> Result<&[u8], NotText> {
+    match detect_encoding(bytes)? {
         (Encoding::AsItIs, mark_bytes) => Ok(&bytes[mark_bytes..]),
         _ => Err(NotText::Encoding("UTF-16")),
     }
@@ -188,8 +188,8 @@ mod tests {
             [check_line_ends(b"a\r"), check_line_ends(b"a\rb\r\n"), check_line_ends(b"")],
             [Ok(()), Ok(()), Ok(())]
         );
-        assert_eq!(without_mark(b"\xef\xbb\xbf{}"), Ok(&b"{}"[..]));
-        assert_eq!(without_mark(b"\xff\xfe{\0}\0"), Err(NotText::Encoding("UTF-16")));
+        assert_eq!(strip_bom(b"\xef\xbb\xbf{}"), Ok(&b"{}"[..]));
+        assert_eq!(strip_bom(b"\xff\xfe{\0}\0"), Err(NotText::Encoding("UTF-16")));
         assert_eq!(decode(b"\xff\xfea"), Err(NotText::BrokenUtf16));
         assert_eq!(decode(b"\xff\xfe\0\xd8"), Err(NotText::BrokenUtf16), "unpaired surrogate");
         assert_eq!(decode_utf8(b"a\nb\xe4"), Err(NotText::NotUtf8 { line: 2 }));

@@ -10,7 +10,7 @@ use clap::error::{ContextKind, ContextValue};
 use crate::flags::Flags;
 
 /// `kvcli` commands that users may pass to `kvd` by accident.
-const OF_CLIENT: [&str; 27] = [
+const CLIENT_COMMANDS: [&str; 27] = [
     "get", "set", "put", "delete", "del", "rm", "exists", "incr", "append", "ttl", "expire", "persist", "list", "ls",
     "keys", "head", "history", "rollback", "txn", "tx", "shell", "watch", "export", "import", "stats", "ping", "info",
 ];
@@ -21,8 +21,7 @@ const HARMFUL: [&str; 4] = ["stop", "restart", "salvage", "serve"];
 const LOG: &str =
     "`kvd start` logs to kvd.log in the data directory; find the directory with `kvd config show | grep storage.dir`";
 const BACKUP: &str = "back up with `kvcli export --db all -f FILE`, and restore with `kvcli import FILE`";
-const RESTART: &str =
-    "`kvd restart` reuses the previous flags; to change them, run `kvd stop`, then `kvd start` with the full set of \
+const RESTART: &str = "`kvd restart` reuses the previous flags; to change them, run `kvd stop`, then `kvd start` with the full set of \
      flags";
 
 const PREFIX: &str = "attach the prefix with `=`: --read=PREFIX, --write=PREFIX";
@@ -41,7 +40,7 @@ fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error {
     let advice = match (text(ContextKind::InvalidSubcommand).as_deref(), text(ContextKind::InvalidArg)) {
         (Some("log" | "logs"), _) => LOG,
         (Some("backup" | "restore" | "snapshot" | "save"), _) => BACKUP,
-        (Some(word), _) if OF_CLIENT.contains(&word) && words.get(1).is_some_and(|first| first == word) => {
+        (Some(word), _) if CLIENT_COMMANDS.contains(&word) && words.get(1).is_some_and(|first| first == word) => {
             "this is a client command: use `kvcli` instead of `kvd`"
         }
         (None, Some(word)) if follows(words, &word, &["--read", "--write"]) => PREFIX,

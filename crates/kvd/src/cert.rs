@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
-use kvd_files::{Draft, expand, make_shared_dir};
+use kvd_files::{AtomicFile, expand, make_shared_dir};
 use kvd_tls::{quote, read_text};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, SanType};
 use rustix::process::geteuid;
@@ -18,9 +18,9 @@ use rustls::pki_types::DnsName;
 
 use self::authority::Authority;
 use crate::flags::CertCommand;
-use crate::service_group::{let_read, service_group};
+use crate::service_group::{grant_read, service_group};
 use crate::tokens::check_name;
-use crate::{note, say};
+use crate::{note, print_line};
 
 /// The prefix of the line in `server.pem` that lists its hosts. Renewal reads the hosts from this line.
 const HOSTS: &str = "hosts: ";
@@ -55,7 +55,7 @@ fn server(dir: &Path, hosts: &[String]) -> anyhow::Result<ExitCode> {
     let ca = read_text(&authority.path)?;
     write_key(&key, &signed.key, true)?;
     write(&cert, 0o644, &format!("{HOSTS}{}\n{}{ca}", hosts.join(" "), signed.cert))?;
-    say(&format!("{} is valid until {}, for {}", cert.display(), signed.valid_until, hosts.join(", ")))?;
+    print_line(&format!("{} is valid until {}, for {}", cert.display(), signed.valid_until, hosts.join(", ")))?;
     note(&format!(
         "add this to kvd.toml if it is not there yet:\n[tls]\ncert = {:?}\nkey = {:?}\nClients need {}",
         shown(&cert)?,
@@ -75,14 +75,18 @@ fn client(dir: &Path, name: &str) -> anyhow::Result<ExitCode> {
         );
     }
     if !dir.join("ca.key").exists() {
-        bail!("no certificate authority in {}; create one with `kvd cert new {} --host NAME`", dir.display(), quote(dir));
+        bail!(
+            "no certificate authority in {}; create one with `kvd cert new {} --host NAME`",
+            dir.display(),
+            quote(dir)
+        );
     }
     let names = vec![SanType::DnsName(name.try_into()?)];
     let signed = Authority::open(dir)?.sign(name, names, ExtendedKeyUsagePurpose::ClientAuth)?;
     let (cert, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
     write_key(&key, &signed.key, false)?;
     write(&cert, 0o644, &signed.cert)?;
-    say(&format!("{} and {} are valid until {}", cert.display(), key.display(), signed.valid_until))?;
+    print_line(&format!("{} and {} are valid until {}", cert.display(), key.display(), signed.valid_until))?;
     note(&format!(
         "set tls.client_ca = {:?} to require client certificates; this client then authenticates as the token {name}",
         shown(&dir.join("ca.pem"))?
@@ -100,8 +104,10 @@ fn hosts_of(cert: &Path) -> anyhow::Result<Vec<String>> {
     let hosts = text.lines().find_map(|line| line.strip_prefix(HOSTS));
     let hosts: Vec<String> = hosts.into_iter().flat_map(str::split_whitespace).map(str::to_owned).collect();
     if hosts.is_empty() {
-        bail!("specify the host names or addresses that clients use to reach the server: --host db1.example --host \
-             10.0.0.5");
+        bail!(
+            "specify the host names or addresses that clients use to reach the server: --host db1.example --host \
+             10.0.0.5"
+        );
     }
     Ok(hosts)
 }
@@ -116,11 +122,11 @@ fn now() -> anyhow::Result<Duration> {
 fn write_key(path: &Path, key: &KeyPair, is_servers: bool) -> anyhow::Result<()> {
     write(path, 0o600, &key.serialize_pem())?;
     let group = service_group().filter(|_| is_servers && geteuid().is_root());
-    group.map_or(Ok(()), |group| let_read(group, path))
+    group.map_or(Ok(()), |group| grant_read(group, path))
 }
 
 fn write(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
-    let written = Draft::with_mode(path, mode).and_then(|mut draft| {
+    let written = AtomicFile::with_mode(path, mode).and_then(|mut draft| {
         draft.write_all(text.as_bytes())?;
         draft.replace()
     });

@@ -7,34 +7,36 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use kvd_files::{Draft, make_dir};
+use kvd_files::{AtomicFile, make_dir};
 use rustix::process::geteuid;
 
 use crate::config::{AvailableMemory, ConfigError, EXAMPLE, Loaded, known_keys};
-use crate::{say, server};
+use crate::{print_line, server};
 
 /// Prints the explicit settings with their origins and any warnings, then checks the files that they refer to.
 pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     match &loaded.file {
-        Some(file) => say(&format!("configuration file {}", file.display()))?,
-        None => say("no configuration file")?,
+        Some(file) => print_line(&format!("configuration file {}", file.display()))?,
+        None => print_line("no configuration file")?,
     }
     for (name, setting) in loaded.layers.settings() {
-        say(&format!("{name} = {}  ({})", setting.value, setting.origin))?;
+        print_line(&format!("{name} = {}  ({})", setting.value, setting.origin))?;
     }
     for warning in loaded.config.data_dir_warning.iter().chain(&loaded.config.warnings) {
-        say(warning)?;
+        print_line(warning)?;
     }
     // Other limits may apply to the server if it runs in another cgroup, as a service does.
     if let Some(max) = loaded.config.memory.max {
         let available = AvailableMemory::detect();
-        say(&available.warning(Some(max)).unwrap_or_else(|| format!("memory.max is {max} bytes, and {available}")))?;
+        print_line(
+            &available.warning(Some(max)).unwrap_or_else(|| format!("memory.max is {max} bytes, and {available}")),
+        )?;
     }
     server::check_files(&loaded.config).map_err(|error| ConfigError::new(format!("{error:#}")))?;
     for warning in server::certificate_warnings(&loaded.config) {
         crate::note(&format!("warning: {warning}"));
     }
-    say("ok")?;
+    print_line("ok")?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -42,14 +44,14 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
 pub(crate) fn show(loaded: &Loaded, with_origin: bool) -> anyhow::Result<ExitCode> {
     for name in known_keys() {
         let Some(value) = loaded.value(&name) else {
-            say(&format!("# {name} is not set"))?;
+            print_line(&format!("# {name} is not set"))?;
             continue;
         };
         let origin = if with_origin { format!("  # {}", loaded.layers.origin(&name)) } else { String::new() };
-        say(&format!("{name} = {value}{origin}"))?;
+        print_line(&format!("{name} = {value}{origin}"))?;
     }
     for warning in &loaded.config.warnings {
-        say(&format!("# {warning}"))?;
+        print_line(&format!("# {warning}"))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -57,7 +59,7 @@ pub(crate) fn show(loaded: &Loaded, with_origin: bool) -> anyhow::Result<ExitCod
 /// Writes the documented default configuration to `path`, or to standard output for `-`. Never overwrites a file.
 pub(crate) fn init(path: &Path) -> anyhow::Result<ExitCode> {
     if path.as_os_str() == "-" {
-        say(EXAMPLE.trim_end())?;
+        print_line(EXAMPLE.trim_end())?;
         return Ok(ExitCode::SUCCESS);
     }
     let shown = path.display();
@@ -66,14 +68,16 @@ pub(crate) fn init(path: &Path) -> anyhow::Result<ExitCode> {
     if let Some(dir) = path.parent() {
         make_dir(dir, 0o777).with_context(|| format!("cannot create directory {}", dir.display()))?;
     }
-    let written = Draft::new(path).and_then(|mut draft| {
+    let written = AtomicFile::new(path).and_then(|mut draft| {
         draft.write_all(EXAMPLE.as_bytes())?;
         draft.keep_existing()
     });
     match written {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            bail!("{shown} already exists and was not changed; specify another file, or `-` to print the default \
-                 configuration")
+            bail!(
+                "{shown} already exists and was not changed; specify another file, or `-` to print the default \
+                 configuration"
+            )
         }
         written => written.with_context(|| format!("cannot write {shown}"))?,
     }
@@ -85,7 +89,7 @@ pub(crate) fn init(path: &Path) -> anyhow::Result<ExitCode> {
             opened.with_context(|| format!("cannot make {} world-readable", path.display()))?;
         }
     }
-    say(&format!(
+    print_line(&format!(
         "wrote the default configuration to {shown}; after editing it, run `kvd config check --config {shown}`"
     ))?;
     Ok(ExitCode::SUCCESS)

@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand};
 use toml::Value;
 
 use crate::config::{self, CommandLine, ConfigError, Fsync, LISTEN_DEFAULT, LogFormat, LogLevel, RESP_DEFAULT};
-use crate::daemon::Which;
+use crate::daemon::ServerSelector;
 
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use security::{CertCommand, NewToken, TokenCommand};
@@ -85,9 +85,9 @@ Examples:
   kvd stop --listen 127.0.0.1:8000")]
     Stop {
         #[command(flatten)]
-        which: WhichArgs,
+        which: SelectorArgs,
         #[command(flatten)]
-        ending: Ending,
+        ending: StopArgs,
     },
     /// Restart the server with its original flags
     ///
@@ -101,9 +101,9 @@ Examples:
   kvd restart --data-dir ./data")]
     Restart {
         #[command(flatten)]
-        which: WhichArgs,
+        which: SelectorArgs,
         #[command(flatten)]
-        ending: Ending,
+        ending: StopArgs,
     },
     /// Reload the configuration of a running server
     ///
@@ -120,7 +120,7 @@ Examples:
         #[arg(long, value_name = "PID", conflicts_with_all = ["listen", "data_dir"])]
         pid: Option<u32>,
         #[command(flatten)]
-        which: WhichArgs,
+        which: SelectorArgs,
     },
     /// Show whether the server is running and ready
     ///
@@ -131,7 +131,7 @@ Examples:
   kvd status
   kvd status --data-dir ./data
   kvd status --listen 127.0.0.1:8000")]
-    Status(WhichArgs),
+    Status(SelectorArgs),
     /// Verify the data directory of a stopped server and summarize its contents
     ///
     /// Does not modify the directory, and works on read-only storage. Exits with 0 if a server could start from it. If
@@ -231,7 +231,7 @@ pub(crate) struct DataDir {
 
 /// Options for stopping a server.
 #[derive(Args)]
-pub(crate) struct Ending {
+pub(crate) struct StopArgs {
     /// How long to wait for the server to exit, such as 30s or 2m [default: server.stop_timeout + 5s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) timeout: Option<Duration>,
@@ -295,7 +295,7 @@ pub(crate) struct ConfigArgs {
 
 /// Flags that select a running server.
 #[derive(Args)]
-pub(crate) struct WhichArgs {
+pub(crate) struct SelectorArgs {
     /// Select the server by listen address, in any data directory [default: select by data directory]
     #[arg(long, alias = "port", value_name = "HOST:PORT|unix:PATH")]
     listen: Vec<String>,
@@ -349,17 +349,21 @@ impl DataDir {
     }
 }
 
-impl WhichArgs {
+impl SelectorArgs {
     /// Converts the flags to configuration input. Listen addresses are not validated, because the running server may
     /// have received its token and TLS settings as flags.
     pub(crate) fn command_line(&self) -> CommandLine<'_> {
-        CommandLine { is_unfinished: true, ..self.common.command_line() }
+        CommandLine { skips_listen_checks: true, ..self.common.command_line() }
     }
 
     /// Returns the server selection. Fails if a `--listen` address is invalid.
-    pub(crate) fn which(&self) -> Result<Which, ConfigError> {
+    pub(crate) fn which(&self) -> Result<ServerSelector, ConfigError> {
         let listen = config::addresses("--listen", &self.listen)?;
-        Ok(Which { listen, is_dir_named: self.common.data_dir.is_some(), is_in_memory_named: self.common.in_memory })
+        Ok(ServerSelector {
+            listen,
+            is_dir_named: self.common.data_dir.is_some(),
+            is_in_memory_named: self.common.in_memory,
+        })
     }
 }
 

@@ -9,16 +9,16 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use kvd_files::Unfinished;
+use kvd_files::SignalCleanup;
 use kvd_journal::{
-    Checked, Commit, Content, Disk, Error, Group, History, Inspected, Load, Past, RealDisk, Report, Salvaged, Share,
-    Snapshot, Version, What, inspect,
+    Checked, Commit, Content, Disk, Error, Group, History, HistoryMetadata, Inspected, Load, PartContents, RealDisk,
+    ReplayProgress, Report, Salvaged, Snapshot, Version, inspect,
 };
 use kvd_types::{Database, Effect, Epoch, Key, Reason};
 
-use crate::daemon::{Home, quoted};
+use crate::daemon::{Instance, quoted};
 use crate::damage::explain;
-use crate::say;
+use crate::print_line;
 use crate::server::PARTITIONS_DIR;
 
 /// The maximum number of bytes shown of a key or value.
@@ -35,30 +35,32 @@ pub(crate) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
     if kvd_journal::is_member(&disk)? {
         return member::check(dir);
     }
-    let mut found = Found::default();
+    let mut found = CountingLoader::default();
     let checked = kvd_journal::check(Arc::new(disk), &mut found).map_err(|error| explain(error, dir))?;
     let Checked { epoch, report, .. } = &checked;
-    let Found { keys, puts, deletes } = found;
-    say(&format!("epoch      {epoch}"))?;
+    let CountingLoader { keys, puts, deletes } = found;
+    print_line(&format!("epoch      {epoch}"))?;
     match report.snapshot {
-        Some(revision) => say(&format!("snapshot   revision {revision}, {keys} keys"))?,
-        None => say("snapshot   none")?,
+        Some(revision) => print_line(&format!("snapshot   revision {revision}, {keys} keys"))?,
+        None => print_line("snapshot   none")?,
     }
-    say_snapshots_damaged(&checked)?;
-    say(&format!("journal    {} segments, {} bytes", report.segments, report.journal_bytes))?;
-    say(&format!("replayed   {} commits: {puts} puts, {deletes} deletes and clears", report.batches))?;
-    say(&format!("revision   {}", report.last))?;
-    say_end(report)?;
-    say("ok")?;
+    print_damaged_snapshots(&checked)?;
+    print_line(&format!("journal    {} segments, {} bytes", report.segments, report.journal_bytes))?;
+    print_line(&format!("replayed   {} commits: {puts} puts, {deletes} deletes and clears", report.batches))?;
+    print_line(&format!("revision   {}", report.last))?;
+    print_log_end(report)?;
+    print_line("ok")?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn say_snapshots_damaged(Checked { report, older_damaged, .. }: &Checked) -> anyhow::Result<()> {
+fn print_damaged_snapshots(Checked { report, older_damaged, .. }: &Checked) -> anyhow::Result<()> {
     for (file, what) in &report.snapshots_damaged {
-        say(&format!("damaged    {file}: {what}; no data is lost, because an older snapshot and the journal cover it"))?;
+        print_line(&format!(
+            "damaged    {file}: {what}; no data is lost, because an older snapshot and the journal cover it"
+        ))?;
     }
     for (file, what) in older_damaged {
-        say(&format!(
+        print_line(&format!(
             "damaged    {file}: {what}; it is needed only if the newest snapshot is damaged too, and is replaced \
              after two more snapshots"
         ))?;
@@ -66,20 +68,20 @@ fn say_snapshots_damaged(Checked { report, older_damaged, .. }: &Checked) -> any
     Ok(())
 }
 
-fn say_end(report: &Report) -> anyhow::Result<()> {
+fn print_log_end(report: &Report) -> anyhow::Result<()> {
     match &report.cut {
-        Some(cut) => say(&format!(
+        Some(cut) => print_line(&format!(
             "end        {} bytes from byte {} of {} are incomplete or damaged: the next start truncates them",
             cut.bytes, cut.offset, cut.file
         )),
-        None if report.clean => say("end        clean shutdown"),
-        None => say("end        unclean shutdown, nothing to truncate"),
+        None if report.clean => print_line("end        clean shutdown"),
+        None => print_line("end        unclean shutdown, nothing to truncate"),
     }
 }
 
 /// A loader that decodes all data and only counts it.
 #[derive(Default)]
-struct Found {
+struct CountingLoader {
     /// The number of keys in the snapshot, excluding deleted keys that only have history.
     keys: u64,
     /// The number of puts replayed after the snapshot's entries.
@@ -88,15 +90,15 @@ struct Found {
     deletes: u64,
 }
 
-impl Load for Found {
+impl Load for CountingLoader {
     fn begin(&mut self, _: Epoch, snapshot: Option<&Snapshot>) -> Result<(), Error> {
-        *self = Found::default();
+        *self = CountingLoader::default();
         let Some(snapshot) = snapshot else { return Ok(()) };
         (0..snapshot.chunks_count())
             .try_for_each(|index| snapshot.chunk(index)?.entries().try_for_each(|entry| entry.map(|_| self.keys += 1)))
     }
 
-    fn group(&mut self, group: Group, _: Share) -> Result<(), Error> {
+    fn group(&mut self, group: Group, _: ReplayProgress) -> Result<(), Error> {
         group.effects(|_, effect| {
             match effect {
                 Effect::Put { .. } => self.puts += 1,
@@ -140,13 +142,13 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     data_files(&disk, dir)?;
     // Lock first, so that nothing is created if a server is using the directory.
     let _lock = kvd_journal::lock_shared(&disk)?;
-    let new = RealDisk::open(Home::create(to, "choose another directory")?.dir())?;
+    let new = RealDisk::open(Instance::create(to, "choose another directory")?.dir())?;
     if !new.list().with_context(|| format!("cannot read {}", to.display()))?.is_empty() {
         bail!("{} is not empty: specify a new directory", to.display());
     }
     let entropy = getrandom::u64().context("cannot get random numbers from the operating system")?;
     // Remove partial files if a signal arrives. After an error, the journal removes them itself.
-    let unfinished = Unfinished::files_in(to).context("cannot install signal handlers")?;
+    let unfinished = SignalCleanup::files_in(to).context("cannot install signal handlers")?;
     let new: Arc<dyn Disk> = Arc::new(new);
     let salvaged = match kvd_journal::is_member(&disk)? {
         true => member::salvage(&disk, &new, entropy).map(|saved| (saved.files, Some((saved.keys, saved.tokens)))),
@@ -156,14 +158,14 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     drop(unfinished);
     let (Salvaged { last, is_cut, damaged }, of_member) = salvaged?;
     for (file, what) in &damaged {
-        say(&format!("damaged    {file}: {what}"))?;
+        print_line(&format!("damaged    {file}: {what}"))?;
     }
     let later = if is_cut { "; any later commits are lost" } else { ": nothing is missing" };
-    say(&format!("saved      everything up to revision {last}{later}"))?;
+    print_line(&format!("saved      everything up to revision {last}{later}"))?;
     if let Some((keys, tokens)) = of_member {
-        member::say_differences(keys, &tokens)?;
+        member::print_differences(keys, &tokens)?;
     }
-    say(&format!("next step  kvd start --data-dir {}", quoted(to)))?;
+    print_line(&format!("next step  kvd start --data-dir {}", quoted(to)))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -196,12 +198,12 @@ fn open(dir: &Path) -> anyhow::Result<RealDisk> {
 fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {
     write!(out, "{:>12} +{:<8} ", part.offset, part.bytes)?;
     match &part.what {
-        What::Segment { number, size, filled, previous_end, base } => {
+        PartContents::Segment { number, size, filled, previous_end, base } => {
             let after = format!("after revision {base}, previous segment ends at byte {previous_end}");
             writeln!(out, "segment {number} of {size} bytes, {after}, synced to byte {filled} at creation")
         }
-        What::Snapshot { begin } => writeln!(out, "snapshot started at revision {begin}"),
-        What::Group { synced, now_ms, batches } => {
+        PartContents::Snapshot { begin } => writeln!(out, "snapshot started at revision {begin}"),
+        PartContents::Group { synced, now_ms, batches } => {
             writeln!(out, "group of {} commits, time {now_ms}, durable to byte {synced} when written", batches.len())?;
             for Commit { revision, term, time_ms, effects } in batches {
                 let term = if *term > 0 { format!(", term {term}") } else { String::new() };
@@ -211,13 +213,13 @@ fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {
             }
             Ok(())
         }
-        What::Mark { synced, now_ms, last, clean } => {
+        PartContents::Mark { synced, now_ms, last, clean } => {
             let kind = if *clean { "clean shutdown" } else { "mark" };
             writeln!(out, "{kind}: revision {last}, time {now_ms}, durable to byte {synced}")
         }
-        What::HardState(state) => writeln!(out, "vote of this member, {} bytes", state.len()),
-        What::Resume { now_ms, last } => writeln!(out, "start: resumes after revision {last}, time {now_ms}"),
-        What::Entries(entries) => {
+        PartContents::HardState(state) => writeln!(out, "vote of this member, {} bytes", state.len()),
+        PartContents::Resume { now_ms, last } => writeln!(out, "start: resumes after revision {last}, time {now_ms}"),
+        PartContents::Entries(entries) => {
             writeln!(out, "{} keys", entries.len())?;
             for entry in entries {
                 let key = key_shown(&entry.key);
@@ -226,22 +228,22 @@ fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {
             }
             Ok(())
         }
-        What::Histories(histories) => {
+        PartContents::Histories(histories) => {
             writeln!(out, "{} keys with older versions", histories.len())?;
             histories.iter().try_for_each(|history| print_history(out, history))
         }
-        What::Past(Past { begins, jumps }) => {
+        PartContents::Past(HistoryMetadata { begins, jumps }) => {
             writeln!(out, "history starts at revision {begins}")?;
             jumps.iter().try_for_each(|jump| match jump.from == jump.to {
                 true => writeln!(out, "{:24}skipped revisions before {} are unknown", "", jump.to),
                 false => writeln!(out, "{:24}{} was followed by {}", "", jump.from, jump.to.0 + 1),
             })
         }
-        What::Trailer { end, now_ms, entries, batches } => {
+        PartContents::Trailer { end, now_ms, entries, batches } => {
             writeln!(out, "end: revision {end}, time {now_ms}, {entries} keys, {batches} commits in the tail")
         }
-        What::Bad(flaw) => writeln!(out, "bad: {flaw}"),
-        What::Unused => writeln!(out, "room"),
+        PartContents::Bad(flaw) => writeln!(out, "bad: {flaw}"),
+        PartContents::Unused => writeln!(out, "room"),
     }
 }
 
@@ -258,7 +260,7 @@ fn print_history(out: &mut impl Write, history: &History<'_>) -> io::Result<()> 
                 write!(out, ", {} bytes", value.len())?;
                 print_end(out, *expires_at_ms, value)?;
             }
-            Content::Gone(reason) => writeln!(out, ", deleted{}", why(*reason))?,
+            Content::Deleted(reason) => writeln!(out, ", deleted{}", why(*reason))?,
         }
     }
     Ok(())

@@ -35,7 +35,7 @@ impl Logging {
     }
 
     /// Redirects standard error, and therefore the log, to `file`.
-    pub(crate) fn go_on_in(&self, file: &File) -> io::Result<()> {
+    pub(crate) fn redirect_to(&self, file: &File) -> io::Result<()> {
         Ok(rustix::stdio::dup2_stderr(file)?)
     }
 }

@@ -31,7 +31,7 @@ use anyhow::{Context, anyhow};
 use clap::CommandFactory;
 
 use config::{CommandLine, Config, ConfigError, DataDir};
-use daemon::Which;
+use daemon::ServerSelector;
 use flags::{ClusterCommand, Command, ConfigCommand, Flags};
 use kvd_files::{expand, write_manual};
 
@@ -87,8 +87,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             ClusterCommand::Recover { dir, address, args } => {
                 cluster::recover(&config::load(&args.command_line())?.config, &expand(&dir)?, &address)
             }
-            ClusterCommand::Try { stop: false, partitions } => cluster::begin(partitions.partitions),
-            ClusterCommand::Try { stop: true, .. } => cluster::end(),
+            ClusterCommand::Try { stop: false, partitions } => cluster::start_demo(partitions.partitions),
+            ClusterCommand::Try { stop: true, .. } => cluster::stop_demo(),
         },
         Command::Check(dir) => inspect::check(&data_dir(&dir.path())?),
         Command::Dump(dir) => inspect::dump(&data_dir(&dir.path())?),
@@ -106,7 +106,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Command::Version => {
-            say(concat!("kvd ", env!("CARGO_PKG_VERSION")))?;
+            print_line(concat!("kvd ", env!("CARGO_PKG_VERSION")))?;
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -123,14 +123,14 @@ fn data_dir(written: &Path) -> anyhow::Result<PathBuf> {
 
 /// Loads the configuration for a command that only needs to find a server. If `--data-dir` or `--listen` is given, an
 /// invalid file is ignored, so that the server can still be stopped.
-fn load_to_find(line: &CommandLine<'_>, which: &Which) -> Result<Config, ConfigError> {
+fn load_to_find(line: &CommandLine<'_>, which: &ServerSelector) -> Result<Config, ConfigError> {
     let error = match config::load(line) {
         Ok(loaded) => return Ok(loaded.config),
         Err(error) => error,
     };
     let named_by = match which {
-        Which { is_dir_named: true, .. } => "--data-dir",
-        Which { listen, .. } if !listen.is_empty() => "--listen",
+        ServerSelector { is_dir_named: true, .. } => "--data-dir",
+        ServerSelector { listen, .. } if !listen.is_empty() => "--listen",
         _ => {
             let advice = "use --listen or --data-dir to find the server without the configuration file";
             return Err(ConfigError::new(format!("{error}; {advice}")));
@@ -148,7 +148,7 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 }
 
 /// Prints a line to standard output.
-fn say(line: &str) -> anyhow::Result<()> {
+fn print_line(line: &str) -> anyhow::Result<()> {
     writeln!(std::io::stdout().lock(), "{line}").context("cannot write to standard output")
 }
 

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::say;
+use crate::print_line;
 
 /// The prefix of the progress lines that a background server writes to standard output before its startup line.
 const MARK: &str = "progress: ";
@@ -40,7 +40,7 @@ impl Drop for Line {
 /// Sends a progress line from a background server to its parent.
 pub(crate) fn send(text: &str) {
     // The parent may have exited, which must not prevent the server from starting.
-    drop(say(&format!("{MARK}{text}")));
+    drop(print_line(&format!("{MARK}{text}")));
 }
 
 /// Returns the progress text if `line` is a progress line from a background server.

@@ -14,7 +14,7 @@ use crate::logging::Logging;
 use crate::notify;
 
 /// The settings that can change without a restart. They are also listed in `kvd reload --help` and kvd.example.toml.
-const AT_ONCE: [&str; 9] = [
+const RELOADABLE: [&str; 9] = [
     "http.allowed_hosts",
     "limits.inbound_bytes_max",
     "log.level",
@@ -37,7 +37,7 @@ pub(crate) struct Reload {
     /// The Redis protocol's key limits at startup. They depend on whether a setting is explicit, which `started` does not show.
     started_resp_counts: [(&'static str, usize); 2],
     /// The configuration currently in effect.
-    in_force: Mutex<Config>,
+    current: Mutex<Config>,
     logging: Logging,
     /// The path of the log file, if kvd manages it. Log rotation renames the file and sends SIGHUP.
     log: Option<PathBuf>,
@@ -45,9 +45,9 @@ pub(crate) struct Reload {
 
 impl Reload {
     pub(crate) fn new(read: Arc<Read>, loaded: &Loaded, logging: Logging, log: Option<PathBuf>) -> Reload {
-        let in_force = Mutex::new(loaded.config.clone());
+        let current = Mutex::new(loaded.config.clone());
         let started_resp_counts = config::counts(&loaded.config.resp_limits);
-        Reload { read, started: loaded.settings.clone(), started_resp_counts, in_force, logging, log }
+        Reload { read, started: loaded.settings.clone(), started_resp_counts, current, logging, log }
     }
 
     /// Reloads the configuration and calls `apply` with it. Returns the changed settings that need a restart. If the
@@ -56,7 +56,7 @@ impl Reload {
         notify::reloading();
         // Reopen the log even if the configuration turns out to be invalid.
         if let Some(log) = &self.log
-            && let Err(error) = open_log(log).and_then(|file| Ok(self.logging.go_on_in(&file)?))
+            && let Err(error) = open_log(log).and_then(|file| Ok(self.logging.redirect_to(&file)?))
         {
             error!("cannot reopen the log, so logging continues in the old file: {error:#}");
         }
@@ -70,7 +70,7 @@ impl Reload {
         // Loading can block on DNS lookups.
         let loaded = tokio::task::spawn_blocking(move || read()).await.context("reading the configuration")??;
         let mut config = loaded.config;
-        let kept = self.in_force().keep_guards(&mut config);
+        let kept = self.current().retain_security_settings(&mut config);
         apply(&config)?;
         self.logging.set_level(config.log.level)?;
         if let Some(warning) = AvailableMemory::detect().warning(config.memory.max) {
@@ -82,14 +82,14 @@ impl Reload {
                 changed.push(name.to_owned());
             }
         }
-        *self.in_force() = config;
-        changed.retain(|name| !AT_ONCE.contains(&name.as_str()));
+        *self.current() = config;
+        changed.retain(|name| !RELOADABLE.contains(&name.as_str()));
         changed.extend(kept.into_iter().map(str::to_owned));
         Ok(changed)
     }
 
     /// Locks the current configuration. Poisoning is ignored because the value is only ever replaced in one assignment.
-    fn in_force(&self) -> MutexGuard<'_, Config> {
-        self.in_force.lock().unwrap_or_else(PoisonError::into_inner)
+    fn current(&self) -> MutexGuard<'_, Config> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

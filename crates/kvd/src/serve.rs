@@ -10,11 +10,11 @@ use anyhow::{Context, anyhow};
 use tracing::{error, info, warn};
 
 use crate::config::{self, AvailableMemory, Config, LogFormat};
-use crate::daemon::{ANOTHER_DIR, Home, Launch, PidFile, Ready, Sources, in_the_way};
+use crate::daemon::{ANOTHER_DIR, Instance, Launch, PidFile, Ready, Sources, address_conflict_hint};
 use crate::flags::ServeArgs;
 use crate::reload::Reload;
 use crate::server::{CannotListen, End};
-use crate::{logging, notify, progress, say, server, tuning};
+use crate::{logging, notify, print_line, progress, server, tuning};
 
 /// The interval between attempts to write the ready file to a full disk.
 const WRITE_PERIOD: Duration = Duration::from_secs(1);
@@ -56,7 +56,7 @@ fn read_again(args: &ServeArgs, dir: PathBuf) -> Arc<crate::reload::Read> {
 /// Returns the path of a daemon's log, which `kvd start` opened as its standard error.
 fn log(config: &Config) -> PathBuf {
     // Without /proc, multiple instances cannot be distinguished anyway, so assume the first.
-    std::fs::read_link("/proc/self/fd/2").unwrap_or_else(|_| Home::new(&config.data_dir).log_file())
+    std::fs::read_link("/proc/self/fd/2").unwrap_or_else(|_| Instance::new(&config.data_dir).log_file())
 }
 
 /// Locks the pid file and runs the server. For a daemon, `number` is the instance number, `launch` the launch
@@ -69,11 +69,11 @@ fn run(
     sources: &Sources,
     log: Option<&Path>,
 ) -> anyhow::Result<()> {
-    let home = Home::create(&config.data_dir, ANOTHER_DIR)?;
+    let home = Instance::create(&config.data_dir, ANOTHER_DIR)?;
     let (home, pid_file) = match (config.durability, number) {
         (Some(_), _) => (home.clone(), PidFile::acquire(&home)?),
         (None, Some(number)) => PidFile::acquire_free(home.numbered(number))?,
-        (None, None) => PidFile::acquire_free(home.beside_store())?,
+        (None, None) => PidFile::acquire_free(home.skip_persistent())?,
     };
     let pid_file = Arc::new(pid_file);
     for warning in config.data_dir_warning.iter().chain(&config.warnings) {
@@ -108,9 +108,9 @@ fn run(
             ended => break ended.map(drop),
         }
     };
-    ended.map_err(|error| match address_in_use(&error).and_then(in_the_way) {
+    ended.map_err(|error| match address_in_use(&error).and_then(address_conflict_hint) {
         Some(other) => anyhow!("{error:#}. {other}"),
-        None if is_port_of_root(config, &error) => anyhow!(
+        None if is_privileged_port_error(config, &error) => anyhow!(
             "{error:#}. Ports below 1024 require root: choose a higher port, or give kvd the CAP_NET_BIND_SERVICE \
              capability"
         ),
@@ -124,7 +124,7 @@ fn address_in_use(error: &anyhow::Error) -> Option<&config::Address> {
     (error.downcast_ref::<std::io::Error>()?.kind() == std::io::ErrorKind::AddrInUse).then_some(address)
 }
 
-fn is_port_of_root(config: &Config, error: &anyhow::Error) -> bool {
+fn is_privileged_port_error(config: &Config, error: &anyhow::Error) -> bool {
     let is_denied = |error: &std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
     let mut addresses = config.listen.iter().chain(&config.resp).filter_map(config::Address::tcp);
     error.downcast_ref().is_some_and(is_denied) && addresses.any(|address| (1..1024).contains(&address.port()))
@@ -147,7 +147,7 @@ fn announce(
     mut ready: Ready,
     launch: Option<Launch>,
     sources: &Sources,
-    home: &Home,
+    home: &Instance,
     pid_file: &Arc<PidFile>,
     format: Option<LogFormat>,
 ) -> anyhow::Result<()> {
@@ -161,11 +161,11 @@ fn announce(
         error!("{error:#}; retrying, but kvd commands will not see this server as ready until then");
         tokio::spawn(write_later(ready, home.clone(), Arc::clone(pid_file)));
     }
-    line.map_or(Ok(()), |line| say(&line?))
+    line.map_or(Ok(()), |line| print_line(&line?))
 }
 
 /// Retries writing the ready file until it succeeds or the runtime shuts down.
-async fn write_later(ready: Ready, home: Home, pid_file: Arc<PidFile>) {
+async fn write_later(ready: Ready, home: Instance, pid_file: Arc<PidFile>) {
     let what = Arc::new((ready, home, pid_file));
     let mut tries = tokio::time::interval(WRITE_PERIOD);
     loop {
@@ -178,10 +178,18 @@ async fn write_later(ready: Ready, home: Home, pid_file: Arc<PidFile>) {
         // Write on a blocking thread, because this thread accepts connections.
         match tokio::task::spawn_blocking(write).await {
             Ok(false) => {}
-            Ok(true) => return info!("stopped retrying the ready file: it is now written, or belongs to another \
-                 server"),
-            Err(error) => return error!("cannot write the ready file, so kvd commands cannot find this server: \
-                 {error}"),
+            Ok(true) => {
+                return info!(
+                    "stopped retrying the ready file: it is now written, or belongs to another \
+                 server"
+                );
+            }
+            Err(error) => {
+                return error!(
+                    "cannot write the ready file, so kvd commands cannot find this server: \
+                 {error}"
+                );
+            }
         }
     }
 }

@@ -18,7 +18,7 @@ pub(crate) fn service_group() -> Option<Gid> {
 }
 
 /// Assigns a file to `group` and sets its mode to 0640.
-pub(crate) fn let_read(group: Gid, path: &Path) -> anyhow::Result<()> {
+pub(crate) fn grant_read(group: Gid, path: &Path) -> anyhow::Result<()> {
     let given = chown(path, None, Some(group)).map_err(io::Error::from);
     given
         .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o640)))

@@ -40,8 +40,12 @@ fn hints_for(system: &System, workers: usize, connections_max: usize) -> Vec<Str
         ));
     }
     if let Some(cores) = system.cores.filter(|cores| *cores != workers) {
-        let effect = if workers < cores { "leaves cores unused" } else { "is slower, because workers compete for \
-             cores" };
+        let effect = if workers < cores {
+            "leaves cores unused"
+        } else {
+            "is slower, because workers compete for \
+             cores"
+        };
         hints.push(format!(
             "server.workers = {workers} {effect}: stop kvd, and start it without that setting or with `--workers {cores}`"
         ));

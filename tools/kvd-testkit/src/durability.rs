@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kvd_journal::{Entry, Error, Group, Load, Share, Snapshot};
+use kvd_journal::{Entry, Error, Group, Load, ReplayProgress, Snapshot};
 use kvd_types::{ContentType, Effect, Epoch, Revision};
 
 /// What a key has.
@@ -81,7 +81,7 @@ impl Load for Replica {
         Ok(())
     }
 
-    fn group(&mut self, group: Group, _replayed: Share) -> Result<(), Error> {
+    fn group(&mut self, group: Group, _replayed: ReplayProgress) -> Result<(), Error> {
         group.commits(&mut |commit| {
             self.apply(commit.revision, &commit.effects);
             Ok(())

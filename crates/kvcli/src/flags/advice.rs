@@ -18,11 +18,7 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("", &["backup"], "to write a backup, use `kvcli export -f FILE`"),
     ("", &["restore"], "to restore a file written by `kvcli export`, use `kvcli import FILE`"),
     ("", &["version"], "`kvcli --version` shows the client version, and `kvcli info` shows the server version"),
-    (
-        "",
-        &["cas"],
-        "get the revision with `kvcli head KEY`, then use `kvcli set KEY=VALUE --if-revision N`",
-    ),
+    ("", &["cas"], "get the revision with `kvcli head KEY`, then use `kvcli set KEY=VALUE --if-revision N`"),
     ("", &["log", "logs"], "`kvd status` shows the location of the server log"),
     (
         "",
@@ -54,14 +50,11 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
 const EVERYWHERE: &[(&[&str], &str)] = &[
     (&["--port", "--host", "-p"], "specify the host and port as a URL, such as `--url http://127.0.0.1:7480`"),
     (&["--cacert", "--cert"], "`kvcli login URL --cacert FILE` saves the certificate for later commands"),
-    (
-        &["--token", "--password"],
-        "save a token with `kvcli login URL`, or set KVD_TOKEN_FILE",
-    ),
+    (&["--token", "--password"], "save a token with `kvcli login URL`, or set KVD_TOKEN_FILE"),
 ];
 
 /// Read-only commands, which are safe for clap to suggest.
-const HARMLESS: [&str; 12] =
+const READ_ONLY_COMMANDS: [&str; 12] =
     ["get", "exists", "ttl", "list", "ls", "head", "history", "watch", "stats", "info", "ping", "help"];
 
 /// The parts of a clap error that contain suggestions.
@@ -88,15 +81,15 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
     };
     let advice = advice.map(|(_, _, advice)| *advice).or_else(everywhere).map(str::to_owned).or_else(in_capitals);
     let is_harmless = |guess: &str| match command.as_str() {
-        "" => HARMLESS.contains(&guess),
+        "" => READ_ONLY_COMMANDS.contains(&guess),
         // A similarly spelled `--if-` flag may have the opposite meaning.
-        _ => HARMLESS.contains(&&*command) || !guess.starts_with("--if-"),
+        _ => READ_ONLY_COMMANDS.contains(&&*command) || !guess.starts_with("--if-"),
     };
     let is_guess_harmless = GUESSES.into_iter().all(|kind| match error.get(kind) {
         Some(ContextValue::String(guess)) => is_harmless(guess),
         Some(ContextValue::Strings(guesses)) => guesses.iter().all(|guess| is_harmless(guess)),
         // clap suggests passing the unknown flag as a value, which would make it a key.
-        Some(_) => HARMLESS.contains(&&*command) || word.contains('='),
+        Some(_) => READ_ONLY_COMMANDS.contains(&&*command) || word.contains('='),
         None => true,
     });
     if advice.is_some() || !is_guess_harmless {

@@ -63,7 +63,7 @@ In a shell:
 
 impl Cli {
     /// Parses the process arguments. On a usage error, prints it and exits.
-    pub(crate) fn of_program() -> Cli {
+    pub(crate) fn parse_args() -> Cli {
         let words: Vec<OsString> = std::env::args_os().collect();
         Cli::try_parse_from(&words).unwrap_or_else(|error| advice::advise(error, &words).exit())
     }

@@ -7,7 +7,7 @@ use clap::CommandFactory as _;
 use clap::error::ErrorKind;
 
 use super::*;
-use crate::words::{Form, Word};
+use crate::words::{ArgKind, Word};
 
 /// Parses a command line by splitting it at spaces.
 fn parse(line: &str) -> Result<Cli, clap::Error> {
@@ -26,13 +26,13 @@ fn argument_order_is_preserved() {
     let words: Vec<_> =
         set.pairs.words.0.iter().map(|word| (word.form, std::str::from_utf8(&word.text).unwrap())).collect();
     let expected = [
-        (Form::Pairs, "a=1"),
-        (Form::Key, "-k"),
-        (Form::Value, "--value"),
-        (Form::Pairs, "b=2"),
-        (Form::Pair, "c=3"),
-        (Form::PairFile, "d=-"),
-        (Form::Pairs, "-e=5"),
+        (ArgKind::Pairs, "a=1"),
+        (ArgKind::Key, "-k"),
+        (ArgKind::Value, "--value"),
+        (ArgKind::Pairs, "b=2"),
+        (ArgKind::Pair, "c=3"),
+        (ArgKind::PairFile, "d=-"),
+        (ArgKind::Pairs, "-e=5"),
     ];
     assert_eq!(words, expected);
 }
@@ -40,7 +40,7 @@ fn argument_order_is_preserved() {
 #[test]
 fn lone_dash_and_non_utf8_arguments_are_accepted() {
     let Command::Set(set) = parse("put key -").unwrap().command else { panic!("not a set") };
-    assert_eq!(set.pairs.words.0[1], Word { form: Form::Pairs, text: b"-".to_vec() });
+    assert_eq!(set.pairs.words.0[1], Word { form: ArgKind::Pairs, text: b"-".to_vec() });
     let line = [&b"kvcli"[..], b"get", b"a\xff", b"-k", b"\xfe"].map(|word| OsString::from_vec(word.to_vec()));
     let Command::Get(keys) = Cli::try_parse_from(line).unwrap().command else { panic!("not a get") };
     let texts: Vec<_> = keys.keys.words.0.iter().map(|word| &word.text[..]).collect();
@@ -63,7 +63,7 @@ fn unknown_flag_is_rejected() {
 fn negative_numbers_are_not_flags() {
     let Command::Incr(incr) = parse("incr n -5 --json").unwrap().command else { panic!("not an incr") };
     let texts: Vec<_> = incr.words.0.iter().map(|word| (word.form, &word.text[..])).collect();
-    assert_eq!(texts, [(Form::KeyBy, &b"n"[..]), (Form::KeyBy, b"-5")]);
+    assert_eq!(texts, [(ArgKind::KeyBy, &b"n"[..]), (ArgKind::KeyBy, b"-5")]);
     assert!(parse("incr n -x").is_err());
     // `set` also accepts a negative number here, so that its error can suggest the KEY=VALUE form.
     let Command::Set(set) = parse("set n -100").unwrap().command else { panic!("not a set") };

@@ -26,22 +26,22 @@ const FIELDS: [(&str, Field); 4] =
     [("key", Field::Key), ("value", Field::Value), ("ttl", Field::Ttl), ("content_type", Field::ContentType)];
 
 /// The supported delimiters and their names in messages.
-const BETWEEN: [(u8, &str); 3] = [(b',', ","), (b';', ";"), (b'\t', "TAB")];
+const DELIMITERS: [(u8, &str); 3] = [(b',', ","), (b';', ";"), (b'\t', "TAB")];
 
 /// A sentinel appended to the input. If a quote is left open, the sentinel ends up inside a cell.
 const END: &[u8] = b"\n\0\n";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Layout {
-    between: u8,
+    delimiter: u8,
     columns: Vec<Field>,
     /// The number of non-empty lines before the first pair.
     lines_before: usize,
     pub(super) has_header: bool,
 }
 
-fn reader<R: Read>(text: R, between: u8) -> Reader<R> {
-    ReaderBuilder::new().delimiter(between).has_headers(false).flexible(true).from_reader(text)
+fn reader<R: Read>(text: R, delimiter: u8) -> Reader<R> {
+    ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(text)
 }
 
 fn field(cell: &[u8]) -> Option<Field> {
@@ -50,26 +50,28 @@ fn field(cell: &[u8]) -> Option<Field> {
 }
 
 /// Returns the delimiter if `line` is an Excel directive such as `sep=;`.
-fn said_between(line: &[u8]) -> Option<u8> {
+fn declared_delimiter(line: &[u8]) -> Option<u8> {
     match line.trim_ascii_end() {
         // The delimiter is a tab, which trimming removed.
         b"sep=" if line.starts_with(b"sep=\t") => Some(b'\t'),
-        [b's', b'e', b'p', b'=', between] if !between.is_ascii_alphanumeric() && *between != b'"' => Some(*between),
+        [b's', b'e', b'p', b'=', delimiter] if !delimiter.is_ascii_alphanumeric() && *delimiter != b'"' => {
+            Some(*delimiter)
+        }
         _ => None,
     }
 }
 
 /// Returns whether this first line identifies CSV: a `sep=` directive, or a tab-separated header.
-pub(super) fn begins(line: &[u8]) -> bool {
+pub(super) fn is_csv_start(line: &[u8]) -> bool {
     let names = line.trim_ascii_end();
-    said_between(line).is_some()
+    declared_delimiter(line).is_some()
         || (names.contains(&b'\t') && names.split(|byte| *byte == b'\t').all(|cell| field(cell).is_some()))
 }
 
 impl Layout {
     /// Whether every row has a space after its first separator, as in `name, Ada`.
     pub(super) fn has_padding(&self, head: &[u8]) -> bool {
-        let rows = reader(head, self.between).into_byte_records().map_while(Result::ok);
+        let rows = reader(head, self.delimiter).into_byte_records().map_while(Result::ok);
         let mut rows = rows.filter(|row| !is_blank(row)).skip(self.lines_before).peekable();
         rows.peek().is_some() && rows.all(|row| row.get(1).is_none_or(|cell| cell.starts_with(b" ")))
     }
@@ -103,27 +105,37 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
     if begin.starts_with(b"{\"") || begin.starts_with(b"[{") || lines(head).any(is_object) {
         return Err(bad(file, "this is JSON").hint("use --format ndjson, or --format json for a single document"));
     }
-    let said = head.split(|byte| matches!(byte, b'\r' | b'\n')).next().and_then(said_between);
+    let said = head.split(|byte| matches!(byte, b'\r' | b'\n')).next().and_then(declared_delimiter);
     let skipped = usize::from(said.is_some());
     let is_tsv = detect::format_by_name(file.as_bytes()) == Some(FileFormat::Tsv) && head.contains(&b'\t');
     let said = said.or(is_tsv.then_some(b'\t'));
-    let rows = |between| {
-        let mut rows: Vec<ByteRecord> = reader(head, between).into_byte_records().map_while(Result::ok).collect();
+    let rows = |delimiter| {
+        let mut rows: Vec<ByteRecord> = reader(head, delimiter).into_byte_records().map_while(Result::ok).collect();
         // The last line of `head` may be truncated.
         rows.truncate(if is_whole { rows.len() } else { rows.len().saturating_sub(1).max(1) });
         rows.into_iter().filter(|row| !is_blank(row)).skip(skipped)
     };
-    let pairs =
-        |between| Layout { between, columns: vec![Field::Key, Field::Value], lines_before: skipped, has_header: false };
+    let pairs = |delimiter| Layout {
+        delimiter,
+        columns: vec![Field::Key, Field::Value],
+        lines_before: skipped,
+        has_header: false,
+    };
     if rows(b',').next().is_none() {
         return Ok(pairs(b','));
     }
     // An empty row such as `;;` is blank for only one separator, but must not be the first row for any of them.
     let has_text = |row: &ByteRecord| row.as_slice().iter().any(|byte| !b",;\t ".contains(byte));
-    let first = |between| rows(between).find(has_text).unwrap_or_default();
+    let first = |delimiter| rows(delimiter).find(has_text).unwrap_or_default();
     // Use the delimiter that splits the first line into the most cells.
-    let widest = BETWEEN.iter().max_by_key(|(between, _)| first(*between).len()).expect("the list of delimiters is \
-         not empty").0;
+    let widest = DELIMITERS
+        .iter()
+        .max_by_key(|(delimiter, _)| first(*delimiter).len())
+        .expect(
+            "the list of delimiters is \
+         not empty",
+        )
+        .0;
     let widest = said.unwrap_or(widest);
     let mut names = first(widest);
     names.truncate(width(&names, 2));
@@ -132,13 +144,13 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
     let is_header = fields.iter().all(Option::is_some) || (has(Field::Key) && has(Field::Value));
     if !no_header && names.len() > 1 && is_header {
         let columns = columns(&format!("{file}:{}", skipped + 1), &names, &fields)?;
-        return Ok(Layout { between: widest, columns, lines_before: skipped + 1, has_header: true });
+        return Ok(Layout { delimiter: widest, columns, lines_before: skipped + 1, has_header: true });
     }
-    for (between, _) in BETWEEN.iter().filter(|_| !no_header) {
+    for (delimiter, _) in DELIMITERS.iter().filter(|_| !no_header) {
         let is_header = |row: &ByteRecord| {
             [Field::Key, Field::Value].iter().all(|name| row.iter().any(|cell| field(cell) == Some(*name)))
         };
-        if rows(*between).any(|row| is_header(&row)) {
+        if rows(*delimiter).any(|row| is_header(&row)) {
             return Err(bad(file, "found a header with `key` and `value` below the first line")
                 .hint("remove the lines above the header, or use --no-header to store every line as a pair"));
         }
@@ -146,10 +158,10 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
     if said.is_some() {
         return Ok(pairs(widest));
     }
-    let is_pairs = |(between, _): &&(u8, &str)| rows(*between).all(|row| width(&row, 2) == 2);
-    let possible: Vec<_> = BETWEEN.iter().filter(is_pairs).collect();
+    let is_pairs = |(delimiter, _): &&(u8, &str)| rows(*delimiter).all(|row| width(&row, 2) == 2);
+    let possible: Vec<_> = DELIMITERS.iter().filter(is_pairs).collect();
     match possible[..] {
-        [(between, _)] => Ok(pairs(*between)),
+        [(delimiter, _)] => Ok(pairs(*delimiter)),
         [] => {
             let wrong = rows(widest).find(|row| width(row, 2) != 2).unwrap_or_default();
             let line = wrong.position().map_or(1, csv::Position::line);
@@ -160,15 +172,20 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
                      line: {}",
                     header(widest, wrong.len())
                 ),
-                _ => "separate cells with , ; or TAB, and put \"quotes\" around a cell that contains the separator".to_owned(),
+                _ => "separate cells with , ; or TAB, and put \"quotes\" around a cell that contains the separator"
+                    .to_owned(),
             };
-            Err(bad(&format!("{file}:{line}"), format!("expected 2 cells (key and value), found {cells}"))
-                .hint(hint))
+            Err(bad(&format!("{file}:{line}"), format!("expected 2 cells (key and value), found {cells}")).hint(hint))
         }
         // Suggest the second delimiter, because a comma next to semicolons is usually a decimal comma.
-        [(_, one), (between, other), ..] => Err(bad(file, format!("cannot determine whether the separator is {one} \
-             or {other}"))
-            .hint(format!("add a header line, such as {}", header(*between, 2)))),
+        [(_, one), (delimiter, other), ..] => Err(bad(
+            file,
+            format!(
+                "cannot determine whether the separator is {one} \
+             or {other}"
+            ),
+        )
+        .hint(format!("add a header line, such as {}", header(*delimiter, 2)))),
     }
 }
 
@@ -179,8 +196,10 @@ fn columns(place: &str, names: &ByteRecord, fields: &[Option<Field>]) -> Result<
             [] => format!("column {} has no name", unknown + 1),
             name => format!("unknown column `{}`", String::from_utf8_lossy(name)),
         };
-        return Err(bad(place, why).hint("the supported columns are key, value, ttl and content_type; remove any \
-             others"));
+        return Err(bad(place, why).hint(
+            "the supported columns are key, value, ttl and content_type; remove any \
+             others",
+        ));
     }
     let columns: Vec<Field> = fields.iter().copied().flatten().collect();
     for (name, field) in FIELDS {
@@ -197,17 +216,17 @@ fn columns(place: &str, names: &ByteRecord, fields: &[Option<Field>]) -> Result<
 }
 
 /// Formats an example header for a hint.
-fn header(between: u8, columns: usize) -> String {
+fn header(delimiter: u8, columns: usize) -> String {
     let names: Vec<&str> = FIELDS[..columns].iter().map(|(name, _)| *name).collect();
-    if between == b'\t' {
+    if delimiter == b'\t' {
         return format!("{}, separated by tabs", names.join(" "));
     }
-    format!("`{}`", names.join(&char::from(between).to_string()))
+    format!("`{}`", names.join(&char::from(delimiter).to_string()))
 }
 
 /// Returns the pairs in file order.
 pub(super) fn items<R: Read>(file: String, text: R, layout: Layout) -> impl Iterator<Item = Result<Item, Failure>> {
-    let mut reader = reader(text.chain(END), layout.between);
+    let mut reader = reader(text.chain(END), layout.delimiter);
     let mut lines_before = layout.lines_before;
     let mut has_ended = false;
     std::iter::from_fn(move || {

@@ -107,7 +107,7 @@ pub(super) fn format(path: &[u8], head: &[u8]) -> Result<FileFormat, Failure> {
 
 /// Chooses between CSV, TSV and .env. `first` is the first line that holds data.
 fn format_of_text(path: &[u8], head: &[u8], first: &[u8]) -> Result<FileFormat, Failure> {
-    if csv::begins(first) {
+    if csv::is_csv_start(first) {
         return Ok(FileFormat::Csv);
     }
     let is_assignment = |line: &[u8]| dotenv::split_name(&String::from_utf8_lossy(line)).is_some();

@@ -46,13 +46,13 @@ impl Dump {
             }
         };
         let sets = match self {
-            Dump::Etcd => of_etcd(file, text, partial, &mut note)?,
+            Dump::Etcd => parse_etcd(file, text, partial, &mut note)?,
             Dump::KeyNames => {
                 return Err(bad(file, "expected keys with values, found a JSON list of strings")
                     .hint("if it comes from Consul, request /v1/kv/?recurse instead of ?keys"));
             }
-            Dump::List if is_consul_response(text) => of_consul_response(file, text, &mut note)?,
-            Dump::List => of_list(file, text, &mut note)?,
+            Dump::List if is_consul_response(text) => parse_consul_response(file, text, &mut note)?,
+            Dump::List => parse_list(file, text, &mut note)?,
         };
         Ok(Box::new(sets.into_iter().map(|set| Ok(Item { set, place: None }))))
     }
@@ -92,7 +92,7 @@ struct EtcdPair {
     lease: i64,
 }
 
-fn of_etcd(
+fn parse_etcd(
     file: &str,
     text: &[u8],
     partial: &Partial,
@@ -132,7 +132,7 @@ fn is_consul_response(text: &[u8]) -> bool {
     entries.is_ok_and(|entries| entries.first().is_some_and(|entry| entry.contains_key("Flags")))
 }
 
-fn of_consul_response(
+fn parse_consul_response(
     file: &str,
     text: &[u8],
     note: &mut dyn FnMut(usize, &str),
@@ -166,7 +166,7 @@ struct ListedPair {
     metadata: Option<IgnoredAny>,
 }
 
-fn of_list(file: &str, text: &[u8], note: &mut dyn FnMut(usize, &str)) -> Result<Vec<Set<'static>>, Failure> {
+fn parse_list(file: &str, text: &[u8], note: &mut dyn FnMut(usize, &str)) -> Result<Vec<Set<'static>>, Failure> {
     let pairs: Vec<ListedPair> = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
     let flagged = pairs.iter().filter(|pair| pair.flags.is_some_and(|flags| flags != 0)).count();
     note(flagged, "keys imported without their flags");

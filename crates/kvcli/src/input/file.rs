@@ -18,7 +18,7 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use super::dumps::Dump;
-use super::{Files, KEYS_MAX, csv, detect, key, name, rdb, too_many, tsv, typed};
+use super::{Files, KEYS_MAX, csv, detect, key, name, rdb, shell_quote, too_many, tsv};
 use crate::dotenv;
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
@@ -32,14 +32,14 @@ pub(super) struct Item {
 
 /// The command-line options that control how a file is parsed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Form {
+pub(crate) struct FileOptions {
     pub(crate) format: Option<FileFormat>,
     /// Whether to treat the first CSV line as data even if it looks like a header.
     pub(crate) no_header: bool,
 }
 
 /// Reads all pairs of a file. Fails if they exceed the size of one batch.
-pub(super) fn read(path: &[u8], files: &mut Files, form: Form) -> Result<Vec<Item>, Failure> {
+pub(super) fn read(path: &[u8], files: &mut Files, form: FileOptions) -> Result<Vec<Item>, Failure> {
     let file = name(path);
     let bytes = files.read(path)?;
     if form
@@ -50,10 +50,10 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: Form) -> Result<Vec<Ite
     }
     let text = text::decode(&bytes).map_err(|error| bad(&file, error))?;
     let import_only =
-        |kind| bad(&file, format!("this is {kind}")).hint(format!("use `kvcli import {}` instead", typed(path)));
+        |kind| bad(&file, format!("this is {kind}")).hint(format!("use `kvcli import {}` instead", shell_quote(path)));
     if form.format.is_none() {
         detect::reject_unsupported(&file, &text)?;
-        if rdb::is_one(&text) {
+        if rdb::is_rdb(&text) {
             return Err(import_only("a Redis snapshot"));
         }
         if Dump::of(&text).is_some() {
@@ -62,7 +62,9 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: Form) -> Result<Vec<Ite
     }
     let format = form.format.map_or_else(|| detect::format(path, &text), Ok)?;
     if lines(&text).next().is_some_and(|first| first.starts_with(b"{\"kvd_export\"")) {
-        return Err(bad(&file, "this is a kvd export file").hint(format!("use `kvcli import {}` instead", typed(path))));
+        return Err(
+            bad(&file, "this is a kvd export file").hint(format!("use `kvcli import {}` instead", shell_quote(path)))
+        );
     }
     let items: Result<Vec<Item>, Failure> = match format {
         FileFormat::Json | FileFormat::Ndjson => {
@@ -70,13 +72,13 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: Form) -> Result<Vec<Ite
             if format == FileFormat::Ndjson { ndjson(&file, 1, &text) } else { body(&file, &text, Format::Json) }
         }
         FileFormat::Env => env(&file, &text, files),
-        _ => of_lines(&file, &text, true, form, format, files)?(Box::new(Cursor::new(text))).collect(),
+        _ => line_parser(&file, &text, true, form, format, files)?(Box::new(Cursor::new(text))).collect(),
     };
     let items = items.and_then(|items| if items.len() > KEYS_MAX { Err(too_many(items.len())) } else { Ok(items) });
     items.map_err(|failure| match failure.exit {
         // `import` is not subject to the batch limits.
         Exit::Limit if format != FileFormat::Json => {
-            failure.hint(format!("use `kvcli import {}`, which writes in batches", typed(path)))
+            failure.hint(format!("use `kvcli import {}`, which writes in batches", shell_quote(path)))
         }
         _ => failure,
     })
@@ -116,11 +118,11 @@ pub(super) type Text = Box<dyn BufRead + Send>;
 
 /// Returns a CSV or TSV parser chosen from the start of a file, and adds notes about choices that may surprise the
 /// user. `is_whole` is true if `head` is the entire file.
-pub(super) fn of_lines(
+pub(super) fn line_parser(
     file: &str,
     head: &[u8],
     is_whole: bool,
-    form: Form,
+    form: FileOptions,
     format: FileFormat,
     files: &mut Files,
 ) -> Result<impl FnOnce(Text) -> Items + use<>, Failure> {
@@ -154,7 +156,7 @@ pub(super) fn of_lines(
     }
     if layout.is_none()
         && head.to_ascii_lowercase().starts_with(b"key\tvalue")
-        && csv::begins(lines(head).next().unwrap_or_default())
+        && csv::is_csv_start(lines(head).next().unwrap_or_default())
     {
         files.notes.push(format!("{file}: the first line is read as data; use --format csv to read it as a header"));
     }
@@ -245,7 +247,7 @@ fn mset(bytes: &[u8], format: Format) -> Result<Vec<Set<'static>>, Problem> {
     let Operation::Batch(batch) = request.operation else {
         unreachable!("POST /v1/mset is a batch");
     };
-    match batch.command(bytes, &mut request.answer)?.into_owned() {
+    match batch.command(bytes, &mut request.response_builder)?.into_owned() {
         Command::MultiSet { sets } => Ok(sets),
         _ => unreachable!("the batch of /v1/mset is a multi-set"),
     }
@@ -257,7 +259,7 @@ pub(super) fn bad(place: &str, why: impl Display) -> Failure {
 }
 
 fn refused(place: &str, problem: &Problem, detail: &str) -> Failure {
-    let failure = Failure::refused(problem, detail);
+    let failure = Failure::from_problem(problem, detail);
     let exit = if failure.exit == Exit::Limit { Exit::Limit } else { Exit::BadFile };
     let error = failure.error.map(|error| anyhow::anyhow!("{place}: {error}"));
     Failure { exit, error, hint: None }

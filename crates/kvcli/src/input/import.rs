@@ -12,8 +12,8 @@ use kvd_wire::rest::body::{self, Format};
 use kvd_wire::text::check_line_ends;
 
 use super::dumps::Dump;
-use super::file::{Form, Items, NOT_UTF8, Text, bad, env, ndjson, of_lines};
-use super::{Files, detect, rdb, typed};
+use super::file::{FileOptions, Items, NOT_UTF8, Text, bad, env, line_parser, ndjson};
+use super::{Files, detect, rdb, shell_quote};
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
 
@@ -24,11 +24,11 @@ const HEAD_BYTES: u64 = 64 << 10;
 const ALL_DATABASES: (&[u8], usize) = (b"all_databases", 64);
 
 /// The input of an import.
-pub(crate) enum Imported {
+pub(crate) enum ImportSource {
     /// An export file, which is sent unchanged.
     Export(Text),
     /// Another format, which is converted while it is sent.
-    Pairs(AsExport),
+    Pairs(ExportEncoder),
 }
 
 /// Decides what happens when a file holds only part of its source's data. Clones share their state.
@@ -59,15 +59,15 @@ impl Partial {
 }
 
 /// Detects the format of a file and returns a reader that yields it in the export format.
-pub(crate) fn imported(
+pub(crate) fn open_import(
     path: &[u8],
     file: &str,
     mut text: Text,
-    form: Form,
+    form: FileOptions,
     database: Option<u64>,
     partial: &Partial,
     files: &mut Files,
-) -> Result<Imported, Failure> {
+) -> Result<ImportSource, Failure> {
     let mut head = Vec::new();
     let unread = |error| Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot read {file}")));
     text.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(unread)?;
@@ -85,10 +85,10 @@ pub(crate) fn imported(
             ))
             .hint("import it into an empty server, then export one database from that server with --db N"));
         }
-        return Ok(Imported::Export(Box::new(Cursor::new(head).chain(text))));
+        return Ok(ImportSource::Export(Box::new(Cursor::new(head).chain(text))));
     }
-    if form.format.is_none() && rdb::is_one(&head) {
-        let left_out = LeftOut::default();
+    if form.format.is_none() && rdb::is_rdb(&head) {
+        let left_out = SkippedCounts::default();
         let items = rdb::items(
             file.to_owned(),
             Box::new(Cursor::new(head).chain(text)),
@@ -96,16 +96,16 @@ pub(crate) fn imported(
             left_out.clone(),
             partial.clone(),
         );
-        return Ok(Imported::Pairs(AsExport {
+        return Ok(ImportSource::Pairs(ExportEncoder {
             left_out,
             has_all_databases: database.is_none(),
             is_snapshot: true,
-            ..AsExport::new(items)
+            ..ExportEncoder::new(items)
         }));
     }
     if let (None, Some(dump)) = (form.format, Dump::of(&head)) {
         text.read_to_end(&mut head).map_err(unread)?;
-        return Ok(Imported::Pairs(AsExport::new(dump.items(file, &head, partial, files)?)));
+        return Ok(ImportSource::Pairs(ExportEncoder::new(dump.items(file, &head, partial, files)?)));
     }
     if form.format.is_none() {
         detect::reject_unsupported(file, &head)?;
@@ -116,20 +116,20 @@ pub(crate) fn imported(
     let of_lines = match format {
         FileFormat::Env => {
             text.read_to_end(&mut head).map_err(unread)?;
-            return Ok(Imported::Pairs(AsExport::new(Box::new(env(file, &head, files)?.into_iter().map(Ok)))));
+            return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(env(file, &head, files)?.into_iter().map(Ok)))));
         }
         FileFormat::Cbor | FileFormat::Json => {
             return Err(bad(file, "expected an export or a file with one pair per line, found a single document")
-                .hint(format!("use `kvcli set --from {}` for a document of up to 10,000 items", typed(path))));
+                .hint(format!("use `kvcli set --from {}` for a document of up to 10,000 items", shell_quote(path))));
         }
         FileFormat::Ndjson => {
             check_line_ends(&head).map_err(|error| bad(file, error))?;
             None
         }
-        FileFormat::Csv | FileFormat::Tsv => Some(of_lines(file, &head, is_whole, form, format, files)?),
+        FileFormat::Csv | FileFormat::Tsv => Some(line_parser(file, &head, is_whole, form, format, files)?),
     };
     let text: Text = Box::new(Cursor::new(head).chain(text));
-    Ok(Imported::Pairs(AsExport::new(match of_lines {
+    Ok(ImportSource::Pairs(ExportEncoder::new(match of_lines {
         Some(items) => items(text),
         None => of_json(file.to_owned(), text),
     })))
@@ -151,13 +151,13 @@ fn of_json(file: String, text: Text) -> Items {
 
 /// A reader that presents pairs in the export format. After a parse error it ends without the trailer record, so the
 /// server writes the preceding pairs and reports their count.
-pub(crate) struct AsExport {
+pub(crate) struct ExportEncoder {
     items: Items,
     /// The number of pairs read so far, or `None` after the end of the stream.
     count: Option<u64>,
     line: Cursor<Vec<u8>>,
-    mistake: Mistake,
-    left_out: LeftOut,
+    parse_error: ParseErrorSlot,
+    left_out: SkippedCounts,
     /// Whether the pairs are those of every database of a Redis snapshot.
     pub(crate) has_all_databases: bool,
     /// Whether the file is a Redis snapshot. A new snapshot orders its keys differently, so `--skip` would lose keys.
@@ -166,9 +166,9 @@ pub(crate) struct AsExport {
 
 /// A shared slot for the parse error that ended an import.
 #[derive(Clone, Default)]
-pub(crate) struct Mistake(Arc<Mutex<Option<Failure>>>);
+pub(crate) struct ParseErrorSlot(Arc<Mutex<Option<Failure>>>);
 
-impl Mistake {
+impl ParseErrorSlot {
     pub(crate) fn take(&self) -> Option<Failure> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -176,9 +176,9 @@ impl Mistake {
 
 /// Counts, by type, of the entries that kvd cannot import.
 #[derive(Clone, Default)]
-pub(crate) struct LeftOut(Arc<Mutex<BTreeMap<String, u64>>>);
+pub(crate) struct SkippedCounts(Arc<Mutex<BTreeMap<String, u64>>>);
 
-impl LeftOut {
+impl SkippedCounts {
     pub(super) fn add(&self, kind: String) {
         *self.kinds().entry(kind).or_default() += 1;
     }
@@ -192,34 +192,34 @@ impl LeftOut {
     }
 }
 
-impl Display for LeftOut {
+impl Display for SkippedCounts {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let kinds: Vec<String> = self.kinds().iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         f.write_str(&kinds.join(", "))
     }
 }
 
-impl AsExport {
-    fn new(items: Items) -> AsExport {
+impl ExportEncoder {
+    fn new(items: Items) -> ExportEncoder {
         let line = Cursor::new(b"{\"kvd_export\":1,\"default_ttl\":true}\n".to_vec());
-        AsExport {
+        ExportEncoder {
             items,
             count: Some(0),
             line,
-            mistake: Mistake::default(),
-            left_out: LeftOut::default(),
+            parse_error: ParseErrorSlot::default(),
+            left_out: SkippedCounts::default(),
             has_all_databases: false,
             is_snapshot: false,
         }
     }
 
     /// Returns a handle to the parse error, for use after the reader has been consumed.
-    pub(crate) fn mistake(&self) -> Mistake {
-        self.mistake.clone()
+    pub(crate) fn parse_error(&self) -> ParseErrorSlot {
+        self.parse_error.clone()
     }
 
     /// Returns a handle to the counts of skipped entries.
-    pub(crate) fn left_out(&self) -> LeftOut {
+    pub(crate) fn left_out(&self) -> SkippedCounts {
         self.left_out.clone()
     }
 
@@ -232,7 +232,7 @@ impl AsExport {
             }
             Some(Err(failure)) => {
                 self.count = None;
-                *self.mistake.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure);
+                *self.parse_error.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure);
                 None
             }
             None => {
@@ -243,7 +243,7 @@ impl AsExport {
     }
 }
 
-impl Read for AsExport {
+impl Read for ExportEncoder {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.line.position() == self.line.get_ref().len() as u64 {
             self.line = Cursor::new(self.next_line().unwrap_or_default());

@@ -11,7 +11,7 @@ use super::{Files, base64, check_count, key, name};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Keys, List};
 use crate::syntax;
-use crate::words::{Form, Word};
+use crate::words::{ArgKind, Word};
 
 /// Returns the keys from the arguments, followed by the keys from the file.
 pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'static>>, Failure> {
@@ -82,13 +82,13 @@ fn of_words(words: &[Word]) -> Result<Vec<Key<'static>>, Failure> {
     let mut keys = Vec::new();
     for word in words {
         match word.form {
-            Form::Keys | Form::OneKey => {
+            ArgKind::Keys | ArgKind::OneKey => {
                 for bytes in syntax::keys(&word.text)? {
                     keys.push(key(bytes)?);
                 }
             }
-            Form::TwoKeys => keys.push(key(syntax::key(&word.text)?)?),
-            Form::KeyB64 => keys.push(key(base64(&word.text)?)?),
+            ArgKind::TwoKeys => keys.push(key(syntax::key(&word.text)?)?),
+            ArgKind::KeyB64 => keys.push(key(base64(&word.text)?)?),
             _ => keys.push(key(word.text.clone())?),
         }
     }
@@ -107,8 +107,10 @@ fn of_lines(path: &[u8], text: &[u8]) -> Result<Vec<Key<'static>>, Failure> {
         // An empty line is more often an accident than the empty key.
         if line.is_empty() {
             let error = anyhow::anyhow!("{}:{}: expected a key, found an empty line", name(path), index + 1);
-            return Err(Failure::new(Exit::BadFile, error).hint("for the empty key, use -k '' or an empty entry with \
-                 -0"));
+            return Err(Failure::new(Exit::BadFile, error).hint(
+                "for the empty key, use -k '' or an empty entry with \
+                 -0",
+            ));
         }
         key(line.to_vec())
     };
@@ -119,7 +121,7 @@ fn of_lines(path: &[u8], text: &[u8]) -> Result<Vec<Key<'static>>, Failure> {
 mod tests {
     use super::*;
 
-    fn word(form: Form, text: &str) -> Word {
+    fn word(form: ArgKind, text: &str) -> Word {
         Word { form, text: text.as_bytes().to_vec() }
     }
 
@@ -130,11 +132,11 @@ mod tests {
     #[test]
     fn keys_keep_their_order_and_literal_forms_are_not_unescaped() {
         let words = [
-            word(Form::Keys, r"a,b\,c"),
-            word(Form::Key, r"x,y\,z"),
-            word(Form::KeyB64, "YWI="),
-            word(Form::Key, ""),
-            word(Form::Keys, "a"),
+            word(ArgKind::Keys, r"a,b\,c"),
+            word(ArgKind::Key, r"x,y\,z"),
+            word(ArgKind::KeyB64, "YWI="),
+            word(ArgKind::Key, ""),
+            word(ArgKind::Keys, "a"),
         ];
         assert_eq!(texts(of_words(&words).unwrap()), ["a", "b,c", r"x,y\,z", "ab", "", "a"]);
     }
@@ -161,17 +163,17 @@ mod tests {
 
     #[test]
     fn single_key_commands_require_exactly_one_key() {
-        assert_eq!(one_key(&[word(Form::Keys, "a")]).unwrap().as_bytes(), b"a");
+        assert_eq!(one_key(&[word(ArgKind::Keys, "a")]).unwrap().as_bytes(), b"a");
         let message = |words: &[Word]| one_key(words).unwrap_err().error.unwrap().to_string();
         assert_eq!(message(&[]), "expected one key, found 0");
-        assert_eq!(message(&[word(Form::Keys, "a,b")]), "expected one key, found 2");
+        assert_eq!(message(&[word(ArgKind::Keys, "a,b")]), "expected one key, found 2");
     }
 
     #[test]
     fn oversized_key_is_a_limit_error() {
-        let failure = of_words(&[word(Form::Key, &"k".repeat(65_537))]).unwrap_err();
+        let failure = of_words(&[word(ArgKind::Key, &"k".repeat(65_537))]).unwrap_err();
         assert_eq!(failure.exit, Exit::Limit);
-        assert!(of_words(&[word(Form::Key, &"k".repeat(65_536))]).is_ok());
+        assert!(of_words(&[word(ArgKind::Key, &"k".repeat(65_536))]).is_ok());
     }
 
     #[test]

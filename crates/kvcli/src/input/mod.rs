@@ -30,15 +30,15 @@ use kvd_types::Limits;
 use kvd_wire::text;
 
 pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
-pub(crate) use file::Form;
-pub(crate) use import::{Imported, LeftOut, Partial, imported};
+pub(crate) use file::FileOptions;
+pub(crate) use import::{ImportSource, Partial, SkippedCounts, open_import};
 pub(crate) use keys::{keys, list, one_key, prefix, two_keys};
 pub(crate) use modify::{append, expiry, increment};
 pub(crate) use pairs::pairs;
 use pairs::pairs_of;
 pub(crate) use reader::{TextReader, read_utf8};
 pub(crate) use script::{Script, script};
-pub(crate) use words::Words;
+pub(crate) use words::LineSplitter;
 
 use crate::exit::{Exit, Failure};
 use crate::syntax::SyntaxError;
@@ -66,7 +66,7 @@ enum Stdin {
 
 impl Files {
     /// Creates the file reader for a shell command, which cannot use standard input.
-    pub(crate) fn of_shell() -> Files {
+    pub(crate) fn for_shell() -> Files {
         Files { stdin: Stdin::Commands, ..Files::default() }
     }
 
@@ -105,11 +105,11 @@ impl Files {
                 Ok(())
             }
             Stdin::Read => Err(Failure::usage("standard input is used twice, but can be read only once")),
-            Stdin::Commands => {
-                Err(Failure::usage("cannot read data from standard input, because the shell reads its commands from \
-                     it")
-                    .hint("use a file name instead of -"))
-            }
+            Stdin::Commands => Err(Failure::usage(
+                "cannot read data from standard input, because the shell reads its commands from \
+                     it",
+            )
+            .hint("use a file name instead of -")),
         }
     }
 }
@@ -120,7 +120,7 @@ fn name(path: &[u8]) -> String {
 }
 
 /// Quotes an argument for a shell command in a hint.
-pub(crate) fn typed(path: &[u8]) -> String {
+pub(crate) fn shell_quote(path: &[u8]) -> String {
     let text = String::from_utf8_lossy(path);
     shlex::try_quote(&text).map_or_else(|_| "FILE".to_owned(), String::from)
 }

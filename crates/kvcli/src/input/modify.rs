@@ -5,10 +5,10 @@ use kvd_types::Ttl;
 use kvd_wire::rest::ttl;
 
 use super::{Files, base64, key, name};
-use crate::escape::{Form as Escapes, unescape};
+use crate::escape::{EscapeStyle as Escapes, unescape};
 use crate::exit::Failure;
 use crate::syntax;
-use crate::words::{Form, Word};
+use crate::words::{ArgKind, Word};
 
 /// Returns the key and the increment of `incr`.
 pub(crate) fn increment(words: &[Word]) -> Result<(Key<'static>, i64), Failure> {
@@ -16,9 +16,7 @@ pub(crate) fn increment(words: &[Word]) -> Result<(Key<'static>, i64), Failure> 
     match rest[..] {
         [] => Ok((key, 1)),
         [by] => Ok((key, integer(&by.text)?)),
-        _ => {
-            Err(Failure::usage("incr takes one key and one number").hint("use kvcli incr KEY, or kvcli incr KEY -5"))
-        }
+        _ => Err(Failure::usage("incr takes one key and one number").hint("use kvcli incr KEY, or kvcli incr KEY -5")),
     }
 }
 
@@ -43,18 +41,16 @@ pub(crate) fn append(words: &[Word], files: &mut Files) -> Result<(Key<'static>,
             .hint("use kvcli append KEY VALUE, or - to read standard input; quote a value that contains spaces"));
     };
     let value = match word.form {
-        Form::Value => word.text.clone(),
-        Form::ValueB64 => base64(&word.text)?,
-        Form::ValueFile => files.read(&word.text)?,
+        ArgKind::Value => word.text.clone(),
+        ArgKind::ValueB64 => base64(&word.text)?,
+        ArgKind::ValueFile => files.read(&word.text)?,
         _ if word.text == b"-" => files.read(b"-")?,
         _ if syntax::is_windows_path(&word.text) => {
-            let message =
-                format!("`{}` looks like a Windows path, but a backslash starts an escape", name(&word.text));
+            let message = format!("`{}` looks like a Windows path, but a backslash starts an escape", name(&word.text));
             return Err(Failure::usage(message).hint("use --value VALUE to keep backslashes"));
         }
         _ => unescape(&word.text, Escapes::Argument).map_err(|reason| {
-            Failure::usage(format!("`{}`: {reason}", name(&word.text)))
-                .hint("use --value VALUE to keep backslashes")
+            Failure::usage(format!("`{}`: {reason}", name(&word.text))).hint("use --value VALUE to keep backslashes")
         })?,
     };
     Ok((key, value))
@@ -78,16 +74,19 @@ pub(crate) fn expiry(words: &[Word]) -> Result<(Key<'static>, u64), Failure> {
 /// Splits the arguments into the key and the rest. The key comes from `-k`, `--key-b64` or the first positional
 /// argument.
 fn key_and_more(words: &[Word]) -> Result<(Key<'static>, Vec<&Word>), Failure> {
-    let is_key = |word: &&Word| matches!(word.form, Form::Key | Form::KeyB64);
+    let is_key = |word: &&Word| matches!(word.form, ArgKind::Key | ArgKind::KeyB64);
     let (exact, mut rest): (Vec<&Word>, Vec<&Word>) = words.iter().partition(is_key);
     let named = match exact[..] {
-        [Word { form: Form::KeyB64, text }] => base64(text)?,
+        [Word { form: ArgKind::KeyB64, text }] => base64(text)?,
         [word] => word.text.clone(),
         [] => {
-            let positional = |word: &&Word| !matches!(word.form, Form::Value | Form::ValueFile | Form::ValueB64);
+            let positional =
+                |word: &&Word| !matches!(word.form, ArgKind::Value | ArgKind::ValueFile | ArgKind::ValueB64);
             let at = rest.iter().position(positional).ok_or_else(|| {
-                Failure::usage("no key given").hint("pass the key as the first argument; for the empty key, use \
-                     -k ''")
+                Failure::usage("no key given").hint(
+                    "pass the key as the first argument; for the empty key, use \
+                     -k ''",
+                )
             })?;
             syntax::key(&rest.remove(at).text)?
         }
@@ -100,7 +99,7 @@ fn key_and_more(words: &[Word]) -> Result<(Key<'static>, Vec<&Word>), Failure> {
 mod tests {
     use super::*;
 
-    fn words(words: &[(Form, &str)]) -> Vec<Word> {
+    fn words(words: &[(ArgKind, &str)]) -> Vec<Word> {
         words.iter().map(|(form, text)| Word { form: *form, text: text.as_bytes().to_vec() }).collect()
     }
 
@@ -112,19 +111,19 @@ mod tests {
 
     #[test]
     fn parses_incr_arguments() {
-        let by = |text| (Form::KeyBy, text);
+        let by = |text| (ArgKind::KeyBy, text);
         for (given, expected) in [
             (vec![by("n")], Ok(("n", 1))),
             (vec![by("n"), by("-5")], Ok(("n", -5))),
-            (vec![by("9223372036854775807"), (Form::Key, "a,b")], Ok(("a,b", i64::MAX))),
-            (vec![(Form::KeyB64, "YQ")], Ok(("a", 1))),
+            (vec![by("9223372036854775807"), (ArgKind::Key, "a,b")], Ok(("a,b", i64::MAX))),
+            (vec![(ArgKind::KeyB64, "YQ")], Ok(("a", 1))),
             (vec![by(r"a\,b"), by("2")], Ok(("a,b", 2))),
             (vec![by("n"), by("1.5")], Err("expected an integer, found `1.5`")),
             (vec![by("n"), by("+5")], Err("expected an integer, found `+5`")),
             (vec![by("n"), by("9223372036854775808")], Err("expected an integer, found `9223372036854775808`")),
             (vec![by("a,b")], Err("`a,b` contains more than one key")),
-            (vec![(Form::Key, "a"), (Form::Key, "b")], Err("expected one key, found 2")),
-            (vec![(Form::Key, "a"), by("1"), by("2")], Err("incr takes one key and one number")),
+            (vec![(ArgKind::Key, "a"), (ArgKind::Key, "b")], Err("expected one key, found 2")),
+            (vec![(ArgKind::Key, "a"), by("1"), by("2")], Err("incr takes one key and one number")),
             (vec![], Err("no key given")),
         ] {
             let expected = expected.map(|(key, by)| (key.to_owned(), by)).map_err(str::to_owned);
@@ -134,13 +133,13 @@ mod tests {
 
     #[test]
     fn parses_append_arguments() {
-        let value = |text| (Form::KeyValue, text);
+        let value = |text| (ArgKind::KeyValue, text);
         for (given, expected) in [
             (vec![value("log"), value(r"a, b\n")], Ok("a, b\n")),
-            (vec![value("log"), (Form::Value, r"-x\n")], Ok(r"-x\n")),
-            (vec![(Form::ValueB64, "YQ"), value("log")], Ok("a")),
-            (vec![(Form::Key, "log"), value("")], Ok("")),
-            (vec![value("log"), (Form::ValueFile, "/no/such/file")], Err("cannot read /no/such/file")),
+            (vec![value("log"), (ArgKind::Value, r"-x\n")], Ok(r"-x\n")),
+            (vec![(ArgKind::ValueB64, "YQ"), value("log")], Ok("a")),
+            (vec![(ArgKind::Key, "log"), value("")], Ok("")),
+            (vec![value("log"), (ArgKind::ValueFile, "/no/such/file")], Err("cannot read /no/such/file")),
             (
                 vec![value("log"), value(r"\q")],
                 Err(r"`\q`: unknown escape \q; expected one of \, \= \\ \n \t \xHH; write \\ for a literal backslash"),
@@ -150,7 +149,7 @@ mod tests {
                 Err(r"`C:\temp` looks like a Windows path, but a backslash starts an escape"),
             ),
             (vec![value("log")], Err("expected one value to append, found none")),
-            (vec![(Form::Key, "log"), value("a"), value("b")], Err("expected one value to append, found several")),
+            (vec![(ArgKind::Key, "log"), value("a"), value("b")], Err("expected one value to append, found several")),
         ] {
             let expected = expected.map(|text| ("log".to_owned(), text.as_bytes().to_vec())).map_err(str::to_owned);
             assert_eq!(shown(append(&words(&given), &mut Files::default())), expected, "{given:?}");
@@ -159,10 +158,10 @@ mod tests {
 
     #[test]
     fn parses_expire_arguments() {
-        let word = |text| (Form::KeyDuration, text);
+        let word = |text| (ArgKind::KeyDuration, text);
         for (given, expected) in [
             (vec![word("k"), word("30s")], Ok(30_000)),
-            (vec![(Form::Key, "k"), word("500ms")], Ok(500)),
+            (vec![(ArgKind::Key, "k"), word("500ms")], Ok(500)),
             (vec![word("k"), word("30")], Err("expected a duration, found `30`")),
             (vec![word("k"), word("0s")], Err("expected a duration, found `0s`")),
             (vec![word("k"), word("none")], Err("expected a duration, found `none`")),

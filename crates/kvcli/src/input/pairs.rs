@@ -8,19 +8,19 @@ use std::path::Path;
 use kvd_client::{Condition, ContentType, Key, Revision, Set};
 use kvd_types::Ttl;
 
-use super::file::{self, Form, Item};
-use super::{Files, base64, check_count, key, name, typed};
+use super::file::{self, FileOptions, Item};
+use super::{Files, base64, check_count, key, name, shell_quote};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags;
 use crate::syntax;
-use crate::words::{Form as Given, Word};
+use crate::words::{ArgKind as Given, Word};
 
 /// Returns all pairs of a `set`, with its flags applied to each pair.
 pub(crate) fn pairs(arguments: &flags::Set, files: &mut Files) -> Result<Vec<Set<'static>>, Failure> {
     let Some(path) = &arguments.from else { return pairs_of(&arguments.pairs, files) };
     let mut items = of_words(&arguments.pairs.words.0, files)?;
-    let form = Form { format: arguments.format, no_header: arguments.no_header };
+    let form = FileOptions { format: arguments.format, no_header: arguments.no_header };
     items.extend(file::read(path.as_os_str().as_bytes(), files, form)?);
     complete(&arguments.pairs, items)
 }
@@ -66,10 +66,10 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
         && dash == b"-"
     {
         if !syntax::is_key_alone(named) {
-            return Err(
-                Failure::usage("expected exactly one key before -").hint("use KEY -, or -F KEY=- together with other \
-                     pairs")
-            );
+            return Err(Failure::usage("expected exactly one key before -").hint(
+                "use KEY -, or -F KEY=- together with other \
+                     pairs",
+            ));
         }
         return Ok(vec![item(syntax::key(named)?, files.read(b"-")?)?]);
     }
@@ -86,7 +86,7 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
         let is_plain = syntax::pairs(&pair).is_ok_and(|pairs| pairs == [(first.clone(), second.clone())]);
         let flag = if is_plain { "" } else { "-f " };
         return Err(Failure::usage(format!("expected KEY=VALUE, found `{}`", name(first)))
-            .hint(format!("join the key and the value with =: kvcli set {flag}{}", typed(&pair))));
+            .hint(format!("join the key and the value with =: kvcli set {flag}{}", shell_quote(&pair))));
     }
     let mut items = Vec::new();
     let mut waiting: Option<Vec<u8>> = None;
@@ -115,7 +115,7 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
             _ => {
                 for (key, value) in syntax::pairs(&word.text)? {
                     if let Some(path) = value.strip_prefix(b"@").filter(|path| is_file(path)) {
-                        let (value, path) = (name(&value), typed(path));
+                        let (value, path) = (name(&value), shell_quote(path));
                         files.notes.push(format!(
                             "the value is the text `{value}`; --value-file {path} stores the file's contents"
                         ));
@@ -136,11 +136,15 @@ fn value_from_file(words: &[Word], files: &Files) -> Option<Failure> {
     }
     let hint = match rest {
         [] if files.has_redirected_stdin() => {
-            format!("to read the value from standard input, write: kvcli set {} -", typed(key))
+            format!("to read the value from standard input, write: kvcli set {} -", shell_quote(key))
         }
         [Word { form: Given::Pairs, text }] => {
             let path = text.strip_prefix(b"@").filter(|path| !path.is_empty()).or(is_file(text).then_some(&text[..]))?;
-            format!("to store the contents of a file, write: kvcli set {} --value-file {}", typed(key), typed(path))
+            format!(
+                "to store the contents of a file, write: kvcli set {} --value-file {}",
+                shell_quote(key),
+                shell_quote(path)
+            )
         }
         _ => return None,
     };
@@ -162,7 +166,9 @@ fn split<'w>(text: &'w [u8], usage: &str) -> Result<(&'w [u8], &'w [u8]), Failur
 }
 
 fn key_before(waiting: &mut Option<Vec<u8>>) -> Result<Vec<u8>, Failure> {
-    waiting.take().ok_or_else(|| Failure::usage("found a value without a preceding key").hint("use -k KEY --value VALUE"))
+    waiting
+        .take()
+        .ok_or_else(|| Failure::usage("found a value without a preceding key").hint("use -k KEY --value VALUE"))
 }
 
 fn no_value(key: &[u8]) -> Failure {

@@ -10,8 +10,8 @@ use clap::{Args, Parser};
 use kvd_client::{Condition, Revision, Txn};
 use kvd_types::{Check, Command, Delete, ExpiryCondition, Key, Modify, Rule, Ttl};
 
-use super::{Files, Words, append, expiry, increment, key, keys, name, one_key, pairs_of};
-use crate::escape::{Form as Escapes, unescape};
+use super::{Files, LineSplitter, append, expiry, increment, key, keys, name, one_key, pairs_of};
+use crate::escape::{EscapeStyle as Escapes, unescape};
 use crate::exit::{Exit, Failure};
 use crate::flags;
 use crate::syntax;
@@ -66,7 +66,7 @@ pub(crate) fn script(path: &Path, files: &mut Files) -> Result<Script, Failure> 
 
 fn parse(file: &str, text: &[u8], files: &mut Files) -> Result<Script, Failure> {
     let mut script = Script { txn: Txn::new(), file: file.to_owned(), lines: Default::default(), has_else: false };
-    let (mut words, mut number) = (Words::default(), 0);
+    let (mut words, mut number) = (LineSplitter::default(), 0);
     let place = |number: usize| format!("{file}:{number}");
     for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
         // A multi-line command is reported at its first line.
@@ -79,8 +79,10 @@ fn parse(file: &str, text: &[u8], files: &mut Files) -> Result<Script, Failure> 
         return Ok(script);
     }
     let error = anyhow::anyhow!("{file}: the script has no operations");
-    Err(Failure::new(Exit::BadFile, error).hint("write one operation per line, such as `set a=1`; see kvcli txn \
-         --help"))
+    Err(Failure::new(Exit::BadFile, error).hint(
+        "write one operation per line, such as `set a=1`; see kvcli txn \
+         --help",
+    ))
 }
 
 impl Script {
@@ -103,8 +105,10 @@ impl Script {
         let first = name(first.as_bytes());
         match Line::try_parse_from(words).map_err(|error| refused(&first, &error))? {
             Line::Check(_) if self.has_operations() || self.has_else => {
-                return Err(bad("checks must come before all operations").hint("all checks are evaluated before any \
-                     operation runs"));
+                return Err(bad("checks must come before all operations").hint(
+                    "all checks are evaluated before any \
+                     operation runs",
+                ));
             }
             Line::Check(words) => {
                 let Check { key, condition } = check(&words)?;

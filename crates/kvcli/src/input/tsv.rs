@@ -8,7 +8,7 @@ use kvd_wire::text::lines;
 
 use super::file::{Item, NOT_UTF8, bad, is_comment};
 use super::key;
-use crate::escape::{Form, unescape};
+use crate::escape::{EscapeStyle, unescape};
 use crate::exit::Failure;
 use crate::syntax::is_windows_path;
 
@@ -75,7 +75,8 @@ fn item(place: String, line: &[u8], is_explicit: bool) -> Result<Item, Failure> 
         if let Some(reason) = spreadsheet_syntax(cell).filter(|_| !is_explicit) {
             return Err(bad(&place, reason).hint(BOTH_READINGS));
         }
-        unescape(cell, Form::Tsv).map_err(|error| bad(&place, error).hint("use --format csv to keep backslashes"))
+        unescape(cell, EscapeStyle::Tsv)
+            .map_err(|error| bad(&place, error).hint("use --format csv to keep backslashes"))
     };
     let set = Set::new(key(decode(name)?).map_err(|failure| failure.at(&place))?, decode(value)?);
     Ok(Item { set, place: Some(place) })

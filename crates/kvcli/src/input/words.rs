@@ -22,12 +22,12 @@ const CURLY: [(char, &str); 8] = [
 
 /// An incremental splitter that turns lines into the words of each command.
 #[derive(Debug, Default)]
-pub(crate) struct Words {
+pub(crate) struct LineSplitter {
     /// The text so far of an incomplete command.
     open: Option<Vec<u8>>,
 }
 
-impl Words {
+impl LineSplitter {
     /// Adds a line and returns the words of the command that it completes. Returns no words for a comment or an
     /// incomplete command.
     pub(crate) fn line(&mut self, line: &[u8]) -> Result<Vec<OsString>, Failure> {
@@ -87,7 +87,10 @@ fn check_line(line: &[u8]) -> Result<(), Failure> {
     let (why, hint) = if std::str::from_utf8(line).is_err() {
         (NOT_UTF8, r"write binary data as \xHH, in quotes")
     } else if line.contains(&b'\r') {
-        ("a line ends with CR alone: save the file with LF or CRLF", r"for a carriage return inside a value, write \x0d, in quotes")
+        (
+            "a line ends with CR alone: save the file with LF or CRLF",
+            r"for a carriage return inside a value, write \x0d, in quotes",
+        )
     } else {
         return Ok(());
     };
@@ -145,7 +148,7 @@ mod tests {
 
     /// Returns the words of each command in a script.
     fn commands(script: &str) -> Result<Vec<Vec<String>>, String> {
-        let (mut words, mut commands) = (Words::default(), Vec::new());
+        let (mut words, mut commands) = (LineSplitter::default(), Vec::new());
         let text = |failure: Failure| format!("{}; {}", failure.error.unwrap(), failure.hint.unwrap_or_default());
         for line in script.split_inclusive('\n') {
             commands.push(words.line(line.as_bytes()).map_err(text)?);
@@ -177,7 +180,7 @@ mod tests {
     fn misleading_text_is_rejected() {
         let told = |script: &str| commands(script).unwrap_err();
         assert!(told("set a=1\rset b=2\r").starts_with("a line ends with CR alone"));
-        assert!(Words::default().line(b"set a=caf\xe9").is_err());
+        assert!(LineSplitter::default().line(b"set a=caf\xe9").is_err());
         for (script, hint) in [
             (r"set path=C:\temp\new", r"write: 'path=C:\\temp\\new'"),
             (r"append log \\host\share", r"write: '\\\\host\\share'"),
@@ -202,8 +205,10 @@ mod tests {
         for (script, plain) in
             [("set “a=x”", "set \"a=x\""), ("“set” a=x", "\"set\" a=x"), ("get ‘a b’ c", "get 'a b' c")]
         {
-            let expected = format!("a word starts with a curly quote, but only straight quotes are recognized; \
-                 write: {plain}");
+            let expected = format!(
+                "a word starts with a curly quote, but only straight quotes are recognized; \
+                 write: {plain}"
+            );
             assert_eq!(commands(script).unwrap_err(), expected);
         }
         assert_eq!(commands("set a=“x” 'b=say “y”' '“c=z'").unwrap(), [["set", "a=“x”", "b=say “y”", "“c=z"]]);

@@ -14,13 +14,13 @@ use crate::escape::escape;
 fn named<'e>(event: &'e WatchEvent<'_>) -> (&'static str, Option<&'e Key<'e>>) {
     match event {
         WatchEvent::Set { key, .. } => ("set", Some(key)),
-        WatchEvent::Removed { key, reason } => (gone(*reason), Some(key)),
+        WatchEvent::Removed { key, reason } => (removal_name(*reason), Some(key)),
         WatchEvent::Cleared => ("clear", None),
     }
 }
 
 /// Returns the REST API's name for the reason that a key was removed.
-pub(crate) fn gone(reason: Reason) -> &'static str {
+pub(crate) fn removal_name(reason: Reason) -> &'static str {
     match reason {
         Reason::Asked => "delete",
         Reason::Expired => "expire",

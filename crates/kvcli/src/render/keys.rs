@@ -26,7 +26,7 @@ impl Listed {
     }
 
     /// Returns the size and revision of a key, or `None` for a folder.
-    fn figures(&self) -> Option<(u64, u64)> {
+    fn size_and_revision(&self) -> Option<(u64, u64)> {
         match self {
             Listed::Key(item) => {
                 Some(item.meta.as_ref().map_or((0, 0), |meta| (meta.size, meta.etag.map_or(0, |etag| etag.revision.0))))
@@ -56,7 +56,7 @@ pub(crate) fn key_line(out: &mut impl Write, listed: &Listed) -> io::Result<()> 
 
 /// Writes the key, size and revision as TSV. A folder has only its name.
 pub(crate) fn key_tsv(out: &mut impl Write, listed: &Listed) -> io::Result<()> {
-    match listed.figures() {
+    match listed.size_and_revision() {
         Some((size, revision)) => writeln!(out, "{}\t{size}\t{revision}", escape_key(listed.name())),
         None => key_line(out, listed),
     }
@@ -99,7 +99,7 @@ pub(crate) fn key_heading(out: &mut impl Write, colour: bool) -> io::Result<()> 
 /// Writes one row of a listing. The key comes last, because rows are streamed and the widest key is not known in
 /// advance.
 pub(crate) fn key_columns(out: &mut impl Write, listed: &Listed) -> io::Result<()> {
-    let (size, revision) = match listed.figures() {
+    let (size, revision) = match listed.size_and_revision() {
         Some((size, revision)) => (ByteSize(size).display().iec().to_string(), revision.to_string()),
         None => ("folder".to_owned(), String::new()),
     };
@@ -107,7 +107,7 @@ pub(crate) fn key_columns(out: &mut impl Write, listed: &Listed) -> io::Result<(
 }
 
 /// Writes a table with one key and one result.
-pub(crate) fn figure_table(out: &mut impl Write, title: &str, key: &Key<'_>, figure: &str) -> io::Result<()> {
+pub(crate) fn scalar_table(out: &mut impl Write, title: &str, key: &Key<'_>, figure: &str) -> io::Result<()> {
     let mut table = table(["key", title]);
     table.add_row([escape(key.as_bytes()), figure.to_owned()]);
     writeln!(out, "{}", table.trim_fmt())

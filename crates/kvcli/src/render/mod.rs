@@ -16,14 +16,14 @@ use anstyle::{AnsiColor, Style};
 use comfy_table::{ContentLineStyle, LineStyle, Table, TableStyle};
 use kvd_client::RevisionLog;
 
-use changes::gone;
+use changes::removal_name;
 pub(crate) use changes::{change_columns, change_lines, change_raw, change_tsv};
 pub(crate) use json::{document, item_without_value, items_without_values, key_with};
 pub(crate) use keys::{
-    existence_table, existence_tsv, figure_table, in_order, key_columns, key_heading, key_json, key_line, key_null,
-    key_raw, key_tsv,
+    existence_table, existence_tsv, in_order, key_columns, key_heading, key_json, key_line, key_null, key_raw, key_tsv,
+    scalar_table,
 };
-pub(crate) use rates::Look;
+pub(crate) use rates::RateSample;
 pub(crate) use report::{Group, dotted, duration_ms, groups, head, info, rows, stats};
 pub(crate) use results::{history_table, history_tsv, results_raw, results_table, results_tsv};
 use values::preview;
@@ -65,7 +65,7 @@ impl View {
     }
 
     /// Returns whether the format is human-readable.
-    pub(crate) fn is_for_people(self) -> bool {
+    pub(crate) fn is_human_readable(self) -> bool {
         matches!(self, View::Human | View::Table)
     }
 
@@ -133,13 +133,13 @@ impl Output {
     }
 
     /// Prints a prompt on standard error, even with `--quiet`.
-    pub(crate) fn ask(&mut self, question: impl Display) -> io::Result<()> {
+    pub(crate) fn prompt(&mut self, question: impl Display) -> io::Result<()> {
         self.out.flush()?;
         write!(io::stderr(), "{question}")
     }
 
     /// Flushes the results, then prints the error and its hint on standard error.
-    pub(crate) fn complain(&mut self, failure: &Failure) {
+    pub(crate) fn print_error(&mut self, failure: &Failure) {
         // Ignore a flush error, since a broken standard output may be the failure that is being reported.
         let _ = self.out.flush();
         let Some(error) = &failure.error else { return };

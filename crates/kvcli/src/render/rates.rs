@@ -22,12 +22,12 @@ const COUNTERS: [Counter; 7] = [
 
 /// A statistics sample, with the per-second rate of each of [`COUNTERS`] since the previous sample.
 #[derive(Debug)]
-pub(crate) struct Look<'s> {
+pub(crate) struct RateSample<'s> {
     stats: &'s StatsAnswer,
     rates: [f64; COUNTERS.len()],
 }
 
-impl<'s> Look<'s> {
+impl<'s> RateSample<'s> {
     /// Computes the rates over the `seconds` since `before`. A counter that decreased is treated as reset by a server
     /// restart.
     pub(crate) fn new(before: &StatsAnswer, stats: &'s StatsAnswer, seconds: f64) -> Self {
@@ -35,12 +35,12 @@ impl<'s> Look<'s> {
             let (before, now) = (count(before), count(stats));
             now.checked_sub(before).unwrap_or(now) as f64 / seconds
         });
-        Look { stats, rates }
+        RateSample { stats, rates }
     }
 
     /// Returns the sample as a human-readable report.
     pub(crate) fn groups(&self) -> Vec<Group> {
-        let Look { stats, rates } = self;
+        let RateSample { stats, rates } = self;
         vec![
             (
                 "Data",
@@ -65,7 +65,7 @@ impl<'s> Look<'s> {
         ]
     }
 
-    /// Writes the header for the lines of [`Look::line`].
+    /// Writes the header for the lines of [`RateSample::line`].
     pub(crate) fn heading(out: &mut impl Write) -> io::Result<()> {
         let rates: String = COUNTERS.iter().map(|(_, name, _)| format!("\t{name}/s")).collect();
         writeln!(out, "keys\tvalue_bytes\tmemory.used\tconnections{rates}")
@@ -102,10 +102,10 @@ mod tests {
     #[test]
     fn rates_are_per_second() {
         let (before, now) = (stats(100, 40), stats(130, 41));
-        let look = Look::new(&before, &now, 2.0);
+        let look = RateSample::new(&before, &now, 2.0);
         assert_eq!(shown(|out| look.line(out)), "3\t0\t0\t0\t15.0\t0.5\t0.0\t0.0\t0.0\t0.0\t0.0\n");
         let columns = |text: String| text.matches('\t').count();
-        assert_eq!(columns(shown(|out| look.line(out))), columns(shown(Look::heading)));
+        assert_eq!(columns(shown(|out| look.line(out))), columns(shown(RateSample::heading)));
         let document = String::from_utf8(look.document(br#"{"keys":3}"#).unwrap()).unwrap();
         assert!(document.starts_with(r#"{"keys":3,"per_second":{"ops.get":15.0,"hits":0.5,"#), "{document}");
     }
@@ -113,6 +113,6 @@ mod tests {
     #[test]
     fn counters_restart_from_zero_after_a_server_restart() {
         let (before, now) = (stats(100, 40), stats(10, 10));
-        assert_eq!(Look::new(&before, &now, 1.0).rates[..2], [10.0, 10.0]);
+        assert_eq!(RateSample::new(&before, &now, 1.0).rates[..2], [10.0, 10.0]);
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use comfy_table::{Cell, ContentArrangement, Row};
 use kvd_client::{HistoryAnswer, HistoryItem, Key, OpResult};
 
-use super::{duration_ms, gone, preview, table};
+use super::{duration_ms, preview, removal_name, table};
 use crate::escape::escape;
 
 /// Returns the operation name, the key and the machine-readable result, which is `None` for a missing key.
@@ -77,7 +77,7 @@ pub(crate) fn results_table(out: &mut impl Write, width: Option<u16>, results: &
 
 /// Returns the name of the operation that created a version.
 fn version(item: &HistoryItem) -> &'static str {
-    item.gone.map_or("set", gone)
+    item.gone.map_or("set", removal_name)
 }
 
 /// Writes the revision, operation, size and time of each version as TSV, newest first.

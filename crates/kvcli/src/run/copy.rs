@@ -32,8 +32,7 @@ pub(super) fn copy(
     let attempt = |tx: &Client| execute(tx, from, to, source, force);
     let outcome = match connection.tx {
         Some(_) => attempt(connection).map_err(|error| {
-            Failure::from(error)
-                .hint("the transaction may contain part of this command: roll it back and start again")
+            Failure::from(error).hint("the transaction may contain part of this command: roll it back and start again")
         })?,
         None => connection.client.update(|tx| attempt(tx)).map_err(|error| match error.is_conflict() {
             true => {
@@ -52,7 +51,7 @@ pub(super) fn copy(
         Outcome::Done { replaced } if output.view.is_json() => {
             output.json(&render::key_with(to, "replaced", replaced.into())?)?;
         }
-        Outcome::Done { replaced } if output.view.is_for_people() => {
+        Outcome::Done { replaced } if output.view.is_human_readable() => {
             let verb = if source == Source::Keep { "copied" } else { "renamed" };
             let note = if replaced { ", replacing its value" } else { "" };
             output.note(format_args!("ok: {verb} `{shown_from}` to `{shown_to}`{note}"))?;

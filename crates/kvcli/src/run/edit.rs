@@ -17,7 +17,7 @@ use super::Connection;
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::Global;
-use crate::input::{Files, typed};
+use crate::input::{Files, shell_quote};
 use crate::render::{self, Output};
 
 /// The user's editor.
@@ -62,7 +62,7 @@ pub(super) fn edit(
     key: Key<'static>,
 ) -> Result<Exit, Failure> {
     // A transaction could still fail after the file has been removed.
-    let client = connection.outside("`edit`")?;
+    let client = connection.require_no_tx("`edit`")?;
     let name = escape(key.as_bytes());
     let before = client.get(&key)?;
     let original = before.as_ref().map(|value| value.bytes.clone()).unwrap_or_default();
@@ -70,8 +70,10 @@ pub(super) fn edit(
         return Err(Failure::usage(format!("expected text, but `{name}` holds binary data"))
             .hint("save it with `kvcli get KEY > FILE`, and store it with `kvcli set KEY --value-file FILE`"));
     }
-    let path = create_file(&key, &original).context("cannot create a temporary file; set TMPDIR to use another \
-         directory");
+    let path = create_file(&key, &original).context(
+        "cannot create a temporary file; set TMPDIR to use another \
+         directory",
+    );
     let path = path.map_err(|error| Failure::new(Exit::BadFile, error))?;
 
     // Ctrl-C in the editor also signals this process. The first call installs a handler, and the second clears the
@@ -108,7 +110,7 @@ pub(super) fn edit(
         output.json(&render::key_with(&key, "changed", changed.into())?)?;
     } else if !changed {
         output.note("the text is unchanged; nothing was stored")?;
-    } else if output.view.is_for_people() {
+    } else if output.view.is_human_readable() {
         output.note(format_args!("ok: stored `{name}`"))?;
     }
     Ok(Exit::Ok)
@@ -162,19 +164,21 @@ fn remove_file(path: &Path, output: &mut Output) -> io::Result<()> {
 
 /// Says where the text is, and gives the command that stores it unconditionally on the same server and database.
 fn recovery_hint(global: &Global, set: &Set<'_>, path: &Path) -> String {
-    let quoted = |text: &str| typed(text.as_bytes());
+    let quoted = |text: &str| shell_quote(text.as_bytes());
     let key = match set.key.as_text().filter(|key| !key.contains(char::is_control)) {
         Some(key) => format!("-k {}", quoted(key)),
         None => format!("--key-b64 {}", BASE64_STANDARD.encode(set.key.as_bytes())),
     };
     let options = [
-        set.content_type.as_ref().map(|content_type| format!(" --content-type {}", typed(content_type.as_bytes()))),
+        set.content_type
+            .as_ref()
+            .map(|content_type| format!(" --content-type {}", shell_quote(content_type.as_bytes()))),
         kvd_wire::rest::ttl::to_text(set.ttl).map(|ttl| format!(" --ttl {ttl}")),
         global.url.as_deref().map(|url| format!(" --url {}", quoted(url))),
         global.profile.as_deref().map(|profile| format!(" --profile {}", quoted(profile))),
         global.db.and_then(|selection| selection.one()).map(|database| format!(" --db {database}")),
     ];
-    let (file, options) = (typed(path.as_os_str().as_bytes()), options.into_iter().flatten().collect::<String>());
+    let (file, options) = (shell_quote(path.as_os_str().as_bytes()), options.into_iter().flatten().collect::<String>());
     format!(
         "your text is in {}. To store it, overwriting the key's current value, run:\n  \
          kvcli set {key} --value-file {file}{options}",

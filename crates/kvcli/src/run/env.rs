@@ -46,12 +46,12 @@ pub(super) fn export(
     }
     let options = ExportOptions { prefix: prefix.to_vec(), sorted: !arguments.unsorted, format: Format::Cbor };
     let mut exported = Vec::new();
-    for piece in connection.outside("an export")?.export(options)? {
+    for piece in connection.require_no_tx("an export")?.export(options)? {
         exported.extend_from_slice(&piece?);
     }
     let mut reader = ImportReader::new(kvd_client::Import { mode: ImportMode::Upsert, skip: 0, format: Format::Cbor });
     let read = reader.read(&exported, true, usize::MAX);
-    if let Some(problem) = read.refusal {
+    if let Some(problem) = read.decode_error {
         return Err(Failure::new(Exit::Server, anyhow::anyhow!("cannot read the export: {}", problem.detail())));
     }
     if read.sets.is_empty() && !prefix.is_empty() {

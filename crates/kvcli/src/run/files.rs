@@ -11,7 +11,7 @@ use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kvd_client::blocking::Exported;
 use kvd_client::{Error, ExportOptions, StatsAnswer};
-use kvd_files::{Draft, expand};
+use kvd_files::{AtomicFile, expand};
 use kvd_wire::rest::body::{Format, Message as _};
 use kvd_wire::rest::database::Selection;
 use kvd_wire::rest::import::{END_BYTES, format_of, items_at_end};
@@ -20,7 +20,9 @@ use super::{Connect, Connection};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::{Export, ExportFormat, Import, ImportMode};
-use crate::input::{Files, Form, Imported, LeftOut, Partial, TAKE_REDIS_SNAPSHOT, TextReader, imported};
+use crate::input::{
+    FileOptions, Files, ImportSource, Partial, SkippedCounts, TAKE_REDIS_SNAPSHOT, TextReader, open_import,
+};
 use crate::render::{Output, View};
 
 /// The redraw interval of progress bars.
@@ -39,11 +41,13 @@ pub(super) fn export(
     if arguments.strip_prefix {
         return Err(Failure::usage("--strip-prefix works only with --format env"));
     }
-    let client = connection.outside("an export")?;
+    let client = connection.require_no_tx("an export")?;
     let format = if arguments.format == ExportFormat::Cbor { Format::Cbor } else { Format::Json };
     let is_shown = arguments.file.is_none() && io::stdout().is_terminal();
     if format == Format::Cbor && is_shown {
-        return Err(Failure::usage("cannot write binary CBOR to a terminal").hint("use -f FILE, or redirect the output"));
+        return Err(
+            Failure::usage("cannot write binary CBOR to a terminal").hint("use -f FILE, or redirect the output")
+        );
     }
     let progress = match output.shows_progress() && !is_shown {
         // A full NDJSON export has one line per key, so its total is known from the statistics.
@@ -77,12 +81,12 @@ pub(super) fn export(
         let error = anyhow::anyhow!("no key starts with `{name}`: the export is empty");
         return Err(Failure::new(Exit::Missing, error).hint("to name the output file, use -f FILE"));
     }
-    if output.view.is_for_people() {
+    if output.view.is_human_readable() {
         output.note(format_args!("exported revision {revision}, {}", ByteSize(bytes)))?;
     }
     // Without a prefix or --db, the user may take it for a backup of the whole store.
     if name.is_empty() && !has_db_flag && !others.is_empty() {
-        let (own, others) = (connection.chosen().unwrap_or_default(), others.join(", "));
+        let (own, others) = (connection.selected_database().unwrap_or_default(), others.join(", "));
         output.warn(format_args!(
 "this export contains only database {own}, but there are also keys in database {others}: use --db all to export \
  every database"
@@ -125,7 +129,7 @@ pub(super) fn into_file(path: &Path, write: impl FnOnce(&mut dyn Write) -> Resul
         // A pipe or device cannot be replaced by a rename, so write to it directly.
         return write(&mut File::options().write(true).open(&target).map_err(failed)?);
     }
-    let mut draft = Draft::new(&target).map_err(failed)?;
+    let mut draft = AtomicFile::new(&target).map_err(failed)?;
     write(&mut draft)?;
     draft.replace().map_err(failed)
 }
@@ -140,19 +144,19 @@ pub(super) fn import(
     let name = source.name;
     let progress = ProgressBar::hidden();
     let text = Box::new(BufReader::new(TextReader::new(progress.wrap_read(source.reader))));
-    let form = Form { format: arguments.format, no_header: arguments.no_header };
+    let form = FileOptions { format: arguments.format, no_header: arguments.no_header };
     let path = arguments.file.as_os_str().as_bytes();
-    let mut left_out = LeftOut::default();
+    let mut left_out = SkippedCounts::default();
     let partial = Partial::new(arguments.allow_partial);
-    let imported = imported(path, &name, text, form, arguments.database, &partial, files)?;
-    let is_snapshot = matches!(&imported, Imported::Pairs(pairs) if pairs.is_snapshot);
-    let has_all_databases = matches!(&imported, Imported::Pairs(pairs) if pairs.has_all_databases);
-    let (format, mistake, reader): (_, _, Box<dyn Read + Send>) = match imported {
-        Imported::Pairs(pairs) => {
+    let imported = open_import(path, &name, text, form, arguments.database, &partial, files)?;
+    let is_snapshot = matches!(&imported, ImportSource::Pairs(pairs) if pairs.is_snapshot);
+    let has_all_databases = matches!(&imported, ImportSource::Pairs(pairs) if pairs.has_all_databases);
+    let (format, parse_error, reader): (_, _, Box<dyn Read + Send>) = match imported {
+        ImportSource::Pairs(pairs) => {
             left_out = pairs.left_out();
-            (Format::Json, Some(pairs.mistake()), Box::new(pairs))
+            (Format::Json, Some(pairs.parse_error()), Box::new(pairs))
         }
-        Imported::Export(mut export) => {
+        ImportSource::Export(mut export) => {
             let first = export.fill_buf().ok().and_then(<[u8]>::first);
             let format = first.map_or(Format::Json, |first| format_of(*first));
             check_end(&name, format, source.last)?;
@@ -162,11 +166,11 @@ pub(super) fn import(
     output.notes(files)?;
 
     let connection = connect()?;
-    if arguments.database.is_some() && connection.selection.is_some() && connection.chosen().is_none() {
+    if arguments.database.is_some() && connection.selection.is_some() && connection.selected_database().is_none() {
         return Err(Failure::usage("--database cannot be combined with --db all")
             .hint("use --db N to choose the destination database"));
     }
-    if let Some(target) = connection.chosen().filter(|_| has_all_databases) {
+    if let Some(target) = connection.selected_database().filter(|_| has_all_databases) {
         return Err(Failure::usage(format!(
             "{name} may contain several databases: specify which one to import into database {target}"
         ))
@@ -188,23 +192,22 @@ pub(super) fn import(
         ImportMode::Replace => kvd_client::ImportMode::Replace,
     };
     let import = kvd_client::Import { mode, skip: arguments.skip, format };
-    let answer = connection.outside("an import")?.import(import, reader);
+    let answer = connection.require_no_tx("an import")?.import(import, reader);
     progress.finish_and_clear();
-    let answer =
-        answer.map_err(|error| refused(error, &name, mistake.and_then(|mistake| mistake.take()), is_snapshot))?;
+    let answer = answer
+        .map_err(|error| refused(error, &name, parse_error.and_then(|parse_error| parse_error.take()), is_snapshot))?;
     if let Some(missing) = partial.missing() {
         output.warn(missing)?;
     }
     if output.view.is_json() {
         output.json(&answer.encode(Format::Json, false))?;
-    } else if output.view.is_for_people() {
+    } else if output.view.is_human_readable() {
         let kvd_client::ImportAnswer { items, created, replaced, skipped, .. } = answer;
         output.note(format_args!("imported {items}: {created} new, {replaced} replaced, {skipped} skipped"))?;
     }
     if !left_out.is_empty() {
         let error = anyhow::anyhow!("{name}: skipped: {left_out}");
-        let hint =
-            "everything else was imported; kvd supports only string values, and --database N --db M imports the \
+        let hint = "everything else was imported; kvd supports only string values, and --database N --db M imports the \
              strings of database N into M";
         return Err(Failure::new(Exit::BadFile, error).hint(hint));
     }
@@ -221,8 +224,10 @@ fn check_end(name: &str, format: Format, last: Option<Vec<u8>>) -> Result<(), Fa
     if items_at_end(format, &last).is_some() {
         return Ok(());
     }
-    let error = anyhow::anyhow!("{name} lacks the final record of an export: the file is truncated or is not an \
-         export");
+    let error = anyhow::anyhow!(
+        "{name} lacks the final record of an export: the file is truncated or is not an \
+         export"
+    );
     Err(Failure::new(Exit::BadFile, error).hint("nothing was sent"))
 }
 
@@ -276,10 +281,10 @@ fn source(path: &Path, files: &mut Files) -> Result<Source, Failure> {
 
 /// Converts an import error to a failure that names the file and explains how to resume. A local parse error takes
 /// precedence.
-fn refused(error: Error, name: &str, mistake: Option<Failure>, is_snapshot: bool) -> Failure {
-    let has_mistake = mistake.is_some();
+fn refused(error: Error, name: &str, parse_error: Option<Failure>, is_snapshot: bool) -> Failure {
+    let has_mistake = parse_error.is_some();
     let (done, is_unknown) = (error.problem().and_then(kvd_client::Problem::items_done), error.outcome_is_unknown());
-    let failure = mistake.unwrap_or_else(|| Failure::from(error));
+    let failure = parse_error.unwrap_or_else(|| Failure::from(error));
     let failure = if failure.exit == Exit::Usage { failure.at(name) } else { failure };
     match done {
         Some(0) => failure,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use kvd_client::blocking::Client;
-use kvd_files::{Draft, expand, make_dir};
+use kvd_files::{AtomicFile, expand, make_dir};
 use kvd_types::Database;
 use kvd_wire::rest::database::Selection;
 
@@ -28,14 +28,19 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
         return Err(Failure::usage("a profile name may contain only letters, digits, - and _"));
     }
-    let directory = address::own_directory(variable)
+    let directory = address::config_directory(variable)
         .ok_or_else(|| Failure::usage("profiles are in ~/.config/kvd/cli.toml, but HOME is not set"))?;
     let file = |path: &Option<PathBuf>| path.as_deref().map(expand).transpose();
-    let one =
-        |selection: Selection| selection.one().ok_or_else(|| Failure::usage("a profile cannot use --db all: choose \
-             one database"));
+    let one = |selection: Selection| {
+        selection.one().ok_or_else(|| {
+            Failure::usage(
+                "a profile cannot use --db all: choose \
+             one database",
+            )
+        })
+    };
     let mut profile = Profile {
-        url: urls::complete(&login.server),
+        url: urls::normalize(&login.server),
         db: global.db.map(one).transpose()?.map(Database::number),
         cacert: file(&login.cacert)?,
         cert: file(&login.cert)?,
@@ -75,8 +80,10 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     let later = if is_usual { "kvcli".to_owned() } else { format!("kvcli --profile {name}") };
     output.note(format_args!("{}; `{later}` now connects to {}", whoami_line(&whoami), kept.url))?;
     if !is_usual && name == DEFAULT {
-        output.note(format_args!("without --profile, kvcli uses KVD_URL, KVD_PROFILE or kvd.toml, one of which is \
-             set here"))?;
+        output.note(format_args!(
+            "without --profile, kvcli uses KVD_URL, KVD_PROFILE or kvd.toml, one of which is \
+             set here"
+        ))?;
     }
     Ok(Exit::Ok)
 }
@@ -91,8 +98,10 @@ fn ask() -> Result<String, Failure> {
     };
     read.context("cannot read the token").map_err(|error| Failure::new(Exit::Usage, error))?;
     match line.trim() {
-        "" => Err(Failure::usage("no token given").hint("to create a token, run `kvd token create NAME` on the \
-             server")),
+        "" => Err(Failure::usage("no token given").hint(
+            "to create a token, run `kvd token create NAME` on the \
+             server",
+        )),
         secret => Ok(secret.to_owned()),
     }
 }
@@ -109,7 +118,7 @@ fn first_line() -> io::Result<String> {
 fn keep(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let write = || {
         make_dir(path.parent().unwrap_or(Path::new("")), 0o700)?;
-        let mut draft = Draft::with_mode(path, SECRET_MODE)?;
+        let mut draft = AtomicFile::with_mode(path, SECRET_MODE)?;
         draft.write_all(bytes)?;
         draft.replace()
     };

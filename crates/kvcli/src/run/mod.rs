@@ -46,9 +46,9 @@ use kvd_wire::rest::database::Selection;
 
 use self::copy::Source;
 use self::edit::Editor;
-use crate::address::{self, Found};
+use crate::address::{self, ResolvedServer};
 use crate::credentials;
-use crate::escape::{Form, escape, escape_as, escape_key};
+use crate::escape::{EscapeStyle, escape, escape_as, escape_key};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Cli, Command, CopyKey, Get, Global, RenameKey, Tx};
 use crate::input::{self, Files};
@@ -158,7 +158,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             transact::txn(&connect()?, output, &script)?
         }
         Command::Tx { command: Tx::Begin { read_only } } => {
-            transact::begin(&Connection::outside_of_any(&cli.global)?.client, output, *read_only)?
+            transact::begin(&Connection::without_tx(&cli.global)?.client, output, *read_only)?
         }
         Command::Tx { command: Tx::Commit } => transact::commit(&connect()?, output)?,
         Command::Tx { command: Tx::Rollback } => transact::rollback(&connect()?, output)?,
@@ -232,18 +232,18 @@ impl Connection {
     }
 
     pub(crate) fn find(global: &Global) -> Result<Connection, Failure> {
-        let Connection { client, selection, .. } = Connection::outside_of_any(global)?;
+        let Connection { client, selection, .. } = Connection::without_tx(global)?;
         let tx = address::transaction(global.tx.as_deref(), |name| std::env::var_os(name))?;
         let tx = tx.map(|id| client.within(&id)).transpose()?;
         Ok(Connection::new(&client, tx, selection))
     }
 
     /// Connects without a transaction, ignoring `--tx` and `KVD_TX`.
-    fn outside_of_any(global: &Global) -> Result<Connection, Failure> {
+    fn without_tx(global: &Global) -> Result<Connection, Failure> {
         let variable = |name: &str| std::env::var_os(name);
-        let Found { url, profile } = address::find(global, variable)?;
+        let ResolvedServer { url, profile } = address::find(global, variable)?;
         let mut builder = urls::client(&url);
-        if let Some(secret) = credentials::secret(profile.as_ref(), variable)? {
+        if let Some(secret) = credentials::load_token(profile.as_ref(), variable)? {
             builder = builder.token(secret);
         }
         if let Some(profile) = &profile {
@@ -264,13 +264,13 @@ impl Connection {
     }
 
     /// Returns the selected database, or `None` if none or all are selected.
-    fn chosen(&self) -> Option<Database> {
+    fn selected_database(&self) -> Option<Database> {
         self.selection.and_then(Selection::one)
     }
 
     /// Returns the client for an operation that transactions do not support. Fails inside a transaction, so that the
     /// operation never silently runs outside it.
-    fn outside(&self, what: &str) -> Result<&Client, Failure> {
+    fn require_no_tx(&self, what: &str) -> Result<&Client, Failure> {
         match self.tx {
             None => Ok(&self.client),
             Some(_) => Err(Failure::usage(format!("{what} is not supported in an interactive transaction"))
@@ -304,11 +304,11 @@ fn pattern_hint<'k>(missing: impl IntoIterator<Item = &'k [u8]>, action: &str) -
     let pattern = missing.into_iter().find(|key| key.contains(&b'*'))?;
     let advice = match pattern.strip_suffix(b"*") {
         Some(prefix) if !prefix.is_empty() && !prefix.contains(&b'*') => {
-            let argument = match escape_as(prefix, Form::Argument) {
+            let argument = match escape_as(prefix, EscapeStyle::Argument) {
                 text if text.starts_with('-') => format!(r"\x2d{}", &text[1..]),
                 text => text,
             };
-            format!("`{}`, replace the key with --prefix {}", escape(prefix), input::typed(argument.as_bytes()))
+            format!("`{}`, replace the key with --prefix {}", escape(prefix), input::shell_quote(argument.as_bytes()))
         }
         _ => "a prefix, use --prefix PREFIX".to_owned(),
     };
@@ -322,7 +322,7 @@ fn nothing_to_do(output: &mut Output) -> Result<Exit, Failure> {
 }
 
 /// A single result for one key, such as a counter or a TTL, in each output format.
-struct Figure<'f> {
+struct ScalarResult<'f> {
     key: &'f Key<'f>,
     /// The column heading in a table.
     title: &'static str,
@@ -334,7 +334,7 @@ struct Figure<'f> {
     document: Vec<u8>,
 }
 
-impl Figure<'_> {
+impl ScalarResult<'_> {
     fn print(self, output: &mut Output) -> Result<Exit, Failure> {
         let out = &mut output.out;
         match output.view {
@@ -343,7 +343,7 @@ impl Figure<'_> {
             View::Piped => writeln!(out, "{}", self.plain)?,
             View::Raw => write!(out, "{}", self.plain)?,
             View::Tsv | View::Env => writeln!(out, "{}\t{}", escape_key(self.key.as_bytes()), self.plain)?,
-            View::Table => render::figure_table(out, self.title, self.key, &self.human)?,
+            View::Table => render::scalar_table(out, self.title, self.key, &self.human)?,
         }
         Ok(Exit::Ok)
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvd_client::Key;
 use kvd_wire::rest::body::{Format, Message};
 
-use super::{Connection, Figure, report_missing};
+use super::{Connection, ScalarResult, report_missing};
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output};
 
@@ -13,13 +13,13 @@ pub(super) fn increment(client: &Connection, output: &mut Output, key: &Key<'_>,
     let answer = client.increment(key, by)?;
     let sum = answer.value.to_string();
     let document = answer.encode(Format::Json, false);
-    Figure { key, title: "value", human: sum.clone(), plain: sum, document }.print(output)
+    ScalarResult { key, title: "value", human: sum.clone(), plain: sum, document }.print(output)
 }
 
 pub(super) fn append(client: &Connection, output: &mut Output, key: &Key<'_>, value: Vec<u8>) -> Result<Exit, Failure> {
     let size = client.append(key, value)?;
     let document = render::key_with(key, "size", size.into())?;
-    Figure { key, title: "size", human: size.to_string(), plain: size.to_string(), document }.print(output)
+    ScalarResult { key, title: "size", human: size.to_string(), plain: size.to_string(), document }.print(output)
 }
 
 pub(super) fn ttl(client: &Connection, output: &mut Output, key: &Key<'_>) -> Result<Exit, Failure> {
@@ -29,7 +29,7 @@ pub(super) fn ttl(client: &Connection, output: &mut Output, key: &Key<'_>) -> Re
         None => ("never".to_owned(), "none".to_owned()),
     };
     let document = answer.encode(Format::Json, false);
-    Figure { key, title: "expires in", human, plain, document }.print(output)
+    ScalarResult { key, title: "expires in", human, plain, document }.print(output)
 }
 
 pub(super) fn expire(client: &Connection, output: &mut Output, key: &Key<'_>, ms: u64) -> Result<Exit, Failure> {
@@ -49,7 +49,7 @@ fn done(output: &mut Output, key: &Key<'_>, found: bool, message: &str) -> Resul
     }
     if output.view.is_json() {
         output.json(&render::key_with(key, "found", true.into())?)?;
-    } else if output.view.is_for_people() {
+    } else if output.view.is_human_readable() {
         output.note(message)?;
     }
     Ok(Exit::Ok)

@@ -18,7 +18,7 @@ pub(super) fn get(
 ) -> Result<Exit, Failure> {
     let rev = rev.map(Revision);
     if rev.is_some() {
-        client.outside("reading an old version")?;
+        client.require_no_tx("reading an old version")?;
     }
     let exit = match (keys, output.view) {
         ([], _) => nothing_to_do(output),
@@ -165,7 +165,7 @@ pub(super) fn head(client: &Connection, output: &mut Output, key: Key<'static>) 
     let meta = client.head(&key)?;
     match &meta {
         None if !output.view.is_json() => return report_missing(output, &[&key]),
-        Some(meta) if output.view.is_for_people() => render::rows(&mut output.out, &render::head(&key, meta))?,
+        Some(meta) if output.view.is_human_readable() => render::rows(&mut output.out, &render::head(&key, meta))?,
         _ => {
             print_document(output, &render::item_without_value(&key, meta.as_ref())?)?;
         }
@@ -187,7 +187,7 @@ pub(super) fn list(
         return list_as_one_document(pages, output);
     }
     let out = &mut output.out;
-    if output.view.is_for_people() && !null {
+    if output.view.is_human_readable() && !null {
         render::key_heading(out, output.colour)?;
     }
     let mut is_empty = true;
@@ -204,7 +204,7 @@ pub(super) fn list(
             }
         }
     }
-    if is_empty && output.view.is_for_people() {
+    if is_empty && output.view.is_human_readable() {
         output.note(no_keys(&prefix))?;
     }
     Ok(Exit::Ok)

@@ -9,7 +9,7 @@ use kvd_wire::rest::body::{Format, Message};
 use super::{Connection, print_document};
 use crate::exit::{Exit, Failure};
 use crate::flags::MemberChange;
-use crate::render::{self, Look, Output, View};
+use crate::render::{self, Output, RateSample, View};
 
 pub(super) fn stats(client: &Connection, output: &mut Output) -> Result<Exit, Failure> {
     let stats = client.stats()?;
@@ -24,7 +24,7 @@ pub(super) fn watch_stats(client: &Connection, output: &mut Output, period: Dura
     for stats in client.stats_every(period) {
         let (now, stats) = (Instant::now(), stats?);
         if let Some((then, earlier)) = &before {
-            let look = Look::new(earlier, &stats, (now - *then).as_secs_f64());
+            let look = RateSample::new(earlier, &stats, (now - *then).as_secs_f64());
             let out = &mut output.out;
             match output.view {
                 View::Json | View::Ndjson => {
@@ -44,7 +44,7 @@ pub(super) fn watch_stats(client: &Connection, output: &mut Output, period: Dura
                 View::Piped | View::Tsv | View::Raw | View::Env => look.line(out)?,
             }
         } else if matches!(output.view, View::Piped | View::Tsv | View::Raw) {
-            Look::heading(&mut output.out)?;
+            RateSample::heading(&mut output.out)?;
         }
         output.out.flush()?;
         before = Some((now, stats));
@@ -79,13 +79,11 @@ pub(super) fn change_member(
     };
     let done = match change {
         MemberChange::Lead => client.lead(member).map(|()| "is now the leader"),
-        MemberChange::Remove if has_partitions(client)? => client
-            .remove_member(member)
-            .map(|()| "will be removed once its replicas are copied to other nodes; `kvcli status --wait` shows the \
-                 progress"),
-        MemberChange::Remove => {
-            client.remove_member(member).map(|()| "was removed; its server stops automatically")
-        }
+        MemberChange::Remove if has_partitions(client)? => client.remove_member(member).map(|()| {
+            "will be removed once its replicas are copied to other nodes; `kvcli status --wait` shows the \
+                 progress"
+        }),
+        MemberChange::Remove => client.remove_member(member).map(|()| "was removed; its server stops automatically"),
     };
     output.note(format!("member {member} {}", done?))?;
     Ok(Exit::Ok)
@@ -93,7 +91,7 @@ pub(super) fn change_member(
 
 pub(super) fn whoami(client: &Connection, output: &mut Output) -> Result<Exit, Failure> {
     let whoami = client.whoami()?;
-    if output.view.is_for_people() {
+    if output.view.is_human_readable() {
         writeln!(output.out, "{}", whoami_line(&whoami))?;
         return Ok(Exit::Ok);
     }
@@ -130,7 +128,7 @@ pub(super) fn ping(client: &Connection, output: &mut Output) -> Result<Exit, Fai
     let start = Instant::now();
     client.ping()?;
     let time_ms = start.elapsed().as_micros() as f64 / 1_000.0;
-    if output.view.is_for_people() {
+    if output.view.is_human_readable() {
         writeln!(output.out, "ready, responded in {time_ms:.2} ms")?;
         return Ok(Exit::Ok);
     }
@@ -140,7 +138,7 @@ pub(super) fn ping(client: &Connection, output: &mut Output) -> Result<Exit, Fai
 
 /// Prints a response as a grouped report or, for scripts, as a document.
 fn report<M: Message>(output: &mut Output, answer: &M, groups: fn(&M) -> Vec<render::Group>) -> Result<Exit, Failure> {
-    if !output.view.is_for_people() {
+    if !output.view.is_human_readable() {
         return print_document(output, &answer.encode(Format::Json, false));
     }
     render::groups(&mut output.out, output.colour, &groups(answer))?;

@@ -50,7 +50,7 @@ pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Re
         }
         shown = Some(pending);
     };
-    if !(output.view.is_for_people() || has_partitions && matches!(output.view, View::Piped)) {
+    if !(output.view.is_human_readable() || has_partitions && matches!(output.view, View::Piped)) {
         return print_document(output, &serde_json::to_vec(&status).expect("a status has only string keys"));
     }
     status.lines().iter().try_for_each(|line| writeln!(output.out, "{line}"))?;
@@ -123,7 +123,9 @@ fn member_line(member: &ClusterMember, asked: Option<u64>, alarms: &[HealthAlarm
     let alarm = alarms.iter().find(|alarm| alarm.member == Some(*id));
     let state = match (&**role, behind, heard_ms) {
         ("leader", ..) => "leading".to_owned(),
-        _ if Some(*id) == asked && heard_ms.is_none_or(|heard_ms| heard_ms >= SILENCE_MS) => "serving this request".to_owned(),
+        _ if Some(*id) == asked && heard_ms.is_none_or(|heard_ms| heard_ms >= SILENCE_MS) => {
+            "serving this request".to_owned()
+        }
         (_, None, _) => "no contact yet".to_owned(),
         (_, Some(entries), Some(heard_ms)) if *heard_ms < SILENCE_MS => match (entries, alarm) {
             // The leader's count is wrong for a member that has lost its log or has diverged.

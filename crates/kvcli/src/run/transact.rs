@@ -13,7 +13,7 @@ use crate::render::{self, Output, View};
 
 /// Runs a script as one request. Returns the conflict exit code if a check failed.
 pub(super) fn txn(client: &Connection, output: &mut Output, script: &Script) -> Result<Exit, Failure> {
-    let answer = client.outside("a script")?.transaction(&script.txn).map_err(|error| refused(script, error))?;
+    let answer = client.require_no_tx("a script")?.transaction(&script.txn).map_err(|error| refused(script, error))?;
     let out = &mut output.out;
     match output.view {
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
@@ -22,7 +22,7 @@ pub(super) fn txn(client: &Connection, output: &mut Output, script: &Script) -> 
         View::Raw => render::results_raw(out, &answer.results)?,
     }
     if answer.is_committed() {
-        if output.view.is_for_people() {
+        if output.view.is_human_readable() {
             output.note(format_args!("committed at revision {}", answer.revision))?;
         }
         return Ok(Exit::Ok);
@@ -35,7 +35,7 @@ pub(super) fn txn(client: &Connection, output: &mut Output, script: &Script) -> 
 }
 
 /// Converts a commit error. If no response arrived, suggests repeating the commit, which returns the original outcome.
-fn unanswered(error: Error) -> Failure {
+fn commit_failure(error: Error) -> Failure {
     let may_be_asked_again = error.outcome_is_unknown() && error.problem().is_none();
     let failure = Failure::from(error);
     if may_be_asked_again {
@@ -65,7 +65,7 @@ pub(super) fn begin(client: &Client, output: &mut Output, read_only: bool) -> Re
 
 /// Commits the current transaction.
 pub(super) fn commit(connection: &Connection, output: &mut Output) -> Result<Exit, Failure> {
-    let revision = named(connection)?.commit().map_err(unanswered)?;
+    let revision = named(connection)?.commit().map_err(commit_failure)?;
     if output.view.is_json() {
         output.json(serde_json::json!({ "revision": revision.0 }).to_string().as_bytes())?;
     } else {

@@ -16,8 +16,8 @@ pub(super) fn watch(
     prefix: Vec<u8>,
     from: Option<u64>,
 ) -> Result<Exit, Failure> {
-    let database = client.chosen().unwrap_or_default();
-    let client = client.outside("a watch")?;
+    let database = client.selected_database().unwrap_or_default();
+    let client = client.require_no_tx("a watch")?;
     for event in client.watch(WatchOptions { prefix, from: from.map(Revision) }) {
         let commit = match event? {
             Watched::Commit(commit) => commit,

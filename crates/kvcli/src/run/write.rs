@@ -23,7 +23,7 @@ pub(super) fn set(client: &Connection, output: &mut Output, mut sets: Vec<Set<'s
             (count, answer.created)
         }
     };
-    if output.view.is_for_people() {
+    if output.view.is_human_readable() {
         output.note(format_args!("ok: {}, {created} new", count_of_keys(count)))?;
     }
     Ok(Exit::Ok)
@@ -54,7 +54,7 @@ fn print_before(output: &mut Output, mut before: MultiGetAnswer<'_>, count: usiz
         // Ignore the exit code for missing keys, because setting a new key is not an error.
         _ => read::print_many(output, &before)?,
     };
-    if output.view.is_for_people() {
+    if output.view.is_human_readable() {
         output.note(format_args!("ok: {}", count_of_keys(count)))?;
     }
     Ok(Exit::Ok)
@@ -113,7 +113,7 @@ pub(super) fn delete_all(
     yes: bool,
 ) -> Result<Exit, Failure> {
     let connection = connect()?;
-    let place = connection.chosen().map_or(String::new(), |database| format!(" in database {database}"));
+    let place = connection.selected_database().map_or(String::new(), |database| format!(" in database {database}"));
     let what = match prefix {
         [] => format!("every key{place}"),
         _ => format!("every key{place} that begins with `{}`", escape(prefix)),
@@ -122,7 +122,7 @@ pub(super) fn delete_all(
         output.note("nothing was deleted")?;
         return Ok(Exit::Ok);
     }
-    let client = connection.outside("deleting by prefix")?;
+    let client = connection.require_no_tx("deleting by prefix")?;
     let answer = if prefix.is_empty() { client.delete_all()? } else { client.delete_prefix(prefix)? };
     match output.view {
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
@@ -137,7 +137,7 @@ fn confirmed(output: &mut Output, what: &str) -> Result<bool, Failure> {
     if !stdin.is_terminal() {
         return Err(Failure::usage(format!("this would delete {what}")).hint("add --yes to confirm"));
     }
-    output.ask(format_args!("delete {what}? [y/N] "))?;
+    output.prompt(format_args!("delete {what}? [y/N] "))?;
     let mut answer = String::new();
     stdin.lock().read_line(&mut answer)?;
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))

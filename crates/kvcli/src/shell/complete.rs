@@ -13,7 +13,7 @@ use rustyline::hint::Hinter;
 use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 
-use crate::escape::{Form, escape, escape_as};
+use crate::escape::{EscapeStyle, escape, escape_as};
 use crate::exit::Failure;
 use crate::flags::Cli;
 use crate::run::select;
@@ -23,7 +23,7 @@ use crate::{syntax, urls};
 const KEYS_MAX: usize = 50;
 
 /// The time limit for fetching key candidates.
-const PATIENCE: Duration = Duration::from_millis(500);
+const COMPLETION_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Completion {
     commands: Command,
@@ -32,7 +32,7 @@ pub(super) struct Completion {
 }
 
 /// The words of a line up to the cursor.
-struct Typed<'l> {
+struct PartialLine<'l> {
     /// The words before the one that is being completed.
     words: Vec<String>,
     /// The byte offset of the current word.
@@ -47,14 +47,15 @@ struct Typed<'l> {
 
 impl Completion {
     pub(super) fn new(url: &str, selection: Option<Selection>) -> Result<Self, Failure> {
-        let client = urls::client(url).connect_timeout(PATIENCE).request_timeout(PATIENCE).build()?;
+        let client =
+            urls::client(url).connect_timeout(COMPLETION_TIMEOUT).request_timeout(COMPLETION_TIMEOUT).build()?;
         Ok(Completion { commands: commands(), client: select(&Client::new(client)?, selection) })
     }
 
     /// Returns the keys that start with `prefix`. They are escaped as arguments unless `is_exact` is set.
-    fn keys(&self, typed: &Typed<'_>, prefix: &[u8], is_exact: bool) -> Vec<Pair> {
+    fn keys(&self, typed: &PartialLine<'_>, prefix: &[u8], is_exact: bool) -> Vec<Pair> {
         let options = ListOptions { limit: Some(KEYS_MAX), values: ListValues::None, ..ListOptions::of_prefix(prefix) };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + COMPLETION_TIMEOUT;
         let mut offers = Vec::new();
         let mut pages = self.client.pages(options);
         let is_all = loop {
@@ -80,7 +81,7 @@ impl Completion {
         offers
     }
 
-    fn offers(&self, typed: &Typed<'_>) -> Vec<Pair> {
+    fn offers(&self, typed: &PartialLine<'_>) -> Vec<Pair> {
         let mut command = &self.commands;
         for word in &typed.words {
             command = command.find_subcommand(word).unwrap_or(command);
@@ -131,7 +132,7 @@ fn takes_keys(command: &Command) -> bool {
     names.any(|name| name.starts_with("KEY") || name == "PREFIX")
 }
 
-impl<'l> Typed<'l> {
+impl<'l> PartialLine<'l> {
     /// Splits a partial line. Returns `None` if it ends inside an escape or a comment.
     fn read(line: &'l str) -> Option<Self> {
         let split = |text: &str, more: &str| shlex::split(&[text, more].concat());
@@ -146,7 +147,7 @@ impl<'l> Typed<'l> {
         let written = &line[start..];
         let words = shlex::split(&line[..start])?;
         if written.is_empty() {
-            return Some(Typed { words, start, written, word: String::new(), quote: "" });
+            return Some(PartialLine { words, start, written, word: String::new(), quote: "" });
         }
         // Find the open quote: appending it must complete the word, and a letter inserted before it must extend the
         // word.
@@ -155,7 +156,7 @@ impl<'l> Typed<'l> {
             let mut longer = split(written, &["x", quote].concat())?;
             let word = closed.pop()?;
             let is_open = closed.is_empty() && longer.pop()? == format!("{word}x");
-            is_open.then_some(Typed { words: words.clone(), start, written, word, quote })
+            is_open.then_some(PartialLine { words: words.clone(), start, written, word, quote })
         })
     }
 
@@ -172,7 +173,7 @@ impl<'l> Typed<'l> {
         let mut text = if is_exact {
             std::str::from_utf8(rest).ok().filter(|text| !text.contains(char::is_control))?.to_owned()
         } else {
-            escape_as(rest, Form::Argument)
+            escape_as(rest, EscapeStyle::Argument)
         };
         if !is_exact && self.word.is_empty() && text.starts_with('-') {
             // Escape a leading dash, so that the key is not parsed as a flag.
@@ -201,7 +202,7 @@ impl Completer for Completion {
     type Candidate = Pair;
 
     fn complete(&self, line: &str, cursor: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
-        Ok(Typed::read(&line[..cursor]).map_or((cursor, Vec::new()), |typed| (typed.start, self.offers(&typed))))
+        Ok(PartialLine::read(&line[..cursor]).map_or((cursor, Vec::new()), |typed| (typed.start, self.offers(&typed))))
     }
 }
 
@@ -232,7 +233,7 @@ mod tests {
             ("get 'a b' \"c 'd", &["get", "a b"], "c 'd", "\""),
             ("get 'a'b", &["get"], "ab", ""),
         ] {
-            let typed = Typed::read(line).unwrap();
+            let typed = PartialLine::read(line).unwrap();
             assert_eq!(
                 (&typed.words[..], &*typed.word, typed.quote),
                 (&words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>()[..], word, quote),
@@ -240,7 +241,7 @@ mod tests {
             );
         }
         for line in ["get a\\", "get # a"] {
-            assert!(Typed::read(line).is_none(), "{line}");
+            assert!(PartialLine::read(line).is_none(), "{line}");
         }
     }
 
@@ -250,7 +251,7 @@ mod tests {
             key in proptest::collection::vec(any::<u8>(), 1..20),
             begin in prop::sample::select(vec!["get ", "get '", "get \"", "get a,", "get 'b c',"]),
         ) {
-            let typed = Typed::read(begin).unwrap();
+            let typed = PartialLine::read(begin).unwrap();
             let line = format!("{}{}{}", &begin[..typed.start], typed.key(&key, 0, false).unwrap().replacement, typed.quote);
             let words = shlex::split(&line).unwrap();
             prop_assert_eq!(words.len(), 2);
@@ -260,7 +261,7 @@ mod tests {
 
         #[test]
         fn completion_never_panics(line: String) {
-            let _ = Typed::read(&line);
+            let _ = PartialLine::read(&line);
         }
     }
 }

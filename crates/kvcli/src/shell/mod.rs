@@ -15,7 +15,7 @@ use kvd_wire::rest::database::Selection;
 use crate::address;
 use crate::exit::{Exit, Failure};
 use crate::flags::{self, Cli, Command, Global};
-use crate::input::{Files, TextReader, Words};
+use crate::input::{Files, LineSplitter, TextReader};
 use crate::render::Output;
 use crate::run::{Connection, run, select};
 
@@ -43,8 +43,11 @@ pub(crate) fn shell(global: &Global, output: &mut Output) -> Result<Exit, Failur
     let url = address::find(global, |name| std::env::var_os(name))?.url;
     let Connection { client, tx, selection, .. } = Connection::find(global)?;
     let mut shell = Shell { global, client, selection, tx };
-    let outcome =
-        if io::stdin().is_terminal() { terminal::converse(&mut shell, &url, output) } else { shell.script(output) };
+    let outcome = if io::stdin().is_terminal() {
+        terminal::run_interactive(&mut shell, &url, output)
+    } else {
+        shell.script(output)
+    };
     shell.leave(output)?;
     outcome
 }
@@ -53,7 +56,7 @@ impl Shell<'_> {
     /// Runs the commands on standard input, and stops at the first failure.
     fn script(&mut self, output: &mut Output) -> Result<Exit, Failure> {
         let mut script = BufReader::new(TextReader::new(io::stdin()));
-        let (mut words, mut number) = (Words::default(), 0);
+        let (mut words, mut number) = (LineSplitter::default(), 0);
         for read in 1.. {
             let mut line = Vec::new();
             let bytes = script.read_until(b'\n', &mut line).context("cannot read standard input");
@@ -72,8 +75,10 @@ impl Shell<'_> {
             }
         }
         if self.has_begun() {
-            return Err(Failure::usage("the script ended with an open transaction").hint("finish the transaction with \
-                 `commit` or `rollback`"));
+            return Err(Failure::usage("the script ended with an open transaction").hint(
+                "finish the transaction with \
+                 `commit` or `rollback`",
+            ));
         }
         Ok(Exit::Ok)
     }
@@ -85,7 +90,7 @@ impl Shell<'_> {
 
     /// Executes one interactive line. Returns `None` if the line exits the shell.
     fn line(&mut self, line: &[u8], output: &mut Output) -> Option<Exit> {
-        let mut words = Words::default();
+        let mut words = LineSplitter::default();
         let command = words.line(line).and_then(|command| words.end().map(|()| command));
         self.command_of(command, output)
     }
@@ -97,7 +102,7 @@ impl Shell<'_> {
             Ok(Line::Exit) => return None,
             Ok(Line::Command(cli)) => *cli,
             Err(failure) => {
-                output.complain(&failure);
+                output.print_error(&failure);
                 return Some(failure.exit);
             }
         };
@@ -109,8 +114,12 @@ impl Shell<'_> {
             self.tx = None;
         }
         Some(outcome.unwrap_or_else(|failure| {
-            let failure = if has_ended { failure.hint("start a new transaction with `begin` and repeat its commands") } else { failure };
-            output.complain(&failure);
+            let failure = if has_ended {
+                failure.hint("start a new transaction with `begin` and repeat its commands")
+            } else {
+                failure
+            };
+            output.print_error(&failure);
             failure.exit
         }))
     }
@@ -119,24 +128,25 @@ impl Shell<'_> {
         match &cli.command {
             Command::Shell => Err(Failure::usage("already in a shell")),
             Command::Tx { command: flags::Tx::Begin { .. } } if self.tx.is_some() => {
-                Err(Failure::usage("a transaction is already open").hint("finish it first with `commit` or \
-                     `rollback`"))
+                Err(Failure::usage("a transaction is already open").hint(
+                    "finish it first with `commit` or \
+                     `rollback`",
+                ))
             }
             Command::Tx { command: flags::Tx::Begin { read_only } } => {
                 let client = select(&self.client, cli.global.db);
                 self.tx = Some(client.begin(if *read_only { Mode::ReadOnly } else { Mode::ReadWrite })?);
                 Ok(Exit::Ok)
             }
-            _ => run(cli, output, &mut Files::of_shell(), &|| self.connection(&cli.global)),
+            _ => run(cli, output, &mut Files::for_shell(), &|| self.connection(&cli.global)),
         }
     }
 
     /// Returns the connection for a command, with the command's own `--tx` and `--db` applied.
     fn connection(&self, global: &Global) -> Result<Connection, Failure> {
         if global.url.is_some() || global.profile.is_some() {
-            return Err(
-                Failure::usage("cannot change the server inside a shell").hint("start another shell with kvcli shell --url URL")
-            );
+            return Err(Failure::usage("cannot change the server inside a shell")
+                .hint("start another shell with kvcli shell --url URL"));
         }
         let tx = match &global.tx {
             Some(id) => Some(self.client.within(id)?),

@@ -23,7 +23,7 @@ use crate::render::Output;
 type Editor = rustyline::Editor<Completion, FileHistory>;
 
 /// Reads and executes commands until Ctrl-D or `exit`.
-pub(super) fn converse(shell: &mut Shell<'_>, url: &str, output: &mut Output) -> Result<Exit, Failure> {
+pub(super) fn run_interactive(shell: &mut Shell<'_>, url: &str, output: &mut Output) -> Result<Exit, Failure> {
     let version = shell.client.info()?.version;
     output.note(format_args!("kvd {version} at {url}; `help` lists the commands, Tab completes, Ctrl-D exits"))?;
 
@@ -40,7 +40,7 @@ pub(super) fn converse(shell: &mut Shell<'_>, url: &str, output: &mut Output) ->
     }
 
     // Ctrl-C must cancel the running command without terminating the shell.
-    kvd_files::leave_interrupts().map_err(|error| unreadable(error.into()))?;
+    kvd_files::skip_cleanup_on_sigint().map_err(|error| unreadable(error.into()))?;
     let mut last = Exit::Ok;
     loop {
         let line = match read_line(&mut editor, shell.tx.as_ref(), &prompt(shell, last)) {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::history::{self, Outcome, Request};
 use super::world::{PARTITIONS, World, pass};
-use crate::cbor::SentKey;
+use crate::cbor::WireKey;
 use crate::*;
 
 /// The latency limit without faults. Most contended requests take a tenth of it, while a deadlock lasts until the
@@ -20,7 +20,7 @@ const WAIT_MAX: Duration = Duration::from_millis(900);
 
 /// The workload of a simulation run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Work {
+pub(super) enum Workload {
     /// A few clients, with all kinds of faults injected.
     WithFaults,
     /// Many clients contending for a few keys, without faults.
@@ -32,8 +32,8 @@ pub(super) enum Work {
 }
 
 /// Key `n` is in partition `n % PARTITIONS`.
-fn key(number: u64) -> SentKey {
-    SentKey(Key::new(vec![number as u8]).unwrap())
+fn key(number: u64) -> WireKey {
+    WireKey(Key::new(vec![number as u8]).unwrap())
 }
 
 fn partition(key: u64) -> u16 {
@@ -45,13 +45,13 @@ fn number(value: &Value) -> usize {
 }
 
 /// Runs a workload, and returns a description of any violation.
-pub(super) async fn run(work: Work, seed: u64) -> Result<(), String> {
-    let (world, requests) = (World::start(seed, work == Work::WithFaults), RefCell::new(Vec::new()));
+pub(super) async fn run(work: Workload, seed: u64) -> Result<(), String> {
+    let (world, requests) = (World::start(seed, work == Workload::WithFaults), RefCell::new(Vec::new()));
     let (clients, keys, seconds) = match work {
-        Work::WithFaults => (5, 6, 4),
-        Work::Crowded => (12, 6, 2),
-        Work::Spread => (24, 120, 2),
-        Work::Queues => return between_queues(&world).await,
+        Workload::WithFaults => (5, 6, 4),
+        Workload::Crowded => (12, 6, 2),
+        Workload::Spread => (24, 120, 2),
+        Workload::Queues => return between_queues(&world).await,
     };
     let end = Instant::now() + Duration::from_secs(seconds);
     let asking = (0..clients).map(async |client| {
@@ -60,7 +60,7 @@ pub(super) async fn run(work: Work, seed: u64) -> Result<(), String> {
         }
     });
     let electing = async {
-        while Instant::now() < end && work == Work::WithFaults {
+        while Instant::now() < end && work == Workload::WithFaults {
             pass(world.below(600)).await;
             world.change_leader(world.below(PARTITIONS.into()) as u16);
         }
@@ -70,9 +70,9 @@ pub(super) async fn run(work: Work, seed: u64) -> Result<(), String> {
     pass(12_000).await;
 
     let (requests, mut writers) = (requests.into_inner(), BTreeMap::new());
-    for reign in (0..PARTITIONS).map(|partition| world.reign(partition)) {
+    for reign in (0..PARTITIONS).map(|partition| world.leadership(partition)) {
         let data = reign.shown.borrow().clone();
-        if !data.records.is_empty() || timeout(WAIT_MAX, reign.ledger.pass(Footprint::Whole)).await.is_err() {
+        if !data.records.is_empty() || timeout(WAIT_MAX, reign.ledger.latch(LockSet::Whole)).await.is_err() {
             return Err("a prepared lock or a commit decision was never cleaned up".to_owned());
         }
         for (key, writes) in data.writes {
@@ -80,8 +80,9 @@ pub(super) async fn run(work: Work, seed: u64) -> Result<(), String> {
             writers.insert(u64::from(key.0.as_bytes()[0]), numbers.collect());
         }
     }
-    let is_stalled =
-        |one: &&Request| work != Work::WithFaults && (one.outcome != Outcome::Done || one.end - one.begin > WAIT_MAX);
+    let is_stalled = |one: &&Request| {
+        work != Workload::WithFaults && (one.outcome != Outcome::Done || one.end - one.begin > WAIT_MAX)
+    };
     match requests.iter().find(is_stalled) {
         Some(one) => Err(format!("a request has waited {:?}", one.end - one.begin)),
         None => history::check(&requests, &writers),
@@ -105,7 +106,7 @@ async fn ask(world: &World, node: u16, keys: u64, requests: &RefCell<Vec<Request
     let request = Request { begin, end: begin, outcome: Outcome::Unknown, reads: Vec::new(), writes: writes.clone() };
     requests.borrow_mut().push(request);
 
-    let (mut parts, mut changes) = (Parts::<Want>::new(), Parts::<Vec<_>>::new());
+    let (mut parts, mut changes) = (PerPartition::<KeyRequest>::new(), PerPartition::<Vec<_>>::new());
     for one in reads.union(&writes) {
         let want = parts.entry(partition(*one)).or_default();
         want.keys.insert(key(*one), reads.contains(one));
@@ -113,15 +114,17 @@ async fn ask(world: &World, node: u16, keys: u64, requests: &RefCell<Vec<Request
     }
     let value = Value { bytes: id.to_string().into(), content_type: None, expires_at_ms: None };
     writes.iter().for_each(|one| changes.entry(partition(*one)).or_default().push((key(*one), Some(value.clone()))));
-    let changes: Parts<Change> = changes.into_iter().map(|(partition, keys)| (partition, Change::Keys(keys))).collect();
-    let home = if parts.contains_key(&node) { node } else { *parts.keys().next().unwrap() };
-    let plan = Plan { parts: parts.clone(), home, bytes_max: usize::MAX, waits: world.below(2) == 0, is_local: false };
+    let changes: PerPartition<Change> =
+        changes.into_iter().map(|(partition, keys)| (partition, Change::Keys(keys))).collect();
+    let primary = if parts.contains_key(&node) { node } else { *parts.keys().next().unwrap() };
+    let plan =
+        Plan { parts: parts.clone(), primary, bytes_max: usize::MAX, waits: world.below(2) == 0, is_local: false };
     let ages = &world.0.ages[usize::from(node)];
     let asking = async {
         match kind {
-            1..=6 => {
-                plain(world, home, &parts[&home], changes.get(&home)).await.map(|found| Parts::from([(home, found)]))
-            }
+            1..=6 => plain(world, primary, &parts[&primary], changes.get(&primary))
+                .await
+                .map(|found| PerPartition::from([(primary, found)])),
             7..=10 => read(world, ages, plan).await,
             _ => write(world, ages, plan, async |found| (found, changes.clone())).await.map(|(found, _)| found),
         }
@@ -148,9 +151,10 @@ async fn ask(world: &World, node: u16, keys: u64, requests: &RefCell<Vec<Request
 
 async fn between_queues(world: &World) -> Result<(), String> {
     let hold = async |keys: &[u64], ms| {
-        let want = |one: &u64| (partition(*one), Want { keys: [(key(*one), false)].into(), ..Want::default() });
-        let plan = Plan { parts: keys.iter().map(want).collect(), home: partition(keys[0]), ..Plan::default() };
-        write(world, &world.0.ages[0], plan, async |_| (pass(ms).await, Parts::new())).await
+        let want =
+            |one: &u64| (partition(*one), KeyRequest { keys: [(key(*one), false)].into(), ..KeyRequest::default() });
+        let plan = Plan { parts: keys.iter().map(want).collect(), primary: partition(keys[0]), ..Plan::default() };
+        write(world, &world.0.ages[0], plan, async |_| (pass(ms).await, PerPartition::new())).await
     };
     let slow = [0, 0, 1, 1].map(async |one| {
         pass(50 * one).await;
@@ -168,13 +172,18 @@ async fn between_queues(world: &World) -> Result<(), String> {
 }
 
 /// Executes a single-partition request the way the server does.
-async fn plain(world: &World, partition: u16, want: &Want, change: Option<&Change>) -> Result<Found, Failure> {
+async fn plain(
+    world: &World,
+    partition: u16,
+    want: &KeyRequest,
+    change: Option<&Change>,
+) -> Result<ReadResult, Failure> {
     world.delay().await;
     let (Leader { ledger, store, .. }, refused) = (world.leader(partition), Failure::NoLeader(partition));
-    let _pass = ledger.pass(want.footprint()).await.ok_or(refused.clone())?;
+    let _pass = ledger.latch(want.footprint()).await.ok_or(refused.clone())?;
     let found = store.read(want, false).await.unwrap();
     match change {
-        Some(_) => store.commit(change, Marks::new()).await.map(|_| found).map_err(|_| Failure::OutcomeUnknown),
+        Some(_) => store.commit(change, RecordUpdates::new()).await.map(|_| found).map_err(|_| Failure::OutcomeUnknown),
         None => store.confirm().await.then_some(found).ok_or(refused),
     }
 }

@@ -40,8 +40,10 @@ pub(super) fn check(requests: &[Request], writers: &BTreeMap<u64, Vec<usize>>) -
         for (key, writer) in &request.reads {
             let next = match writer {
                 Some(writer) => {
-                    1 + of(key).iter().position(|one| one == writer).ok_or("a read returned a value that was never \
-                         committed")?
+                    1 + of(key).iter().position(|one| one == writer).ok_or(
+                        "a read returned a value that was never \
+                         committed",
+                    )?
                 }
                 None => 0,
             };

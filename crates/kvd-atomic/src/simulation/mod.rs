@@ -11,18 +11,18 @@ mod world;
 use futures_util::FutureExt as _;
 use tokio::runtime::{Builder, LocalOptions};
 
-use self::clients::Work;
+use self::clients::Workload;
 use self::world::World;
-use crate::footprint::Footprint;
-use crate::message::{Message, Name, Want};
-use crate::planted::{Bug, PLANTED};
+use crate::failpoints::{Fault, PLANTED};
+use crate::footprint::LockSet;
+use crate::message::{AttemptId, KeyRequest, Message};
 
 fn simulate<T>(future: impl Future<Output = T>) -> T {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build_local(LocalOptions::default());
     runtime.unwrap().block_on(future)
 }
 
-fn run(work: Work, seed: u64) -> Result<(), String> {
+fn run(work: Workload, seed: u64) -> Result<(), String> {
     simulate(clients::run(work, seed))
 }
 
@@ -33,12 +33,12 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
 
 #[test]
 fn histories_are_strictly_serializable_under_faults() {
-    seeds(150).for_each(|seed| assert_eq!(run(Work::WithFaults, seed), Ok(()), "seed {seed}"));
+    seeds(150).for_each(|seed| assert_eq!(run(Workload::WithFaults, seed), Ok(()), "seed {seed}"));
 }
 
 #[test]
 fn no_request_starves_under_contention() {
-    for work in [Work::Crowded, Work::Spread, Work::Queues] {
+    for work in [Workload::Crowded, Workload::Spread, Workload::Queues] {
         seeds(5).for_each(|seed| assert_eq!(run(work, seed), Ok(()), "seed {seed}"));
     }
 }
@@ -46,10 +46,11 @@ fn no_request_starves_under_contention() {
 #[test]
 fn abort_right_after_prepare_unlocks_immediately() {
     simulate(async {
-        let (world, name) = (World::start(0, false), Name { home: 0, reign: 0, number: 1 });
-        let hold = Message::Hold(name, world.0.ages[0].next(), Want { is_whole: true, ..Want::default() });
-        tokio::join!(biased; world.leader(1).answer(hold), world.leader(1).answer(Message::Drop(name)));
-        assert!(world.reign(1).ledger.pass(Footprint::Whole).now_or_never().is_some());
+        let (world, name) = (World::start(0, false), AttemptId { primary: 0, leadership: 0, number: 1 });
+        let hold =
+            Message::Prepare(name, world.0.ages[0].next(), KeyRequest { is_whole: true, ..KeyRequest::default() });
+        tokio::join!(biased; world.leader(1).handle(hold), world.leader(1).handle(Message::Drop(name)));
+        assert!(world.leadership(1).ledger.latch(LockSet::Whole).now_or_never().is_some());
     });
 }
 
@@ -57,22 +58,23 @@ fn abort_right_after_prepare_unlocks_immediately() {
 fn every_injected_bug_is_detected() {
     let (wrong, waits) = ("no order", "has waited");
     for (bug, work, symptoms) in [
-        (Bug::HoldRepeated, Work::WithFaults, &["twice"][..]),
-        (Bug::NameUsedAgain, Work::WithFaults, &[wrong, "in part"]),
-        (Bug::AnswerBeforeDecision, Work::WithFaults, &["is lost"]),
-        (Bug::DropUnderWay, Work::WithFaults, &[wrong, "in part", "is lost"]),
-        (Bug::DeposedSaysDrop, Work::WithFaults, &[wrong, "in part", "is lost"]),
-        (Bug::DeposedSaysReleased, Work::WithFaults, &["in part", "is lost"]),
-        (Bug::ForgottenEarly, Work::WithFaults, &["in part", "is lost"]),
-        (Bug::ComparedNotHeld, Work::WithFaults, &[wrong]),
-        (Bug::HomeNotHeld, Work::WithFaults, &[wrong]),
-        (Bug::CheckPassesHolds, Work::WithFaults, &[wrong]),
-        (Bug::NewAge, Work::Queues, &[waits]),
-        (Bug::QueueOvertaken, Work::Spread, &[waits]),
-        (Bug::WaiterBlocksAll, Work::Crowded, &[waits]),
+        (Fault::HoldRepeated, Workload::WithFaults, &["twice"][..]),
+        (Fault::NameUsedAgain, Workload::WithFaults, &[wrong, "in part"]),
+        (Fault::AnswerBeforeDecision, Workload::WithFaults, &["is lost"]),
+        (Fault::DropUnderWay, Workload::WithFaults, &[wrong, "in part", "is lost"]),
+        (Fault::DeposedSaysDrop, Workload::WithFaults, &[wrong, "in part", "is lost"]),
+        (Fault::DeposedSaysReleased, Workload::WithFaults, &["in part", "is lost"]),
+        (Fault::ForgottenEarly, Workload::WithFaults, &["in part", "is lost"]),
+        (Fault::ComparedNotHeld, Workload::WithFaults, &[wrong]),
+        (Fault::HomeNotHeld, Workload::WithFaults, &[wrong]),
+        (Fault::CheckPassesHolds, Workload::WithFaults, &[wrong]),
+        (Fault::NewAge, Workload::Queues, &[waits]),
+        (Fault::QueueOvertaken, Workload::Spread, &[waits]),
+        (Fault::WaiterBlocksAll, Workload::Crowded, &[waits]),
     ] {
         PLANTED.set(Some(bug));
-        let mut flaws = (0..if work == Work::WithFaults { 1_000 } else { 10 }).filter_map(|seed| run(work, seed).err());
+        let mut flaws =
+            (0..if work == Workload::WithFaults { 1_000 } else { 10 }).filter_map(|seed| run(work, seed).err());
         let is_found = flaws.any(|flaw| symptoms.iter().any(|symptom| flaw.contains(symptom)));
         assert!(is_found, "{bug:?} was not detected");
     }

@@ -13,7 +13,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use crate::cbor::SentKey;
+use crate::cbor::WireKey;
 use crate::*;
 
 pub(super) const PARTITIONS: u16 = 3;
@@ -23,13 +23,13 @@ pub(super) const PARTITIONS: u16 = 3;
 pub(super) struct Data {
     revision: u64,
     /// Every write of each key.
-    pub(super) writes: BTreeMap<SentKey, Rc<Vec<Version>>>,
+    pub(super) writes: BTreeMap<WireKey, Rc<Vec<Version>>>,
     pub(super) records: BTreeMap<ByteVec, ByteVec>,
 }
 
 /// One leadership of a partition. A deposed leader keeps running for a while, but cannot commit.
-pub(super) struct Reign {
-    pub(super) ledger: Arc<Ledger>,
+pub(super) struct Leadership {
+    pub(super) ledger: Arc<ParticipantState>,
     /// The state that a quorum has replicated.
     pub(super) shown: RefCell<Data>,
     /// The state after each commit that is not yet replicated.
@@ -38,37 +38,37 @@ pub(super) struct Reign {
     knows_it: Cell<bool>,
 }
 
-pub(super) struct Whole {
+pub(super) struct WorldState {
     random: RefCell<SmallRng>,
     /// The leaderships of each partition, oldest first.
-    reigns: RefCell<Vec<Vec<Rc<Reign>>>>,
+    reigns: RefCell<Vec<Vec<Rc<Leadership>>>>,
     /// Each node's Lamport clock. Node `n` leads partition `n`.
-    pub(super) ages: Vec<Arc<Ages>>,
+    pub(super) ages: Vec<Arc<LamportClock>>,
     pub(super) has_faults: Cell<bool>,
 }
 
 #[derive(Clone)]
-pub(super) struct World(pub(super) Rc<Whole>);
+pub(super) struct World(pub(super) Rc<WorldState>);
 
 #[derive(Clone)]
-pub(super) struct Replica(World, Rc<Reign>);
+pub(super) struct Replica(World, Rc<Leadership>);
 
 pub(super) async fn pass(ms: u64) {
     let _ = timeout(Duration::from_millis(ms), pending::<()>()).await;
 }
 
 impl Data {
-    fn version(&self, key: &SentKey) -> Option<Version> {
+    fn version(&self, key: &WireKey) -> Option<Version> {
         self.writes.get(key)?.last().cloned()
     }
 }
 
 impl World {
     pub(super) fn start(seed: u64, has_faults: bool) -> World {
-        let ages = (0..PARTITIONS).map(|node| Arc::new(Ages::new(node.into()))).collect();
+        let ages = (0..PARTITIONS).map(|node| Arc::new(LamportClock::new(node.into()))).collect();
         let (random, reigns) =
             (RefCell::new(SmallRng::seed_from_u64(seed)), vec![Vec::new(); PARTITIONS.into()].into());
-        let world = World(Rc::new(Whole { random, reigns, ages, has_faults: Cell::new(has_faults) }));
+        let world = World(Rc::new(WorldState { random, reigns, ages, has_faults: Cell::new(has_faults) }));
         (0..PARTITIONS).for_each(|partition| world.elect(partition, Data::default()));
         world
     }
@@ -86,7 +86,7 @@ impl World {
         pass(1 + self.below(if self.fails(6) { 400 } else { 3 })).await;
     }
 
-    pub(super) fn reign(&self, partition: u16) -> Rc<Reign> {
+    pub(super) fn leadership(&self, partition: u16) -> Rc<Leadership> {
         Rc::clone(self.0.reigns.borrow()[usize::from(partition)].last().unwrap())
     }
 
@@ -97,7 +97,7 @@ impl World {
         self.leader_in(deposed.or(reigns.last()).unwrap())
     }
 
-    fn leader_in(&self, reign: &Rc<Reign>) -> Leader<Replica, World> {
+    fn leader_in(&self, reign: &Rc<Leadership>) -> Leader<Replica, World> {
         Leader {
             ledger: Arc::clone(&reign.ledger),
             store: Replica(self.clone(), Rc::clone(reign)),
@@ -108,15 +108,16 @@ impl World {
     fn elect(&self, partition: u16, data: Data) {
         let reigns = &mut self.0.reigns.borrow_mut()[usize::from(partition)];
         let ledger =
-            Ledger::new(partition, reigns.len() as u64, &self.0.ages[usize::from(partition)], &data.records).unwrap();
+            ParticipantState::new(partition, reigns.len() as u64, &self.0.ages[usize::from(partition)], &data.records)
+                .unwrap();
         let (pending, is_deposed, knows_it) = Default::default();
-        let reign = Rc::new(Reign { ledger, shown: data.into(), pending, is_deposed, knows_it });
+        let reign = Rc::new(Leadership { ledger, shown: data.into(), pending, is_deposed, knows_it });
         let leader = self.leader_in(&reign);
         reigns.push(reign);
         spawn_local(async move {
             while !leader.store.1.knows_it.get() {
-                leader.tend();
-                pass(TEND_PERIOD.as_millis() as u64).await;
+                leader.maintain();
+                pass(MAINTENANCE_PERIOD.as_millis() as u64).await;
             }
             leader.ledger.end();
         });
@@ -124,7 +125,7 @@ impl World {
 
     /// Elects a new leader, which keeps a random prefix of the in-flight commits.
     pub(super) fn change_leader(&self, partition: u16) {
-        let old = self.reign(partition);
+        let old = self.leadership(partition);
         let kept = old.pending.borrow().get(self.below(3) as usize).cloned();
         old.is_deposed.set(true);
         self.elect(partition, kept.unwrap_or_else(|| old.shown.borrow().clone()));
@@ -136,14 +137,14 @@ impl World {
     }
 
     /// Delivers a message after a delay. Callers spawn this, so that delivery survives the sender's cancellation.
-    async fn deliver(self, partition: u16, message: Message) -> Option<Answer> {
+    async fn deliver(self, partition: u16, message: Message) -> Option<Response> {
         self.delay().await;
-        self.leader(partition).answer(message).await
+        self.leader(partition).handle(message).await
     }
 }
 
 impl Network for World {
-    async fn call(&self, partition: u16, message: Message) -> Result<Answer, Unanswered> {
+    async fn call(&self, partition: u16, message: Message) -> Result<Response, CallError> {
         for _ in 0..8 {
             if message.is_repeatable() && self.fails(10) {
                 let (world, message) = (self.clone(), message.clone());
@@ -153,17 +154,17 @@ impl Network for World {
                 });
             }
             if self.fails(2) {
-                return Err(Unanswered::Unknown);
+                return Err(CallError::Unknown);
             }
             let answer = spawn_local(self.clone().deliver(partition, message.clone())).await.unwrap();
             self.delay().await;
             match answer {
-                Some(_) if self.fails(4) => return Err(Unanswered::Unknown),
+                Some(_) if self.fails(4) => return Err(CallError::Unknown),
                 Some(answer) => return Ok(answer),
                 None => {}
             }
         }
-        Err(Unanswered::NotDone)
+        Err(CallError::NotDone)
     }
 }
 
@@ -183,26 +184,26 @@ impl Replica {
 }
 
 impl Store for Replica {
-    async fn read(&self, want: &Want, is_held: bool) -> Result<Found, Refusal> {
+    async fn read(&self, want: &KeyRequest, is_held: bool) -> Result<ReadResult, Rejection> {
         let data = if is_held { self.newest() } else { self.1.shown.borrow().clone() };
         let versions = want.keys.keys().map(|key| data.version(key)).collect();
-        let room = if self.0.fails(3) { want.room } else { u64::MAX };
-        Ok(Found { versions, revision: data.revision, room, ..Found::default() })
+        let reserve_bytes = if self.0.fails(3) { want.reserve_bytes } else { u64::MAX };
+        Ok(ReadResult { versions, revision: data.revision, available_bytes, ..ReadResult::default() })
     }
 
-    async fn unchanged_at(&self, seen: &Seen) -> Option<u64> {
+    async fn unchanged_at(&self, seen: &ReadVersions) -> Option<u64> {
         let data = self.1.shown.borrow();
         let mut writes = seen.keys.keys().filter_map(|key| data.writes.get(key)?.last());
         (data.revision >= seen.revision && writes.all(|Version(_, revision)| *revision <= seen.revision))
             .then_some(data.revision)
     }
 
-    async fn commit(&self, change: Option<&Change>, marks: Marks) -> Result<Applied, NotCommitted> {
+    async fn commit(&self, change: Option<&Change>, marks: RecordUpdates) -> Result<Applied, NotCommitted> {
         if self.1.knows_it.get() {
             return Err(NotCommitted::Deposed);
         }
         if self.0.fails(2) {
-            return Err(NotCommitted::Refused(Refusal { problem: "".into(), text: "the disk is full".to_owned() }));
+            return Err(NotCommitted::Refused(Rejection { problem: "".into(), text: "the disk is full".to_owned() }));
         }
         let mut data = self.newest();
         data.revision += 1;

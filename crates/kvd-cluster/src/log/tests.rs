@@ -15,9 +15,9 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageError};
 
 use super::Log;
-use crate::found::join;
+use crate::bootstrap::join;
+use crate::control::{HardState, LogPosition, WireVote, from_bytes};
 use crate::log_writer::Store;
-use crate::note::{At, Ballot, Remembered, from_bytes};
 use crate::types::{Entry, LogId, Outcome, StoredMembership, Types, Vote};
 
 /// A stub store for testing the log on its own.
@@ -57,8 +57,8 @@ fn filler(term: u64, index: u64) -> Entry {
 }
 
 fn shift(id: &LogId, by: i64) -> LogId {
-    let At { term, index } = At::from(id);
-    At { term, index: index.checked_add_signed(by).expect("from 0 on") }.into()
+    let LogPosition { term, index } = LogPosition::from(id);
+    LogPosition { term, index: index.checked_add_signed(by).expect("from 0 on") }.into()
 }
 
 fn back(mut entry: Entry) -> Entry {
@@ -128,7 +128,7 @@ impl RaftLogStorage<Types> for Shifted {
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         // Append fillers for the entries that a snapshot would cover beyond the end of the log.
-        let At { term, index } = At::from(&log_id);
+        let LogPosition { term, index } = LogPosition::from(&log_id);
         let next = self.log.get_log_state().await?.last_log_id.map_or(0, |last| last.index());
         self.log.append((next..=index).map(|index| filler(term, index + 1)), IOFlushed::noop()).await?;
         self.log.purge(shift(&log_id, 1)).await
@@ -212,25 +212,25 @@ async fn vote_is_fsynced_before_it_is_acknowledged() {
     assert_eq!(votes_after_power_cuts().await, [Some(VOTE); 10]);
     #[cfg(feature = "planted")]
     {
-        crate::planted::plant(Some(crate::planted::Bug::VoteNotSynced));
+        crate::failpoints::inject(Some(crate::failpoints::Fault::VoteNotSynced));
         let found = votes_after_power_cuts().await;
-        crate::planted::plant(None);
+        crate::failpoints::inject(None);
         assert!(found.contains(&None), "the test must detect a vote that was not fsynced: {found:?}");
     }
 }
 
-const VOTE: Ballot = Ballot { term: 3, member: 2, is_committed: false };
+const VOTE: WireVote = WireVote { term: 3, member: 2, is_committed: false };
 
 /// Returns the vote that survives each of ten simulated power failures right after the vote was acknowledged.
-async fn votes_after_power_cuts() -> [Option<Ballot>; 10] {
+async fn votes_after_power_cuts() -> [Option<WireVote>; 10] {
     let disk = SimDisk::new();
     let mut log = open(&disk);
     log.save_vote(&VOTE.into()).await.unwrap();
     let options = Options { epoch: Epoch(1), entropy: 2, segment_bytes: 1 << 16, policy: Policy::Off };
     std::array::from_fn(|seed| {
         let disk: Arc<dyn Disk> = Arc::new(disk.after_power_cut(seed as u64));
-        let writer = crate::found::log(&disk, options, 1).unwrap();
-        let remembered: Remembered = from_bytes(writer.hard_state().unwrap()).unwrap();
+        let writer = crate::bootstrap::log(&disk, options, 1).unwrap();
+        let remembered: HardState = from_bytes(writer.hard_state().unwrap()).unwrap();
         assert_eq!(remembered.id, 1);
         remembered.vote
     })

@@ -2,13 +2,13 @@
 //! line must never change.
 
 use super::*;
+use crate::control::{ControlEntry, HardState, LeadershipStart, Members, RaftBatch, from_bytes, to_bytes};
 use crate::halt::Halt;
 use crate::health::Alarm;
 use crate::link::{Client, Purpose};
-use crate::note::{Members, Note, Opening, Remembered, Round, from_bytes, to_bytes};
 
-const AT: At = At { term: 2, index: 3 };
-const VOTE: Ballot = Ballot { term: 4, member: 5, is_committed: true };
+const AT: LogPosition = LogPosition { term: 2, index: 3 };
+const VOTE: WireVote = WireVote { term: 4, member: 5, is_committed: true };
 
 fn peer() -> Peer {
     Peer { address: "a:1".to_owned() }
@@ -28,8 +28,8 @@ fn check<T: Encode<()> + for<'b> Decode<'b, ()>>(cases: impl IntoIterator<Item =
     assert_eq!(found, expected);
 }
 
-fn append(entries: Vec<Sent>, is_heartbeat: Option<bool>) -> Question {
-    Question::Append(Append {
+fn append(entries: Vec<WireEntry>, is_heartbeat: Option<bool>) -> PeerRequest {
+    PeerRequest::Append(Append {
         vote: VOTE,
         before: Some(AT),
         committed: None,
@@ -43,59 +43,65 @@ fn append(entries: Vec<Sent>, is_heartbeat: Option<bool>) -> Question {
 fn requests_of_level_4_keep_their_bytes() {
     let candidate = || Candidate { vote: VOTE, last: Some(AT), is_asked_for: false };
     check([
-        (append(vec![Sent { at: AT, bytes: vec![9] }], None), "8200 81 84 830405f5 820203 f6 81 82 820203 4109"),
-        (Question::Vote(candidate()), "8201 81 83 830405f5 820203 f4"),
-        (Question::WouldVote(candidate()), "8202 81 83 830405f5 820203 f4"),
-        (Question::Lead(Transfer { from: VOTE, to: 6, last: Some(AT) }), "8203 81 83 830405f5 06 820203"),
-        (Question::Fetch(VOTE, None, None), "8204 81 830405f5"),
-        (Question::Part(Part { index: 3, offset: 7, bytes: None }), "8205 81 820307"),
-        (Question::Name, "8206 80"),
-        (Question::Enter(Enter { id: 6, peer: peer(), level: 4 }), "8207 81 83 06 8163613a31 04"),
-        (Question::Tokens([("t".to_owned(), None)].into()), "8208 81 a1 6174 f6"),
-        (Question::Word, "8209 80"),
-        (Question::Newest(Word { member: 5, term: 4 }), "820a 81 820504"),
+        (append(vec![WireEntry { at: AT, bytes: vec![9] }], None), "8200 81 84 830405f5 820203 f6 81 82 820203 4109"),
+        (PeerRequest::Vote(candidate()), "8201 81 83 830405f5 820203 f4"),
+        (PeerRequest::PreVote(candidate()), "8202 81 83 830405f5 820203 f4"),
+        (
+            PeerRequest::TransferLeadership(Transfer { from: VOTE, to: 6, last: Some(AT) }),
+            "8203 81 83 830405f5 06 820203",
+        ),
+        (PeerRequest::Fetch(VOTE, None, None), "8204 81 830405f5"),
+        (PeerRequest::Part(Part { index: 3, offset: 7, bytes: None }), "8205 81 820307"),
+        (PeerRequest::AllocateId, "8206 80"),
+        (PeerRequest::Enter(Enter { id: 6, peer: peer(), level: 4 }), "8207 81 83 06 8163613a31 04"),
+        (PeerRequest::Tokens([("t".to_owned(), None)].into()), "8208 81 a1 6174 f6"),
+        (PeerRequest::Word, "8209 80"),
+        (PeerRequest::ReadIndex(TermReport { member: 5, term: 4 }), "820a 81 820504"),
     ]);
 }
 
 #[test]
 fn responses_of_level_4_keep_their_bytes() {
-    check([(Answer { member: 5, wall_ms: 9, what: Answered::Done, level: 4, status: None }, "84 05 09 820080 04")]);
+    check([(
+        PeerResponse { member: 5, wall_ms: 9, what: ResponseBody::Done, level: 4, status: None },
+        "84 05 09 820080 04",
+    )]);
     check([
-        (Answered::DoneUpTo(Some(AT)), "8201 81 820203"),
-        (Answered::Conflict, "8202 80"),
-        (Answered::Higher(VOTE), "8203 81 830405f5"),
-        (Answered::Voted(Voted { vote: VOTE, is_granted: true, last: Some(AT) }), "8204 81 83 830405f5 f5 820203"),
+        (ResponseBody::DoneUpTo(Some(AT)), "8201 81 820203"),
+        (ResponseBody::Conflict, "8202 80"),
+        (ResponseBody::HigherVote(VOTE), "8203 81 830405f5"),
+        (ResponseBody::Voted(Voted { vote: VOTE, is_granted: true, last: Some(AT) }), "8204 81 83 830405f5 f5 820203"),
         (
-            Answered::Part(FilePart { at: AT, file_bytes: 1, bytes: vec![9], term_ends: None }),
+            ResponseBody::Part(FilePart { at: AT, file_bytes: 1, bytes: vec![9], term_ends: None }),
             "8205 81 83 820203 01 4109",
         ),
-        (Answered::Refused("x".to_owned()), "8206 81 6178"),
-        (Answered::Named(Named { id: 6, epoch: 7 }), "8207 81 820607"),
-        (Answered::Elsewhere(peer()), "8208 81 8163613a31"),
-        (Answered::Removed, "8209 80"),
-        (Answered::Word(4), "820a 81 04"),
-        (Answered::Newest(Newest { revision: 1, now_ms: 2, index: 3 }), "820b 81 83010203"),
-        (Answered::NotLeading, "820c 80"),
+        (ResponseBody::Refused("x".to_owned()), "8206 81 6178"),
+        (ResponseBody::Named(AllocatedId { id: 6, epoch: 7 }), "8207 81 820607"),
+        (ResponseBody::Redirect(peer()), "8208 81 8163613a31"),
+        (ResponseBody::Removed, "8209 80"),
+        (ResponseBody::Word(4), "820a 81 04"),
+        (ResponseBody::ReadIndex(ReadIndex { revision: 1, now_ms: 2, index: 3 }), "820b 81 83010203"),
+        (ResponseBody::NotLeader, "820c 80"),
     ]);
 }
 
 #[test]
 fn log_entries_and_the_stored_vote_keep_their_bytes() {
-    let round = Round { reign: 1, first: 2, last: 3, now_ms: 4, until_ms: 5 };
+    let round = RaftBatch { leadership_id: 1, first: 2, last: 3, now_ms: 4, until_ms: 5 };
     check([
-        (Note::Blank, "8200 80"),
-        (Note::Members(Members::first(1, peer())), "8201 81 82 818101 a1 01 8163613a31"),
-        (Note::Opens(7, None), "8202 81 07"),
-        (Note::Opens(7, Some(Opening { index: 1, random: 2 })), "8202 82 07 820102"),
-        (Note::Round(round), "8203 81 850102030405"),
-        (Note::Named, "8204 80"),
-        (Note::Tokens([("t".to_owned(), None)].into()), "8205 81 a1 6174 f6"),
-        (Note::Level(4), "8206 81 04"),
-        (Note::Places(vec![vec![1]]), "8208 81 818101"),
-        (Note::Leaves(1), "8209 81 01"),
-        (Note::Checkpoint, "820b 80"),
+        (ControlEntry::Blank, "8200 80"),
+        (ControlEntry::Members(Members::first(1, peer())), "8201 81 82 818101 a1 01 8163613a31"),
+        (ControlEntry::StartLeadership(7, None), "8202 81 07"),
+        (ControlEntry::StartLeadership(7, Some(LeadershipStart { index: 1, random: 2 })), "8202 82 07 820102"),
+        (ControlEntry::Round(round), "8203 81 850102030405"),
+        (ControlEntry::AllocateId, "8204 80"),
+        (ControlEntry::Tokens([("t".to_owned(), None)].into()), "8205 81 a1 6174 f6"),
+        (ControlEntry::Level(4), "8206 81 04"),
+        (ControlEntry::Places(vec![vec![1]]), "8208 81 818101"),
+        (ControlEntry::Leaves(1), "8209 81 01"),
+        (ControlEntry::Checkpoint, "820b 80"),
     ]);
-    let remembered = |halt| Remembered { id: 1, vote: Some(VOTE), committed: Some(AT), halt };
+    let remembered = |halt| HardState { id: 1, vote: Some(VOTE), committed: Some(AT), halt };
     check([
         (remembered(None), "83 01 830405f5 820203"),
         (remembered(Some(Halt::Diverged("x".to_owned()))), "84 01 830405f5 820203 8200816178"),
@@ -107,24 +113,27 @@ fn log_entries_and_the_stored_vote_keep_their_bytes() {
 fn messages_of_level_5_keep_their_bytes() {
     check([
         (append(Vec::new(), Some(true)), "8200 81 86 830405f5 820203 f6 80 f5 f5"),
-        (Question::Fetch(VOTE, Some(AT), Some(peer())), "8204 83 830405f5 820203 8163613a31"),
-        (Question::Part(Part { index: 3, offset: 7, bytes: Some(8) }), "8205 81 83030708"),
-        (Question::Rejoin(6), "820b 81 06"),
-        (Question::Health, "820c 80"),
+        (PeerRequest::Fetch(VOTE, Some(AT), Some(peer())), "8204 83 830405f5 820203 8163613a31"),
+        (PeerRequest::Part(Part { index: 3, offset: 7, bytes: Some(8) }), "8205 81 83030708"),
+        (PeerRequest::Rejoin(6), "820b 81 06"),
+        (PeerRequest::Health, "820c 80"),
     ]);
     let (code, detail) = ("c".to_owned(), "d".to_owned());
     let alarms = vec![Alarm { member: 1, address: "a".to_owned(), code: code.clone(), detail: detail.clone() }];
     let part = FilePart { at: AT, file_bytes: 1, bytes: vec![9], term_ends: Some(vec![AT]) };
     check([
-        (Answered::Part(part), "8205 81 84 820203 01 4109 81820203"),
-        (Answered::Health(Some(Health { voters: 3, current: 2, alarms })), "820d 81 83 03 02 81 84 01 6161 6163 6164"),
+        (ResponseBody::Part(part), "8205 81 84 820203 01 4109 81820203"),
+        (
+            ResponseBody::Health(Some(Health { voters: 3, current: 2, alarms })),
+            "820d 81 83 03 02 81 84 01 6161 6163 6164",
+        ),
     ]);
     let status = Some(Status {
         problem: Some(Problem { code, detail }),
         settings: [("k".to_owned(), "v".to_owned())].into(),
         checksum: Some(Checksum { index: 3, value: 8 }),
     });
-    let answer = Answer { member: 5, wall_ms: 9, what: Answered::Done, level: 5, status };
+    let answer = PeerResponse { member: 5, wall_ms: 9, what: ResponseBody::Done, level: 5, status };
     check([(answer, "85 05 09 820080 05 83 8261636164 a1616b6176 820308")]);
 }
 

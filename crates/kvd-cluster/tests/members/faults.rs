@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use kvd_cluster::{Bug, Cluster, plant};
+use kvd_cluster::{Cluster, Fault, inject};
 use kvd_types::Revision;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -67,7 +67,7 @@ impl Drop for Over {
 
 /// Any member that takes itself for the leader; there may be two.
 fn leader(network: &Network, random: &mut SmallRng) -> Option<Arc<Cluster>> {
-    let mut leaders: Vec<_> = network.members().into_iter().filter(|member| member.leads()).collect();
+    let mut leaders: Vec<_> = network.members().into_iter().filter(|member| member.is_leader()).collect();
     if leaders.is_empty() { None } else { Some(leaders.swap_remove(random.random_range(0..leaders.len()))) }
 }
 
@@ -120,7 +120,7 @@ async fn read_count(clients: Arc<Clients>) {
         let member = members.swap_remove(random.random_range(0..members.len()));
         drop(members);
         let before = clients.counted();
-        let is_newest = match member.leads() {
+        let is_newest = match member.is_leader() {
             true => member.reads().confirm().await,
             false => member.reads().catch_up().await,
         };
@@ -238,11 +238,11 @@ async fn nothing_acknowledged_is_lost_whatever_fails() {
 }
 
 /// Whether some run finds the mistake: it tells a flaw, a member panics, or it has no end.
-fn is_caught(bug: Bug) {
+fn is_caught(bug: Fault) {
     let runtime = Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();
     let is_found = runtime.block_on(async {
         let _alone = PLANTING.write().await;
-        plant(Some(bug));
+        inject(Some(bug));
         let mut is_found = false;
         for seed in 0..10 {
             let run = tokio::time::timeout(RUN_MAX, AssertUnwindSafe(run(seed)).catch_unwind()).await;
@@ -251,7 +251,7 @@ fn is_caught(bug: Bug) {
                 break;
             }
         }
-        plant(None);
+        inject(None);
         is_found
     });
     // Threads of a member with a mistake may wait for ever.
@@ -261,15 +261,15 @@ fn is_caught(bug: Bug) {
 
 #[test]
 fn an_answer_before_most_members_have_the_write_is_found() {
-    is_caught(Bug::ShownBeforeMajority);
+    is_caught(Fault::VisibleBeforeQuorum);
 }
 
 #[test]
 fn a_read_that_nobody_confirms_is_found() {
-    is_caught(Bug::ReadUnconfirmed);
+    is_caught(Fault::ReadUnconfirmed);
 }
 
 #[test]
 fn a_store_that_keeps_what_was_not_decided_is_found() {
-    is_caught(Bug::NothingTakenBack);
+    is_caught(Fault::UncommittedKept);
 }

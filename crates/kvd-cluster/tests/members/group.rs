@@ -51,7 +51,7 @@ impl Group {
 
     pub(crate) async fn found_with(seed: u64, disk: SimDisk, election_timeout: Duration) -> Group {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        found(&shared, config(), options(1), peer(1), 1_000).unwrap();
+        bootstrap(&shared, config(), options(1), peer(1), 1_000).unwrap();
         drop(shared);
         let disks = BTreeMap::from([(1, disk)]);
         let mut group =
@@ -99,7 +99,7 @@ impl Group {
         drop(engine);
         // Whoever asks it something has it for a moment.
         time::until("the last question to a member", async || (Arc::strong_count(&cluster) == 1).then_some(())).await;
-        cluster.end().await;
+        cluster.shutdown().await;
     }
 
     /// Cuts a member's power: what was not synced is gone or torn.
@@ -120,7 +120,7 @@ impl Group {
         drop(shared);
         self.disks.insert(id, disk);
         self.start(id).await;
-        self.running[&id].cluster.enter(peer(id), &members).await.unwrap();
+        self.running[&id].cluster.join_as_voter(peer(id), &members).await.unwrap();
     }
 
     /// The files of a member.
@@ -134,11 +134,11 @@ impl Group {
         let engine = engine.clone();
         let make = move || {
             let mut schedule = Schedule::new(u64::MAX, Duration::MAX, 0);
-            schedule.make(&engine, &mut engine.worker(), &|| true, &|| 0).map(drop)
+            schedule.take_snapshot(&engine, &mut engine.worker(), &|| true, &|| 0).map(drop)
         };
         match tokio::task::spawn_blocking(make).await.unwrap() {
             // Another member leads: there may be none.
-            Ok(()) | Err(Error::TakenBack) => cluster.snapshot_made().await,
+            Ok(()) | Err(Error::LeadershipChanged) => cluster.on_snapshot_taken().await,
             Err(error) => panic!("a snapshot: {error}"),
         }
     }
@@ -157,7 +157,7 @@ impl Group {
 
     /// The member that leads, when there is one.
     pub(crate) async fn leader(&self) -> u64 {
-        let leads = async || self.running.iter().find(|(_, member)| member.cluster.leads()).map(|(id, _)| *id);
+        let leads = async || self.running.iter().find(|(_, member)| member.cluster.is_leader()).map(|(id, _)| *id);
         time::until("a leader", leads).await
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_cluster::{Asked, Carrier, Cluster, Kind, Peer};
+use kvd_cluster::{Cluster, Kind, Peer, ResponseFuture, Transport};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -87,7 +87,7 @@ impl Network {
     }
 
     /// What this member asks by.
-    pub(crate) fn carrier(&self, id: u64) -> Arc<dyn Carrier> {
+    pub(crate) fn carrier(&self, id: u64) -> Arc<dyn Transport> {
         Arc::new(From { network: self.clone(), id })
     }
 
@@ -105,7 +105,7 @@ impl Network {
         self.pass(from, to).await;
         let member = self.state().members.get(&to).and_then(Weak::upgrade);
         let Some(member) = member else { return Err(io::ErrorKind::ConnectionRefused.into()) };
-        let answer = member.answer(question).await;
+        let answer = member.handle_request(question).await;
         drop(member);
         self.pass(to, from).await;
         Ok(answer)
@@ -134,8 +134,8 @@ struct From {
     id: u64,
 }
 
-impl Carrier for From {
-    fn ask(&self, _: u64, peer: &Peer, _: Kind, question: Bytes, within: Duration) -> Asked {
+impl Transport for From {
+    fn ask(&self, _: u64, peer: &Peer, _: Kind, question: Bytes, within: Duration) -> ResponseFuture {
         let (network, from, to) = (self.network.clone(), self.id, number(&peer.address));
         Box::pin(async move {
             let asked = tokio::time::timeout(within, network.ask(from, to, question)).await;

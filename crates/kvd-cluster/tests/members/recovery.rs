@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_cluster::{About, Halt};
+use kvd_cluster::{Halt, MemberInfo};
 use kvd_engine::{Engine, Member};
 use kvd_journal::Disk;
 use kvd_testkit::disk::{Call, SimDisk};
@@ -198,7 +198,7 @@ async fn a_voter_is_not_replaced_because_its_address_reaches_another_voter() {
     group.stop(followers[0]).await;
     group.network.misdirect(followers[0], followers[1]);
     let leader = group.running[&group.leader().await].cluster.clone();
-    let is_long_silent = |member: &About| member.heard.is_some_and(|heard| heard > Duration::from_secs(2));
+    let is_long_silent = |member: &MemberInfo| member.last_contact.is_some_and(|heard| heard > Duration::from_secs(2));
     until("several turns of the supervisor", async || leader.members().iter().any(is_long_silent).then_some(())).await;
     group.start(followers[0]).await;
     group.become_healthy(3).await;
@@ -292,7 +292,7 @@ async fn a_member_halts_if_its_entries_are_from_another_leader_of_the_same_term(
         let (mut group, first) = two_leaders_of_one_term().await;
         if moves_on {
             let leader = group.leader().await;
-            assert!(group.running[&leader].cluster.hand_over().await);
+            assert!(group.running[&leader].cluster.transfer_leadership().await);
             until("the transfer", async || (group.leader().await != leader).then_some(())).await;
         }
         group.start(first).await;

@@ -4,12 +4,12 @@ use kvd_journal::{BatchSize, Encoded, Purpose};
 use kvd_types::{Databases, Effect, Error, Reply, Revision};
 
 use crate::commit::position::Position;
-use crate::commit::protocol::Stop;
+use crate::commit::protocol::CommitAbort;
 use crate::commit::queue::Batch;
 use crate::durability::flusher;
+use crate::failpoints::{self, Fault};
 use crate::index::Index;
 use crate::memory::version_gc;
-use crate::planted::{self, Bug};
 use crate::store::{Store, Worker};
 
 /// Removes all keys of `databases` at one revision. Readers at earlier revisions still see the keys.
@@ -21,20 +21,20 @@ pub(crate) fn clear(store: &Store, worker: &mut Worker, databases: Databases) ->
     let (revision, deleted) = loop {
         match try_clear(store, worker, databases) {
             Ok(cleared) => break cleared,
-            Err(Stop::Again) => {}
-            Err(Stop::Refused(error)) => return Err(error),
-            Err(Stop::Short(_)) => unreachable!("a clear needs no memory"),
+            Err(CommitAbort::Retry) => {}
+            Err(CommitAbort::Rejected(error)) => return Err(error),
+            Err(CommitAbort::NeedsCapacity(_)) => unreachable!("a clear needs no memory"),
         }
     };
     worker.counters.deletes(usize::try_from(deleted).unwrap_or(usize::MAX), 0);
-    store.waiting.ring(&store.sequence);
+    store.waiting.notify_flusher(&store.sequencer);
     version_gc::settle_due(store, worker, 0);
     Ok(Reply::Cleared { revision, deleted })
 }
 
 /// Clears the selected databases that are in use, and returns the revision and the number of keys removed. Does not
 /// commit if none is in use.
-fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result<(Revision, u64), Stop> {
+fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result<(Revision, u64), CommitAbort> {
     let in_use = || store.indexes().filter(|index| databases.contains(index.database));
     let indexes: Vec<&Index> = in_use().collect();
     let effects: Vec<Effect<'_>> = indexes.iter().map(|index| Effect::Clear(index.database)).collect();
@@ -44,16 +44,16 @@ fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result
     // not allowed.
     let mut batch =
         Some(Batch::new(Encoded::new(&effects).expect("a clear is small"), reservation).marked(&worker.mark));
-    store.sequence.make_place();
-    let reign = store.sequence.reign();
+    store.sequencer.reserve_queue_slot();
+    let reign = store.sequencer.leadership_epoch();
     let guard = worker.reader.pin();
     let (revision, deleted) = Index::clear(&indexes, &guard, &mut worker.trash, |roots| {
-        let mut seq = store.sequence.enter();
+        let mut seq = store.sequencer.enter();
         store.check_writable()?;
-        seq.check_own(worker.is_applying)?;
+        seq.check_role(worker.is_applying)?;
         // Another database received its first key in the meantime.
-        if in_use().count() != indexes.len() && !planted::is(Bug::NewDatabaseNotCleared) {
-            return Err(Stop::Again);
+        if in_use().count() != indexes.len() && !failpoints::is(Fault::NewDatabaseNotCleared) {
+            return Err(CommitAbort::Retry);
         }
         if indexes.is_empty() {
             return Ok((seq.totals().1, 0));

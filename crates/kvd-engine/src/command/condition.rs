@@ -5,12 +5,12 @@ use kvd_types::{Condition, Entry, Epoch, Error, Etag, ItemFailure, Revision};
 use crate::index::Version;
 
 /// A version of a key that a condition can be evaluated against.
-pub(crate) trait Held: Copy {
+pub(crate) trait ConditionTarget: Copy {
     fn revision(self) -> Revision;
     fn has_value(self, value: &[u8]) -> bool;
 }
 
-impl Held for Version<'_> {
+impl ConditionTarget for Version<'_> {
     fn revision(self) -> Revision {
         self.revision
     }
@@ -20,7 +20,7 @@ impl Held for Version<'_> {
     }
 }
 
-impl Held for &Entry {
+impl ConditionTarget for &Entry {
     fn revision(self) -> Revision {
         self.revision
     }
@@ -31,7 +31,7 @@ impl Held for &Entry {
 }
 
 /// Returns whether `condition` holds for the key's current version.
-pub(crate) fn holds(condition: &Condition, current: Option<impl Held>, epoch: Epoch) -> bool {
+pub(crate) fn holds(condition: &Condition, current: Option<impl ConditionTarget>, epoch: Epoch) -> bool {
     match condition {
         Condition::Always => true,
         Condition::Absent => current.is_none(),
@@ -44,16 +44,20 @@ pub(crate) fn holds(condition: &Condition, current: Option<impl Held>, epoch: Ep
 }
 
 /// Revision 0 marks a transaction's uncommitted write. No commit uses it.
-fn is_committed(held: impl Held) -> bool {
+fn is_committed(held: impl ConditionTarget) -> bool {
     held.revision() != Revision(0)
 }
 
-fn is_one_of(tags: &[Etag], held: impl Held, epoch: Epoch) -> bool {
+fn is_one_of(tags: &[Etag], held: impl ConditionTarget, epoch: Epoch) -> bool {
     is_committed(held) && tags.contains(&etag(epoch, held))
 }
 
 /// Checks the condition of a single-key command, and returns [`Error::PreconditionFailed`] if it does not hold.
-pub(crate) fn one(condition: &Condition, current: Option<impl Held>, epoch: Epoch) -> Result<(), Error> {
+pub(crate) fn check_one(
+    condition: &Condition,
+    current: Option<impl ConditionTarget>,
+    epoch: Epoch,
+) -> Result<(), Error> {
     if holds(condition, current, epoch) {
         return Ok(());
     }
@@ -62,7 +66,7 @@ pub(crate) fn one(condition: &Condition, current: Option<impl Held>, epoch: Epoc
 }
 
 /// Checks the conditions of a batch. [`Error::PreconditionFailed`] lists every condition that does not hold.
-pub(crate) fn all<'c, V: Held>(
+pub(crate) fn check_all<'c, V: ConditionTarget>(
     conditions: impl ExactSizeIterator<Item = &'c Condition>,
     current: impl Iterator<Item = Option<V>>,
     epoch: Epoch,
@@ -73,7 +77,7 @@ pub(crate) fn all<'c, V: Held>(
 }
 
 /// Returns the position and current ETag of each item whose condition does not hold.
-pub(crate) fn failures<'c, V: Held>(
+pub(crate) fn failures<'c, V: ConditionTarget>(
     conditions: impl Iterator<Item = &'c Condition>,
     current: impl Iterator<Item = Option<V>>,
     epoch: Epoch,
@@ -86,6 +90,6 @@ pub(crate) fn failures<'c, V: Held>(
     conditions.zip(current).enumerate().filter(failed).map(failure).collect()
 }
 
-fn etag(epoch: Epoch, held: impl Held) -> Etag {
+fn etag(epoch: Epoch, held: impl ConditionTarget) -> Etag {
     Etag { epoch, revision: held.revision() }
 }

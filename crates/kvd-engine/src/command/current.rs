@@ -2,10 +2,10 @@
 
 use kvd_types::{Expiry, Now, Revision};
 
-use crate::index::{Change, Depth, Hashed, Home, Index, Past, Root, Target, Version};
+use crate::failpoints::{self, Fault};
+use crate::index::{Change, Hashed, HistoryLimits, HomeBucket, Index, KeyHistory, Root, Target, Version};
 use crate::memory::access_log::AccessLog;
 use crate::memory::reclaim::Guard;
-use crate::planted::{self, Bug};
 use crate::stats::DatabaseDelta;
 use crate::store::Store;
 
@@ -23,20 +23,20 @@ pub(crate) struct Current<'g> {
 
 /// The earliest expiry of a set of keys, in milliseconds on each of the two clocks.
 #[derive(Clone, Copy)]
-pub(crate) struct Ends {
+pub(crate) struct EarliestExpiry {
     elapsed_ms: u64,
     wall_ms: u64,
 }
 
-impl Ends {
-    pub(crate) const NEVER: Ends = Ends { elapsed_ms: u64::MAX, wall_ms: u64::MAX };
+impl EarliestExpiry {
+    pub(crate) const NEVER: EarliestExpiry = EarliestExpiry { elapsed_ms: u64::MAX, wall_ms: u64::MAX };
 
     /// Returns the earliest expiries after including `expiry`.
-    pub(crate) fn or(self, expiry: Option<Expiry>) -> Ends {
+    pub(crate) fn or(self, expiry: Option<Expiry>) -> EarliestExpiry {
         match expiry {
             None => self,
-            Some(Expiry::Elapsed(at_ms)) => Ends { elapsed_ms: self.elapsed_ms.min(at_ms), ..self },
-            Some(Expiry::Wall(at_ms)) => Ends { wall_ms: self.wall_ms.min(at_ms), ..self },
+            Some(Expiry::Elapsed(at_ms)) => EarliestExpiry { elapsed_ms: self.elapsed_ms.min(at_ms), ..self },
+            Some(Expiry::Wall(at_ms)) => EarliestExpiry { wall_ms: self.wall_ms.min(at_ms), ..self },
         }
     }
 
@@ -46,7 +46,13 @@ impl Ends {
 }
 
 impl<'g> Current<'g> {
-    pub(crate) fn find(index: &Index, home: &Home<'g>, key: Hashed<'_>, now: Now, guard: &'g Guard<'_>) -> Current<'g> {
+    pub(crate) fn find(
+        index: &Index,
+        home: &HomeBucket<'g>,
+        key: Hashed<'_>,
+        now: Now,
+        guard: &'g Guard<'_>,
+    ) -> Current<'g> {
         let (target, newest) = home.find(index, key, guard);
         let alive = newest.filter(|version| !version.record.is_expired(now));
         Current { target, newest, alive, root: home.root(), guard }
@@ -54,13 +60,13 @@ impl<'g> Current<'g> {
 
     /// Returns the key's retained history, including commits that are not visible yet, and the revision of the latest
     /// clear.
-    pub(crate) fn past(&self, depth: Depth) -> (Past<'g>, Revision) {
-        let empty = Past { depth, ..Past::default() };
+    pub(crate) fn past(&self, depth: HistoryLimits) -> (KeyHistory<'g>, Revision) {
+        let empty = KeyHistory { depth, ..KeyHistory::default() };
         (self.target.map_or(empty, |target| target.past(depth, self.guard)), self.root.since())
     }
 
     /// Returns the version that the next write frees, or `None` if history retains it.
-    pub(crate) fn gone(&self, store: &Store) -> Option<Version<'g>> {
+    pub(crate) fn freed_version(&self, store: &Store) -> Option<Version<'g>> {
         self.alive.filter(|_| !store.keeps_history())
     }
 
@@ -71,16 +77,16 @@ impl<'g> Current<'g> {
 
     /// Records an overwrite as an access for eviction. Creating a key is not recorded, because the preceding cache miss
     /// already was.
-    pub(crate) fn note_use(&self, change: &Change, key: Hashed<'_>, uses: &mut AccessLog) {
+    pub(crate) fn record_access(&self, change: &Change, key: Hashed<'_>, uses: &mut AccessLog) {
         if self.alive.is_some() && matches!(change, Change::Put(_)) {
-            uses.note(key.fast());
+            uses.record(key.fast());
         }
     }
 
     /// Adds the size difference caused by `change` to `delta`. An expired key counts until it is removed or
     /// overwritten, even though replies treat it as missing.
     pub(crate) fn count(&self, change: &Change, delta: &mut DatabaseDelta) {
-        let gone = if planted::is(Bug::CountedByReply) { self.alive } else { self.newest };
+        let gone = if failpoints::is(Fault::CountedByReply) { self.alive } else { self.newest };
         delta.replace(gone.map(|version| version.record), change);
     }
 }

@@ -6,17 +6,17 @@ use std::collections::BTreeSet;
 use kvd_types::{Delete, Epoch, Error, Key, Set};
 use rapidhash::v3::rapidhash_v3;
 
-use crate::command::condition::{self, Held};
+use crate::command::condition::{self, ConditionTarget};
 
 /// Checks the condition of a set, and returns whether the set creates the key.
-pub(crate) fn set(set: &Set<'_>, before: Option<impl Held>, epoch: Epoch) -> Result<bool, Error> {
-    condition::one(&set.condition, before, epoch)?;
+pub(crate) fn set(set: &Set<'_>, before: Option<impl ConditionTarget>, epoch: Epoch) -> Result<bool, Error> {
+    condition::check_one(&set.condition, before, epoch)?;
     Ok(before.is_none())
 }
 
 /// Checks the condition of a delete, and returns whether the key exists.
-pub(crate) fn delete(delete: &Delete<'_>, before: Option<impl Held>, epoch: Epoch) -> Result<bool, Error> {
-    condition::one(&delete.condition, before, epoch)?;
+pub(crate) fn delete(delete: &Delete<'_>, before: Option<impl ConditionTarget>, epoch: Epoch) -> Result<bool, Error> {
+    condition::check_one(&delete.condition, before, epoch)?;
     Ok(before.is_some())
 }
 
@@ -32,17 +32,17 @@ impl<'c, 'k> Sets<'c, 'k> {
             return Err(Error::EmptyBatch);
         }
         let keys: Vec<&Key<'k>> = sets.iter().map(|set| &set.key).collect();
-        refuse_duplicates(&keys)?;
+        reject_duplicates(&keys)?;
         Ok(Sets { sets, keys })
     }
 
     /// Checks all conditions, and returns the number of existing keys that the batch overwrites.
-    pub(crate) fn replaced<V: Held>(
+    pub(crate) fn replaced<V: ConditionTarget>(
         &self,
         before: impl Iterator<Item = Option<V>> + Clone,
         epoch: Epoch,
     ) -> Result<usize, Error> {
-        condition::all(self.sets.iter().map(|set| &set.condition), before.clone(), epoch)?;
+        condition::check_all(self.sets.iter().map(|set| &set.condition), before.clone(), epoch)?;
         Ok(before.flatten().count())
     }
 }
@@ -68,12 +68,12 @@ impl<'c, 'k> Deletes<'c, 'k> {
 
     /// Checks all conditions, and returns the positions of the items that delete a key. Fails with [`Error::Missing`]
     /// if `require_all` is set and a key is missing.
-    pub(crate) fn found<V: Held>(
+    pub(crate) fn found<V: ConditionTarget>(
         &self,
         before: impl Iterator<Item = Option<V>> + Clone,
         epoch: Epoch,
     ) -> Result<Vec<usize>, Error> {
-        condition::all(self.deletes.iter().map(|delete| &delete.condition), before.clone(), epoch)?;
+        condition::check_all(self.deletes.iter().map(|delete| &delete.condition), before.clone(), epoch)?;
         let (mut found, mut missing) = (Vec::with_capacity(self.keys.len()), Vec::new());
         for (at, (before, is_repeated)) in before.zip(&self.is_repeated).enumerate() {
             let positions = if before.is_some() && !is_repeated { &mut found } else { &mut missing };
@@ -87,7 +87,7 @@ impl<'c, 'k> Deletes<'c, 'k> {
 }
 
 /// Returns [`Error::DuplicateKey`] for the first pair of items with the same key.
-fn refuse_duplicates(keys: &[&Key<'_>]) -> Result<(), Error> {
+fn reject_duplicates(keys: &[&Key<'_>]) -> Result<(), Error> {
     // Sorting hashes is several times faster than sorting keys. A hash collision only falls through to the exact check
     // below.
     let mut hashes: Vec<u64> = keys.iter().map(|key| rapidhash_v3(key.as_bytes())).collect();

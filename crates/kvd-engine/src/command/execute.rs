@@ -17,19 +17,19 @@ impl Engine {
         if result.is_err() {
             worker.counters.rejected(command);
         }
-        worker.trash.tidy();
+        worker.trash.submit_if_full();
         result
     }
 
     /// Executes a command that the server built from stored data. The limits on client requests do not apply.
-    pub fn execute_own(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+    pub fn execute_internal(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         let store = self.store(worker);
         worker.position = Position::NONE;
         let result = store.check_open().and_then(|()| run_other(store, worker, command));
         if result.is_err() {
             worker.counters.rejected(command);
         }
-        worker.trash.tidy();
+        worker.trash.submit_if_full();
         result
     }
 

@@ -28,7 +28,7 @@ pub(crate) fn sum(number: &str, by: &str) -> Option<Sum> {
         return Some(Sum::Float(about));
     }
     if about.abs() > WHOLE_FROM {
-        return Some(Sum::Whole(of_redis(number, by)?.to_i128(128).value));
+        return Some(Sum::Whole(long_double_sum(number, by)?.to_i128(128).value));
     }
     let exact = || units(number)?.checked_add(units(by)?);
     exact().or_else(|| rounded(number, by)).map(Sum::Units)
@@ -56,14 +56,14 @@ fn units(text: &str) -> Option<i128> {
 }
 
 /// Adds two numbers as 80-bit floats, as Redis does.
-fn of_redis(number: &str, by: &str) -> Option<X87DoubleExtended> {
+fn long_double_sum(number: &str, by: &str) -> Option<X87DoubleExtended> {
     let read = |text: &str| text.parse::<X87DoubleExtended>().ok();
     Some((read(number)? + read(by)?).value)
 }
 
 /// Adds two numbers as 80-bit floats and rounds the sum to units of 10^-17, with ties to even.
 fn rounded(number: &str, by: &str) -> Option<i128> {
-    let bits = of_redis(number, by)?.to_bits();
+    let bits = long_double_sum(number, by)?.to_bits();
     // The x87 format has a sign bit, a 15-bit exponent and a 64-bit mantissa with an explicit integer bit.
     let (is_negative, exponent, mantissa) = (bits >> 79 & 1 == 1, (bits >> 64) as u32 & 0x7fff, bits as u64);
     let product = u128::from(mantissa) * ONE as u128;

@@ -16,24 +16,24 @@
 
 use kvd_types::{Entry, Error, HistoryItem, Key, Reply, Revision};
 
-use crate::index::{Content, Depth, Kept, Past};
+use crate::index::{Content, HistoryLimits, HistoryVersion, KeyHistory};
 use crate::store::{Store, Worker};
 
 impl Store {
     /// Returns the history start: the revision from which a key without a retained version is known not to have
     /// existed.
-    pub(crate) fn history_begin(&self, depth: Depth, cleared: Revision) -> Revision {
+    pub(crate) fn history_start(&self, depth: HistoryLimits, cleared: Revision) -> Revision {
         self.history.begin().max(Revision(depth.forgotten)).max(cleared)
     }
 
     /// Fails if `revision` is in the future, or lies in a range of skipped revisions where the key's state is unknown.
-    pub(crate) fn check_known(&self, revision: Revision, newest: Revision, past: &Past<'_>) -> Result<(), Error> {
+    pub(crate) fn check_known(&self, revision: Revision, newest: Revision, past: &KeyHistory<'_>) -> Result<(), Error> {
         if revision > newest {
             return Err(Error::FutureRevision { revision, newest });
         }
         // If the key has a version with exactly this revision, the revision was assigned and survived.
         let is_there = past.at(revision).is_some_and(|version| version.revision == revision);
-        if !is_there && self.history.jumps().iter().any(|jump| jump.is_over(revision)) {
+        if !is_there && self.history.jumps().iter().any(|jump| jump.may_skip(revision)) {
             return Err(Error::VersionDropped { revision });
         }
         Ok(())
@@ -42,7 +42,7 @@ impl Store {
 
 /// Returns the value that a key had at a visible revision.
 pub(crate) fn get_at(store: &Store, worker: &mut Worker, key: &Key<'_>, revision: Revision) -> Result<Reply, Error> {
-    let entry = entry_at(store, worker, key, revision, || store.sequence.visible())?;
+    let entry = entry_at(store, worker, key, revision, || store.sequencer.visible())?;
     // The expiry of a past version is meaningless now.
     let entry = entry.map(|entry| Entry { expiry: None, ..entry });
     worker.counters.get(entry.is_some());
@@ -51,9 +51,9 @@ pub(crate) fn get_at(store: &Store, worker: &mut Worker, key: &Key<'_>, revision
 }
 
 /// Returns the history depth as of revision `newest`. Deletions after that revision are not treated as forgotten.
-pub(crate) fn depth_at(store: &Store, newest: Revision) -> (Revision, Depth) {
-    let Depth { older, forgotten } = store.depth();
-    (newest, Depth { older, forgotten: forgotten.min(newest.0) })
+pub(crate) fn depth_at(store: &Store, newest: Revision) -> (Revision, HistoryLimits) {
+    let HistoryLimits { older, forgotten } = store.depth();
+    (newest, HistoryLimits { older, forgotten: forgotten.min(newest.0) })
 }
 
 /// Returns a key's entry at `revision`, considering only commits up to `newest`.
@@ -72,9 +72,9 @@ pub(crate) fn entry_at(
     let (visible, past, cleared) = store.index_of(key.database()).history(store.hash(key), look, &guard);
     store.check_known(revision, visible, &past)?;
     match past.at(revision) {
-        Some(Kept { revision, content: Content::Value(record) }) => Ok(Some(record.entry(*revision))),
-        Some(Kept { content: Content::Gone(_), .. }) => Ok(None),
-        None if past.is_cut || revision < store.history_begin(past.depth, cleared) => {
+        Some(HistoryVersion { revision, content: Content::Value(record) }) => Ok(Some(record.entry(*revision))),
+        Some(HistoryVersion { content: Content::Deleted(_), .. }) => Ok(None),
+        None if past.is_truncated || revision < store.history_start(past.depth, cleared) => {
             Err(Error::VersionDropped { revision })
         }
         None => Ok(None),
@@ -87,15 +87,16 @@ pub(crate) fn history(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Resu
         return Err(Error::HistoryOff);
     }
     let guard = worker.reader.pin();
-    let look = || depth_at(store, store.sequence.visible());
-    let (revision, Past { versions, .. }, _) = store.index_of(key.database()).history(store.hash(key), look, &guard);
+    let look = || depth_at(store, store.sequencer.visible());
+    let (revision, KeyHistory { versions, .. }, _) =
+        store.index_of(key.database()).history(store.hash(key), look, &guard);
     Ok(Reply::History { revision, versions: versions.iter().map(item).collect() })
 }
 
-fn item(version: &Kept<'_>) -> HistoryItem {
+fn item(version: &HistoryVersion<'_>) -> HistoryItem {
     let (gone, size, time_ms) = match version.content {
         Content::Value(record) => (None, record.value_len() as u64, record.written_at_ms()),
-        Content::Gone(removal) => (Some(removal.reason), 0, removal.time_ms),
+        Content::Deleted(removal) => (Some(removal.reason), 0, removal.time_ms),
     };
     HistoryItem { revision: version.revision, gone, size, time_ms }
 }

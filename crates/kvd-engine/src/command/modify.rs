@@ -15,20 +15,20 @@ const FLOAT_BYTES_MAX: usize = 310;
 
 /// A key's current value and expiry.
 #[derive(Clone, Copy)]
-pub(crate) struct Held<'v> {
+pub(crate) struct CurrentValue<'v> {
     pub(crate) value: &'v [u8],
     pub(crate) expiry: Option<Expiry>,
 }
 
-impl<'v> From<Version<'v>> for Held<'v> {
-    fn from(version: Version<'v>) -> Held<'v> {
-        Held { value: version.record.value(), expiry: version.record.expiry() }
+impl<'v> From<Version<'v>> for CurrentValue<'v> {
+    fn from(version: Version<'v>) -> CurrentValue<'v> {
+        CurrentValue { value: version.record.value(), expiry: version.record.expiry() }
     }
 }
 
-impl<'v> From<&'v Entry> for Held<'v> {
-    fn from(entry: &'v Entry) -> Held<'v> {
-        Held { value: &entry.value, expiry: entry.expiry }
+impl<'v> From<&'v Entry> for CurrentValue<'v> {
+    fn from(entry: &'v Entry) -> CurrentValue<'v> {
+        CurrentValue { value: &entry.value, expiry: entry.expiry }
     }
 }
 
@@ -45,7 +45,12 @@ pub(crate) enum Outcome {
 
 /// Applies `rule` to a key's current state. Fails if the value is not a number, the sum overflows, or the result
 /// exceeds a limit.
-pub(crate) fn apply(rule: &Rule, held: Option<Held<'_>>, moment: Moment, limits: &Limits) -> Result<Outcome, Error> {
+pub(crate) fn apply(
+    rule: &Rule,
+    held: Option<CurrentValue<'_>>,
+    moment: Moment,
+    limits: &Limits,
+) -> Result<Outcome, Error> {
     let value = held.map(|held| held.value);
     match rule {
         Rule::Increment { by } => increment(value, *by).map(|sum| changed(value, sum)),
@@ -122,7 +127,7 @@ fn overwrite(value: Option<&[u8]>, offset: usize, bytes: &[u8], limits: &Limits)
     Ok(Outcome::Value(new.freeze()))
 }
 
-fn expire(held: Held<'_>, ttl: Ttl, only: ExpiryCondition, moment: Moment) -> Outcome {
+fn expire(held: CurrentValue<'_>, ttl: Ttl, only: ExpiryCondition, moment: Moment) -> Outcome {
     if ttl == Ttl::Keep {
         return Outcome::Unchanged;
     }

@@ -13,9 +13,9 @@ pub(crate) struct Moment {
 
 /// The expiry of a pending write, resolved at commit time.
 #[derive(Clone, Copy)]
-pub(crate) enum End {
+pub(crate) enum PendingExpiry {
     /// The TTL that the command specified.
-    Said(Ttl),
+    Requested(Ttl),
     /// The expiry of the key that the value was copied from.
     Copied(Option<Expiry>),
 }
@@ -45,17 +45,17 @@ impl Moment {
     }
 }
 
-impl End {
+impl PendingExpiry {
     /// Resolves the expiry like [`Moment::expiry`].
     pub(crate) fn expiry(self, moment: Moment, before: Option<Option<Expiry>>) -> Option<Expiry> {
         match self {
-            End::Said(ttl) => moment.expiry(ttl, before),
-            End::Copied(expiry) => expiry,
+            PendingExpiry::Requested(ttl) => moment.expiry(ttl, before),
+            PendingExpiry::Copied(expiry) => expiry,
         }
     }
 
     /// Returns whether the write keeps the expiry of the value that it replaces.
     pub(crate) fn is_kept(self) -> bool {
-        matches!(self, End::Said(Ttl::Keep))
+        matches!(self, PendingExpiry::Requested(Ttl::Keep))
     }
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use kvd_types::{Error, Key, ListSorted};
 
+use crate::command::list_cache::{Names, cost};
 use crate::command::read::alive;
-use crate::command::remainders::{Names, cost};
 use crate::index::{At, Reordered};
 use crate::rehash;
 use crate::store::{Store, Worker};
@@ -18,7 +18,7 @@ use crate::txn::pinned::Pinned;
 pub(crate) const PAGE_BYTES_MAX: usize = 64 << 20;
 
 /// The memory budget of a listing's first scan in bytes, enough for about 5,000 names.
-const ROOM_MIN: u64 = 512 << 10;
+const BUDGET_BYTES_MIN: u64 = 512 << 10;
 
 /// The factor by which the memory budget grows with each scan.
 const GROWTH: u64 = 8;
@@ -38,29 +38,30 @@ pub(crate) fn find(
     pinned: &Pinned,
     before: Option<Names>,
 ) -> Result<Names, Error> {
-    let room = before.as_ref().map_or(ROOM_MIN, |before| before.room.saturating_mul(GROWTH));
+    let budget = before.as_ref().map_or(BUDGET_BYTES_MIN, |before| before.budget.saturating_mul(GROWTH));
     // Release the previous reservation first, because the new one may need the memory.
     drop(before);
-    let mut held = store.remainders.reserve(room, store.sequence.used_bytes(), store.memory_max.get());
+    let mut held = store.remainders.reserve(budget, store.sequencer.used_bytes(), store.memory_max.get());
     loop {
         // A scan needs all keys in one hash order, so finish any rehash first.
         rehash::move_all_at(store, worker, list.prefix.database(), At(pinned.revision));
-        let mut nearest = Nearest { list, after, names: BTreeMap::new(), bytes: 0, room: held.bytes(), is_whole: true };
+        let mut nearest =
+            NameCollector { list, after, names: BTreeMap::new(), bytes: 0, budget: held.bytes(), is_complete: true };
         // Restart the scan if the index was rehashed in the meantime.
-        if walk(store, worker, &mut nearest, pinned)?.is_ok() {
-            let Nearest { names: found, bytes, is_whole, .. } = nearest;
+        if scan(store, worker, &mut nearest, pinned)?.is_ok() {
+            let NameCollector { names: found, bytes, is_complete, .. } = nearest;
             held.set(bytes as u64);
             // Record the requested budget, even if other listings left less memory, so that the next scan does not ask
             // for less.
-            return Ok(Names { found, bytes, is_whole, room, held });
+            return Ok(Names { found, bytes, is_complete, budget, held });
         }
     }
 }
 
-fn walk(
+fn scan(
     store: &Store,
     worker: &mut Worker,
-    nearest: &mut Nearest<'_>,
+    nearest: &mut NameCollector<'_>,
     pinned: &Pinned,
 ) -> Result<Result<(), Reordered>, Error> {
     let horizon = At(pinned.revision);
@@ -73,7 +74,7 @@ fn walk(
         // Unpin between buckets so that a long scan does not block memory reclamation.
         let guard = worker.reader.pin();
         let mut found = Vec::new();
-        from = match index.walk(at, is_keyed, horizon, &mut found, &guard) {
+        from = match index.scan(at, is_keyed, horizon, &mut found, &guard) {
             Ok(next) => next,
             Err(reordered) => return Ok(Err(reordered)),
         };
@@ -84,7 +85,7 @@ fn walk(
             .for_each(|(_, version)| nearest.offer(version.record.key()));
         drop(guard);
         if bucket % CHECK_BUCKETS == 0 || from.is_none() {
-            store.remainders.count_looks(std::mem::take(&mut looked_at));
+            store.remainders.count_examined(std::mem::take(&mut looked_at));
             pinned.check()?;
             worker.check_awaited()?;
         }
@@ -93,7 +94,7 @@ fn walk(
 }
 
 /// Collects the smallest names after a given position, within a memory budget.
-struct Nearest<'l> {
+struct NameCollector<'l> {
     list: &'l ListSorted<'l>,
     after: Option<&'l [u8]>,
     /// Maps each name to a sample key if it is a folder, as in `Names`.
@@ -101,12 +102,12 @@ struct Nearest<'l> {
     /// The memory used by `names`, in bytes.
     bytes: usize,
     /// The memory budget in bytes. One page of names is kept even if it exceeds the budget.
-    room: u64,
+    budget: u64,
     /// Whether no name has been dropped to stay within the budget.
-    is_whole: bool,
+    is_complete: bool,
 }
 
-impl Nearest<'_> {
+impl NameCollector<'_> {
     /// Returns the name under which a key is listed (the key itself or its folder), and whether that name is a folder.
     fn name<'k>(&self, key: &'k [u8]) -> Option<(&'k [u8], bool)> {
         let prefix = self.list.prefix.as_bytes();
@@ -125,7 +126,7 @@ impl Nearest<'_> {
             return;
         }
         // Once a name has been dropped, accepting a larger name would leave a gap in the listing.
-        if !self.is_whole && self.names.last_key_value().is_some_and(|(last, _)| name > &**last) {
+        if !self.is_complete && self.names.last_key_value().is_some_and(|(last, _)| name > &**last) {
             return;
         }
         if is_folder && self.names.contains_key(name) {
@@ -137,13 +138,13 @@ impl Nearest<'_> {
         while self.is_too_much() {
             let last = self.names.pop_last();
             self.bytes -= last.map_or(0, |(name, within)| cost(&name, within.as_deref()));
-            self.is_whole = false;
+            self.is_complete = false;
         }
     }
 
     fn is_too_much(&self) -> bool {
         let (count, bytes) = (self.names.len(), self.bytes as u64);
         // Keep one name more than a page, to know whether another page follows.
-        bytes > self.room && (count > self.list.limit.max(1) + 1 || count > 1 && self.bytes > PAGE_BYTES_MAX)
+        bytes > self.budget && (count > self.list.limit.max(1) + 1 || count > 1 && self.bytes > PAGE_BYTES_MAX)
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvd_types::{Cursor, Database, Entry, Error, Expiry, Key, List, Now, Page, PageItem, Reply, Revision};
 
 use crate::commit::sequencer::Visible;
-use crate::index::{At, Hashed, Horizon, Index, Newest, Reordered, Seen, Version};
+use crate::index::{At, Hashed, Horizon, Index, Lookup, Newest, Reordered, Version};
 use crate::memory::reclaim::Guard;
 use crate::rehash;
 use crate::store::{Store, Worker};
@@ -75,7 +75,7 @@ pub(crate) fn alive(version: Version<'_>, now: Now) -> bool {
 /// Looks up the visible, unexpired version of a key. The caller must load `now` first.
 #[inline(always)]
 fn find<'g>(store: &Store, index: &Index, key: Hashed<'_>, now: Now, guard: &'g Guard<'_>) -> Option<Found<'g>> {
-    let version = index.get(key, Visible(&store.sequence), guard)?;
+    let version = index.get(key, Visible(&store.sequencer), guard)?;
     alive(version, now).then_some(Found(version))
 }
 
@@ -88,12 +88,12 @@ pub(crate) fn get_with<R>(
 ) -> R {
     let guard = worker.reader.pin();
     // Load the time before the lookup, so that the expiry check never uses a time later than the version that is read.
-    let now = store.sequence.clocks.readers();
+    let now = store.sequencer.clocks.readers();
     let index = store.index_of(Database::ZERO);
     let key = index.hash(key);
     let found = find(store, index, key, now, &guard);
     worker.counters.get(found.is_some());
-    worker.uses.note(key.fast());
+    worker.uses.record(key.fast());
     take(found)
 }
 
@@ -115,10 +115,10 @@ pub(crate) fn get_many(
         index.prefetch(hashed, &guard);
         for (at, key) in hashed.iter().enumerate() {
             // Reload the time for each key. A later get must not use a time earlier than the version that it sees.
-            let now = store.sequence.clocks.readers();
+            let now = store.sequencer.clocks.readers();
             let found = find(store, index, *key, now, &guard);
             hits += usize::from(found.is_some());
-            worker.uses.note(key.fast());
+            worker.uses.record(key.fast());
             take(chunk * BATCH_KEYS + at, found);
         }
     }
@@ -139,31 +139,31 @@ pub(crate) fn prefetch<'k>(store: &Store, worker: &mut Worker, keys: impl Iterat
 }
 
 pub(crate) fn get(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Reply {
-    look(store, worker, key, true)
+    get_or_peek(store, worker, key, true)
 }
 
 pub(crate) fn peek(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Reply {
-    look(store, worker, key, false)
+    get_or_peek(store, worker, key, false)
 }
 
 /// Inlined because a get is so short that copying its reply is measurable.
 #[inline(always)]
-fn look(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) -> Reply {
+fn get_or_peek(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) -> Reply {
     let index = store.index_of(key.database());
     let key = index.hash(key.as_bytes());
     let guard = worker.reader.pin();
-    let mut found = find(store, index, key, store.sequence.clocks.readers(), &guard);
+    let mut found = find(store, index, key, store.sequencer.clocks.readers(), &guard);
     let mut missing_at = Revision(0);
     if found.is_none() {
         // A miss must report a revision at which the key was absent. Load the revision and then look again, because a
         // later commit may have created the key.
-        missing_at = store.sequence.visible();
-        found = find(store, index, key, store.sequence.clocks.readers(), &guard);
+        missing_at = store.sequencer.visible();
+        found = find(store, index, key, store.sequencer.clocks.readers(), &guard);
     }
     let entry = found.map(|found| found.entry());
     drop(guard);
     if is_get {
-        worker.uses.note(key.fast());
+        worker.uses.record(key.fast());
         worker.counters.get(entry.is_some());
     }
     let revision = entry.as_ref().map_or(missing_at, |entry| entry.revision);
@@ -171,9 +171,9 @@ fn look(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) -> Repl
 }
 
 /// Reads a key without locking it. Used only by injected bugs.
-pub(crate) fn too_early(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Option<Entry> {
+pub(crate) fn read_unlocked(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Option<Entry> {
     let guard = worker.reader.pin();
-    get_at(store, key, Visible(&store.sequence), store.sequence.clocks.readers(), &guard).map(|found| found.entry())
+    get_at(store, key, Visible(&store.sequencer), store.sequencer.clocks.readers(), &guard).map(|found| found.entry())
 }
 
 /// Returns the length of a key's newest value, for estimating memory needs.
@@ -196,7 +196,7 @@ pub(crate) fn multi_get(
             if let Some((revision, found)) = collect(store, keys, &guard) {
                 let entries = copy(store, &found);
                 drop(guard);
-                return answer(worker, revision, entries?, require_all);
+                return multi_get_reply(worker, revision, entries?, require_all);
             }
         }
     }
@@ -221,7 +221,7 @@ impl<'k> HashedKeys<'k> {
 /// Hashes the keys of a multi-get, and records the accesses for eviction.
 pub(crate) fn hash_all<'k>(store: &Store, worker: &mut Worker, keys: &'k [Key<'_>]) -> HashedKeys<'k> {
     let hashed: Vec<_> = keys.iter().map(|key| store.hash(key)).collect();
-    hashed.iter().for_each(|key| worker.uses.note(key.fast()));
+    hashed.iter().for_each(|key| worker.uses.record(key.fast()));
     HashedKeys { keys, hashed }
 }
 
@@ -238,7 +238,7 @@ pub(crate) fn multi_get_at(
     drop(guard);
     // Check after the read, so that a version discarded in the meantime is not reported as a missing key.
     pinned.check()?;
-    answer(worker, pinned.revision, entries?, require_all)
+    multi_get_reply(worker, pinned.revision, entries?, require_all)
 }
 
 /// Reads all keys at the revision and time of `pinned`.
@@ -258,22 +258,22 @@ fn collect<'g>(
     keys: &HashedKeys<'_>,
     guard: &'g Guard<'_>,
 ) -> Option<(Revision, Vec<Option<Found<'g>>>)> {
-    let (now, visible_before) = (store.sequence.clocks.readers(), store.sequence.visible());
+    let (now, visible_before) = (store.sequencer.clocks.readers(), store.sequencer.visible());
     keys.prefetch(store, guard);
-    let visible = Visible(&store.sequence);
-    let look = |(database, key)| store.index_of(database).look(key, visible, guard);
-    let first: Vec<Seen<'g>> = keys.iter().map(look).collect();
-    let mut revision = store.sequence.visible();
+    let visible = Visible(&store.sequencer);
+    let look = |(database, key)| store.index_of(database).lookup(key, visible, guard);
+    let first: Vec<Lookup<'g>> = keys.iter().map(look).collect();
+    let mut revision = store.sequencer.visible();
     if !keys.iter().zip(&first).all(|(key, first)| first.is_same(&look(key).recount())) {
         return None;
     }
     // If versions can become visible without changing their bucket, only an unchanged visible revision proves that a
     // key stayed absent.
-    if store.sequence.keeps_versions() && store.sequence.visible() != visible_before {
+    if store.sequencer.keeps_versions() && store.sequencer.visible() != visible_before {
         return None;
     }
     // If the clock advanced, a key may have expired before one of the commits that were seen.
-    if store.sequence.clocks.readers() != now {
+    if store.sequencer.clocks.readers() != now {
         return None;
     }
     let versions = first.iter().filter_map(|seen| seen.version);
@@ -289,7 +289,7 @@ fn copy(store: &Store, found: &[Option<Found<'_>>]) -> Result<Vec<Option<Entry>>
     Ok(found.iter().map(|found| found.map(|found| found.entry())).collect())
 }
 
-fn answer(
+fn multi_get_reply(
     worker: &mut Worker,
     revision: Revision,
     entries: Vec<Option<Entry>>,
@@ -311,7 +311,7 @@ pub(crate) fn list(store: &Store, worker: &mut Worker, list: &List<'_>) -> Resul
 
 pub(crate) fn list_at(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) -> Result<Page, Error> {
     let database = list.prefix.database();
-    if list.cursor.is_some_and(|cursor| cursor.epoch != store.walks(database)) {
+    if list.cursor.is_some_and(|cursor| cursor.epoch != store.scan_order_id(database)) {
         return Err(Error::StaleCursor);
     }
     loop {
@@ -331,7 +331,7 @@ pub(crate) fn list_at(store: &Store, worker: &mut Worker, list: &List<'_>, pinne
 
 fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) -> Result<Page, Reordered> {
     let (horizon, database) = (At(pinned.revision), list.prefix.database());
-    let (index, epoch) = (store.index_of(database), store.walks(database));
+    let (index, epoch) = (store.index_of(database), store.scan_order_id(database));
     let is_keyed = index.is_keyed(horizon, &worker.reader.pin());
     if list.cursor.is_some_and(|cursor| cursor.is_keyed != is_keyed) {
         return Err(Reordered);
@@ -344,7 +344,7 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
         // Unpin between buckets so that a long scan does not block memory reclamation.
         let guard = worker.reader.pin();
         let mut found = Vec::new();
-        let next = index.walk(from, is_keyed, horizon, &mut found, &guard)?;
+        let next = index.scan(from, is_keyed, horizon, &mut found, &guard)?;
         for (hash, version) in found {
             // Never end a page between equal hashes, because a cursor cannot distinguish them.
             if budget.is_spent() && last_hash != Some(hash) {
@@ -394,7 +394,7 @@ pub(crate) struct ReadPoint<'s> {
 
 impl<'s> ReadPoint<'s> {
     pub(crate) fn new(store: &'s Store) -> ReadPoint<'s> {
-        ReadPoint { store, pinned: store.sequence.pin_briefly() }
+        ReadPoint { store, pinned: store.sequencer.pin_briefly() }
     }
 
     pub(crate) fn pinned(&self) -> &Pinned {
@@ -404,7 +404,7 @@ impl<'s> ReadPoint<'s> {
 
 impl Drop for ReadPoint<'_> {
     fn drop(&mut self) {
-        self.store.sequence.unpin(&self.pinned);
+        self.store.sequencer.unpin(&self.pinned);
     }
 }
 

@@ -5,15 +5,15 @@
 use kvd_types::{Command, Error, OnFailure, Reply, Transaction};
 
 use crate::commit::position::Position;
-use crate::planted::{self, Bug};
+use crate::failpoints::{self, Fault};
 use crate::store::Engine;
 
 /// Returns whether `command` is a read that must see the client's not yet visible writes up to `unanswered`.
 #[inline]
 pub(crate) fn needed(engine: &Engine, unanswered: Position, command: &Command<'_>) -> bool {
-    !engine.shows(unanswered)
+    !engine.is_visible(unanswered)
         && matches!(command, Command::Get { .. } | Command::Peek { .. } | Command::MultiGet { .. })
-        && !planted::is_at_disk(Bug::OwnWritesNotSeen)
+        && !failpoints::is_at_disk(Fault::OwnWritesNotSeen)
 }
 
 /// Wraps a read in a transaction, runs it with `execute`, and unwraps the reply.

@@ -5,9 +5,9 @@ use kvd_types::{Entry, Error, Reply, Revision, Rollback};
 use crate::command::condition;
 use crate::command::current::Current;
 use crate::command::history::{depth_at, entry_at};
-use crate::commit::mutation::{Demand, Mutation};
+use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::protocol;
-use crate::index::{Content, Kept};
+use crate::index::{Content, HistoryVersion};
 use crate::memory::admit;
 use crate::store::{Store, Worker};
 
@@ -19,8 +19,11 @@ pub(crate) fn rollback(store: &Store, worker: &mut Worker, rollback: &Rollback<'
     let demand = demand(store, worker, rollback);
     let committed = admit::one(store, worker, &rollback.key, demand, |current, _, demand| {
         let mutation = restored(store, current, rollback.to)?;
-        condition::one(&rollback.condition, current.alive, store.epoch)?;
-        protocol::check_room(demand, Demand::NONE.mutation(&rollback.key, &mutation, current.gone(store)))?;
+        condition::check_one(&rollback.condition, current.alive, store.epoch)?;
+        protocol::check_capacity(
+            demand,
+            CapacityDemand::NONE.mutation(&rollback.key, &mutation, current.freed_version(store)),
+        )?;
         Ok(Some(mutation))
     })?;
     worker.counters.sets(1);
@@ -28,27 +31,29 @@ pub(crate) fn rollback(store: &Store, worker: &mut Worker, rollback: &Rollback<'
 }
 
 /// Estimates the capacity needed from an unlocked read. The actual need is checked again under the lock.
-fn demand(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> Demand {
-    let seen = entry_at(store, worker, &rollback.key, rollback.to, || store.sequence.last());
+fn demand(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> CapacityDemand {
+    let seen = entry_at(store, worker, &rollback.key, rollback.to, || store.sequencer.last());
     match seen {
-        Ok(Some(entry)) => Demand::NONE.put(&rollback.key, entry.value.len(), entry.content_type.as_ref()),
-        Ok(None) | Err(_) => Demand::NONE,
+        Ok(Some(entry)) => CapacityDemand::NONE.put(&rollback.key, entry.value.len(), entry.content_type.as_ref()),
+        Ok(None) | Err(_) => CapacityDemand::NONE,
     }
 }
 
 /// Returns a write of the key's value and content type at revision `to`, without an expiry. The key's home bucket must
 /// be locked.
 fn restored(store: &Store, current: &Current<'_>, to: Revision) -> Result<Mutation<'static>, Error> {
-    let (newest, depth) = depth_at(store, store.sequence.last());
+    let (newest, depth) = depth_at(store, store.sequencer.last());
     let (past, cleared) = current.past(depth);
     store.check_known(to, newest, &past)?;
     match past.at(to) {
-        Some(Kept { revision, content: Content::Value(record) }) => {
+        Some(HistoryVersion { revision, content: Content::Value(record) }) => {
             let entry = record.entry(*revision);
             Ok(Mutation::to(Some(&Entry { expiry: None, ..entry })))
         }
-        Some(Kept { content: Content::Gone(_), .. }) => Err(Error::NoVersion { revision: to }),
-        None if past.is_cut || to < store.history_begin(depth, cleared) => Err(Error::VersionDropped { revision: to }),
+        Some(HistoryVersion { content: Content::Deleted(_), .. }) => Err(Error::NoVersion { revision: to }),
+        None if past.is_truncated || to < store.history_start(depth, cleared) => {
+            Err(Error::VersionDropped { revision: to })
+        }
         None => Err(Error::NoVersion { revision: to }),
     }
 }

@@ -1,5 +1,5 @@
 //! Lists keys in byte order. The index is unordered, so a full scan finds the next names (`names`), and names that do
-//! not fit on the page are cached for later pages (`remainders`).
+//! not fit on the page are cached for later pages (`list_cache`).
 //!
 //! ```text
 //!  after < [ the page, at most `limit` and `PAGE_BYTES_MAX` ] < [ cached names ] < names for the next scan
@@ -10,9 +10,9 @@
 
 use kvd_types::{Error, Key, ListSorted, ListValues, PageItem, Reply, SortedPage};
 
+use crate::command::list_cache::{Name, Names, State};
 use crate::command::names::{self, PAGE_BYTES_MAX};
 use crate::command::read::{BATCH_KEYS, ReadPoint, get_in};
-use crate::command::remainders::{Name, Names, State};
 use crate::index::{At, Hashed, Index, SHARED_BYTES};
 use crate::store::{Engine, Store, Worker};
 use crate::txn::pinned::Pinned;
@@ -41,7 +41,7 @@ fn page(
     state: State,
 ) -> Result<SortedPage, Error> {
     let shown = worker.keeps_shown.then(Vec::new);
-    let mut filling = Filling { list, page: SortedPage::default(), bytes: 0, gone: None, shown };
+    let mut filling = PageBuilder { list, page: SortedPage::default(), bytes: 0, gone: None, shown };
     filling.page.revision = pinned.revision;
     let mut names = store.remainders.take(list, state, worker.keeps_shown);
     loop {
@@ -76,7 +76,7 @@ fn last(page: &SortedPage) -> Option<&Key<'static>> {
 }
 
 /// A page that is being filled.
-struct Filling<'l> {
+struct PageBuilder<'l> {
     list: &'l ListSorted<'l>,
     page: SortedPage,
     /// The size of the page so far, in bytes.
@@ -87,7 +87,7 @@ struct Filling<'l> {
     shown: Option<Vec<Name>>,
 }
 
-impl Filling<'_> {
+impl PageBuilder<'_> {
     /// Returns the last name that has been processed.
     fn place(&self) -> Option<&[u8]> {
         last(&self.page).max(self.gone.as_ref()).or(self.list.after.as_ref()).map(Key::as_bytes)

@@ -4,19 +4,19 @@ use kvd_types::{Delete, Entry, Error, Key, Modify, Reason, Reply, Revision, Rule
 
 use crate::command::current::Current;
 use crate::command::decide::{Deletes, Sets};
-use crate::command::modify::{self, Held, Outcome};
+use crate::command::modify::{self, CurrentValue, Outcome};
 use crate::command::moment::Moment;
 use crate::command::{condition, decide, read};
-use crate::commit::mutation::{Demand, Mutation};
+use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::protocol;
+use crate::failpoints::{self, Fault};
 use crate::index::Version;
 use crate::memory::admit;
-use crate::planted::{self, Bug};
 use crate::store::{Store, Worker};
 
 pub(crate) fn set(store: &Store, worker: &mut Worker, set: &Set<'_>) -> Result<Reply, Error> {
     let mut created = false;
-    let committed = admit::one(store, worker, &set.key, Demand::NONE.set(set), |current, moment, _| {
+    let committed = admit::one(store, worker, &set.key, CapacityDemand::NONE.set(set), |current, moment, _| {
         created = decide::set(set, current.alive, store.epoch)?;
         Ok(Some(Mutation::set(set, current.alive, moment)))
     })?;
@@ -26,17 +26,18 @@ pub(crate) fn set(store: &Store, worker: &mut Worker, set: &Set<'_>) -> Result<R
 
 pub(crate) fn delete(store: &Store, worker: &mut Worker, delete: &Delete<'_>) -> Result<Reply, Error> {
     let mut found = false;
-    let committed = admit::one(store, worker, &delete.key, Demand::NONE.delete(&delete.key), |current, _, _| {
-        found = decide::delete(delete, current.alive, store.epoch)?;
-        Ok(found.then_some(Mutation::Delete(Reason::Asked)))
-    })?;
+    let committed =
+        admit::one(store, worker, &delete.key, CapacityDemand::NONE.delete(&delete.key), |current, _, _| {
+            found = decide::delete(delete, current.alive, store.epoch)?;
+            Ok(found.then_some(Mutation::Delete(Reason::Asked)))
+        })?;
     worker.counters.deletes(1, usize::from(!found));
     Ok(Reply::Deleted { revision: committed.revision, found })
 }
 
 pub(crate) fn multi_set(store: &Store, worker: &mut Worker, sets: &[Set<'_>]) -> Result<Reply, Error> {
     let batch = Sets::new(sets)?;
-    let demand = sets.iter().fold(Demand::NONE, Demand::set);
+    let demand = sets.iter().fold(CapacityDemand::NONE, CapacityDemand::set);
     let mut replaced = 0;
     let committed = admit::many(store, worker, &batch.keys, demand, |current, moment, _| {
         replaced = batch.replaced(current.iter().map(|current| current.alive), store.epoch)?;
@@ -54,7 +55,7 @@ pub(crate) fn multi_delete(
     require_all: bool,
 ) -> Result<Reply, Error> {
     let batch = Deletes::new(deletes, require_all)?;
-    let demand = batch.keys.iter().fold(Demand::NONE, |demand, key| demand.delete(key));
+    let demand = batch.keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
     let committed = admit::many(store, worker, &batch.keys, demand, |current, _, _| {
         let found = batch.found(current.iter().map(|current| current.alive), store.epoch)?;
         Ok(found.into_iter().map(|at| (at, Mutation::Delete(Reason::Asked))).collect())
@@ -66,7 +67,7 @@ pub(crate) fn multi_delete(
 
 /// Removes those of `keys` that are still expired, and returns their number.
 pub(crate) fn expire(store: &Store, worker: &mut Worker, keys: &[&Key<'_>]) -> Result<usize, Error> {
-    let demand = keys.iter().fold(Demand::NONE, |demand, key| demand.delete(key));
+    let demand = keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
     let committed = admit::many(store, worker, keys, demand, |current, _, _| {
         let has_ended = |(_, current): &(usize, &Current<'_>)| current.newest.is_some() && current.alive.is_none();
         let ended = current.iter().enumerate().filter(has_ended);
@@ -79,14 +80,14 @@ pub(crate) fn expire(store: &Store, worker: &mut Worker, keys: &[&Key<'_>]) -> R
 pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) -> Result<Reply, Error> {
     // Estimate the capacity needed from an unlocked read. The actual need is checked again under the lock.
     let value_len = || read::value_len(store, worker, &modify.key);
-    let demand = Demand::NONE.modify(modify, value_len, &store.limits);
-    let seen = planted::is(Bug::RuleBeforeLock).then(|| read::too_early(store, worker, &modify.key));
+    let demand = CapacityDemand::NONE.modify(modify, value_len, &store.limits);
+    let seen = failpoints::is(Fault::RuleBeforeLock).then(|| read::read_unlocked(store, worker, &modify.key));
     let mut entry = None;
     let committed = admit::one(store, worker, &modify.key, demand, |current, moment, demand| {
-        condition::one(&modify.condition, current.alive, store.epoch)?;
+        condition::check_one(&modify.condition, current.alive, store.epoch)?;
         let held = match &seen {
-            Some(seen) => seen.as_ref().map(Held::from),
-            None => current.alive.map(Held::from),
+            Some(seen) => seen.as_ref().map(CurrentValue::from),
+            None => current.alive.map(CurrentValue::from),
         };
         let outcome = modify::apply(&modify.rule, held, moment, &store.limits)?;
         let is_changed = outcome != Outcome::Unchanged;
@@ -95,7 +96,10 @@ pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) ->
             return Ok(None);
         }
         let mutation = Mutation::to(entry.as_ref());
-        protocol::check_room(demand, Demand::NONE.mutation(&modify.key, &mutation, current.gone(store)))?;
+        protocol::check_capacity(
+            demand,
+            CapacityDemand::NONE.mutation(&modify.key, &mutation, current.freed_version(store)),
+        )?;
         Ok(Some(mutation))
     })?;
     let changed = committed.changed > 0;

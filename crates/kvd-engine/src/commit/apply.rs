@@ -11,7 +11,7 @@ use kvd_types::{Database, Effect, Error, Expiry, Key, Revision};
 
 use crate::command::clear;
 use crate::command::current::Current;
-use crate::commit::mutation::{Demand, Mutation};
+use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::protocol::{self, Outcome};
 use crate::store::{Engine, Store, Worker};
 
@@ -48,23 +48,23 @@ impl Engine {
     /// [`Engine::tick_to`] with the source store's time first.
     pub fn apply(&self, worker: &mut Worker, revision: Revision, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
         let store = self.store(worker);
-        if !store.sequence.follows() {
-            store.sequence.follow();
+        if !store.sequencer.follows() {
+            store.sequencer.follow();
         }
-        let next = Revision(store.sequence.last().0 + 1);
+        let next = Revision(store.sequencer.last().0 + 1);
         if revision != next {
             return Err(NotApplied::OutOfOrder { next });
         }
         worker.is_applying = true;
         let applied = match effects {
-            [] => protocol::nothing(store, worker).map_err(NotApplied::Refused),
+            [] => protocol::commit_empty(store, worker).map_err(NotApplied::Refused),
             [Effect::Clear(_), ..] => clear::clear(store, worker, effects.iter().map(cleared).collect())
                 .map(drop)
                 .map_err(NotApplied::Refused),
             _ => apply(store, worker, effects),
         };
         worker.is_applying = false;
-        worker.trash.tidy();
+        worker.trash.submit_if_full();
         applied
     }
 
@@ -87,7 +87,7 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
     let keys: Vec<&Key<'_>> = effects.iter().map(key).collect();
     let room = demand(effects);
     let mut has_diverged = false;
-    let outcome = protocol::many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
+    let outcome = protocol::commit_many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
         let is_missing = |(effect, current): (&Effect<'_>, &Current<'_>)| {
             matches!(effect, Effect::Delete { .. }) && current.newest.is_none()
         };
@@ -97,13 +97,13 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
     match outcome {
         Ok(_) if has_diverged => Err(NotApplied::Diverged),
         Ok(Outcome::Done(_)) => Ok(()),
-        Ok(Outcome::Short(_)) => unreachable!("a replicated commit reserves its exact size"),
+        Ok(Outcome::NeedsCapacity(_)) => unreachable!("a replicated commit reserves its exact size"),
         Err(error) => Err(NotApplied::Refused(error)),
     }
 }
 
-pub(crate) fn demand(effects: &[Effect<'_>]) -> Demand {
-    effects.iter().fold(Demand::NONE, |room, effect| match effect {
+pub(crate) fn demand(effects: &[Effect<'_>]) -> CapacityDemand {
+    effects.iter().fold(CapacityDemand::NONE, |room, effect| match effect {
         Effect::Put { key, value, content_type, .. } => room.put(key, value.len(), content_type.as_ref()),
         Effect::Delete { key, .. } => room.delete(key),
         Effect::Clear(_) => room,

@@ -19,9 +19,9 @@ use kvd_journal::{Encoded, Jump};
 use kvd_types::{Effect, Revision};
 
 use crate::commit::queue::{Batch, Queue};
-use crate::commit::sequencer::CommitOrder;
-use crate::planted::{self, Bug};
-use crate::stats::Watching;
+use crate::commit::sequencer::Sequencer;
+use crate::failpoints::{self, Fault};
+use crate::stats::WatchStats;
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering, lock};
 
 /// A commit as delivered to a watch.
@@ -50,14 +50,18 @@ impl Change {
     }
 
     /// Returns the next effect that is a clear or whose key satisfies `wanted`.
-    pub fn next_effect(&self, place: &mut kvd_journal::Place, wanted: impl Fn(&[u8]) -> bool) -> Option<Effect<'_>> {
+    pub fn next_effect(
+        &self,
+        place: &mut kvd_journal::EffectCursor,
+        wanted: impl Fn(&[u8]) -> bool,
+    ) -> Option<Effect<'_>> {
         self.encoded.next_effect(place, wanted)
     }
 }
 
 /// The error returned when the commit that a watch needs is not in the change feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NotKept {
+pub struct NotRetained {
     /// The revision that the watch needs next.
     pub wanted: Revision,
     /// The oldest retained revision, or the next revision if the feed is empty.
@@ -66,11 +70,11 @@ pub struct NotKept {
     pub newest: Revision,
 }
 
-impl std::error::Error for NotKept {}
+impl std::error::Error for NotRetained {}
 
-impl fmt::Display for NotKept {
+impl fmt::Display for NotRetained {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let NotKept { wanted, oldest, newest } = self;
+        let NotRetained { wanted, oldest, newest } = self;
         if wanted > newest {
             return write!(
                 f,
@@ -86,17 +90,17 @@ impl fmt::Display for NotKept {
 }
 
 pub(crate) struct ChangeFeed {
-    kept: Mutex<Kept>,
+    kept: Mutex<FeedState>,
     /// The number of bytes of commits to retain. It scales with the memory limit.
     bytes_min: AtomicU64,
-    /// A copy of `Kept::bytes` that can be read without the lock.
+    /// A copy of `FeedState::bytes` that can be read without the lock.
     bytes: AtomicU64,
     watches: AtomicU64,
     /// The number of watches that fell behind the oldest retained commit.
     lagged: AtomicU64,
 }
 
-struct Kept {
+struct FeedState {
     /// Consecutive commits, ending just before revision `next`.
     commits: VecDeque<Change>,
     /// The revision of the next commit.
@@ -108,7 +112,7 @@ struct Kept {
     waiting: BTreeMap<u64, Waker>,
     next_ticket: u64,
     /// Whether the feed is closed. Watches end once they have read the remaining commits.
-    is_over: bool,
+    is_closed: bool,
     /// A reusable queue buffer for stores without a journal.
     spare: Queue,
 }
@@ -145,7 +149,7 @@ fn after(revision: Revision) -> Revision {
     Revision(revision.0 + 1)
 }
 
-impl Kept {
+impl FeedState {
     fn oldest(&self) -> u64 {
         self.next - self.commits.len() as u64
     }
@@ -161,14 +165,14 @@ impl ChangeFeed {
     pub(crate) fn new(bytes_min: u64) -> ChangeFeed {
         let commits = VecDeque::new();
         let (skipped, waiting) = (Skipped::default(), BTreeMap::new());
-        let kept = Kept {
+        let kept = FeedState {
             commits,
             next: 1,
             skipped,
             bytes: 0,
             waiting,
             next_ticket: 0,
-            is_over: false,
+            is_closed: false,
             spare: Queue::default(),
         };
         ChangeFeed {
@@ -191,20 +195,20 @@ impl ChangeFeed {
         self.bytes.load(Ordering::Relaxed) // only a statistic
     }
 
-    pub(crate) fn watching(&self) -> Watching {
+    pub(crate) fn watching(&self) -> WatchStats {
         // Relaxed: both counters are only statistics.
         let watches = self.watches.load(Ordering::Relaxed);
-        Watching { watches, lagged: self.lagged.load(Ordering::Relaxed) } // only a statistic
+        WatchStats { watches, lagged: self.lagged.load(Ordering::Relaxed) } // only a statistic
     }
 
     /// Appends commits, which must already be visible, and wakes the watches.
     pub(crate) fn add(&self, commits: Vec<(Revision, Encoded)>) {
         if !commits.is_empty() {
-            self.add_under(lock(&self.kept), commits);
+            self.add_locked(lock(&self.kept), commits);
         }
     }
 
-    fn add_under(&self, mut kept: MutexGuard<'_, Kept>, commits: Vec<(Revision, Encoded)>) {
+    fn add_locked(&self, mut kept: MutexGuard<'_, FeedState>, commits: Vec<(Revision, Encoded)>) {
         let mut gone = Vec::new();
         for (revision, encoded) in commits {
             if revision.0 != kept.next {
@@ -259,7 +263,7 @@ impl ChangeFeed {
 
     /// Makes the queued commits visible and adds them to the feed, for a store without a journal. Returns the number of
     /// commits.
-    pub(crate) fn relay(&self, sequence: &CommitOrder) -> usize {
+    pub(crate) fn relay(&self, sequence: &Sequencer) -> usize {
         // Lock the feed before the sequencer, so that concurrent callers add their commits in order.
         let mut kept = lock(&self.kept);
         let (sealed, batches) = sequence.seal(&mut kept.spare);
@@ -267,14 +271,14 @@ impl ChangeFeed {
         sequence.make_visible(sealed);
         let count = batches.len();
         if count > 0 {
-            self.add_under(kept, batches.into_iter().map(|batch| (batch.revision, batch.encoded)).collect());
+            self.add_locked(kept, batches.into_iter().map(|batch| (batch.revision, batch.encoded)).collect());
         }
         count
     }
 
     /// Registers a watch that starts at revision `from`, or at the next commit. Fails if `from` is no longer retained
     /// or is in the future.
-    pub(crate) fn join(&self, sequence: &CommitOrder, from: Option<Revision>) -> Result<Place, NotKept> {
+    pub(crate) fn join(&self, sequence: &Sequencer, from: Option<Revision>) -> Result<FeedCursor, NotRetained> {
         let mut kept = lock(&self.kept);
         if !sequence.queues() {
             kept.next = sequence.start_queueing().0 + 1;
@@ -284,21 +288,21 @@ impl ChangeFeed {
         // Revisions start at 1, so 0 means the first commit.
         let next = from.map_or(upcoming.max(oldest), |from| kept.skipped.pass(from.max(Revision(1))));
         if next < oldest || next > upcoming.max(oldest) {
-            return Err(NotKept { wanted: next, oldest, newest });
+            return Err(NotRetained { wanted: next, oldest, newest });
         }
         self.watches.fetch_add(1, Ordering::Relaxed); // only a statistic
-        Ok(Place { next, ticket: None, has_lagged: false })
+        Ok(FeedCursor { next, ticket: None, has_lagged: false })
     }
 
-    /// Polls for up to `most` commits. Returns an empty list when the feed is closed and fully read, and [`NotKept`] if
+    /// Polls for up to `most` commits. Returns an empty list when the feed is closed and fully read, and [`NotRetained`] if
     /// the watch has fallen too far behind.
     pub(crate) fn poll(
         &self,
-        sequence: &CommitOrder,
-        place: &mut Place,
+        sequence: &Sequencer,
+        place: &mut FeedCursor,
         context: &Context<'_>,
         most: usize,
-    ) -> Poll<Result<Vec<Change>, NotKept>> {
+    ) -> Poll<Result<Vec<Change>, NotRetained>> {
         let mut kept = lock(&self.kept);
         let (next, oldest) = (place.next.0, kept.oldest());
         if next < oldest {
@@ -306,16 +310,16 @@ impl ChangeFeed {
                 self.lagged.fetch_add(1, Ordering::Relaxed); // only a statistic
             }
             let newest = sequence.visible();
-            return Poll::Ready(Err(NotKept { wanted: place.next, oldest: Revision(oldest), newest }));
+            return Poll::Ready(Err(NotRetained { wanted: place.next, oldest: Revision(oldest), newest }));
         }
         if next < kept.next {
             let from = usize::try_from(next - oldest).expect("an index into the feed fits in usize");
             return Poll::Ready(Ok(kept.commits.range(from..).take(most).cloned().collect()));
         }
-        if kept.is_over {
+        if kept.is_closed {
             return Poll::Ready(Ok(Vec::new()));
         }
-        if planted::is(Bug::CheckedThenRegistered) {
+        if failpoints::is(Fault::CheckedThenRegistered) {
             drop(kept);
             kept = lock(&self.kept);
         }
@@ -325,7 +329,7 @@ impl ChangeFeed {
         Poll::Pending
     }
 
-    pub(crate) fn leave(&self, place: &Place) {
+    pub(crate) fn leave(&self, place: &FeedCursor) {
         self.watches.fetch_sub(1, Ordering::Relaxed); // only a statistic
         if let Some(ticket) = place.ticket {
             let waker = lock(&self.kept).waiting.remove(&ticket);
@@ -336,7 +340,7 @@ impl ChangeFeed {
 
     pub(crate) fn end(&self) {
         let mut kept = lock(&self.kept);
-        kept.is_over = true;
+        kept.is_closed = true;
         let waiting = std::mem::take(&mut kept.waiting);
         drop(kept);
         waiting.into_values().for_each(Waker::wake);
@@ -344,10 +348,10 @@ impl ChangeFeed {
 }
 
 /// A watch's cursor in the change feed.
-pub(crate) struct Place {
+pub(crate) struct FeedCursor {
     /// The next revision to deliver.
     pub(crate) next: Revision,
-    /// The key of this watch's waker in `Kept::waiting`.
+    /// The key of this watch's waker in `FeedState::waiting`.
     ticket: Option<u64>,
     has_lagged: bool,
 }

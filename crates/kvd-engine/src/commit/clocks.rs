@@ -10,7 +10,7 @@
 
 use kvd_types::Now;
 
-use crate::planted::{self, Bug};
+use crate::failpoints::{self, Fault};
 use crate::sync::{AtomicU64, Ordering, Padded};
 
 /// The tolerance for changes in the clock offset, in ms. It is needed because the two clocks are not read at the same
@@ -44,23 +44,23 @@ impl Time {
     }
 }
 
-/// Clock state that is read without the sequencer lock. All fields except `corrected` and `excused` are written under
+/// Clock state that is read without the sequencer lock. All fields except `corrected` and `waived` are written under
 /// that lock.
 #[derive(Default)]
 pub(crate) struct Clocks {
     now: Padded<Time>,
     readers: Padded<Time>,
     /// The number of system clock changes that invalidated relative TTLs on disk.
-    set: AtomicU64,
-    /// The value of `set` that the latest snapshot has corrected.
+    clock_changes: AtomicU64,
+    /// The value of `clock_changes` that the latest snapshot has corrected.
     corrected: AtomicU64,
-    /// The value of `set` up to which syncs need not wait for a snapshot.
-    excused: AtomicU64,
+    /// The value of `clock_changes` up to which syncs need not wait for a snapshot.
+    waived: AtomicU64,
 }
 
 /// Clock state protected by the sequencer lock.
 #[derive(Default)]
-pub(crate) struct Guarded {
+pub(crate) struct LockedClockState {
     /// The store's time when the group that is being synced was sealed.
     sealed: Now,
     /// The approximate clock offset with which the relative TTLs on disk were written.
@@ -68,7 +68,7 @@ pub(crate) struct Guarded {
     /// Whether a relative TTL was ever written. Such a TTL stays relative across snapshots.
     has_durations: bool,
     /// Whether the journal is stalled or has failed, so that the reader time advances without waiting for commits.
-    is_free: bool,
+    is_detached: bool,
 }
 
 impl Clocks {
@@ -86,11 +86,11 @@ impl Clocks {
     /// Returns the time against which reads check expiry.
     #[inline]
     pub(crate) fn readers(&self) -> Now {
-        if planted::is(Bug::ReadersAtNow) { self.now.load() } else { self.readers.load() }
+        if failpoints::is(Fault::ReadersAtNow) { self.now.load() } else { self.readers.load() }
     }
 
     /// Advances the time, under the sequencer lock. `is_decided` says whether all commits are visible.
-    pub(crate) fn tick(&self, guarded: &mut Guarded, now: Now, is_decided: bool) {
+    pub(crate) fn tick(&self, guarded: &mut LockedClockState, now: Now, is_decided: bool) {
         let before = self.now();
         if now.elapsed_ms < before.elapsed_ms {
             return; // a later clock reading was already applied
@@ -98,13 +98,13 @@ impl Clocks {
         let is_set = now.offset_ms.abs_diff(before.offset_ms) >= JITTER_MS;
         let now = Now { offset_ms: if is_set { now.offset_ms } else { before.offset_ms }, ..now };
         self.now.store(now);
-        if is_decided || guarded.is_free {
+        if is_decided || guarded.is_detached {
             self.readers.store(now);
         }
         if now.offset_ms.abs_diff(guarded.written_offset_ms) > OFFSETS_MS_MAX {
             guarded.written_offset_ms = now.offset_ms;
             if guarded.has_durations {
-                self.set.fetch_add(1, Ordering::Release); // pairs with the loads in `sets`
+                self.clock_changes.fetch_add(1, Ordering::Release); // pairs with the loads in `sets`
             }
         }
     }
@@ -116,52 +116,56 @@ impl Clocks {
     }
 
     /// Lets the reader time advance while the journal is stalled or has failed. Requires the sequencer lock.
-    pub(crate) fn free_readers(&self, guarded: &mut Guarded) {
-        guarded.is_free = true;
+    pub(crate) fn detach_reader_time(&self, guarded: &mut LockedClockState) {
+        guarded.is_detached = true;
         self.readers.store(self.now());
     }
 
     /// Records the time at which a commit group is sealed. Requires the sequencer lock.
-    pub(crate) fn seal(&self, guarded: &mut Guarded) {
+    pub(crate) fn seal(&self, guarded: &mut LockedClockState) {
         guarded.sealed = self.now();
     }
 
     /// Advances the reader time once the sealed group is durable. Call it under the sequencer lock after storing
     /// VISIBLE, so that a reader that loads this time also sees the group's commits.
-    pub(crate) fn show(&self, guarded: &mut Guarded, is_decided: bool) {
-        guarded.is_free = false;
+    pub(crate) fn advance_reader_time(&self, guarded: &mut LockedClockState, is_decided: bool) {
+        guarded.is_detached = false;
         self.readers.store(if is_decided { self.now() } else { guarded.sealed });
     }
 
     /// Returns the number of system clock changes that invalidated relative TTLs on disk.
-    pub(crate) fn sets(&self) -> u64 {
-        if planted::is_at_disk(Bug::DurationsNotCorrected) { 0 } else { self.set.load(Ordering::Acquire) } // pairs with `tick`
+    pub(crate) fn clock_change_count(&self) -> u64 {
+        if failpoints::is_at_disk(Fault::DurationsNotCorrected) {
+            0
+        } else {
+            self.clock_changes.load(Ordering::Acquire)
+        } // pairs with `tick`
     }
 
     /// Returns whether the disk holds relative TTLs written before the last system clock change.
     pub(crate) fn are_outdated(&self) -> bool {
         // Relaxed: only the snapshot thread reads and writes `corrected`.
-        self.corrected.load(Ordering::Relaxed) < self.sets()
+        self.corrected.load(Ordering::Relaxed) < self.clock_change_count()
     }
 
     /// Returns whether syncs must not be reported until a snapshot has corrected the TTLs on disk.
-    pub(crate) fn hold_syncs(&self) -> bool {
-        self.excused.load(Ordering::Acquire) < self.sets() // pairs with the stores in `correct` and `excuse`
+    pub(crate) fn blocks_syncs(&self) -> bool {
+        self.waived.load(Ordering::Acquire) < self.clock_change_count() // pairs with the stores in `correct` and `waive_correction`
     }
 
     /// Records that a snapshot started after `sets` clock changes is durable.
     pub(crate) fn correct(&self, sets: u64) {
         self.corrected.fetch_max(sets, Ordering::Relaxed); // only the snapshot thread uses it
-        self.excused.fetch_max(sets, Ordering::Release); // pairs with the load in `hold_syncs`
+        self.waived.fetch_max(sets, Ordering::Release); // pairs with the load in `blocks_syncs`
     }
 
     /// Stops writers from waiting for the correcting snapshot, when there is no disk space for it.
-    pub(crate) fn excuse(&self) {
-        self.excused.fetch_max(self.sets(), Ordering::Release); // pairs with the load in `hold_syncs`
+    pub(crate) fn waive_correction(&self) {
+        self.waived.fetch_max(self.clock_change_count(), Ordering::Release); // pairs with the load in `blocks_syncs`
     }
 }
 
-impl Guarded {
+impl LockedClockState {
     /// Records that a relative TTL is about to be written.
     pub(crate) fn note_duration(&mut self) {
         self.has_durations = true;

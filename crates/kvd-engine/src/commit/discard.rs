@@ -14,7 +14,7 @@ use kvd_types::{Effect, Key};
 
 use crate::commit::queue::Batch;
 use crate::durability::journal::Journal;
-use crate::planted::{self, Bug};
+use crate::failpoints::{self, Fault};
 use crate::stats::Delta;
 use crate::store::{Engine, Store, Worker};
 
@@ -28,62 +28,63 @@ impl Engine {
     ///
     /// # Panics
     /// Panics if the store has a standalone journal, makes commits visible immediately, or does not queue commits.
-    pub fn take_back(&self, worker: &mut Worker, sealed: &[Batch]) {
+    pub fn discard_uncommitted(&self, worker: &mut Worker, sealed: &[Batch]) {
         let store = self.store(worker);
         assert!(
-            store.durable.get().is_none_or(Journal::is_member) && !store.sequence.shows_at_once(),
+            store.durable.get().is_none_or(Journal::is_member) && !store.sequencer.is_visibility_immediate(),
             "discarding requires a store whose caller makes commits durable"
         );
-        assert!(store.sequence.queues(), "discarding requires a store that queues its commits");
-        store.sequence.follow();
+        assert!(store.sequencer.queues(), "discarding requires a store that queues its commits");
+        store.sequencer.follow();
         let (_, queued) = self.seal();
 
         let guard = worker.reader.pin();
-        let (visible, sizes) = (store.sequence.visible(), store.sequence.enter().databases());
+        let (visible, sizes) = (store.sequencer.visible(), store.sequencer.enter().databases());
         let mut cleared = Vec::new();
-        for index in store.indexes().filter(|_| !planted::is(Bug::ClearStays)) {
+        for index in store.indexes().filter(|_| !failpoints::is(Fault::ClearStays)) {
             let data_bytes = sizes[index.database.index()].data_bytes();
-            let before = index.take_clears_back(visible, data_bytes, &guard, &mut worker.trash);
+            let before = index.discard_clears(visible, data_bytes, &guard, &mut worker.trash);
             cleared.extend(before.map(|before| (index.database, before)));
         }
         drop(guard);
         let mut delta = Delta::default();
         for batch in sealed.iter().chain(&queued) {
             let mut effects = batch.effects();
-            if planted::is(Bug::TakingBackForgetsKey) {
+            if failpoints::is(Fault::DiscardSkipsKey) {
                 effects.pop();
             }
             for effect in effects {
                 if let Effect::Put { key, .. } | Effect::Delete { key, .. } = effect {
-                    take_key_back(store, worker, &key, &mut delta);
-                    worker.trash.tidy();
+                    discard_key(store, worker, &key, &mut delta);
+                    worker.trash.submit_if_full();
                 }
             }
         }
-        store.history.take_back(visible);
-        store
-            .sequence
-            .take_back(&cleared, &if planted::is(Bug::TakenBackUncounted) { Delta::default() } else { delta });
+        store.history.discard_uncommitted(visible);
+        store.sequencer.discard_uncommitted(
+            &cleared,
+            &if failpoints::is(Fault::DiscardKeepsSizes) { Delta::default() } else { delta },
+        );
 
-        if !planted::is(Bug::TakenBackAtOnce) {
+        if !failpoints::is(Fault::DiscardSkipsReaderWait) {
             store.collector.wait_for_readers();
         }
         store.waiting.wake_all();
         // Wake the flusher, because the revision that it waits for may now be far ahead.
-        store.waiting.ring_anyway();
+        store.waiting.wake_flusher();
     }
 }
 
 /// Discards all invisible versions of `key`. Repeated calls for the same key discard nothing more.
-fn take_key_back(store: &Store, worker: &mut Worker, key: &Key<'_>, delta: &mut Delta) {
+fn discard_key(store: &Store, worker: &mut Worker, key: &Key<'_>, delta: &mut Delta) {
     let index = store.index_of(key.database());
     let hashed = index.hash(key.as_bytes());
     let guard = worker.reader.pin();
     let home = index.lock(index.newest(&guard), hashed, &guard);
     let (Some(target), _) = home.find(index, hashed, &guard) else { return };
     // As in a commit, copy the read points while holding the bucket lock.
-    store.sequence.enter().read_points(&mut worker.points);
-    let restored = target.take_back(&worker.points, &guard, &mut worker.trash);
+    store.sequencer.enter().read_points(&mut worker.points);
+    let restored = target.discard_uncommitted(&worker.points, &guard, &mut worker.trash);
     delta.of(index.database).restore(restored.gone, restored.back);
     if let Some(revision) = restored.waits {
         store.settling.note(revision, index.database, target.hash());

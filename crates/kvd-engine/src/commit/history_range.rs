@@ -60,7 +60,7 @@ impl History {
     }
 
     /// Forgets the deletions with a revision above `visible`.
-    pub(crate) fn take_back(&self, visible: Revision) {
+    pub(crate) fn discard_uncommitted(&self, visible: Revision) {
         lock(&self.deleted).retain(|Reverse((revision, ..))| *revision <= visible.0);
     }
 

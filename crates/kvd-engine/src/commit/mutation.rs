@@ -11,7 +11,7 @@ use kvd_types::{
 
 use crate::command::modify;
 use crate::command::moment::Moment;
-use crate::index::{Change, Draft, Record, Removal, SHARED_BYTES, Version};
+use crate::index::{Change, OwnedRecord, Record, Removal, SHARED_BYTES, Version};
 use crate::stats::DatabaseDelta;
 
 /// The new state of a key.
@@ -46,7 +46,7 @@ impl<'c> Mutation<'c> {
     pub(crate) fn change(&self, key: &[u8], time_ms: Option<u64>) -> Change {
         match self {
             Mutation::Put { value, content_type, expiry } => {
-                Change::Put(Draft::new(key, value, content_type.as_deref(), *expiry, time_ms))
+                Change::Put(OwnedRecord::new(key, value, content_type.as_deref(), *expiry, time_ms))
             }
             Mutation::Delete(reason) => Change::Delete(Removal { reason: *reason, time_ms }),
         }
@@ -76,7 +76,7 @@ impl<'c> Mutation<'c> {
 
 /// The capacity that a commit needs. It is estimated up front, because capacity is reserved before any key is locked.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Demand {
+pub(crate) struct CapacityDemand {
     pub(crate) memory_bytes: u64,
     /// An upper bound on the size in the journal.
     pub(crate) journal: BatchSize,
@@ -85,26 +85,31 @@ pub(crate) struct Demand {
     pub(crate) puts: usize,
 }
 
-impl Demand {
-    pub(crate) const NONE: Demand =
-        Demand { memory_bytes: 0, journal: BatchSize::EMPTY, purpose: Purpose::Delete, puts: 0 };
+impl CapacityDemand {
+    pub(crate) const NONE: CapacityDemand =
+        CapacityDemand { memory_bytes: 0, journal: BatchSize::EMPTY, purpose: Purpose::Delete, puts: 0 };
 
-    pub(crate) fn set(self, set: &Set<'_>) -> Demand {
+    pub(crate) fn set(self, set: &Set<'_>) -> CapacityDemand {
         self.put(&set.key, set.value.len(), set.content_type.as_ref())
     }
 
-    pub(crate) fn put(self, key: &Key<'_>, value_len: usize, content_type: Option<&ContentType>) -> Demand {
+    pub(crate) fn put(self, key: &Key<'_>, value_len: usize, content_type: Option<&ContentType>) -> CapacityDemand {
         self.put_of(key.len(), value_len, content_type.map_or(0, |text| text.as_bytes().len()))
     }
 
     /// Adds a value of at most `value_len` bytes whose content type is not known yet.
-    pub(crate) fn put_at_most(self, key: &Key<'_>, value_len: usize) -> Demand {
+    pub(crate) fn put_at_most(self, key: &Key<'_>, value_len: usize) -> CapacityDemand {
         self.put_of(key.len(), value_len, CONTENT_TYPE_BYTES_MAX)
     }
 
     /// Adds the largest possible result of `modify`. Calls `value_len` only if the result depends on the current
     /// length.
-    pub(crate) fn modify(self, modify: &Modify<'_>, value_len: impl FnOnce() -> usize, limits: &Limits) -> Demand {
+    pub(crate) fn modify(
+        self,
+        modify: &Modify<'_>,
+        value_len: impl FnOnce() -> usize,
+        limits: &Limits,
+    ) -> CapacityDemand {
         let len = modify::result_bytes_max(&modify.rule, value_len, limits);
         // Changing the expiry of a large value does not copy the value.
         let stays = matches!(modify.rule, Rule::Expire { .. }) && len >= SHARED_BYTES;
@@ -112,13 +117,13 @@ impl Demand {
     }
 
     /// Subtracts a value that is already in memory.
-    fn without(self, value_len: usize) -> Demand {
-        Demand { memory_bytes: self.memory_bytes.saturating_sub(value_len as u64), ..self }
+    fn without(self, value_len: usize) -> CapacityDemand {
+        CapacityDemand { memory_bytes: self.memory_bytes.saturating_sub(value_len as u64), ..self }
     }
 
-    fn put_of(self, key_len: usize, value_len: usize, content_type_len: usize) -> Demand {
+    fn put_of(self, key_len: usize, value_len: usize, content_type_len: usize) -> CapacityDemand {
         let record_bytes = (key_len as u64 + RECORD_OVERHEAD_BYTES).saturating_add(value_len as u64);
-        Demand {
+        CapacityDemand {
             memory_bytes: self.memory_bytes.saturating_add(record_bytes),
             journal: self.journal.put(key_len, value_len, content_type_len),
             purpose: Purpose::Write,
@@ -126,12 +131,12 @@ impl Demand {
         }
     }
 
-    pub(crate) fn delete(self, key: &Key<'_>) -> Demand {
-        Demand { journal: self.journal.delete(key.len()), ..self }
+    pub(crate) fn delete(self, key: &Key<'_>) -> CapacityDemand {
+        CapacityDemand { journal: self.journal.delete(key.len()), ..self }
     }
 
     /// Adds the exact size of `mutation`. `gone` is the replaced version, if nothing will retain it.
-    pub(crate) fn mutation(self, key: &Key<'_>, mutation: &Mutation<'_>, gone: Option<Version<'_>>) -> Demand {
+    pub(crate) fn mutation(self, key: &Key<'_>, mutation: &Mutation<'_>, gone: Option<Version<'_>>) -> CapacityDemand {
         match mutation {
             Mutation::Put { value, content_type, .. } => {
                 let stays = gone.is_some_and(|version| version.record.value().as_ptr() == value.as_ptr());
@@ -142,7 +147,7 @@ impl Demand {
     }
 
     /// Returns whether a reservation for `self` is sufficient for `other`.
-    pub(crate) fn covers(&self, other: &Demand) -> bool {
+    pub(crate) fn covers(&self, other: &CapacityDemand) -> bool {
         other.memory_bytes <= self.memory_bytes
             && other.journal.bytes() <= self.journal.bytes()
             && (other.purpose == Purpose::Delete || self.purpose == Purpose::Write)
@@ -151,7 +156,7 @@ impl Demand {
 
 /// The nominal size of a key with its value. It serves to compare what a commit frees with what it takes.
 pub(crate) fn nominal_bytes(key: &Key<'_>, value_len: usize, content_type: Option<&ContentType>) -> i64 {
-    Demand::NONE.put(key, value_len, content_type).memory_bytes as i64
+    CapacityDemand::NONE.put(key, value_len, content_type).memory_bytes as i64
 }
 
 impl DatabaseDelta {

@@ -10,21 +10,21 @@ use kvd_types::Revision;
 /// [`Engine::reached`](crate::Engine::reached). Until this revision is visible, the data in the response can be lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    reign: u64,
+    leadership_epoch: u64,
     revision: Revision,
 }
 
 impl Position {
     /// The position of a response that can be sent immediately.
-    pub const NONE: Position = Position { reign: 0, revision: Revision(0) };
+    pub const NONE: Position = Position { leadership_epoch: 0, revision: Revision(0) };
 
     /// Creates a position. The epoch must have been loaded before the command accessed the store.
-    pub(crate) fn new(reign: u64, revision: Revision) -> Position {
-        Position { reign, revision }
+    pub(crate) fn new(leadership_epoch: u64, revision: Revision) -> Position {
+        Position { leadership_epoch, revision }
     }
 
-    pub(crate) fn reign(self) -> u64 {
-        self.reign
+    pub(crate) fn leadership_epoch(self) -> u64 {
+        self.leadership_epoch
     }
 
     /// Returns the revision that must become visible, or 0 if there is nothing to wait for.
@@ -40,10 +40,10 @@ impl Position {
         match (self.revision, other.revision) {
             (_, Revision(0)) => self,
             (Revision(0), _) => other,
-            _ if self.reign == other.reign => {
-                Position { revision: self.revision.max(other.revision), reign: self.reign }
+            _ if self.leadership_epoch == other.leadership_epoch => {
+                Position { revision: self.revision.max(other.revision), leadership_epoch: self.leadership_epoch }
             }
-            _ if self.reign < other.reign => self,
+            _ if self.leadership_epoch < other.leadership_epoch => self,
             _ => other,
         }
     }
@@ -52,7 +52,7 @@ impl Position {
 /// Creates a position in epoch 0.
 impl From<Revision> for Position {
     fn from(revision: Revision) -> Position {
-        Position { reign: 0, revision }
+        Position { leadership_epoch: 0, revision }
     }
 }
 
@@ -62,8 +62,8 @@ mod tests {
 
     #[test]
     fn combined_position_takes_later_revision_and_earlier_epoch() {
-        let [none, old, older, new] =
-            [(0, 0), (1, 9), (1, 8), (2, 3)].map(|(reign, at)| Position::new(reign, Revision(at)));
+        let [none, old, older, new] = [(0, 0), (1, 9), (1, 8), (2, 3)]
+            .map(|(leadership_epoch, at)| Position::new(leadership_epoch, Revision(at)));
         for (one, other, both) in
             [(none, old, old), (older, old, old), (old, new, old), (new, older, older), (new, none, new)]
         {

@@ -20,30 +20,30 @@
 //! retries. The size of the result may only be known at that point. A commit must not wait for capacity while it holds
 //! locks, so it restarts with a larger reservation instead.
 
-use kvd_journal::{BatchSize, Encoded, Purpose, Reservation, Space};
+use kvd_journal::{BatchSize, EncodeBuffer, Encoded, Purpose, Reservation};
 use kvd_types::{Database, Databases, Effect, Error, Expiry, Key, Now, Revision};
 
-use crate::command::current::{Current, Ends};
+use crate::command::current::{Current, EarliestExpiry};
 use crate::command::moment::Moment;
 use crate::commit::faulty_steps;
-use crate::commit::mutation::{Demand, Mutation};
+use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::position::Position;
 use crate::commit::queue::Batch;
-use crate::commit::sequencer::Seq;
+use crate::commit::sequencer::SequencerGuard;
 use crate::durability::flusher;
-use crate::index::{Commit, Hashed, Home, Index, ReadPoints, Root, Target};
+use crate::failpoints::{self, Fault};
+use crate::index::{Commit, Hashed, HomeBucket, Index, ReadPoints, Root, Target};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::memory::version_gc;
-use crate::planted::{self, Bug};
 use crate::stats::Delta;
 use crate::store::{Store, Worker};
 use crate::{large_commit, rehash};
 
 /// The number of other keys that each commit prunes, so that versions kept for transactions are freed incrementally.
-const SETTLED_IN_PASSING: usize = 4;
+const PRUNED_PER_COMMIT: usize = 4;
 
 /// The number of buckets that each commit migrates during a rehash.
-const MOVED_IN_PASSING: usize = 2;
+const REHASHED_PER_COMMIT: usize = 2;
 
 pub(crate) struct Committed {
     /// The commit's revision or, if nothing changed, the newest revision at that time.
@@ -55,23 +55,27 @@ pub(crate) struct Committed {
 }
 
 /// The reason why a commit attempt stopped. Nothing has changed.
-pub(crate) enum Stop {
+pub(crate) enum CommitAbort {
     /// A precondition changed, for example through an expiry or a clear. The commit must be retried.
-    Again,
+    Retry,
     /// The commit must be retried with this larger reservation.
-    Short(Demand),
-    Refused(Error),
+    NeedsCapacity(CapacityDemand),
+    Rejected(Error),
 }
 
-impl From<Error> for Stop {
-    fn from(error: Error) -> Stop {
-        Stop::Refused(error)
+impl From<Error> for CommitAbort {
+    fn from(error: Error) -> CommitAbort {
+        CommitAbort::Rejected(error)
     }
 }
 
 /// Checks that the reserved capacity covers what the commit needs.
-pub(crate) fn check_room(granted: &Demand, needed: Demand) -> Result<(), Stop> {
-    if granted.covers(&needed) || planted::is_at_disk(Bug::RoomByEstimate) { Ok(()) } else { Err(Stop::Short(needed)) }
+pub(crate) fn check_capacity(granted: &CapacityDemand, needed: CapacityDemand) -> Result<(), CommitAbort> {
+    if granted.covers(&needed) || failpoints::is_at_disk(Fault::ReservationNotChecked) {
+        Ok(())
+    } else {
+        Err(CommitAbort::NeedsCapacity(needed))
+    }
 }
 
 /// The mutations of a commit, each with the index of its key in the key list.
@@ -80,16 +84,16 @@ pub(crate) type Mutations<'c> = Vec<(usize, Mutation<'c>)>;
 pub(crate) enum Outcome {
     Done(Committed),
     /// Nothing has changed, because the commit needs this larger reservation.
-    Short(Demand),
+    NeedsCapacity(CapacityDemand),
 }
 
 /// Commits a change to a single key. `decide` is called once per attempt, with the key's home bucket locked.
-pub(crate) fn one<'c>(
+pub(crate) fn commit_one<'c>(
     store: &Store,
     worker: &mut Worker,
     key: &'c Key<'_>,
-    room: &Demand,
-    decide: &mut impl FnMut(&Current<'_>, Moment, &Demand) -> Result<Option<Mutation<'c>>, Stop>,
+    room: &CapacityDemand,
+    decide: &mut impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
 ) -> Result<Outcome, Error> {
     let hashed = store.hash(key);
     let outcome = attempt(store, worker, room, |worker, reservation| {
@@ -99,18 +103,18 @@ pub(crate) fn one<'c>(
         if committed.counted {
             resize(store.index_of(key.database()), worker, &[hashed]);
         }
-        keep_house(store, worker);
+        after_commit(store, worker);
     }
     Ok(outcome)
 }
 
 /// Commits changes to several keys atomically. A key may be listed more than once but may be changed only once.
-pub(crate) fn many<'c>(
+pub(crate) fn commit_many<'c>(
     store: &Store,
     worker: &mut Worker,
     keys: &[&'c Key<'_>],
-    room: &Demand,
-    decide: &mut impl FnMut(&[Current<'_>], Moment, &Demand) -> Result<Mutations<'c>, Stop>,
+    room: &CapacityDemand,
+    decide: &mut impl FnMut(&[Current<'_>], Moment, &CapacityDemand) -> Result<Mutations<'c>, CommitAbort>,
 ) -> Result<Outcome, Error> {
     let hashed: Vec<Hashed<'_>> = keys.iter().map(|key| store.hash(key)).collect();
     let database_of = |at: usize| keys[at].database();
@@ -132,24 +136,24 @@ pub(crate) fn many<'c>(
         if committed.counted {
             store.by_database(&hashed, database_of, |index, hashed| resize(index, worker, hashed));
         }
-        keep_house(store, worker);
+        after_commit(store, worker);
     }
     outcome
 }
 
 /// Makes an empty commit, which gets a revision and appears in the journal and in watches.
-pub(crate) fn nothing(store: &Store, worker: &mut Worker) -> Result<(), Error> {
+pub(crate) fn commit_empty(store: &Store, worker: &mut Worker) -> Result<(), Error> {
     let reservation = flusher::reserve(store, worker, BatchSize::EMPTY, Purpose::Delete)?;
-    store.sequence.make_place();
-    let reign = store.sequence.reign();
+    store.sequencer.reserve_queue_slot();
+    let reign = store.sequencer.leadership_epoch();
     let batch = batch(&mut worker.space, None, &[], reservation).marked(&worker.mark);
-    let mut seq = store.sequence.enter();
+    let mut seq = store.sequencer.enter();
     store.check_writable()?;
-    seq.check_own(worker.is_applying)?;
+    seq.check_role(worker.is_applying)?;
     let batch = seq.queues().then_some(batch);
     worker.position = Position::new(reign, seq.commit(&Delta::default(), batch, |_| {}));
     drop(seq);
-    keep_house(store, worker);
+    after_commit(store, worker);
     Ok(())
 }
 
@@ -158,26 +162,26 @@ pub(crate) fn nothing(store: &Store, worker: &mut Worker) -> Result<(), Error> {
 fn attempt(
     store: &Store,
     worker: &mut Worker,
-    room: &Demand,
-    mut try_it: impl FnMut(&mut Worker, Option<Reservation>) -> Result<Committed, Stop>,
+    room: &CapacityDemand,
+    mut try_it: impl FnMut(&mut Worker, Option<Reservation>) -> Result<Committed, CommitAbort>,
 ) -> Result<Outcome, Error> {
     loop {
         let reservation = flusher::reserve(store, worker, room.journal, room.purpose)?;
-        store.sequence.make_place();
-        let reign = store.sequence.reign();
+        store.sequencer.reserve_queue_slot();
+        let reign = store.sequencer.leadership_epoch();
         match try_it(worker, reservation) {
             Ok(committed) => {
                 worker.position = Position::new(reign, committed.revision);
                 return Ok(Outcome::Done(committed));
             }
-            Err(Stop::Again) => {}
-            Err(Stop::Short(needed)) => return Ok(Outcome::Short(needed)),
-            Err(Stop::Refused(error)) => {
+            Err(CommitAbort::Retry) => {}
+            Err(CommitAbort::NeedsCapacity(needed)) => return Ok(Outcome::NeedsCapacity(needed)),
+            Err(CommitAbort::Rejected(error)) => {
                 // These errors reveal no data, and must not wait for commits that will never become visible.
                 let shows_nothing = matches!(error, Error::Closed | Error::JournalFailed | Error::OutcomeUnknown);
-                if !shows_nothing && !planted::is_at_disk(Bug::RefusedAtOnce) {
+                if !shows_nothing && !failpoints::is_at_disk(Fault::RefusedAtOnce) {
                     // Load LAST right after the attempt's last read, and no later; see `flusher`.
-                    worker.position = Position::new(reign, store.sequence.last());
+                    worker.position = Position::new(reign, store.sequencer.last());
                 }
                 return Err(error);
             }
@@ -191,13 +195,13 @@ fn try_one<'c>(
     key: &'c Key<'_>,
     hashed: Hashed<'_>,
     reservation: Option<Reservation>,
-    decide: impl FnOnce(&Current<'_>, Moment) -> Result<Option<Mutation<'c>>, Stop>,
-) -> Result<Committed, Stop> {
+    decide: impl FnOnce(&Current<'_>, Moment) -> Result<Option<Mutation<'c>>, CommitAbort>,
+) -> Result<Committed, CommitAbort> {
     let guard = worker.reader.pin();
     let index = store.index_of(key.database());
     let roots = Roots { first: (index, index.newest(&guard)), others: Vec::new() };
     let home = index.lock(roots.first.1, hashed, &guard);
-    let now = store.sequence.now();
+    let now = store.sequencer.now();
     let current = Current::find(index, &home, hashed, now, &guard);
     let Some(mutation) = decide(&current, store.moment(now))? else {
         let revision = last_under(store, &roots, worker.unchanged, &guard)?;
@@ -205,13 +209,23 @@ fn try_one<'c>(
     };
     let time_ms = store.version_time(now, worker.applied_time_ms);
     let (change, expiry) = (mutation.change(key.as_bytes(), time_ms), mutation.expiry());
-    current.note_use(&change, hashed, &mut worker.uses);
+    current.record_access(&change, hashed, &mut worker.uses);
     let batch =
-        store.sequence.queues().then(|| batch(&mut worker.space, time_ms, &[mutation.effect(key, now)], reservation));
-    let ends = Ends::NEVER.or(current.expiry());
+        store.sequencer.queues().then(|| batch(&mut worker.space, time_ms, &[mutation.effect(key, now)], reservation));
+    let earliest_expiry = EarliestExpiry::NEVER.or(current.expiry());
     let has_durations = matches!(expiry, Some(Expiry::Elapsed(_)));
     let (is_queued, is_applied, unchanged) = (batch.is_some(), worker.is_applying, worker.unchanged);
-    let premise = Premise { store, roots, unchanged, guard: &guard, now, ends, has_durations, is_queued, is_applied };
+    let premise = CommitPreconditions {
+        store,
+        roots,
+        unchanged,
+        guard: &guard,
+        now,
+        earliest_expiry,
+        has_durations,
+        is_queued,
+        is_applied,
+    };
     let target = current.target.unwrap_or_else(|| {
         home.reserve(1, &guard);
         home.vacant(index, hashed, &guard)
@@ -219,8 +233,8 @@ fn try_one<'c>(
     let mut delta = Delta::default();
     current.count(&change, delta.of(key.database()));
 
-    if target.is_plain() && !store.sequence.keeps_versions() {
-        let mut seq = store.sequence.enter();
+    if target.is_plain() && !store.sequencer.keeps_versions() {
+        let mut seq = store.sequencer.enter();
         premise.check(&mut seq, &delta)?;
         if !seq.keeps_versions() {
             let mut gone = None;
@@ -236,7 +250,7 @@ fn try_one<'c>(
         // A reader registered in the meantime, so fall back to a version node.
     }
     target.install(change, None);
-    let mut seq = store.sequence.enter();
+    let mut seq = store.sequencer.enter();
     if let Err(stop) = premise.check(&mut seq, &delta) {
         drop(seq);
         target.undo(&guard, &mut worker.trash);
@@ -244,7 +258,7 @@ fn try_one<'c>(
     }
     let revision = seq.commit(&delta, batch, |revision| target.set_revision(revision, &guard));
     seq.read_points(&mut worker.points);
-    settle_target(store, index.database, &worker.points, &mut worker.trash, &target, &guard);
+    prune_target(store, index.database, &worker.points, &mut worker.trash, &target, &guard);
     let counted = target.account(index, expiry, &guard);
     Ok(Committed { revision, changed: 1, counted })
 }
@@ -255,12 +269,12 @@ fn try_many<'c>(
     keys: &[&'c Key<'_>],
     hashed: &[Hashed<'_>],
     reservation: Option<Reservation>,
-    decide: impl FnOnce(&[Current<'_>], Moment) -> Result<Mutations<'c>, Stop>,
-) -> Result<Committed, Stop> {
+    decide: impl FnOnce(&[Current<'_>], Moment) -> Result<Mutations<'c>, CommitAbort>,
+) -> Result<Committed, CommitAbort> {
     let guard = worker.reader.pin();
     let (roots, homes, home_of) = lock_many(store, keys, hashed, &guard)?;
     let index_of = |at: usize| store.index_of(keys[at].database());
-    let now = store.sequence.now();
+    let now = store.sequencer.now();
     let find = |at: usize| -> Current<'_> { Current::find(index_of(at), &homes[home_of[at]], hashed[at], now, &guard) };
     let mut current: Vec<Current<'_>> = (0..keys.len()).map(find).collect();
     let mutations = decide(&current, store.moment(now))?;
@@ -284,12 +298,12 @@ fn try_many<'c>(
     let commit = Commit::new();
     let time_ms = store.version_time(now, worker.applied_time_ms);
     let mut delta = Delta::default();
-    let is_queued = store.sequence.queues();
+    let is_queued = store.sequencer.queues();
     let mut effects = Vec::with_capacity(if is_queued { mutations.len() } else { 0 });
     let mut targets: Vec<(Target<'_>, Option<Expiry>, &Index)> = Vec::with_capacity(mutations.len());
     for (at, mutation) in mutations {
         let (change, expiry) = (mutation.change(keys[at].as_bytes(), time_ms), mutation.expiry());
-        current[at].note_use(&change, hashed[at], &mut worker.uses);
+        current[at].record_access(&change, hashed[at], &mut worker.uses);
         if is_queued && !faulty_steps::is_forgotten(&mutation) {
             effects.push(mutation.effect(keys[at], now));
         }
@@ -303,11 +317,21 @@ fn try_many<'c>(
     let batch = is_queued.then(|| batch(&mut worker.space, time_ms, &effects, reservation).marked(&worker.mark));
 
     let judged = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
-    let ends = judged.iter().map(Current::expiry).fold(Ends::NEVER, Ends::or);
+    let earliest_expiry = judged.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
     let has_durations = targets.iter().any(|(_, expiry, _)| matches!(expiry, Some(Expiry::Elapsed(_))));
     let (is_applied, unchanged) = (worker.is_applying, worker.unchanged);
-    let premise = Premise { store, roots, unchanged, guard: &guard, now, ends, has_durations, is_queued, is_applied };
-    let mut seq = store.sequence.enter();
+    let premise = CommitPreconditions {
+        store,
+        roots,
+        unchanged,
+        guard: &guard,
+        now,
+        earliest_expiry,
+        has_durations,
+        is_queued,
+        is_applied,
+    };
+    let mut seq = store.sequencer.enter();
     if let Err(stop) = premise.check(&mut seq, &delta) {
         drop(seq);
         targets.iter().for_each(|(target, ..)| target.undo(&guard, &mut worker.trash));
@@ -323,7 +347,7 @@ fn try_many<'c>(
     let mut counted = false;
     for (target, expiry, index) in &targets {
         target.set_revision(revision, &guard);
-        settle_target(store, index.database, &worker.points, &mut worker.trash, target, &guard);
+        prune_target(store, index.database, &worker.points, &mut worker.trash, target, &guard);
         counted |= target.account(index, *expiry, &guard);
     }
     drop(homes);
@@ -341,7 +365,7 @@ struct Roots<'g> {
 impl Roots<'_> {
     fn are_newest(&self, guard: &Guard<'_>) -> bool {
         let is_newest = |(index, root): &(&Index, &Root)| index.is_newest(root, guard);
-        is_newest(&self.first) && (self.others.iter().all(is_newest) || planted::is(Bug::OtherRootsNotChecked))
+        is_newest(&self.first) && (self.others.iter().all(is_newest) || failpoints::is(Fault::OtherRootsNotChecked))
     }
 }
 
@@ -351,7 +375,7 @@ fn lock_many<'g>(
     keys: &[&Key<'_>],
     hashed: &[Hashed<'_>],
     guard: &'g Guard<'_>,
-) -> Result<(Roots<'g>, Vec<Home<'g>>, Vec<usize>), Stop> {
+) -> Result<(Roots<'g>, Vec<HomeBucket<'g>>, Vec<usize>), CommitAbort> {
     let index = store.index_of(keys.first().map_or(Database::ZERO, |key| key.database()));
     if keys.iter().all(|key| key.database() == index.database) {
         let root = index.newest(guard);
@@ -371,14 +395,14 @@ fn lock_many<'g>(
     let roots = Roots { first: roots.remove(0), others: roots };
     // A clear replaces its roots one at a time under the sequencer lock. No read or error may be based on a mix of old
     // and new roots.
-    let seq = store.sequence.enter();
+    let seq = store.sequencer.enter();
     let are_newest = roots.are_newest(guard);
     drop(seq);
-    if are_newest { Ok((roots, homes, home_of)) } else { Err(Stop::Again) }
+    if are_newest { Ok((roots, homes, home_of)) } else { Err(CommitAbort::Retry) }
 }
 
 /// The assumptions of a commit that must be checked again under the sequencer lock.
-struct Premise<'a> {
+struct CommitPreconditions<'a> {
     store: &'a Store,
     roots: Roots<'a>,
     unchanged: Option<(Databases, Revision)>,
@@ -386,7 +410,7 @@ struct Premise<'a> {
     /// The time at which the commit was evaluated. The expiry times in its batch use this clock offset.
     now: Now,
     /// The earliest expiry among the keys that the commit treated as live.
-    ends: Ends,
+    earliest_expiry: EarliestExpiry,
     /// Whether the commit sets a relative TTL.
     has_durations: bool,
     /// Whether the commit has a batch to queue. It has none if queueing was off when it started.
@@ -395,17 +419,17 @@ struct Premise<'a> {
     is_applied: bool,
 }
 
-impl Premise<'_> {
+impl CommitPreconditions<'_> {
     /// Checks, under the sequencer lock, that the commit's assumptions still hold.
-    fn check(&self, seq: &mut Seq<'_>, delta: &Delta) -> Result<(), Stop> {
+    fn check(&self, seq: &mut SequencerGuard<'_>, delta: &Delta) -> Result<(), CommitAbort> {
         self.store.check_writable()?;
-        seq.check_own(self.is_applied)?;
+        seq.check_role(self.is_applied)?;
         let now = seq.now();
-        let has_ended = self.ends.is_past(now);
+        let has_ended = self.earliest_expiry.is_past(now);
         let is_clock_set = now.offset_ms != self.now.offset_ms;
         let is_missed = seq.queues() && !self.is_queued;
         if has_ended || is_clock_set || is_missed || !self.roots.are_newest(self.guard) {
-            return Err(Stop::Again);
+            return Err(CommitAbort::Retry);
         }
         if let Some(unchanged) = self.unchanged {
             seq.check_unchanged(unchanged)?;
@@ -424,7 +448,12 @@ impl Premise<'_> {
 }
 
 /// Encodes a commit for the journal and watches, before its revision is assigned.
-fn batch(space: &mut Space, time_ms: Option<u64>, effects: &[Effect<'_>], reservation: Option<Reservation>) -> Batch {
+fn batch(
+    space: &mut EncodeBuffer,
+    time_ms: Option<u64>,
+    effects: &[Effect<'_>],
+    reservation: Option<Reservation>,
+) -> Batch {
     let encoded = Encoded::within(space, time_ms, effects).expect("oversized commits are rejected earlier");
     Batch::new(encoded, reservation)
 }
@@ -436,16 +465,16 @@ fn last_under(
     roots: &Roots<'_>,
     unchanged: Option<(Databases, Revision)>,
     guard: &Guard<'_>,
-) -> Result<Revision, Stop> {
-    let last = store.sequence.last(); // load before the roots, so that any clear up to `last` is detected
+) -> Result<Revision, CommitAbort> {
+    let last = store.sequencer.last(); // load before the roots, so that any clear up to `last` is detected
     if let Some(unchanged) = unchanged {
-        store.sequence.enter().check_unchanged(unchanged)?;
+        store.sequencer.enter().check_unchanged(unchanged)?;
     }
-    if roots.are_newest(guard) { Ok(last) } else { Err(Stop::Again) }
+    if roots.are_newest(guard) { Ok(last) } else { Err(CommitAbort::Retry) }
 }
 
 /// Prunes a key's old versions after its commit. The key's home bucket must be locked.
-fn settle_target(
+fn prune_target(
     store: &Store,
     database: Database,
     points: &ReadPoints,
@@ -454,7 +483,7 @@ fn settle_target(
     guard: &Guard<'_>,
 ) {
     // A key that had several versions is already scheduled for pruning, unless they were kept only as history.
-    if let Some(revision) = target.settle(points, guard, trash)
+    if let Some(revision) = target.prune(points, guard, trash)
         && (target.is_plain() || points.history > 0)
     {
         store.settling.note(revision, database, target.hash());
@@ -472,11 +501,11 @@ pub(crate) fn resize(index: &Index, worker: &mut Worker, counted: &[Hashed<'_>])
 }
 
 /// Wakes the flusher and does incremental maintenance after a commit. No lock may be held.
-pub(crate) fn keep_house(store: &Store, worker: &mut Worker) {
-    if store.sequence.queues() {
-        store.waiting.ring(&store.sequence);
+pub(crate) fn after_commit(store: &Store, worker: &mut Worker) {
+    if store.sequencer.queues() {
+        store.waiting.notify_flusher(&store.sequencer);
     }
-    version_gc::settle_due(store, worker, SETTLED_IN_PASSING);
+    version_gc::settle_due(store, worker, PRUNED_PER_COMMIT);
     version_gc::forget_due(store, worker);
-    rehash::move_some(store, worker, MOVED_IN_PASSING);
+    rehash::move_some(store, worker, REHASHED_PER_COMMIT);
 }

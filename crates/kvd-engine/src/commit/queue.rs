@@ -10,7 +10,7 @@ use kvd_types::{Effect, Revision};
 const BLOCK: usize = 512;
 
 /// A new block is requested when fewer slots than this are free. The margin is for commits that are already in flight.
-const PLACES_MIN: usize = 128;
+const FREE_SLOTS_MIN: usize = 128;
 
 /// Opaque bytes attached to a commit; see `part`. It is a thin pointer because every queued commit has this field.
 pub(crate) type Mark = Arc<Vec<u8>>;
@@ -69,7 +69,7 @@ pub(crate) struct Queue {
 
 impl Queue {
     /// Creates an empty queue with one allocated block.
-    pub(crate) fn with_room() -> Queue {
+    pub(crate) fn with_block() -> Queue {
         Queue { newest: Vec::with_capacity(BLOCK), before: None }
     }
 
@@ -78,8 +78,8 @@ impl Queue {
         self.newest.is_empty() && self.before.as_ref().is_none_or(|before| before.is_empty())
     }
 
-    pub(crate) fn is_short(&self) -> bool {
-        self.newest.capacity() - self.newest.len() < PLACES_MIN
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.newest.capacity() - self.newest.len() < FREE_SLOTS_MIN
     }
 
     /// Appends a commit. This allocates only if concurrent commits use up the free slots before any of them adds a
@@ -89,7 +89,7 @@ impl Queue {
     }
 
     /// Makes the empty `block` the current block.
-    pub(crate) fn go_on_in(&mut self, mut block: Box<Queue>) {
+    pub(crate) fn push_block(&mut self, mut block: Box<Queue>) {
         std::mem::swap(self, &mut block);
         self.before = Some(block);
     }
@@ -124,11 +124,11 @@ mod tests {
 
     #[test]
     fn queue_keeps_order_and_push_does_not_allocate() {
-        for count in [0, 1, BLOCK - PLACES_MIN, BLOCK, 5 * BLOCK] {
+        for count in [0, 1, BLOCK - FREE_SLOTS_MIN, BLOCK, 5 * BLOCK] {
             let mut queue = Queue::default();
             for revision in 1..=count as u64 {
-                if queue.is_short() {
-                    queue.go_on_in(Box::new(Queue::with_room()));
+                if queue.is_nearly_full() {
+                    queue.push_block(Box::new(Queue::with_block()));
                 }
                 let places = queue.newest.capacity();
                 let mut batch = Batch::new(Encoded::new(&[]).unwrap(), None);

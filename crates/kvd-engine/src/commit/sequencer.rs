@@ -19,15 +19,15 @@ use std::sync::Arc;
 use kvd_types::{Database, Error, Now, Revision};
 
 use self::sizes::Sizes;
-use crate::commit::clocks::{Clocks, Guarded};
+use crate::commit::clocks::{Clocks, LockedClockState};
 use crate::commit::queue::{Batch, Queue};
-use crate::index::{Depth, Horizon, ReadPoints};
+use crate::index::{HistoryLimits, Horizon, ReadPoints};
 use crate::stats::Delta;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering, Padded, lock};
 use crate::txn::pinned::Pinned;
 
 /// The initial capacity of the pin list. Larger lists are allocated outside the sequencer lock.
-pub(crate) const PINS_AT_FIRST: usize = 64;
+pub(crate) const INITIAL_PINS: usize = 64;
 
 /// The point at which a commit becomes visible to readers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub enum Visibility {
 /// The sequencer. The field order minimizes the cache lines that a commit writes: the four fields after `state` share
 /// one line, and commits rarely write the fields after `clocks`.
 #[repr(C)]
-pub(crate) struct CommitOrder {
+pub(crate) struct Sequencer {
     /// The sequencer lock (SEQ).
     state: Padded<Mutex<State>>,
     visible: AtomicU64,
@@ -65,7 +65,7 @@ pub(crate) struct CommitOrder {
     /// Written under the sequencer lock.
     follows: AtomicBool,
     /// The leadership epoch: the number of times that commits were discarded. Written under the sequencer lock.
-    reign: AtomicU64,
+    leadership_epoch: AtomicU64,
     /// History is dropped for deletions at or below this revision. It only decreases when commits are discarded.
     forgotten: AtomicU64,
     transactions_max: usize,
@@ -82,28 +82,28 @@ struct State {
     /// The number of pins that belong to transactions.
     transactions: usize,
     queue: Queue,
-    time: Guarded,
+    time: LockedClockState,
 }
 
 /// A guard for the sequencer lock.
-pub(crate) struct Seq<'a> {
+pub(crate) struct SequencerGuard<'a> {
     state: MutexGuard<'a, State>,
-    sequence: &'a CommitOrder,
+    sequence: &'a Sequencer,
 }
 
 /// A read horizon that reloads the visible revision on every check.
 #[derive(Clone, Copy)]
-pub(crate) struct Visible<'a>(pub(crate) &'a CommitOrder);
+pub(crate) struct Visible<'a>(pub(crate) &'a Sequencer);
 
 impl Horizon for Visible<'_> {
-    fn shows(&self, revision: u64) -> bool {
+    fn sees(&self, revision: u64) -> bool {
         revision <= self.0.visible().0
     }
 }
 
-impl CommitOrder {
-    pub(crate) fn new(visibility: Visibility, history: usize, transactions_max: usize, queues: bool) -> CommitOrder {
-        let (pins, queue) = (Vec::with_capacity(PINS_AT_FIRST), Queue::default());
+impl Sequencer {
+    pub(crate) fn new(visibility: Visibility, history: usize, transactions_max: usize, queues: bool) -> Sequencer {
+        let (pins, queue) = (Vec::with_capacity(INITIAL_PINS), Queue::default());
         let state = State {
             last: 0,
             sealed: 0,
@@ -111,9 +111,9 @@ impl CommitOrder {
             pins,
             transactions: 0,
             queue,
-            time: Guarded::default(),
+            time: LockedClockState::default(),
         };
-        CommitOrder {
+        Sequencer {
             state: Padded(Mutex::new(state)),
             visible: AtomicU64::new(0),
             last: AtomicU64::new(0),
@@ -127,14 +127,14 @@ impl CommitOrder {
             visibility,
             history,
             follows: AtomicBool::new(false),
-            reign: AtomicU64::new(0),
+            leadership_epoch: AtomicU64::new(0),
             forgotten: AtomicU64::new(0),
             transactions_max,
         }
     }
 
-    pub(crate) fn enter(&self) -> Seq<'_> {
-        Seq { state: lock(&self.state), sequence: self }
+    pub(crate) fn enter(&self) -> SequencerGuard<'_> {
+        SequencerGuard { state: lock(&self.state), sequence: self }
     }
 
     /// Returns the newest revision that readers see (VISIBLE).
@@ -158,11 +158,11 @@ impl CommitOrder {
     }
 
     /// Returns the current limits on per-key history.
-    pub(crate) fn depth(&self) -> Depth {
+    pub(crate) fn depth(&self) -> HistoryLimits {
         match self.history {
-            0 => Depth::default(),
+            0 => HistoryLimits::default(),
             // Acquire: pairs with the exchange in `forget`.
-            older => Depth { older, forgotten: self.forgotten.load(Ordering::Acquire) },
+            older => HistoryLimits { older, forgotten: self.forgotten.load(Ordering::Acquire) },
         }
     }
 
@@ -187,11 +187,11 @@ impl CommitOrder {
         self.unqueued.fetch_add(bytes, Ordering::Relaxed); // only a statistic
     }
 
-    pub(crate) fn shows_at_once(&self) -> bool {
+    pub(crate) fn is_visibility_immediate(&self) -> bool {
         self.visibility == Visibility::Immediate
     }
 
-    /// Returns whether commits are queued. Outside the sequencer lock this is only a hint; `Seq::queues` is
+    /// Returns whether commits are queued. Outside the sequencer lock this is only a hint; `SequencerGuard::queues` is
     /// authoritative.
     #[inline]
     pub(crate) fn queues(&self) -> bool {
@@ -200,14 +200,14 @@ impl CommitOrder {
 
     /// Turns on queueing for all later commits. Returns the newest revision that may not have been queued.
     pub(crate) fn start_queueing(&self) -> Revision {
-        // Allocate for in-flight commits, which have already skipped `make_place`.
+        // Allocate for in-flight commits, which have already skipped `reserve_queue_slot`.
         self.add_block();
         let seq = self.enter();
-        self.queues.store(true, Ordering::Relaxed); // the sequencer lock publishes it; see `Seq::queues`
+        self.queues.store(true, Ordering::Relaxed); // the sequencer lock publishes it; see `SequencerGuard::queues`
         Revision(seq.state.last)
     }
 
-    /// Returns whether old versions must be kept for readers. This is only a hint; `Seq::keeps_versions` is
+    /// Returns whether old versions must be kept for readers. This is only a hint; `SequencerGuard::keeps_versions` is
     /// authoritative.
     pub(crate) fn keeps_versions(&self) -> bool {
         self.visibility == Visibility::WhenDurable
@@ -224,13 +224,13 @@ impl CommitOrder {
     /// Updates the store's time. Monotonic time only advances, but system time can move in either direction.
     pub(crate) fn tick(&self, now: impl FnOnce(Now) -> Now) {
         let mut seq = self.enter();
-        let (now, is_decided) = (now(self.now()), seq.is_decided());
+        let (now, is_decided) = (now(self.now()), seq.is_all_visible());
         self.clocks.tick(&mut seq.state.time, now, is_decided);
     }
 
     /// Lets the reader time advance without waiting for commits, while the journal is stalled or has failed.
-    pub(crate) fn free_readers(&self) {
-        self.clocks.free_readers(&mut self.enter().state.time);
+    pub(crate) fn detach_reader_time(&self) {
+        self.clocks.detach_reader_time(&mut self.enter().state.time);
     }
 
     /// Pins a read point for a transaction, at the visible revision or, with `at_last`, at the newest one. Fails if too
@@ -272,7 +272,7 @@ impl CommitOrder {
                 std::mem::swap(&mut room, &mut state.pins);
             }
             let new = Arc::get_mut(&mut pinned).expect("the pin is not shared yet");
-            new.reign = self.reign();
+            new.reign = self.leadership_epoch();
             (new.revision, new.now) = match self.follows() {
                 false => (Revision(revision(state)), if at_last { self.now() } else { self.clocks.readers() }),
                 // A follower never reads above the visible revision, because those commits may be discarded.
@@ -291,7 +291,7 @@ impl CommitOrder {
     pub(crate) fn unpin(&self, pinned: &Arc<Pinned>) {
         let mut seq = self.enter();
         if let Some(at) = seq.state.pins.iter().position(|other| Arc::ptr_eq(other, pinned)) {
-            seq.take_out(at);
+            seq.remove_pin(at);
         }
     }
 
@@ -300,12 +300,12 @@ impl CommitOrder {
         let mut seq = self.enter();
         let Some(oldest) = seq.state.pins.first() else { return false };
         oldest.revoke();
-        seq.take_out(0);
+        seq.remove_pin(0);
         true
     }
 
     /// Grows the queue before a commit if needed, so that the commit does not allocate under the sequencer lock.
-    pub(crate) fn make_place(&self) {
+    pub(crate) fn reserve_queue_slot(&self) {
         // Relaxed: the flag is a hint that is set well before the queue is full.
         if self.queues() && self.is_queue_short.load(Ordering::Relaxed) {
             self.add_block();
@@ -313,12 +313,12 @@ impl CommitOrder {
     }
 
     fn add_block(&self) {
-        let mut block = Some(Box::new(Queue::with_room()));
+        let mut block = Some(Box::new(Queue::with_block()));
         let mut seq = self.enter();
-        if seq.state.queue.is_short() {
-            seq.state.queue.go_on_in(block.take().expect("the block is unused"));
+        if seq.state.queue.is_nearly_full() {
+            seq.state.queue.push_block(block.take().expect("the block is unused"));
         }
-        self.is_queue_short.store(false, Ordering::Relaxed); // a hint, see `make_place`
+        self.is_queue_short.store(false, Ordering::Relaxed); // a hint, see `reserve_queue_slot`
         drop(seq);
         // If another thread added a block first, the unused block is freed here, outside the lock.
     }
@@ -326,15 +326,15 @@ impl CommitOrder {
     /// Seals the next group of commits to sync, and returns its last revision and its batches. `spare` is an empty
     /// queue that is swapped with the live one; frequent callers should reuse it.
     pub(crate) fn seal(&self, spare: &mut Queue) -> (Revision, Vec<Batch>) {
-        if spare.is_short() {
-            *spare = Queue::with_room();
+        if spare.is_nearly_full() {
+            *spare = Queue::with_block();
         }
         let mut seq = self.enter();
         seq.state.sealed = seq.state.last;
         self.clocks.seal(&mut seq.state.time);
         let sealed = Revision(seq.state.sealed);
         std::mem::swap(&mut seq.state.queue, spare);
-        self.is_queue_short.store(false, Ordering::Relaxed); // a hint, see `make_place`
+        self.is_queue_short.store(false, Ordering::Relaxed); // a hint, see `reserve_queue_slot`
         drop(seq);
         (sealed, spare.take_all())
     }
@@ -343,7 +343,7 @@ impl CommitOrder {
     pub(crate) fn make_all_visible(&self) {
         let mut seq = self.enter();
         self.visible.store(seq.state.last, Ordering::Release); // pairs with the load in `visible`
-        self.clocks.show(&mut seq.state.time, true);
+        self.clocks.advance_reader_time(&mut seq.state.time, true);
     }
 
     /// Returns the last revision of the most recently sealed group (SEALED).
@@ -380,19 +380,19 @@ impl CommitOrder {
         }
         if revision > self.visible() {
             self.visible.store(revision.0, Ordering::Release); // Release: pairs with the load in `visible`
-            let is_decided = seq.is_decided();
-            self.clocks.show(&mut seq.state.time, is_decided);
+            let is_decided = seq.is_all_visible();
+            self.clocks.advance_reader_time(&mut seq.state.time, is_decided);
         }
     }
 }
 
-impl Seq<'_> {
+impl SequencerGuard<'_> {
     pub(crate) fn now(&self) -> Now {
         self.sequence.now()
     }
 
     /// Returns whether all commits are visible.
-    fn is_decided(&self) -> bool {
+    fn is_all_visible(&self) -> bool {
         self.sequence.visible().0 == self.state.last
     }
 
@@ -440,8 +440,8 @@ impl Seq<'_> {
             let queued = self.sequence.queued.load(Ordering::Relaxed) + batch.memory_bytes();
             self.sequence.queued.store(queued, Ordering::Relaxed); // only a statistic
             self.state.queue.push(batch);
-            if self.state.queue.is_short() {
-                self.sequence.is_queue_short.store(true, Ordering::Relaxed); // a hint, see `make_place`
+            if self.state.queue.is_nearly_full() {
+                self.sequence.is_queue_short.store(true, Ordering::Relaxed); // a hint, see `reserve_queue_slot`
             }
         }
     }
@@ -473,7 +473,7 @@ impl Seq<'_> {
     }
 
     /// Removes a pin from the list. Its owner still holds a reference, so nothing is freed under the lock.
-    fn take_out(&mut self, at: usize) {
+    fn remove_pin(&mut self, at: usize) {
         let pinned = self.state.pins.remove(at);
         self.state.transactions -= usize::from(pinned.is_transaction);
         self.note_oldest();

@@ -11,30 +11,30 @@ use crate::store::Engine;
 
 /// A future that resolves when a [`Position`] is visible. It fails with [`Error::OutcomeUnknown`] if the commit was
 /// discarded, or if the journal is stalled or has failed.
-pub struct Reached {
+pub struct VisibilityFuture {
     engine: Engine,
     position: Position,
     /// The key under which the future's waker is registered.
     ticket: Option<u64>,
 }
 
-impl Reached {
-    pub(crate) fn new(engine: Engine, position: Position) -> Reached {
-        Reached { engine, position, ticket: None }
+impl VisibilityFuture {
+    pub(crate) fn new(engine: Engine, position: Position) -> VisibilityFuture {
+        VisibilityFuture { engine, position, ticket: None }
     }
 }
 
-impl Future for Reached {
+impl Future for VisibilityFuture {
     type Output = Result<(), Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Reached { engine, position, ticket } = &mut *self;
+        let VisibilityFuture { engine, position, ticket } = &mut *self;
         let store = engine.parts();
-        store.waiting.poll(&store.sequence, *position, ticket, context)
+        store.waiting.poll(&store.sequencer, *position, ticket, context)
     }
 }
 
-impl Drop for Reached {
+impl Drop for VisibilityFuture {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
             self.engine.parts().waiting.leave(self.position, ticket);

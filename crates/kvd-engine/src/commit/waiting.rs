@@ -13,27 +13,27 @@ use std::time::Duration;
 use kvd_types::{Error, Revision};
 
 use crate::commit::position::Position;
-use crate::commit::sequencer::CommitOrder;
-use crate::planted::{self, Bug};
+use crate::commit::sequencer::Sequencer;
+use crate::failpoints::{self, Fault};
 use crate::sync::{AtomicU64, Condvar, Mutex, Ordering, lock};
 
 /// The value of `wakes_at` while the flusher is awake.
 const AWAKE: u64 = u64::MAX;
 
 pub(crate) struct Waiting {
-    answers: Mutex<Answers>,
+    responses: Mutex<ResponseWaiters>,
     /// The condition variable for blocked threads, used with `answers`.
     reached: Condvar,
     /// The revision whose commit wakes the flusher. The flusher stores it before checking the queue, and commits load
     /// it after queueing.
     wakes_at: AtomicU64,
-    /// Whether the flusher has a pending wake-up. Used with `rung`.
-    bell: Mutex<bool>,
-    rung: Condvar,
+    /// Whether the flusher has a pending wake-up. Used with `flusher_condvar`.
+    flusher_notified: Mutex<bool>,
+    flusher_condvar: Condvar,
 }
 
 #[derive(Default)]
-struct Answers {
+struct ResponseWaiters {
     /// Wakers by revision and ticket. The ticket distinguishes waiters for the same revision.
     waiting: BTreeMap<(Revision, u64), Waker>,
     next: u64,
@@ -49,15 +49,15 @@ pub(crate) enum Halt {
     #[default]
     None,
     /// Stalled until disk space is available.
-    ForNow,
+    Temporary,
     /// Stopped permanently.
-    ForGood,
+    Permanent,
 }
 
-impl Answers {
+impl ResponseWaiters {
     /// Returns the result for a response at `position`, or `None` if it must keep waiting.
-    fn outcome(&self, sequence: &CommitOrder, position: Position) -> Option<Result<(), Error>> {
-        match sequence.shows(position) {
+    fn outcome(&self, sequence: &Sequencer, position: Position) -> Option<Result<(), Error>> {
+        match sequence.is_visible(position) {
             Some(true) => Some(Ok(())),
             Some(false) if self.halt == Halt::None => None,
             _ => Some(Err(Error::OutcomeUnknown)),
@@ -68,11 +68,11 @@ impl Answers {
 impl Default for Waiting {
     fn default() -> Waiting {
         Waiting {
-            answers: Mutex::default(),
+            responses: Mutex::default(),
             reached: Condvar::default(),
             wakes_at: AtomicU64::new(AWAKE),
-            bell: Mutex::default(),
-            rung: Condvar::default(),
+            flusher_notified: Mutex::default(),
+            flusher_condvar: Condvar::default(),
         }
     }
 }
@@ -80,11 +80,11 @@ impl Default for Waiting {
 impl Waiting {
     /// Blocks until `position` is visible. Returns [`Error::OutcomeUnknown`] if the commit was discarded or visibility
     /// has stalled.
-    pub(crate) fn wait(&self, sequence: &CommitOrder, position: Position) -> Result<(), Error> {
-        if sequence.shows(position) == Some(true) {
+    pub(crate) fn wait(&self, sequence: &Sequencer, position: Position) -> Result<(), Error> {
+        if sequence.is_visible(position) == Some(true) {
             return Ok(());
         }
-        let mut answers = lock(&self.answers);
+        let mut answers = lock(&self.responses);
         loop {
             if let Some(outcome) = answers.outcome(sequence, position) {
                 return outcome;
@@ -96,9 +96,9 @@ impl Waiting {
     }
 
     /// Wakes the waiters whose revision is now visible, or all waiters if visibility has stalled.
-    pub(crate) fn wake(&self, sequence: &CommitOrder, halt: Halt) {
-        let mut answers = lock(&self.answers);
-        if answers.halt != Halt::ForGood {
+    pub(crate) fn wake(&self, sequence: &Sequencer, halt: Halt) {
+        let mut answers = lock(&self.responses);
+        if answers.halt != Halt::Permanent {
             answers.halt = halt;
         }
         let rest = match sequence.visible().0.checked_add(1).filter(|_| answers.halt == Halt::None) {
@@ -115,7 +115,7 @@ impl Waiting {
 
     /// Wakes all waiters after commits were discarded.
     pub(crate) fn wake_all(&self) {
-        let mut answers = lock(&self.answers);
+        let mut answers = lock(&self.responses);
         let (waiting, threads) = (std::mem::take(&mut answers.waiting), answers.threads);
         drop(answers);
         if threads > 0 {
@@ -125,56 +125,56 @@ impl Waiting {
     }
 
     /// Wakes the flusher if enough commits are queued. This costs a single load while the flusher is awake.
-    pub(crate) fn ring(&self, sequence: &CommitOrder) {
+    pub(crate) fn notify_flusher(&self, sequence: &Sequencer) {
         // Acquire: pairs with the store in `wait_for_commits`. Both threads pass the sequencer lock, so at least one
         // sees the other's write.
         let wakes_at = self.wakes_at.load(Ordering::Acquire);
         // AcqRel: the swap lets only one of the concurrent commits wake the flusher.
         if wakes_at != AWAKE && sequence.last().0 >= wakes_at && self.wakes_at.swap(AWAKE, Ordering::AcqRel) != AWAKE {
-            self.ring_anyway();
+            self.wake_flusher();
         }
     }
 
     /// Wakes the flusher, or makes its next sleep return immediately.
-    pub(crate) fn ring_anyway(&self) {
-        *lock(&self.bell) = true;
-        self.rung.notify_one();
+    pub(crate) fn wake_flusher(&self) {
+        *lock(&self.flusher_notified) = true;
+        self.flusher_condvar.notify_one();
     }
 
     /// Blocks the flusher until `count` commits are queued, it is woken explicitly, or `timeout` passes. Returns false
     /// on a timeout.
-    pub(crate) fn wait_for_commits(&self, sequence: &CommitOrder, count: u64, timeout: Duration) -> bool {
+    pub(crate) fn wait_for_commits(&self, sequence: &Sequencer, count: u64, timeout: Duration) -> bool {
         let sealed = sequence.sealed();
-        self.wakes_at.store(sealed.0 + count, Ordering::Release); // pairs with the load in `ring`
+        self.wakes_at.store(sealed.0 + count, Ordering::Release); // pairs with the load in `notify_flusher`
         let mut is_woken = sequence.queued_after(sealed) >= count;
-        let mut bell = lock(&self.bell);
+        let mut bell = lock(&self.flusher_notified);
         while !is_woken && !*bell {
             let (guard, waited) =
-                self.rung.wait_timeout(bell, timeout).unwrap_or_else(std::sync::PoisonError::into_inner);
+                self.flusher_condvar.wait_timeout(bell, timeout).unwrap_or_else(std::sync::PoisonError::into_inner);
             bell = guard;
             if waited.timed_out() {
                 break;
             }
         }
         is_woken |= std::mem::take(&mut *bell);
-        self.wakes_at.store(AWAKE, Ordering::Release); // pairs with the load in `ring`
+        self.wakes_at.store(AWAKE, Ordering::Release); // pairs with the load in `notify_flusher`
         is_woken
     }
 
     /// Polls whether `position` is visible. If it is not, registers the task's waker under `ticket`.
     pub(crate) fn poll(
         &self,
-        sequence: &CommitOrder,
+        sequence: &Sequencer,
         position: Position,
         ticket: &mut Option<u64>,
         context: &Context<'_>,
     ) -> Poll<Result<(), Error>> {
-        if sequence.shows(position) == Some(true) {
+        if sequence.is_visible(position) == Some(true) {
             return Poll::Ready(Ok(()));
         }
-        let mut answers = lock(&self.answers);
+        let mut answers = lock(&self.responses);
         // The injected bug skips this second check under the lock.
-        if !planted::is(Bug::CheckedThenRegistered)
+        if !failpoints::is(Fault::CheckedThenRegistered)
             && let Some(outcome) = answers.outcome(sequence, position)
         {
             return Poll::Ready(outcome);
@@ -187,6 +187,6 @@ impl Waiting {
 
     /// Removes the waker of a cancelled wait.
     pub(crate) fn leave(&self, position: Position, ticket: u64) {
-        lock(&self.answers).waiting.remove(&(position.revision(), ticket));
+        lock(&self.responses).waiting.remove(&(position.revision(), ticket));
     }
 }

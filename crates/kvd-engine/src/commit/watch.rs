@@ -4,13 +4,13 @@ use std::task::{Context, Poll};
 
 use kvd_types::Revision;
 
-use crate::commit::change_feed::{Change, NotKept, Place};
+use crate::commit::change_feed::{Change, FeedCursor, NotRetained};
 use crate::store::Engine;
 
 /// A cursor over the store's commits. A commit becomes available once [`Engine::flush`] has processed it.
 pub struct Watch {
     engine: Engine,
-    place: Place,
+    place: FeedCursor,
 }
 
 impl Watch {
@@ -25,18 +25,18 @@ impl Watch {
     }
 
     /// Advances the watch past `revision`.
-    pub fn saw(&mut self, revision: Revision) {
+    pub fn advance_past(&mut self, revision: Revision) {
         self.place.next = self.place.next.max(Revision(revision.0 + 1));
     }
 
-    /// Polls for up to `most` commits, in order. The same commits are returned until [`saw`](Watch::saw) advances the
+    /// Polls for up to `most` commits, in order. The same commits are returned until [`advance_past`](Watch::advance_past) advances the
     /// watch.
     ///
-    /// Returns an empty list once all commits are read and [`Engine::end_watches`] was called, and [`NotKept`] if the
+    /// Returns an empty list once all commits are read and [`Engine::end_watches`] was called, and [`NotRetained`] if the
     /// watch has fallen too far behind.
-    pub fn poll_commits(&mut self, context: &mut Context<'_>, most: usize) -> Poll<Result<Vec<Change>, NotKept>> {
+    pub fn poll_commits(&mut self, context: &mut Context<'_>, most: usize) -> Poll<Result<Vec<Change>, NotRetained>> {
         let store = self.engine.parts();
-        store.changes.poll(&store.sequence, &mut self.place, context, most)
+        store.changes.poll(&store.sequencer, &mut self.place, context, most)
     }
 }
 
@@ -47,15 +47,15 @@ impl Drop for Watch {
 }
 
 impl Engine {
-    /// Starts a watch at revision `from`, or at the next commit. Returns [`NotKept`] if `from` is no longer retained or
+    /// Starts a watch at revision `from`, or at the next commit. Returns [`NotRetained`] if `from` is no longer retained or
     /// is in the future.
     ///
     /// If `from` directly follows the last recovered commit, the watch continues after the revisions that recovery
     /// skipped. A store without a journal starts to retain commits at its first watch, and the caller must call
     /// [`flush`](Engine::flush) from then on.
-    pub fn watch(&self, from: Option<Revision>) -> Result<Watch, NotKept> {
+    pub fn watch(&self, from: Option<Revision>) -> Result<Watch, NotRetained> {
         let store = self.parts();
-        let place = store.changes.join(&store.sequence, from)?;
+        let place = store.changes.join(&store.sequencer, from)?;
         Ok(Watch { engine: self.clone(), place })
     }
 

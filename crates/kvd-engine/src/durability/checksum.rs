@@ -28,7 +28,7 @@ pub(crate) fn of(store: &Store, worker: &mut Worker, pinned: &Pinned, proceeds: 
                 return None;
             }
             let (guard, mut found) = (worker.reader.pin(), Vec::new());
-            from = index.walk(hash, is_keyed, horizon, &mut found, &guard).ok()?;
+            from = index.scan(hash, is_keyed, horizon, &mut found, &guard).ok()?;
             sum = found.iter().fold(sum, |sum, (_, version)| sum.wrapping_add(hash_of(database, version, pinned.now)));
             buckets += 1;
         }

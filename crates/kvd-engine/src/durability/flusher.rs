@@ -20,32 +20,33 @@
 
 use std::time::Duration;
 
-use kvd_journal::{BatchSize, Error as JournalError, Policy, Purged, Purpose, Refused, Reservation, Writer};
+use kvd_journal::{BatchSize, Error as JournalError, Policy, Purged, Purpose, Reservation, ReserveError, Writer};
 use kvd_types::{Error, Limit, LimitExceeded, Revision};
 
 use crate::commit::position::Position;
 use crate::commit::queue::Batch;
-use crate::commit::visibility::Reached;
+use crate::commit::visibility::VisibilityFuture;
 use crate::commit::waiting::Halt;
-use crate::durability::journal::{End, Journal};
+use crate::durability::journal::{Journal, WriterState};
 use crate::durability::pause::Pause;
-use crate::planted::{self, Bug};
+use crate::failpoints::{self, Fault};
 use crate::store::{Engine, Store, Worker};
 use crate::sync::{MutexGuard, Ordering, lock};
 
 /// Exclusive access to the journal writer. A panic while it is held fails the journal, because waiters would otherwise
 /// block forever on commits that are never written.
-struct Alone<'a> {
+struct WriterGuard<'a> {
     journal: &'a Journal,
     store: &'a Store,
-    end: MutexGuard<'a, Option<End>>,
+    end: MutexGuard<'a, Option<WriterState>>,
 }
 
-impl Drop for Alone<'_> {
+impl Drop for WriterGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             *self.end = None;
-            self.journal.fail(self.store, "the journal writer panicked because of a bug in kvd; see the log".to_owned());
+            self.journal
+                .fail(self.store, "the journal writer panicked because of a bug in kvd; see the log".to_owned());
         }
     }
 }
@@ -78,90 +79,97 @@ pub struct Durability {
 
 impl Journal {
     /// Runs one flush on the calling thread. `must_sync` forces an fsync regardless of the policy.
-    fn round(&self, store: &Store, now_ms: u64, must_sync: bool) -> Result<Flushed, JournalError> {
+    fn flush(&self, store: &Store, now_ms: u64, must_sync: bool) -> Result<Flushed, JournalError> {
         if let Some(log) = self.log() {
-            log.make_room();
+            log.wait_for_space();
             return Ok(Flushed::default());
         }
-        self.write(store, |end| self.round_of(store, end, now_ms, must_sync))
+        self.write(store, |writer_state| self.flush_locked(store, writer_state, now_ms, must_sync))
     }
 
     /// Runs `work` with exclusive access to the writer. An error fails the journal.
     fn write<T>(
         &self,
         store: &Store,
-        work: impl FnOnce(&mut End) -> Result<T, JournalError>,
+        work: impl FnOnce(&mut WriterState) -> Result<T, JournalError>,
     ) -> Result<T, JournalError> {
-        let mut alone = Alone { journal: self, store, end: lock(&self.end) };
-        let Some(end) = &mut *alone.end else { return Err(JournalError::Closed) };
-        self.note_failure(store, work(end))
+        let mut alone = WriterGuard { journal: self, store, end: lock(&self.writer_state) };
+        let Some(writer_state) = &mut *alone.end else { return Err(JournalError::Closed) };
+        self.note_failure(store, work(writer_state))
     }
 
-    fn round_of(&self, store: &Store, end: &mut End, now_ms: u64, must_sync: bool) -> Result<Flushed, JournalError> {
-        let (_, batches) = store.sequence.seal(&mut end.spare);
+    fn flush_locked(
+        &self,
+        store: &Store,
+        writer_state: &mut WriterState,
+        now_ms: u64,
+        must_sync: bool,
+    ) -> Result<Flushed, JournalError> {
+        let (_, batches) = store.sequencer.seal(&mut writer_state.spare);
         let commits = batches.len();
-        if commits > 0 || end.writer.has_unwritten() {
+        if commits > 0 || writer_state.writer.has_unwritten() {
             let bytes: u64 = batches.iter().map(|batch| batch.encoded.size().bytes() as u64).sum();
             self.bytes.fetch_add(bytes, Ordering::Relaxed); // no partner: statistics only
-            end.is_marked = false;
-            end.unwritten_bytes += batches.iter().map(Batch::memory_bytes).sum::<u64>();
-            let result = end.writer.append(batches.into_iter().map(into_journal).collect(), store.wall_ms(now_ms));
-            if !end.writer.has_unwritten() {
-                store.sequence.note_unqueued(std::mem::take(&mut end.unwritten_bytes));
+            writer_state.is_marked = false;
+            writer_state.unwritten_bytes += batches.iter().map(Batch::memory_bytes).sum::<u64>();
+            let result =
+                writer_state.writer.append(batches.into_iter().map(into_journal).collect(), store.wall_ms(now_ms));
+            if !writer_state.writer.has_unwritten() {
+                store.sequencer.note_unqueued(std::mem::take(&mut writer_state.unwritten_bytes));
             }
-            end.unshown.extend(result?);
+            writer_state.unpublished.extend(result?);
         }
-        if planted::is_at_disk(Bug::WatchedBeforeSync) {
-            store.changes.add(std::mem::take(&mut end.unshown));
+        if failpoints::is_at_disk(Fault::WatchedBeforeSync) {
+            store.changes.add(std::mem::take(&mut writer_state.unpublished));
         }
         if must_sync {
-            end.writer.sync()?;
+            writer_state.writer.sync()?;
         } else {
-            end.writer.sync_if_due(now_ms)?;
+            writer_state.writer.sync_if_due(now_ms)?;
         }
-        self.publish(store, end);
-        let pause = match end.writer.make_room(|| store.snapshot_bytes()) {
+        self.publish(store, writer_state);
+        let pause = match writer_state.writer.ensure_space(|| store.snapshot_bytes()) {
             Ok(has_begun) => {
                 // Starting a new segment fsyncs the old one, which may have made more commits durable.
                 if has_begun {
-                    self.publish(store, end);
+                    self.publish(store, writer_state);
                 }
                 None
             }
             Err(error) => Some(Pause::of(&error).ok_or(error)?),
         };
         *lock(&self.pause) = pause;
-        Ok(Flushed { commits, due_ms: end.writer.sync_due_ms() })
+        Ok(Flushed { commits, due_ms: writer_state.writer.sync_due_ms() })
     }
 
     /// Makes durable commits visible to readers, wakes their waiters, and publishes them to watches.
-    fn publish(&self, store: &Store, end: &mut End) {
+    fn publish(&self, store: &Store, writer_state: &mut WriterState) {
         // Hold commits back until the next snapshot if a journal file was removed (recovery would not find them) or the
         // system clock was changed (keys would expire at the wrong time).
-        let is_held = end.writer.lost() > self.newest_snapshot() || store.sequence.clocks.hold_syncs();
+        let is_held = writer_state.writer.lost() > self.newest_snapshot() || store.sequencer.clocks.blocks_syncs();
         if !is_held {
-            self.make_visible(store, &end.writer);
+            self.make_visible(store, &writer_state.writer);
         }
         // A group that did not fit on the disk completely is not visible yet.
-        let is_seen = !is_held && store.sequence.visible() >= end.writer.durable();
-        if is_seen || store.sequence.shows_at_once() {
-            store.changes.add(std::mem::take(&mut end.unshown));
+        let is_seen = !is_held && store.sequencer.visible() >= writer_state.writer.durable();
+        if is_seen || store.sequencer.is_visibility_immediate() {
+            store.changes.add(std::mem::take(&mut writer_state.unpublished));
         }
     }
 
     fn make_visible(&self, store: &Store, writer: &Writer) {
         let durable = writer.durable();
         self.durable.store(durable.0, Ordering::Relaxed); // no partner: statistics only; readers use the visible revision
-        if planted::is_at_disk(Bug::VisibleIsLast) {
-            store.sequence.make_all_visible();
+        if failpoints::is_at_disk(Fault::VisibleIsLast) {
+            store.sequencer.make_all_visible();
         } else {
-            store.sequence.make_visible(durable);
+            store.sequencer.make_visible(durable);
         }
-        let halt = if writer.has_unwritten() { Halt::ForNow } else { Halt::None };
-        if halt == Halt::ForNow {
-            store.sequence.free_readers();
+        let halt = if writer.has_unwritten() { Halt::Temporary } else { Halt::None };
+        if halt == Halt::Temporary {
+            store.sequencer.detach_reader_time();
         }
-        store.waiting.wake(&store.sequence, halt);
+        store.waiting.wake(&store.sequencer, halt);
     }
 
     /// Fails the journal permanently if `result` is an error. The sequencer then rejects all commits, and all waiters
@@ -176,10 +184,10 @@ impl Journal {
     fn fail(&self, store: &Store, why: String) {
         if self.failure.set(why).is_ok() {
             store.fail();
-            if planted::is_at_disk(Bug::FailureShowsAll) {
-                store.sequence.make_all_visible();
+            if failpoints::is_at_disk(Fault::FailureShowsAll) {
+                store.sequencer.make_all_visible();
             }
-            store.waiting.wake(&store.sequence, Halt::ForGood);
+            store.waiting.wake(&store.sequencer, Halt::Permanent);
         }
     }
 
@@ -188,8 +196,8 @@ impl Journal {
         if self.is_member() {
             return Ok(()); // in a cluster, the quorum determines visibility
         }
-        self.write(store, |end| {
-            self.publish(store, end);
+        self.write(store, |writer_state| {
+            self.publish(store, writer_state);
             Ok(())
         })
     }
@@ -197,11 +205,11 @@ impl Journal {
     /// Switches to a new segment after the current one was found damaged, so that the next snapshot does not depend on
     /// it. Any error that is not transient fails the journal.
     pub(crate) fn leave_segment(&self, store: &Store) -> Result<(), JournalError> {
-        self.write(store, |end| match end.writer.leave_segment() {
-            Err(error) if error.is_passing() => Ok(Err(error)),
+        self.write(store, |writer_state| match writer_state.writer.leave_segment() {
+            Err(error) if error.is_transient() => Ok(Err(error)),
             left => {
                 left?;
-                self.publish(store, end);
+                self.publish(store, writer_state);
                 Ok(Ok(()))
             }
         })?
@@ -210,14 +218,15 @@ impl Journal {
     /// Returns whether this process has started a segment. After a start on a full disk it has none until space is
     /// freed. Until then the starting revision is not on disk, so no snapshot may be taken at it.
     pub(crate) fn has_begun(&self) -> bool {
-        self.is_member() || lock(&self.end).as_ref().is_some_and(|end| end.writer.has_begun())
+        self.is_member()
+            || lock(&self.writer_state).as_ref().is_some_and(|writer_state| writer_state.writer.has_begun())
     }
 
     /// Flushes and fsyncs all commits so far, and returns the durable revision.
     pub(crate) fn sync(&self, store: &Store, now_ms: u64) -> Result<Revision, JournalError> {
-        self.write(store, |end| {
-            self.round_of(store, end, now_ms, true)?;
-            Ok(end.writer.durable())
+        self.write(store, |writer_state| {
+            self.flush_locked(store, writer_state, now_ms, true)?;
+            Ok(writer_state.writer.durable())
         })
     }
 }
@@ -246,26 +255,26 @@ pub(crate) fn reserve(
     })?;
     let mut has_tried = false;
     loop {
-        let refused = match journal.room.reserve(size, purpose, store.sequence.last()) {
+        let refused = match journal.room.reserve(size, purpose, store.sequencer.last()) {
             Ok(reservation) => return Ok(Some(reservation)),
             Err(refused) => refused,
         };
         let must_sync = match refused {
-            Refused::Wait { .. } => false,
-            Refused::Behind => true,
-            Refused::DiskFull { needed } => match *lock(&journal.pause) {
+            ReserveError::Wait { .. } => false,
+            ReserveError::Behind => true,
+            ReserveError::DiskFull { needed } => match *lock(&journal.pause) {
                 // Running out of file descriptors or memory is usually brief, so retry once.
                 Some(Pause::System(_)) if !std::mem::replace(&mut has_tried, true) => false,
                 Some(Pause::System(_)) => return Err(Error::Shortage),
                 _ => return Err(Error::DiskFull { needed }),
             },
-            Refused::Failed => {
+            ReserveError::Failed => {
                 store.check_open()?;
                 return Err(Error::JournalFailed);
             }
         };
         // The next reservation attempt reports any failure of this flush.
-        let _ = journal.round(store, store.sequence.now().elapsed_ms, must_sync);
+        let _ = journal.flush(store, store.sequencer.now().elapsed_ms, must_sync);
     }
 }
 
@@ -274,11 +283,11 @@ pub(crate) fn reserve(
 ///
 /// Fails if the store no longer accepts commits.
 pub(crate) fn catch_up(store: &Store) -> Result<bool, Error> {
-    let Some(journal) = store.durable.get() else { return Ok(store.sequence.shows_at_once()) };
-    let (must_sync, last) = (!store.sequence.shows_at_once(), store.sequence.last());
+    let Some(journal) = store.durable.get() else { return Ok(store.sequencer.is_visibility_immediate()) };
+    let (must_sync, last) = (!store.sequencer.is_visibility_immediate(), store.sequencer.last());
     // `check_writable` below reports any failure of this flush.
-    let _ = journal.round(store, store.sequence.now().elapsed_ms, must_sync);
-    store.check_writable().map(|()| store.sequence.visible() >= last)
+    let _ = journal.flush(store, store.sequencer.now().elapsed_ms, must_sync);
+    store.check_writable().map(|()| store.sequencer.visible() >= last)
 }
 
 impl Engine {
@@ -290,10 +299,10 @@ impl Engine {
     pub fn flush(&self, now_ms: u64) -> Result<Flushed, JournalError> {
         let store = self.parts();
         match store.durable.get() {
-            Some(journal) => journal.round(store, now_ms, false),
+            Some(journal) => journal.flush(store, now_ms, false),
             None => {
-                let commits = store.changes.relay(&store.sequence);
-                store.waiting.wake(&store.sequence, Halt::None);
+                let commits = store.changes.relay(&store.sequencer);
+                store.waiting.wake(&store.sequencer, Halt::None);
                 Ok(Flushed { commits, due_ms: None })
             }
         }
@@ -305,12 +314,12 @@ impl Engine {
     /// Every error is permanent. Panics if the store has no journal.
     pub fn mark(&self, now_ms: u64) -> Result<(), JournalError> {
         let (store, journal) = (self.parts(), self.journal());
-        journal.write(store, |end| {
-            if end.is_marked || journal.policy == Policy::Off {
+        journal.write(store, |writer_state| {
+            if writer_state.is_marked || journal.policy == Policy::Off {
                 return Ok(());
             }
-            end.is_marked = end.writer.mark(store.wall_ms(now_ms))?;
-            journal.publish(store, end);
+            writer_state.is_marked = writer_state.writer.mark(store.wall_ms(now_ms))?;
+            journal.publish(store, writer_state);
             Ok(())
         })
     }
@@ -322,12 +331,12 @@ impl Engine {
 
     /// Blocks for up to `timeout` until `count` commits are queued. For callers that expect more commits shortly.
     pub fn sleep_until_many_commits(&self, count: usize, timeout: Duration) -> bool {
-        self.parts().waiting.wait_for_commits(&self.parts().sequence, count as u64, timeout)
+        self.parts().waiting.wait_for_commits(&self.parts().sequencer, count as u64, timeout)
     }
 
     /// Wakes the thread that waits for commits, or makes its next wait return immediately.
     pub fn wake_flusher(&self) {
-        self.parts().waiting.ring_anyway();
+        self.parts().waiting.wake_flusher();
     }
 
     /// Blocks until `position`, from [`Worker::position`](crate::Worker::position), is visible and the response may be
@@ -335,18 +344,18 @@ impl Engine {
     ///
     /// Returns [`Error::OutcomeUnknown`] if the journal failed or the commit was discarded.
     pub fn wait(&self, position: Position) -> Result<(), Error> {
-        self.parts().waiting.wait(&self.parts().sequence, position)
+        self.parts().waiting.wait(&self.parts().sequencer, position)
     }
 
     /// Returns whether `position` is visible, so that a response that depends on it may be sent.
     #[inline]
-    pub fn shows(&self, position: Position) -> bool {
-        self.parts().sequence.shows(position) == Some(true)
+    pub fn is_visible(&self, position: Position) -> bool {
+        self.parts().sequencer.is_visible(position) == Some(true)
     }
 
     /// Returns a future that completes when `position` is visible.
-    pub fn reached(&self, position: Position) -> Reached {
-        Reached::new(self.clone(), position)
+    pub fn reached(&self, position: Position) -> VisibilityFuture {
+        VisibilityFuture::new(self.clone(), position)
     }
 
     /// Fsyncs and closes the journal, so that the next start has nothing to truncate. Call it after
@@ -355,9 +364,9 @@ impl Engine {
     /// Fails if the journal has failed, now or earlier. Panics if the store has no journal.
     pub fn finish(&self, now_ms: u64) -> Result<(), JournalError> {
         let (store, journal) = (self.parts(), self.journal());
-        journal.round(store, now_ms, true)?;
-        let Some(end) = lock(&journal.end).take() else { return Err(JournalError::Closed) };
-        journal.note_failure(store, end.writer.close(store.wall_ms(now_ms)))
+        journal.flush(store, now_ms, true)?;
+        let Some(writer_state) = lock(&journal.writer_state).take() else { return Err(JournalError::Closed) };
+        journal.note_failure(store, writer_state.writer.close(store.wall_ms(now_ms)))
     }
 
     /// Purges the files that the two newest snapshots do not need, without taking a new snapshot. Panics if the store
@@ -374,7 +383,7 @@ impl Engine {
         let (store, journal) = (self.parts(), self.journal());
         // Check the active segment first: if the journal has to switch segments, the gap shows up below. `write`
         // records any failure.
-        let _ = journal.write(store, |end| end.writer.check_name());
+        let _ = journal.write(store, |writer_state| writer_state.writer.check_name());
         match journal.snapshots.check_files() {
             Err(JournalError::Missing { file, what } | JournalError::Damaged { file, what, .. }) => Some((file, what)),
             // The writer will detect any other error itself.

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use kvd_journal::{Encoded, Policy, Room, Snapshots, Writer};
+use kvd_journal::{Encoded, JournalSpace, Policy, Snapshots, Writer};
 use kvd_types::Revision;
 
 use crate::commit::queue::Queue;
@@ -13,10 +13,10 @@ use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, lock};
 pub(crate) struct Journal {
     /// The writer, locked during a flush and before the sequencer in lock order. `None` after closing and on a cluster
     /// member.
-    pub(crate) end: Mutex<Option<End>>,
+    pub(crate) writer_state: Mutex<Option<WriterState>>,
     /// The Raft log that replaces the writer on a cluster member. Set once, before the first commit.
     log: Option<OnceLock<Arc<dyn ReplicatedLog>>>,
-    pub(crate) room: Arc<Room>,
+    pub(crate) room: Arc<JournalSpace>,
     pub(crate) snapshots: Snapshots,
     /// Whether a snapshot is being taken.
     pub(crate) has_snapshot_begun: AtomicBool,
@@ -35,7 +35,7 @@ pub(crate) struct Journal {
     pub(crate) failure: OnceLock<String>,
 }
 
-pub(crate) struct End {
+pub(crate) struct WriterState {
     pub(crate) writer: Writer,
     /// Whether a durability mark has been written since the last append.
     pub(crate) is_marked: bool,
@@ -44,28 +44,36 @@ pub(crate) struct End {
     /// The memory of commits that the writer has accepted but not written yet, in bytes.
     pub(crate) unwritten_bytes: u64,
     /// Commits that will be published to watches once they are visible.
-    pub(crate) unshown: Vec<(Revision, Encoded)>,
+    pub(crate) unpublished: Vec<(Revision, Encoded)>,
 }
 
 impl Journal {
     pub(crate) fn new(writer: Writer, policy: Policy, found_bytes: u64, snapshot: Option<Revision>) -> Journal {
-        let journal = Journal { log: None, ..Journal::beside(&writer, policy, found_bytes, snapshot) };
+        let journal = Journal { log: None, ..Journal::without_writer(&writer, policy, found_bytes, snapshot) };
         // Start unmarked: once a mark follows the segment's initial contents, a start on a full disk can reuse the
         // segment.
-        *lock(&journal.end) =
-            Some(End { writer, is_marked: false, spare: Queue::default(), unwritten_bytes: 0, unshown: Vec::new() });
+        *lock(&journal.writer_state) = Some(WriterState {
+            writer,
+            is_marked: false,
+            spare: Queue::default(),
+            unwritten_bytes: 0,
+            unpublished: Vec::new(),
+        });
         journal
     }
 
     /// Creates the journal state of a cluster member, whose log is written by the Raft layer.
-    pub(crate) fn of_member(log: &Writer, found_bytes: u64, snapshot: Revision) -> Journal {
-        Journal { log: Some(OnceLock::new()), ..Journal::beside(log, Policy::Always, found_bytes, Some(snapshot)) }
+    pub(crate) fn for_member(log: &Writer, found_bytes: u64, snapshot: Revision) -> Journal {
+        Journal {
+            log: Some(OnceLock::new()),
+            ..Journal::without_writer(log, Policy::Always, found_bytes, Some(snapshot))
+        }
     }
 
     /// Initializes every field except the writer and the Raft log.
-    fn beside(writer: &Writer, policy: Policy, found_bytes: u64, snapshot: Option<Revision>) -> Journal {
+    fn without_writer(writer: &Writer, policy: Policy, found_bytes: u64, snapshot: Option<Revision>) -> Journal {
         Journal {
-            end: Mutex::new(None),
+            writer_state: Mutex::new(None),
             log: None,
             room: writer.room(),
             snapshots: writer.snapshots(),

@@ -8,12 +8,12 @@ use std::sync::atomic::AtomicUsize;
 use kvd_journal::{COPIED_BYTES_MIN, Content, Entry, Error, Group, History, Snapshot, Stamp, Version};
 use kvd_types::{Database, Effect, Expiry, Key, Revision};
 
-use crate::command::walk::Walk;
+use crate::command::scan::Scan;
 use crate::commit::protocol;
-use crate::index::{Change, Depth, Draft, Hashed, Index, ReadPoints, Removal, SHARED_BYTES};
+use crate::failpoints::{self, Fault};
+use crate::index::{Change, Hashed, HistoryLimits, Index, OwnedRecord, ReadPoints, Removal, SHARED_BYTES};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::memory::usage;
-use crate::planted::{self, Bug};
 use crate::stats::Delta;
 use crate::store::{Engine, Store, Worker};
 use crate::sync::{AtomicU64, Mutex, Ordering, lock};
@@ -159,10 +159,10 @@ impl<'e, 'b> Window<'e, 'b> {
         self.apply();
         let (store, worker) = (self.store, &mut *self.worker);
         store.history.begin_at(revision);
-        let mut walk = Walk::new(store, worker, database);
+        let mut walk = Scan::new(store, worker, database);
         loop {
             let mut older = Vec::new();
-            let found = walk.histories(store, worker, Depth::default(), |key, past| {
+            let found = walk.histories(store, worker, HistoryLimits::default(), |key, past| {
                 if past.versions.first().is_some_and(|newest| newest.revision < revision) {
                     older.push(key.to_vec());
                 }
@@ -172,7 +172,7 @@ impl<'e, 'b> Window<'e, 'b> {
                 Ok(true) => {}
                 Ok(false) => return,
                 // Restarting the scan is safe, because erased keys are not found again.
-                Err(_) => walk = Walk::new(store, worker, database),
+                Err(_) => walk = Scan::new(store, worker, database),
             }
         }
     }
@@ -185,8 +185,8 @@ impl<'e, 'b> Window<'e, 'b> {
 
 /// Adds `delta` to the store's totals and checks the memory limit.
 fn end(store: &Store, worker: &mut Worker, delta: &Delta) -> Result<(), Error> {
-    store.sequence.enter().count(delta);
-    worker.trash.tidy();
+    store.sequencer.enter().count(delta);
+    worker.trash.submit_if_full();
     usage::check_loading(store, worker)
 }
 
@@ -212,13 +212,11 @@ fn apply(store: &Store, worker: &mut Worker, part: Part, effects: &[(Stamp, Effe
     });
     drop(guard);
     store.by_database(&keys, |at| counted[at], |index, keys| protocol::resize(index, worker, keys));
-    protocol::keep_house(store, worker);
+    protocol::after_commit(store, worker);
 }
 
 fn key_of<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
-    let (Effect::Put { key, .. } | Effect::Delete { key, .. }) = effect else {
-        unreachable!("a clear has no key")
-    };
+    let (Effect::Put { key, .. } | Effect::Delete { key, .. }) = effect else { unreachable!("a clear has no key") };
     key
 }
 
@@ -243,13 +241,13 @@ fn apply_one(
     let home = index.lock(index.newest(guard), key, guard);
     let (target, newest) = home.find(index, key, guard);
     let has = target.map_or(Revision(0), |target| target.head_revision(guard));
-    let is_newer = has < stamp.revision || planted::is_at_disk(Bug::ReplayedByPlace);
+    let is_newer = has < stamp.revision || failpoints::is_at_disk(Fault::ReplayedByPlace);
     if !is_newer || newest.is_none() && matches!(effect, Effect::Delete { .. }) {
         return false;
     }
     let time_ms = stamp.time_ms.filter(|_| store.history.is_loaded());
     let change = match effect {
-        Effect::Put { key, value, content_type, expires_at_ms } => Change::Put(Draft::new(
+        Effect::Put { key, value, content_type, expires_at_ms } => Change::Put(OwnedRecord::new(
             key.as_bytes(),
             value,
             content_type.as_ref(),
@@ -266,10 +264,10 @@ fn apply_one(
         home.vacant(index, key, guard)
     });
     if store.history.is_loaded() {
-        let Depth { older, forgotten } = store.depth();
+        let HistoryLimits { older, forgotten } = store.depth();
         target.install(change, None);
         target.set_revision(stamp.revision, guard);
-        target.settle(&ReadPoints::of_nobody(older, forgotten), guard, trash);
+        target.prune(&ReadPoints::without_readers(older, forgotten), guard, trash);
         if let Some(revision) = target.deleted_at(guard) {
             store.history.note_deleted(revision, index.database, target.hash());
         }
@@ -292,7 +290,7 @@ fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mu
         let change = match &version.content {
             Content::Put { value, content_type, expires_at_ms } => {
                 let content_type = content_type.as_ref();
-                Change::Put(Draft::new(
+                Change::Put(OwnedRecord::new(
                     key.as_bytes(),
                     value,
                     content_type,
@@ -300,7 +298,7 @@ fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mu
                     version.time_ms,
                 ))
             }
-            Content::Gone(reason) => Change::Delete(Removal { reason: *reason, time_ms: version.time_ms }),
+            Content::Deleted(reason) => Change::Delete(Removal { reason: *reason, time_ms: version.time_ms }),
         };
         (version.revision, change)
     };
@@ -325,7 +323,7 @@ fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mu
     drop(home);
     drop(guard);
     protocol::resize(index, worker, &[hashed][..usize::from(counted)]);
-    protocol::keep_house(store, worker);
+    protocol::after_commit(store, worker);
 }
 
 /// Removes a key and all its versions.
@@ -340,5 +338,5 @@ fn erase(store: &Store, worker: &mut Worker, index: &Index, key: &[u8], delta: &
     drop(home);
     drop(guard);
     protocol::resize(index, worker, &[hashed][..usize::from(counted)]);
-    protocol::keep_house(store, worker);
+    protocol::after_commit(store, worker);
 }

@@ -57,9 +57,9 @@ impl Engine {
         }
         store.history.resume(jumps);
         // Cluster time comes from the log. The local clock may be ahead, and the store's time can never go back.
-        store.sequence.resume(shared.revision, Now::at(0));
-        store.sequence.follow();
-        let journal = Journal::of_member(&writer, report.journal_bytes, applied);
+        store.sequencer.resume(shared.revision, Now::at(0));
+        store.sequencer.follow();
+        let journal = Journal::for_member(&writer, report.journal_bytes, applied);
         assert!(store.durable.set(journal).is_ok(), "a store is recovered once");
         Ok(Member { engine, applied, shared, writer, report })
     }
@@ -74,8 +74,8 @@ impl Engine {
     /// Switches to leader mode, in which the store makes its own commits until [`take_back`](Engine::take_back).
     ///
     /// Panics if some commits are still undecided.
-    pub fn lead(&self) {
-        self.parts().sequence.lead();
+    pub fn become_leader(&self) {
+        self.parts().sequencer.lead();
     }
 
     /// Sets whether this store's own commits may change databases 1 to 15, which is allowed by default. A rejected
@@ -91,24 +91,24 @@ impl Engine {
     }
 
     /// Returns whether the store is in follower mode, in which it only applies the leader's commits.
-    pub fn follows(&self) -> bool {
-        self.parts().sequence.follows()
+    pub fn is_follower(&self) -> bool {
+        self.parts().sequencer.follows()
     }
 
     /// Returns the revision of the newest commit, even if it is not visible yet.
     pub fn last(&self) -> Revision {
-        self.parts().sequence.last()
+        self.parts().sequencer.last()
     }
 
     /// Publishes commits that a quorum has accepted, first to readers and then to watches. `decided` must be the
     /// complete result of the latest [`seal`](Engine::seal).
-    pub fn show(&self, decided: Vec<Batch>) {
+    pub fn publish_committed(&self, decided: Vec<Batch>) {
         let store = self.parts();
         let Some(newest) = decided.last().map(|batch| batch.revision) else { return };
-        store.sequence.make_visible(newest);
-        store.sequence.note_unqueued(decided.iter().map(Batch::memory_bytes).sum());
+        store.sequencer.make_visible(newest);
+        store.sequencer.note_unqueued(decided.iter().map(Batch::memory_bytes).sum());
         store.changes.add(decided.into_iter().map(|batch| (batch.revision, batch.encoded)).collect());
-        store.waiting.wake(&store.sequence, Halt::None);
+        store.waiting.wake(&store.sequencer, Halt::None);
     }
 
     /// Returns the estimated size of a snapshot, in bytes.

@@ -12,8 +12,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
 use kvd_journal::{
-    Disk, ENTRY_BYTES, Error, Group, Jump, Load, Options, Policy, Recovery, Replayed, Report, Share, SharedState,
-    Snapshot,
+    Disk, ENTRY_BYTES, Error, Group, Jump, Load, Options, Policy, Recovery, ReplayProgress, Replayed, Report,
+    SharedState, Snapshot,
 };
 use kvd_types::{Database, Epoch, Now, Revision};
 
@@ -35,7 +35,7 @@ pub struct Loading {
     /// The number of commits read from the journal so far.
     pub batches: u64,
     /// The portion of the journal read so far.
-    pub journal: Share,
+    pub journal: ReplayProgress,
 }
 
 impl Engine {
@@ -76,7 +76,7 @@ impl Engine {
             store.history.begin_at(report.last);
         }
         store.history.resume(jumps);
-        store.sequence.resume(writer.last(), Now::at(now_ms));
+        store.sequencer.resume(writer.last(), Now::at(now_ms));
         let journal = Journal::new(writer, options.policy, report.journal_bytes, report.snapshot);
         let is_full = journal.room.is_full();
         assert!(store.durable.set(journal).is_ok(), "a store is recovered once");
@@ -94,10 +94,10 @@ impl Engine {
         let Some(snapshot) = snapshot else { return Ok(Engine::open(config)) };
         let (epoch, mut loader) = (config.epoch, Loader::new(config, 1, &|_| {}, None));
         loader.begin(epoch, Some(snapshot))?;
-        snapshot.tail().try_for_each(|group| loader.group(group?, Share::default()))?;
+        snapshot.tail().try_for_each(|group| loader.group(group?, ReplayProgress::default()))?;
         let engine = loader.replay.expect("loading has started").end()?;
         let revision = snapshot.shared().map_or(snapshot.revision(), |shared| shared.revision);
-        engine.parts().sequence.resume(revision, Now::at(0));
+        engine.parts().sequencer.resume(revision, Now::at(0));
         Ok(engine)
     }
 }
@@ -200,7 +200,7 @@ impl Load for Loader<'_> {
         Ok(())
     }
 
-    fn group(&mut self, group: Group, journal: Share) -> Result<(), Error> {
+    fn group(&mut self, group: Group, journal: ReplayProgress) -> Result<(), Error> {
         if self.member.is_some() && journal.bytes_total > 0 {
             return Ok(()); // a member does not replay log entries after its snapshot
         }

@@ -5,7 +5,7 @@
 //! | queued commits are taken by | a flush in `flusher` | [`Engine::seal`](crate::Engine::seal) |
 //! | a commit is final | when it is on disk | when a quorum has it on disk: [`Engine::show`](crate::Engine::show) |
 //! | a pending commit can be lost | in a power failure | on a leader change: [`Engine::take_back`](crate::Engine::take_back) |
-//! | a writer without space | runs a flush itself | waits in [`ReplicatedLog::make_room`] |
+//! | a writer without space | runs a flush itself | waits in [`ReplicatedLog::wait_for_space`] |
 
 use kvd_journal::SharedState;
 use kvd_types::Revision;
@@ -13,7 +13,7 @@ use kvd_types::Revision;
 /// The operations that a member's store needs from the Raft log.
 pub trait ReplicatedLog: Send + Sync {
     /// Blocks until a writer whose space reservation failed may retry.
-    fn make_room(&self);
+    fn wait_for_space(&self);
 
     /// Returns the index of the newest log entry that is fully applied to the store.
     fn applied(&self) -> Revision;
@@ -21,5 +21,5 @@ pub trait ReplicatedLog: Send + Sync {
     /// Blocks until all commits up to `commit` are accepted by a quorum and on this member's disk. Returns the newest
     /// log index and the cluster state at that index, or `None` if the commits were discarded or the member is
     /// stopping.
-    fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)>;
+    fn wait_committed(&self, commit: Revision) -> Option<(Revision, SharedState)>;
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvd_journal::Error;
 
-use crate::durability::snapshot::Snapshotted;
+use crate::durability::snapshot::SnapshotResult;
 use crate::store::{Engine, Worker};
 
 /// The delay before an automatic snapshot is retried after a failure.
@@ -14,7 +14,7 @@ const RETRY: Duration = Duration::from_secs(60);
 const RETRY_FULL: Duration = Duration::from_secs(1);
 
 /// The interval between checks that the files needed for recovery still exist.
-const LOOK: Duration = Duration::from_secs(1);
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of buckets scanned between checks for cancellation, about a few thousand keys.
 const SLICE_BUCKETS: usize = 512;
@@ -33,7 +33,7 @@ pub struct Schedule {
     /// Whether the last snapshot attempt failed.
     has_failed: bool,
     /// When the files needed for recovery were last checked.
-    looked_ms: u64,
+    checked_ms: u64,
     /// The journal bytes that the newest snapshot covers. They are purged only after the next snapshot, because the
     /// second newest snapshot still needs them.
     replaced_bytes: u64,
@@ -54,7 +54,7 @@ impl Schedule {
             begun_ms,
             ended_ms,
             has_failed: false,
-            looked_ms: now_ms,
+            checked_ms: now_ms,
             replaced_bytes: 0,
             was_outdated: false,
             snapshots_bytes: [0; 2],
@@ -67,9 +67,9 @@ impl Schedule {
         let since = |then_ms: u64| Duration::from_millis(now_ms.saturating_sub(then_ms));
         // Retry sooner on a full disk: if only the snapshot's journal tail did not fit, the next attempt may succeed.
         let pause = if durability.is_full { RETRY_FULL } else { RETRY };
-        let is_time_to_look = since(self.looked_ms) >= LOOK;
+        let is_time_to_look = since(self.checked_ms) >= FILE_CHECK_INTERVAL;
         if is_time_to_look {
-            self.looked_ms = now_ms;
+            self.checked_ms = now_ms;
         }
         let has_lost = is_time_to_look && engine.lost_file().is_some() || engine.has_outdated_times();
         if durability.failure.is_some() || self.has_failed && since(self.ended_ms) < pause {
@@ -99,13 +99,13 @@ impl Schedule {
     /// another snapshot is in progress.
     ///
     /// Fails on a full disk or an I/O error. Panics if the store has no journal.
-    pub fn make(
+    pub fn take_snapshot(
         &mut self,
         engine: &Engine,
         worker: &mut Worker,
         goes_on: &dyn Fn() -> bool,
         now_ms: &dyn Fn() -> u64,
-    ) -> Result<Option<Snapshotted>, Error> {
+    ) -> Result<Option<SnapshotResult>, Error> {
         self.begun_ms = now_ms();
         let replaced_bytes = engine.durability().map_or(0, |durability| durability.journal_bytes);
         let made = make(engine, worker, goes_on, now_ms);
@@ -115,7 +115,7 @@ impl Schedule {
         if is_outdated && (made.is_err() || was_outdated) {
             // Stop holding writers back for a snapshot with corrected expiries: the disk may stay full, or the clock
             // may keep changing. The next flush reports any journal failure.
-            engine.parts().sequence.clocks.excuse();
+            engine.parts().sequencer.clocks.waive_correction();
             let _ = engine.journal().publish_again(engine.parts());
         }
         if matches!(made, Ok(Some(_))) {
@@ -133,7 +133,7 @@ fn make(
     worker: &mut Worker,
     goes_on: &dyn Fn() -> bool,
     now_ms: &dyn Fn() -> u64,
-) -> Result<Option<Snapshotted>, Error> {
+) -> Result<Option<SnapshotResult>, Error> {
     let mut lost = engine.lost_file();
     let mut made = try_to_make(engine, worker, goes_on, now_ms);
     match &made {
@@ -143,7 +143,7 @@ fn make(
             made = try_to_make(engine, worker, goes_on, now_ms);
         }
         // Either the segment was removed and the journal continues in a new one, or the leader changed.
-        Err(Error::Gone { .. } | Error::TakenBack) => made = try_to_make(engine, worker, goes_on, now_ms),
+        Err(Error::Gone { .. } | Error::LeadershipChanged) => made = try_to_make(engine, worker, goes_on, now_ms),
         _ => {}
     }
     if let Ok(Some(made)) = &mut made {
@@ -158,7 +158,7 @@ fn try_to_make(
     worker: &mut Worker,
     goes_on: &dyn Fn() -> bool,
     now_ms: &dyn Fn() -> u64,
-) -> Result<Option<Snapshotted>, Error> {
+) -> Result<Option<SnapshotResult>, Error> {
     // Check the space first. A snapshot that does not fit would starve the journal of disk space until it fails.
     let needed = engine.parts().snapshot_bytes();
     if needed > engine.disk_free_bytes() || !engine.journal().has_begun() {

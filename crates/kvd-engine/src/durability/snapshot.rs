@@ -15,13 +15,13 @@ use kvd_journal::{
 };
 use kvd_types::{Database, Key, Now, Revision};
 
-use crate::command::walk::Walk;
+use crate::command::scan::Scan;
 use crate::commit::protocol;
 use crate::commit::queue::Batch;
 use crate::durability::journal::Journal;
 use crate::durability::replicated_log::ReplicatedLog;
-use crate::index::{self, Past};
-use crate::planted::{self, Bug};
+use crate::failpoints::{self, Fault};
+use crate::index::{self, KeyHistory};
 use crate::stats::Delta;
 use crate::store::{Engine, Store, Worker};
 use crate::sync::Ordering;
@@ -34,7 +34,7 @@ pub struct SnapshotRun {
     engine: Engine,
     /// The snapshot file, or `None` while the snapshot is being restarted.
     writer: Option<SnapshotWriter>,
-    walk: Walk,
+    walk: Scan,
     /// The journal size in bytes when the snapshot started.
     bytes: u64,
     /// The number of system clock changes seen when the snapshot started.
@@ -47,7 +47,7 @@ pub struct SnapshotRun {
 
 /// The result of a completed snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Snapshotted {
+pub struct SnapshotResult {
     /// The snapshot's revision or, on a cluster member, its log index.
     pub revision: Revision,
     /// The obsolete files that were purged.
@@ -64,10 +64,10 @@ impl Engine {
 
     /// Takes the snapshot that makes this store the first member of a cluster, with `note` as the initial cluster
     /// state. The caller must not commit concurrently.
-    pub fn make_first_snapshot(&self, worker: &mut Worker, note: Bytes, now_ms: u64) -> Result<Snapshotted, Error> {
+    pub fn make_first_snapshot(&self, worker: &mut Worker, note: Bytes, now_ms: u64) -> Result<SnapshotResult, Error> {
         if self.last() == Revision(0) {
             // The snapshot needs a nonzero revision, which becomes the log's starting index.
-            protocol::nothing(self.store(worker), worker).map_err(|_| Error::Closed)?;
+            protocol::commit_empty(self.store(worker), worker).map_err(|_| Error::Closed)?;
         }
         let mut run = self.begin_run(worker, Some(note))?.expect("no other snapshot is in progress");
         while run.advance(worker, FIRST_SLICE_BUCKETS)? {}
@@ -88,7 +88,7 @@ impl Engine {
         self.copy_keys(worker, &mut writer)?;
         writer.set_past(past(store));
         writer.set_shared(shared);
-        writer.finish(index, index, store.sequence.now().wall_ms())
+        writer.finish(index, index, store.sequencer.now().wall_ms())
     }
 
     /// Adds all keys to a snapshot. The store must not change meanwhile.
@@ -97,7 +97,7 @@ impl Engine {
     /// The disk is full, or the write failed.
     pub fn copy_keys(&self, worker: &mut Worker, writer: &mut SnapshotWriter) -> Result<(), Error> {
         let store = self.store(worker);
-        let (mut walk, now) = (Walk::new(store, worker, Database::ZERO), store.sequence.now());
+        let (mut walk, now) = (Scan::new(store, worker, Database::ZERO), store.sequencer.now());
         loop {
             let (mut added, database) = (Ok(()), walk.database);
             let walked = if store.keeps_history() {
@@ -130,7 +130,7 @@ impl Engine {
         if journal.has_snapshot_begun.swap(true, Ordering::AcqRel) {
             return Ok(None);
         }
-        let (engine, walk) = (self.clone(), Walk::new(store, worker, Database::ZERO));
+        let (engine, walk) = (self.clone(), Scan::new(store, worker, Database::ZERO));
         let mut run = SnapshotRun { engine, writer: None, walk, bytes: 0, sets: 0, reign: 0, first };
         run.begin(worker)?;
         Ok(Some(run))
@@ -143,13 +143,13 @@ impl SnapshotRun {
         // Delete the previous attempt's file first, because the new file has the same name.
         self.writer = None;
         self.bytes = journal.bytes();
-        self.sets = store.sequence.clocks.sets();
-        if !journal.is_member() && journal.room.is_full() && journal.newest_snapshot() == store.sequence.last() {
+        self.sets = store.sequencer.clocks.clock_change_count();
+        if !journal.is_member() && journal.room.is_full() && journal.newest_snapshot() == store.sequencer.last() {
             self.bytes += commit_nothing(store, journal);
         }
         // Read the leadership ID before any data, so that `finish` detects a leader change during the scan.
-        self.reign = store.sequence.reign();
-        let begin = journal.log().map_or_else(|| store.sequence.last(), ReplicatedLog::applied);
+        self.reign = store.sequencer.leadership_epoch();
+        let begin = journal.log().map_or_else(|| store.sequencer.last(), ReplicatedLog::applied);
         self.writer = Some(match store.keeps_history() {
             has_history if journal.is_member() || self.first.is_some() => {
                 journal.snapshots.begin_replicated(begin, has_history)?
@@ -157,7 +157,7 @@ impl SnapshotRun {
             true => journal.snapshots.begin_with_history(begin)?,
             false => journal.snapshots.begin(begin)?,
         });
-        self.walk = Walk::new(store, worker, Database::ZERO);
+        self.walk = Scan::new(store, worker, Database::ZERO);
         Ok(())
     }
 
@@ -166,7 +166,7 @@ impl SnapshotRun {
         let (mut entries, mut histories) = (Vec::new(), Vec::new());
         for _ in 0..buckets {
             let store = self.engine.store(worker);
-            let (now, database) = (store.sequence.now(), self.walk.database);
+            let (now, database) = (store.sequencer.now(), self.walk.database);
             let walked = if store.keeps_history() {
                 self.walk.histories(store, worker, store.depth(), |key, past| {
                     histories.extend(history(database, key, past, now))
@@ -196,13 +196,13 @@ impl SnapshotRun {
     /// Completes the snapshot, and purges the files that the two newest snapshots do not need.
     ///
     /// Fails on a full disk, an I/O error or a failed journal. A failure to fsync the directory also fails the journal.
-    pub fn finish(mut self, now_ms: u64) -> Result<Snapshotted, Error> {
+    pub fn finish(mut self, now_ms: u64) -> Result<SnapshotResult, Error> {
         let (store, journal) = (self.engine.parts(), self.engine.journal());
         // Read the history start before the end revision, so that any later clear is in the journal tail.
         let past = past(store);
         // Take the sequencer lock so that `end` includes any in-flight commit that the scan partly saw.
         let (end, time) = {
-            let seq = store.sequence.enter();
+            let seq = store.sequencer.enter();
             (seq.totals().1, seq.now().wall_ms())
         };
         let mut writer = self.writer.take().expect("the snapshot has started");
@@ -210,18 +210,18 @@ impl SnapshotRun {
         if let Some(log) = journal.log() {
             // After a leader change the snapshot is invalid, because the scan may have seen commits that were then
             // discarded.
-            let decided = log.decided(end).filter(|_| store.sequence.reign() == self.reign);
-            let (index, shared) = decided.ok_or(Error::TakenBack)?;
+            let decided = log.wait_committed(end).filter(|_| store.sequencer.leadership_epoch() == self.reign);
+            let (index, shared) = decided.ok_or(Error::LeadershipChanged)?;
             writer.set_shared(shared);
             writer.finish(index, index, time)?;
             journal.note_snapshot(index, self.bytes);
             // The Raft log decides what can be purged.
-            return Ok(Snapshotted { revision: index, purged: Purged::default() });
+            return Ok(SnapshotResult { revision: index, purged: Purged::default() });
         }
         if let Some(note) = self.first.take() {
             writer.set_shared(SharedState { revision: end, note });
         }
-        let durable = if planted::is_at_disk(Bug::SnapshotNotSynced) {
+        let durable = if failpoints::is_at_disk(Fault::SnapshotNotSynced) {
             self.engine.flush(now_ms)?;
             end
         } else {
@@ -229,7 +229,7 @@ impl SnapshotRun {
         };
         let purged = writer.finish(end, durable, time).and_then(|()| {
             journal.note_snapshot(end, self.bytes);
-            store.sequence.clocks.correct(self.sets);
+            store.sequencer.clocks.correct(self.sets);
             journal.publish_again(store)?;
             journal.snapshots.purge()
         });
@@ -237,7 +237,7 @@ impl SnapshotRun {
             // The error also failed the journal. Flush so that waiting requests are notified now.
             self.engine.flush(now_ms)?;
         }
-        Ok(Snapshotted { revision: end, purged: purged? })
+        Ok(SnapshotResult { revision: end, purged: purged? })
     }
 }
 
@@ -245,16 +245,16 @@ impl SnapshotRun {
 /// same revision share a file, and a full disk can be purged only once there are two snapshots.
 fn commit_nothing(store: &Store, journal: &Journal) -> u64 {
     // Without space for the commit, the next snapshot replaces the newest one.
-    let Ok(reservation) = journal.room.reserve(BatchSize::EMPTY, Purpose::Delete, store.sequence.last()) else {
+    let Ok(reservation) = journal.room.reserve(BatchSize::EMPTY, Purpose::Delete, store.sequencer.last()) else {
         return 0;
     };
     let encoded = Encoded::new(&[]).expect("an empty commit fits in a batch");
     let bytes = encoded.size().bytes() as u64;
     let batch = Batch::new(encoded, Some(reservation));
-    store.sequence.make_place();
-    let mut seq = store.sequence.enter();
+    store.sequencer.reserve_queue_slot();
+    let mut seq = store.sequencer.enter();
     // If the journal has failed, the snapshot fails too and reports the error.
-    if store.check_writable().is_ok() && seq.check_own(false).is_ok() {
+    if store.check_writable().is_ok() && seq.check_role(false).is_ok() {
         seq.commit(&Delta::default(), Some(batch), |_| {});
         return bytes;
     }
@@ -277,10 +277,10 @@ fn entry(database: Database, version: index::Version<'_>, now: Now) -> Entry<'st
 }
 
 /// Converts a key's history to the snapshot format. Returns `None` if no version is retained.
-fn history(database: Database, key: &[u8], past: &Past<'_>, now: Now) -> Option<History<'static>> {
-    let version = |kept: &index::Kept<'_>| {
+fn history(database: Database, key: &[u8], past: &KeyHistory<'_>, now: Now) -> Option<History<'static>> {
+    let version = |kept: &index::HistoryVersion<'_>| {
         let (time_ms, content) = match kept.content {
-            index::Content::Gone(removal) => (removal.time_ms, Content::Gone(removal.reason)),
+            index::Content::Deleted(removal) => (removal.time_ms, Content::Deleted(removal.reason)),
             index::Content::Value(record) => {
                 let entry = record.entry(kept.revision);
                 let expires_at_ms = entry.expiry.map(|expiry| now.wall_ms_at(expiry));
@@ -291,20 +291,20 @@ fn history(database: Database, key: &[u8], past: &Past<'_>, now: Now) -> Option<
         Version { revision: kept.revision, time_ms, content }
     };
     let mut versions: Vec<Version> = past.versions.iter().map(version).collect();
-    if planted::is_at_disk(Bug::SnapshotWithoutPast) {
+    if failpoints::is_at_disk(Fault::SnapshotWithoutPast) {
         versions.truncate(1);
     }
-    (!versions.is_empty()).then(|| History { key: key_of(database, key), versions, is_cut: past.is_cut })
+    (!versions.is_empty()).then(|| History { key: key_of(database, key), versions, is_cut: past.is_truncated })
 }
 
 /// Returns the store-wide history metadata: the history start and the skipped revisions.
-fn past(store: &Store) -> kvd_journal::Past {
+fn past(store: &Store) -> kvd_journal::HistoryMetadata {
     let (mut reader, _trash) = store.collector.join();
     // A snapshot stores one history start for all databases. Using the latest clear never claims history that is
     // missing.
     let cleared = store.indexes().map(|index| index.cleared_at(&reader.pin())).max().unwrap_or_default();
-    let begins = store.history_begin(store.depth(), cleared);
-    kvd_journal::Past { begins, jumps: store.history.jumps().to_vec() }
+    let begins = store.history_start(store.depth(), cleared);
+    kvd_journal::HistoryMetadata { begins, jumps: store.history.jumps().to_vec() }
 }
 
 impl Drop for SnapshotRun {

@@ -8,7 +8,7 @@
 //! slot only ever points to fully initialized data.
 
 use super::record::Record;
-use super::word::{View, Word};
+use super::word::{DecodedWord, Word};
 use super::{search, version};
 use crate::memory::reclaim::Guard;
 use crate::sync::{AtomicU64, Ordering, yield_now};
@@ -122,8 +122,8 @@ impl Bucket {
             for slot in &bucket.slots {
                 let word = Word(slot.load(Ordering::Acquire)); // pairs with the store in `Slot::store`
                 match word.view(guard) {
-                    View::Link(link) => next = Some(link),
-                    View::Empty => {}
+                    DecodedWord::Link(link) => next = Some(link),
+                    DecodedWord::Empty => {}
                     _ => visit(word),
                 }
             }
@@ -205,7 +205,7 @@ impl Bucket {
     pub(super) fn chained<'g>(&self, guard: &'g Guard<'_>) -> Option<&'g Bucket> {
         let word = Word(self.slots[SLOTS - 1].load(Ordering::Acquire)); // pairs with the store in `Slot::store`
         match word.view(guard) {
-            View::Link(bucket) => Some(bucket),
+            DecodedWord::Link(bucket) => Some(bucket),
             _ => None,
         }
     }
@@ -265,7 +265,7 @@ impl<'g> Locked<'g> {
         'chain: loop {
             for slot in &bucket.slots {
                 let word = Slot(slot).word();
-                if let View::Link(next) = word.view(guard) {
+                if let DecodedWord::Link(next) = word.view(guard) {
                     bucket = next;
                     continue 'chain;
                 }
@@ -295,8 +295,8 @@ impl<'g> Locked<'g> {
             for slot in &bucket.slots {
                 let word = Slot(slot).word();
                 match word.view(guard) {
-                    View::Link(link) => next = Some(link),
-                    View::Node(_) if word.tag() == tag => visit(Slot(slot)),
+                    DecodedWord::Link(link) => next = Some(link),
+                    DecodedWord::Node(_) if word.tag() == tag => visit(Slot(slot)),
                     _ => {}
                 }
             }

@@ -8,13 +8,13 @@ use kvd_types::Revision;
 use super::record::Record;
 use super::scan::Reordered;
 use super::version::{self, At, Change, Newest, Node};
-use super::word::{Removal, View, Word};
-use super::{Hashed, Home, Index, Root, Target, root};
+use super::word::{DecodedWord, Removal, Word};
+use super::{Hashed, HomeBucket, Index, Root, Target, root};
 use crate::memory::reclaim::{Guard, Trash};
 
 /// The limits on a key's history.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Depth {
+pub(crate) struct HistoryLimits {
     /// The number of versions kept in addition to the newest.
     pub(crate) older: usize,
     /// History stops at any deletion at or below this revision.
@@ -23,17 +23,17 @@ pub(crate) struct Depth {
 
 /// The retained history of a key.
 #[derive(Default)]
-pub(crate) struct Past<'g> {
+pub(crate) struct KeyHistory<'g> {
     /// Consecutive versions, newest first.
-    pub(crate) versions: Vec<Kept<'g>>,
+    pub(crate) versions: Vec<HistoryVersion<'g>>,
     /// Whether older versions were dropped.
-    pub(crate) is_cut: bool,
-    pub(crate) depth: Depth,
+    pub(crate) is_truncated: bool,
+    pub(crate) depth: HistoryLimits,
 }
 
 /// One version in a key's history.
 #[derive(Clone, Copy)]
-pub(crate) struct Kept<'g> {
+pub(crate) struct HistoryVersion<'g> {
     pub(crate) revision: Revision,
     pub(crate) content: Content<'g>,
 }
@@ -42,48 +42,48 @@ pub(crate) struct Kept<'g> {
 #[derive(Clone, Copy)]
 pub(crate) enum Content<'g> {
     Value(Record<'g>),
-    Gone(Removal),
+    Deleted(Removal),
 }
 
-impl<'g> Past<'g> {
+impl<'g> KeyHistory<'g> {
     /// Collects the versions at or below `visible` from the chain at `head`. Requires the bucket lock, under which
     /// every node has its revision.
-    fn of(head: Word, visible: Revision, depth: Depth, guard: &'g Guard<'_>) -> Past<'g> {
-        let mut past = Past { depth, ..Past::default() };
+    fn of(head: Word, visible: Revision, depth: HistoryLimits, guard: &'g Guard<'_>) -> KeyHistory<'g> {
+        let mut past = KeyHistory { depth, ..KeyHistory::default() };
         let mut next = head;
         loop {
             let (revision, content, old) = match next.view(guard) {
-                View::Record(record) => (record.revision(), Content::Value(record), Word::EMPTY),
-                View::Node(node) => {
+                DecodedWord::Record(record) => (record.revision(), Content::Value(record), Word::EMPTY),
+                DecodedWord::Node(node) => {
                     let content = match node.new.view(guard) {
-                        View::Record(record) => Content::Value(record),
-                        View::Tombstone(removal) => Content::Gone(removal),
+                        DecodedWord::Record(record) => Content::Value(record),
+                        DecodedWord::Tombstone(removal) => Content::Deleted(removal),
                         _ => unreachable!("a node holds a record or a tombstone"),
                     };
                     (Revision(node.revision()), content, node.old())
                 }
-                View::Dropped => {
-                    past.is_cut = true;
+                DecodedWord::Dropped => {
+                    past.is_truncated = true;
                     return past;
                 }
-                View::Empty | View::Tombstone(_) | View::Link(_) => return past,
+                DecodedWord::Empty | DecodedWord::Tombstone(_) | DecodedWord::Link(_) => return past,
             };
             if revision <= visible {
-                if matches!(content, Content::Gone(_)) && revision.0 <= depth.forgotten {
+                if matches!(content, Content::Deleted(_)) && revision.0 <= depth.forgotten {
                     return past;
                 }
                 if past.versions.len() > depth.older {
-                    past.is_cut = true;
+                    past.is_truncated = true;
                     return past;
                 }
-                past.versions.push(Kept { revision, content });
+                past.versions.push(HistoryVersion { revision, content });
             }
             next = old;
         }
     }
 
     /// Returns the version that was current at `revision`, or `None` if all retained versions are newer.
-    pub(crate) fn at(&self, revision: Revision) -> Option<&Kept<'g>> {
+    pub(crate) fn at(&self, revision: Revision) -> Option<&HistoryVersion<'g>> {
         self.versions.iter().find(|version| version.revision <= revision)
     }
 }
@@ -94,9 +94,9 @@ impl Index {
     pub(crate) fn history<'g>(
         &self,
         key: Hashed<'_>,
-        look: impl Fn() -> (Revision, Depth),
+        look: impl Fn() -> (Revision, HistoryLimits),
         guard: &'g Guard<'_>,
-    ) -> (Revision, Past<'g>, Revision) {
+    ) -> (Revision, KeyHistory<'g>, Revision) {
         loop {
             let (visible, _) = look();
             let root = root::resolve(&self.root, At(visible), guard);
@@ -112,17 +112,17 @@ impl Index {
         }
     }
 
-    /// Scans one bucket like `walk`, but returns each key's history. Includes deleted keys and commits that are not
+    /// Scans one bucket like `scan`, but returns each key's history. Includes deleted keys and commits that are not
     /// visible yet.
-    pub(crate) fn walk_histories<'g>(
+    pub(crate) fn scan_histories<'g>(
         &self,
         from: u64,
         is_keyed: bool,
-        depth: Depth,
-        found: &mut Vec<(&'g [u8], Past<'g>)>,
+        depth: HistoryLimits,
+        found: &mut Vec<(&'g [u8], KeyHistory<'g>)>,
         guard: &'g Guard<'_>,
     ) -> Result<Option<u64>, Reordered> {
-        let root = self.root_to_walk(Newest, guard);
+        let root = self.root_to_scan(Newest, guard);
         if root.is_keyed != is_keyed {
             return Err(Reordered);
         }
@@ -132,32 +132,39 @@ impl Index {
             let hash = self.hashing.place(self.hash(record.key()), is_keyed);
             // After a resize, the bucket may also hold hashes below `from`.
             if hash >= from {
-                found.push((record.key(), Past::of(word, Revision(u64::MAX), depth, guard)));
+                found.push((record.key(), KeyHistory::of(word, Revision(u64::MAX), depth, guard)));
             }
         });
         Ok(segment.next_hash(segment.index_of(from), guard))
     }
 }
 
-impl<'g> Home<'g> {
+impl<'g> HomeBucket<'g> {
     /// Returns the root in which the key was looked up.
     pub(crate) fn root(&self) -> &'g Root {
         self.root
     }
 
     /// Returns the visible history of a key in this bucket.
-    fn past(&self, index: &Index, key: Hashed<'_>, visible: Revision, depth: Depth, guard: &'g Guard<'_>) -> Past<'g> {
+    fn past(
+        &self,
+        index: &Index,
+        key: Hashed<'_>,
+        visible: Revision,
+        depth: HistoryLimits,
+        guard: &'g Guard<'_>,
+    ) -> KeyHistory<'g> {
         match self.find(index, key, guard).0 {
-            Some(target) => Past::of(target.slot.word(), visible, depth, guard),
-            None => Past { depth, ..Past::default() },
+            Some(target) => KeyHistory::of(target.slot.word(), visible, depth, guard),
+            None => KeyHistory { depth, ..KeyHistory::default() },
         }
     }
 }
 
 impl<'g> Target<'g> {
     /// Returns the key's history before this commit, including versions that are not visible yet.
-    pub(crate) fn past(&self, depth: Depth, guard: &'g Guard<'_>) -> Past<'g> {
-        Past::of(self.before, Revision(u64::MAX), depth, guard)
+    pub(crate) fn past(&self, depth: HistoryLimits, guard: &'g Guard<'_>) -> KeyHistory<'g> {
+        KeyHistory::of(self.before, Revision(u64::MAX), depth, guard)
     }
 
     /// Returns the revision of the key's newest version, or 0 for a new key.

@@ -15,6 +15,7 @@
 
 mod bucket;
 mod clear;
+mod discard;
 mod earliest;
 mod hash;
 mod history;
@@ -27,16 +28,15 @@ mod scan;
 mod search;
 mod segment;
 mod table;
-mod taken_back;
 mod version;
 mod word;
 
 use bucket::{Bucket, Locked, Slot};
 pub(crate) use hash::Hashed;
 use hash::Hashing;
-pub(crate) use history::{Content, Depth, Kept, Past};
+pub(crate) use history::{Content, HistoryLimits, HistoryVersion, KeyHistory};
 use presize::ResizeSwitch;
-pub(crate) use record::{Draft, EXPIRES_AT_MS_MAX, Record, SHARED_BYTES};
+pub(crate) use record::{EXPIRES_AT_MS_MAX, OwnedRecord, Record, SHARED_BYTES};
 pub(crate) use resize::KEY_BYTES;
 use resize::Step;
 use root::Place;
@@ -66,13 +66,13 @@ pub(crate) struct Index {
     /// The number of rehashes started because of hash flooding.
     rekeyed: AtomicU64,
     /// The oldest read point at the time when cleared roots were last pruned.
-    settled_at: AtomicU64,
+    pruned_at: AtomicU64,
     /// Lets a large commit lock all its buckets while other writers insert keys.
     resizing: ResizeSwitch,
 }
 
 /// A key's locked home bucket. Only the holder may change the key.
-pub(crate) struct Home<'g> {
+pub(crate) struct HomeBucket<'g> {
     locked: Locked<'g>,
     segment: SegmentWord,
     root: &'g Root,
@@ -94,7 +94,7 @@ pub(crate) struct Target<'g> {
 
 /// The result of a lookup, with enough state to detect a later change.
 #[derive(Clone, Copy)]
-pub(crate) struct Seen<'g> {
+pub(crate) struct Lookup<'g> {
     pub(crate) version: Option<Version<'g>>,
     bucket: &'g Bucket,
     changes: u64,
@@ -114,7 +114,7 @@ impl Index {
             shape,
             expires: AtomicBool::new(false),
             rekeyed: AtomicU64::new(0),
-            settled_at: AtomicU64::new(u64::MAX),
+            pruned_at: AtomicU64::new(u64::MAX),
             resizing: ResizeSwitch::default(),
         }
     }
@@ -172,7 +172,7 @@ impl Index {
 
     /// Like `get`, but also records the bucket's change counter, so that a second lookup can detect an insert and
     /// delete in between.
-    pub(crate) fn look<'g>(&self, key: Hashed<'_>, horizon: impl Horizon, guard: &'g Guard<'_>) -> Seen<'g> {
+    pub(crate) fn lookup<'g>(&self, key: Hashed<'_>, horizon: impl Horizon, guard: &'g Guard<'_>) -> Lookup<'g> {
         let Place { bucket, hash, .. } = self.place(key, horizon, guard);
         // Load the counter before the slots. A writer increments it on unlock, after changing the slots.
         let changes = bucket.changes();
@@ -180,16 +180,16 @@ impl Index {
             Some(record) => version::plain(record, horizon),
             None => get_slowly(bucket, hash, key, horizon, guard),
         };
-        Seen { version, bucket, changes }
+        Lookup { version, bucket, changes }
     }
 
     /// Locks the home bucket of `key`.
-    pub(crate) fn lock<'g>(&self, root: &'g Root, key: Hashed<'_>, guard: &'g Guard<'_>) -> Home<'g> {
+    pub(crate) fn lock<'g>(&self, root: &'g Root, key: Hashed<'_>, guard: &'g Guard<'_>) -> HomeBucket<'g> {
         loop {
             let Place { root, segment, bucket, .. } = root.place(key, &self.hashing, guard);
             let locked = bucket.lock();
             if !bucket.is_moved() {
-                return Home { locked, segment, root };
+                return HomeBucket { locked, segment, root };
             }
         }
     }
@@ -201,13 +201,13 @@ impl Index {
         root: &'g Root,
         keys: &[Hashed<'_>],
         guard: &'g Guard<'_>,
-    ) -> (Vec<Home<'g>>, Vec<usize>) {
+    ) -> (Vec<HomeBucket<'g>>, Vec<usize>) {
         let mut pause = None;
         'again: loop {
             let places: Vec<_> = keys.iter().map(|key| root.place(*key, &self.hashing, guard)).collect();
             let mut order: Vec<usize> = (0..places.len()).collect();
             order.sort_unstable_by_key(|at| places[*at].bucket.address());
-            let mut homes: Vec<Home<'g>> = Vec::with_capacity(places.len());
+            let mut homes: Vec<HomeBucket<'g>> = Vec::with_capacity(places.len());
             let mut home_of = vec![0; places.len()];
             for at in order {
                 let Place { root, segment, bucket, .. } = places[at];
@@ -217,7 +217,7 @@ impl Index {
                         pause = pause.or_else(|| self.resizing.pause_for(keys.len()));
                         continue 'again;
                     }
-                    homes.push(Home { locked, segment, root });
+                    homes.push(HomeBucket { locked, segment, root });
                 }
                 home_of[at] = homes.len() - 1;
             }
@@ -269,7 +269,7 @@ impl Index {
     ///
     /// `copy` fetches the read points. It runs under the bucket lock, so that they cover the readers of every version
     /// in the bucket.
-    pub(crate) fn settle_hash(
+    pub(crate) fn prune_hash(
         &self,
         hash: u64,
         points: &mut ReadPoints,
@@ -286,7 +286,7 @@ impl Index {
             let mut emptied = 0;
             locked.nodes(Word::tag_of(hash), guard, |slot| {
                 let before = slot.word();
-                let settled = version::settle(before, points, guard, trash);
+                let settled = version::prune(before, points, guard, trash);
                 root.count_held(0, settled.freed_bytes);
                 if settled.word != before {
                     slot.store(settled.word);
@@ -307,14 +307,14 @@ impl Index {
     }
 
     /// Returns whether cleared roots exist and the oldest read point has changed since they were last pruned.
-    pub(crate) fn is_settling_due(&self, oldest_read_point: u64, guard: &Guard<'_>) -> bool {
+    pub(crate) fn is_pruning_due(&self, oldest_read_point: u64, guard: &Guard<'_>) -> bool {
         // Relaxed: the value only decides whether to attempt pruning.
-        self.newest(guard).has_before() && self.settled_at.load(Ordering::Relaxed) != oldest_read_point
+        self.newest(guard).has_before() && self.pruned_at.load(Ordering::Relaxed) != oldest_read_point
     }
 
     /// Retires the cleared roots that no reader needs. `copy` fetches the read points under the `change` lock, so that
     /// no clear can happen after they are taken.
-    pub(crate) fn settle_roots(
+    pub(crate) fn prune_roots(
         &self,
         points: &mut ReadPoints,
         copy: impl FnOnce(&mut ReadPoints),
@@ -323,8 +323,8 @@ impl Index {
     ) {
         let _change = lock(&self.change);
         copy(points);
-        self.settled_at.store(points.oldest(), Ordering::Relaxed); // only a hint for `is_settling_due`
-        self.newest(guard).settle(points, guard, |root| trash.retire(root));
+        self.pruned_at.store(points.oldest(), Ordering::Relaxed); // only a hint for `is_pruning_due`
+        self.newest(guard).prune(points, guard, |root| trash.retire(root));
     }
 }
 
@@ -347,7 +347,7 @@ fn get_slowly<'g>(
     version::resolve(bucket.find(Word::tag_of(hash), key.key(), guard), horizon, guard)
 }
 
-impl<'g> Home<'g> {
+impl<'g> HomeBucket<'g> {
     /// Returns the key's slot and its newest version.
     pub(crate) fn find(
         &self,
@@ -428,10 +428,10 @@ impl Target<'_> {
     }
 
     /// Prunes the key's unneeded versions. Returns its newest revision if the key must be pruned again later.
-    pub(crate) fn settle(&self, points: &ReadPoints, guard: &Guard<'_>, trash: &mut Trash) -> Option<Revision> {
+    pub(crate) fn prune(&self, points: &ReadPoints, guard: &Guard<'_>, trash: &mut Trash) -> Option<Revision> {
         let held = version::held_bytes(self.before, guard);
         let before = self.slot.word();
-        let settled = version::settle(before, points, guard, trash);
+        let settled = version::prune(before, points, guard, trash);
         if settled.word != before {
             self.slot.store(settled.word);
         }
@@ -461,9 +461,9 @@ impl Target<'_> {
     }
 }
 
-impl Seen<'_> {
+impl Lookup<'_> {
     /// Returns whether two lookups found the same record, or both found nothing in an unchanged bucket.
-    pub(crate) fn is_same(&self, later: &Seen<'_>) -> bool {
+    pub(crate) fn is_same(&self, later: &Lookup<'_>) -> bool {
         match (&self.version, &later.version) {
             (Some(one), Some(other)) => one.record.is_same(other.record) && one.revision == other.revision,
             (None, None) => {

@@ -48,10 +48,10 @@ const TIME_BYTES: usize = 6;
 pub(crate) struct Record<'g>(NonNull<u8>, PhantomData<&'g ()>);
 
 /// An owned record that is not published yet.
-pub(crate) struct Draft(Record<'static>);
+pub(crate) struct OwnedRecord(Record<'static>);
 
 // SAFETY: a draft exclusively owns plain memory and possibly a `Bytes`, which is `Send`.
-unsafe impl Send for Draft {}
+unsafe impl Send for OwnedRecord {}
 
 /// The offsets and lengths of a record's fields.
 struct Parts {
@@ -95,7 +95,7 @@ impl<'g> Record<'g> {
 
     #[inline]
     fn bytes_at(self, at: usize, len: usize) -> &'g [u8] {
-        // SAFETY: `at` and `len` come from `parts`, so they lie in memory that `Draft::new` initialized. The bytes
+        // SAFETY: `at` and `len` come from `parts`, so they lie in memory that `OwnedRecord::new` initialized. The bytes
         // after the head are immutable.
         unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(at), len) }
     }
@@ -205,7 +205,7 @@ impl<'g> Record<'g> {
         if self.flags() & SHARED == 0 {
             return None;
         }
-        // SAFETY: if the flag is set, `Draft::new` wrote an aligned `Bytes` at this offset. It lives as long as the
+        // SAFETY: if the flag is set, `OwnedRecord::new` wrote an aligned `Bytes` at this offset. It lives as long as the
         // record.
         Some(unsafe { self.0.add(parts.value).cast::<Bytes>().as_ref() })
     }
@@ -272,19 +272,19 @@ impl<'g> Record<'g> {
 
     /// Converts the record to garbage. The caller must have unlinked it.
     pub(crate) fn into_garbage(self) -> Garbage {
-        // SAFETY: the caller has unlinked the record, and `free` matches the allocation in `Draft::new`.
+        // SAFETY: the caller has unlinked the record, and `free` matches the allocation in `OwnedRecord::new`.
         unsafe { Garbage::new(self.0.as_ptr().cast(), free, self.bytes()) }
     }
 }
 
-impl Draft {
+impl OwnedRecord {
     pub(crate) fn new(
         key: &[u8],
         value: &Bytes,
         content_type: Option<&ContentType>,
         expiry: Option<Expiry>,
         written_at_ms: Option<u64>,
-    ) -> Draft {
+    ) -> OwnedRecord {
         let is_shared = value.len() >= SHARED_BYTES;
         let value_width_log2 = match value.len() {
             0..=0xff => 0,
@@ -341,7 +341,7 @@ impl Draft {
         } else {
             write(value_at, value);
         }
-        Draft(Record(pointer, PhantomData))
+        OwnedRecord(Record(pointer, PhantomData))
     }
 
     pub(crate) fn record(&self) -> Record<'_> {
@@ -356,7 +356,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for OwnedRecord {
     fn drop(&mut self) {
         // SAFETY: the record was never published.
         unsafe { free(self.0.0.as_ptr().cast()) };
@@ -373,12 +373,12 @@ fn layout(bytes: usize) -> Layout {
 }
 
 /// # Safety
-/// `pointer` must be an unreachable record allocated by `Draft::new`.
+/// `pointer` must be an unreachable record allocated by `OwnedRecord::new`.
 unsafe fn free(pointer: *mut ()) -> Option<u64> {
     let record = Record::<'static>(NonNull::new(pointer.cast()).expect("a record has an address"), PhantomData);
     let (layout, parts) = (record.layout(), record.parts());
     if record.flags() & SHARED != 0 {
-        // SAFETY: `Draft::new` wrote this `Bytes`, and it is dropped only here.
+        // SAFETY: `OwnedRecord::new` wrote this `Bytes`, and it is dropped only here.
         unsafe { record.0.add(parts.value).cast::<Bytes>().drop_in_place() };
     }
     // SAFETY: `layout` is recomputed from the record's immutable lengths, so it matches the allocation.

@@ -181,7 +181,7 @@ impl Index {
             return;
         }
         let bytes = root.table.bytes();
-        let old = root::replace(&self.root, root.hand_over(guard));
+        let old = root::replace(&self.root, root.promote_next(guard));
         trash.retire(Root::into_garbage(old, bytes));
     }
 }

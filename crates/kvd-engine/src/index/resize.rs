@@ -158,7 +158,7 @@ impl Table {
             return Step::Done;
         }
         let mut growth = lock(&self.growth);
-        if new.iter().any(|segment| !self.has_room_for(segment.depth(), &mut growth, guard, trash)) {
+        if new.iter().any(|segment| !self.ensure_depth(segment.depth(), &mut growth, guard, trash)) {
             // The directory would grow for only a few segments. Let the keys overflow, and retry after 25% more keys.
             drop(growth);
             new.into_iter().for_each(|segment| self.discard(segment, guard, trash));
@@ -229,7 +229,7 @@ impl Table {
         };
         let placed = placed_in(&[old], hash_of, guard);
         let mut growth = lock(&self.growth);
-        if !self.has_room_for(depth + 1, &mut growth, guard, trash) {
+        if !self.ensure_depth(depth + 1, &mut growth, guard, trash) {
             return false;
         }
         let new = self.halves(old, &placed, spare, guard);
@@ -283,7 +283,7 @@ impl Table {
 
     /// Ensures that the directory can address segments of `depth`, doubling it if needed. Returns false if it is
     /// already too large for its number of segments.
-    fn has_room_for(
+    fn ensure_depth(
         &self,
         depth: u32,
         growth: &mut MutexGuard<'_, Growth>,

@@ -137,7 +137,7 @@ impl Root {
     #[inline]
     fn before<'g>(&'g self, _guard: &'g Guard<'_>) -> Option<&'g Root> {
         // SAFETY: the pointer is null or a root that the guard keeps allocated. Acquire: pairs with the stores in
-        // `install` and `settle`.
+        // `install` and `prune`.
         unsafe { self.before.load(Ordering::Acquire).as_ref() }
     }
 
@@ -196,15 +196,15 @@ impl Root {
     }
 
     /// Prepares `next` to replace this fully migrated root by giving it the chain of cleared roots, and returns it.
-    pub(super) fn hand_over(&self, guard: &Guard<'_>) -> *mut Root {
+    pub(super) fn promote_next(&self, guard: &Guard<'_>) -> *mut Root {
         let next = self.next(guard).expect("a rehashed root has a successor");
         // Relaxed: these pointers only change under the `change` lock, and storing the root publishes them.
         next.before.store(self.before.load(Ordering::Relaxed), Ordering::Relaxed);
         self.next.load(Ordering::Relaxed) // protected by the `change` lock
     }
 
-    /// Unlinks the cleared roots that no read point needs, as `version::settle` does with nodes, and hands them to `retire`.
-    pub(super) fn settle(&self, points: &ReadPoints, guard: &Guard<'_>, mut retire: impl FnMut(Garbage)) {
+    /// Unlinks the cleared roots that no read point needs, as `version::prune` does with nodes, and hands them to `retire`.
+    pub(super) fn prune(&self, points: &ReadPoints, guard: &Guard<'_>, mut retire: impl FnMut(Garbage)) {
         let mut successor = self;
         while let Some(before) = successor.before(guard) {
             // Acquire: both loads pair with the store in `set_since`.
@@ -217,14 +217,14 @@ impl Root {
             let older = before.before.load(Ordering::Relaxed); // protected by the `change` lock
             let unlinked = successor.before.swap(older, Ordering::AcqRel); // pairs with the load in `before`
             let next = before.next.load(Ordering::Relaxed); // no rehash starts in a cleared root
-            retire(Dying::garbage([unlinked, next].into_iter().filter(|root| !root.is_null()).collect(), bytes));
+            retire(RetiredRoots::garbage([unlinked, next].into_iter().filter(|root| !root.is_null()).collect(), bytes));
         }
     }
 
     /// Converts an unlinked root to garbage. Its `before` and `next` roots are not freed, because they are owned
     /// elsewhere.
     pub(super) fn into_garbage(root: *mut Root, bytes: u64) -> Garbage {
-        Dying::garbage(vec![root], bytes)
+        RetiredRoots::garbage(vec![root], bytes)
     }
 
     /// Frees a root, all roots linked from it, and all their records.
@@ -237,9 +237,9 @@ impl Root {
         while let Some(root) = unsafe { last.as_ref() } {
             let next = root.next.load(Ordering::Acquire); // pairs with the store in `set_next`
             roots.extend([last, next].iter().filter(|root| !root.is_null()));
-            last = root.before.load(Ordering::Acquire); // pairs with the stores in `install` and `settle`
+            last = root.before.load(Ordering::Acquire); // pairs with the stores in `install` and `prune`
         }
-        let mut dying = Dying { roots, from: 0 };
+        let mut dying = RetiredRoots { roots, from: 0 };
         while dying.free_piece().is_some() {}
     }
 }
@@ -267,7 +267,7 @@ fn resolve_cleared<'g>(
     loop {
         // Load `since` after `before`. The loaded `before` is only correct if the clear is still invisible afterward.
         let since = root.since.load(Ordering::Acquire); // pairs with the store in `set_since`
-        if since != 0 && horizon.shows(since) {
+        if since != 0 && horizon.sees(since) {
             return root;
         }
         root = before;
@@ -306,7 +306,7 @@ pub(super) fn undo(slot: &AtomicPtr<Root>, installed: &Root) -> *mut Root {
 
 /// Discards the newest clear, which must not be visible. `data_bytes` is the size of the data written since the clear.
 /// Returns the sizes of the restored root.
-pub(super) fn take_back(
+pub(super) fn discard_clear(
     slot: &AtomicPtr<Root>,
     data_bytes: u64,
     guard: &Guard<'_>,
@@ -317,22 +317,22 @@ pub(super) fn take_back(
     let bytes = data_bytes + cleared.all_bytes(guard);
     let next = cleared.next.load(Ordering::Relaxed); // protected by the `change` lock
     let unlinked = undo(slot, cleared);
-    retire(Dying::garbage([unlinked, next].into_iter().filter(|root| !root.is_null()).collect(), bytes));
+    retire(RetiredRoots::garbage([unlinked, next].into_iter().filter(|root| !root.is_null()).collect(), bytes));
     *before.cleared()
 }
 
 /// Unreachable roots that are being freed incrementally.
-struct Dying {
+struct RetiredRoots {
     roots: Vec<*mut Root>,
     /// The directory entry of the last root at which freeing resumes.
     from: usize,
 }
 
-impl Dying {
+impl RetiredRoots {
     fn garbage(roots: Vec<*mut Root>, bytes: u64) -> Garbage {
-        let boxed = Box::into_raw(Box::new(Dying { roots, from: 0 })).cast();
-        // SAFETY: the caller has unlinked the roots; `free_dying` frees them on any thread.
-        unsafe { Garbage::new(boxed, free_dying, bytes) }
+        let boxed = Box::into_raw(Box::new(RetiredRoots { roots, from: 0 })).cast();
+        // SAFETY: the caller has unlinked the roots; `free_retired_roots` frees them on any thread.
+        unsafe { Garbage::new(boxed, free_retired_roots, bytes) }
     }
 
     /// Frees a few thousand keys and returns their size in bytes, or `None` when nothing is left.
@@ -354,9 +354,9 @@ impl Dying {
 }
 
 /// # Safety
-/// `pointer` must be a boxed `Dying` whose roots are unreachable.
-unsafe fn free_dying(pointer: *mut ()) -> Option<u64> {
-    let pointer = pointer.cast::<Dying>();
+/// `pointer` must be a boxed `RetiredRoots` whose roots are unreachable.
+unsafe fn free_retired_roots(pointer: *mut ()) -> Option<u64> {
+    let pointer = pointer.cast::<RetiredRoots>();
     // SAFETY: `garbage` boxed the value, and only this thread has access to it.
     let freed = unsafe { &mut *pointer }.free_piece();
     if freed.is_none() {

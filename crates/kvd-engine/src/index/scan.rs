@@ -30,7 +30,7 @@ impl Index {
     }
 
     /// Returns the root that a scan at `horizon` uses.
-    pub(super) fn root_to_walk<'g>(&self, horizon: impl Horizon, guard: &'g Guard<'_>) -> &'g Root {
+    pub(super) fn root_to_scan<'g>(&self, horizon: impl Horizon, guard: &'g Guard<'_>) -> &'g Root {
         let root = root::resolve(&self.root, horizon, guard);
         let is_moved = root.moved_below.load(Ordering::Acquire) == ALL_MOVED; // pairs with the exchange in `move_some`
         root.next(guard).filter(|_| is_moved).unwrap_or(root)
@@ -38,7 +38,7 @@ impl Index {
 
     /// Returns whether a scan at `horizon` is ordered by the keyed hash.
     pub(crate) fn is_keyed(&self, horizon: impl Horizon, guard: &Guard<'_>) -> bool {
-        self.root_to_walk(horizon, guard).is_keyed
+        self.root_to_scan(horizon, guard).is_keyed
     }
 
     /// Returns the hash by which a scan orders `key`.
@@ -51,7 +51,7 @@ impl Index {
     ///
     /// A key that exists throughout a scan is returned exactly once, because resizing preserves the hash order. Fails
     /// if a rehash has moved keys out of the order given by `is_keyed`.
-    pub(crate) fn walk<'g>(
+    pub(crate) fn scan<'g>(
         &self,
         from: u64,
         is_keyed: bool,
@@ -59,7 +59,7 @@ impl Index {
         found: &mut Vec<(u64, Version<'g>)>,
         guard: &'g Guard<'_>,
     ) -> Result<Option<u64>, Reordered> {
-        let root = self.root_to_walk(horizon, guard);
+        let root = self.root_to_scan(horizon, guard);
         if root.is_keyed != is_keyed {
             return Err(Reordered);
         }
@@ -93,7 +93,7 @@ impl Index {
         expired: &mut Vec<Vec<u8>>,
         guard: &Guard<'_>,
     ) -> (Option<u64>, u64) {
-        let table = &self.root_to_walk(version::Newest, guard).table;
+        let table = &self.root_to_scan(version::Newest, guard).table;
         let next_of = |segment: SegmentWord| segment.next_hash(segment.buckets() - 1, guard);
         let segment = table.segment(from, guard);
         if !segment.header(guard).earliest.is_past(now) {

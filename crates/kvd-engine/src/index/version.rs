@@ -16,8 +16,8 @@
 
 use kvd_types::Revision;
 
-use super::record::{self, Draft, Record};
-use super::word::{Removal, View, Word};
+use super::record::{self, OwnedRecord, Record};
+use super::word::{DecodedWord, Removal, Word};
 use crate::memory::reclaim::{Garbage, Guard, Trash};
 use crate::sync::{AtomicU64, Ordering};
 
@@ -42,11 +42,11 @@ pub(crate) struct Commit(AtomicU64);
 /// Defines which commits a reader sees. It is evaluated again for every node, because a cached result would mix states.
 pub(crate) trait Horizon: Copy {
     /// Returns whether the reader sees the committed `revision`.
-    fn shows(&self, revision: u64) -> bool;
+    fn sees(&self, revision: u64) -> bool;
 
     /// Returns whether the reader sees a record that is stored without a node. Only readers at a fixed revision can
     /// miss such a record.
-    fn shows_plain(&self, _revision: u64) -> bool {
+    fn sees_plain(&self, _revision: u64) -> bool {
         true
     }
 }
@@ -56,7 +56,7 @@ pub(crate) trait Horizon: Copy {
 pub(crate) struct Newest;
 
 impl Horizon for Newest {
-    fn shows(&self, _: u64) -> bool {
+    fn sees(&self, _: u64) -> bool {
         true
     }
 }
@@ -66,11 +66,11 @@ impl Horizon for Newest {
 pub(crate) struct At(pub(crate) Revision);
 
 impl Horizon for At {
-    fn shows(&self, revision: u64) -> bool {
+    fn sees(&self, revision: u64) -> bool {
         revision <= self.0.0
     }
 
-    fn shows_plain(&self, revision: u64) -> bool {
+    fn sees_plain(&self, revision: u64) -> bool {
         revision <= self.0.0
     }
 }
@@ -157,20 +157,22 @@ unsafe fn free_boxed<T>(pointer: *mut ()) -> Option<u64> {
 pub(super) fn resolve<'g>(mut word: Word, horizon: impl Horizon, guard: &'g Guard<'_>) -> Option<Version<'g>> {
     loop {
         match word.view(guard) {
-            View::Record(record) => return plain(record, horizon),
-            View::Node(node) => {
+            DecodedWord::Record(record) => return plain(record, horizon),
+            DecodedWord::Node(node) => {
                 // Load `old` before the revision. The loaded `old` is only correct if the node is still invisible
                 // afterward.
                 let old = node.old();
                 let revision = node.revision();
-                if revision == 0 || !horizon.shows(revision) {
+                if revision == 0 || !horizon.sees(revision) {
                     word = old;
                     continue;
                 }
-                let View::Record(record) = node.new.view(guard) else { return None };
+                let DecodedWord::Record(record) = node.new.view(guard) else { return None };
                 return Some(Version { record, revision: Revision(revision) });
             }
-            View::Empty | View::Tombstone(_) | View::Dropped | View::Link(_) => return None,
+            DecodedWord::Empty | DecodedWord::Tombstone(_) | DecodedWord::Dropped | DecodedWord::Link(_) => {
+                return None;
+            }
         }
     }
 }
@@ -179,7 +181,7 @@ pub(super) fn resolve<'g>(mut word: Word, horizon: impl Horizon, guard: &'g Guar
 #[inline]
 pub(super) fn plain<'g>(record: Record<'g>, horizon: impl Horizon) -> Option<Version<'g>> {
     let revision = record.revision();
-    horizon.shows_plain(revision.0).then_some(Version { record, revision })
+    horizon.sees_plain(revision.0).then_some(Version { record, revision })
 }
 
 /// Returns any record in the chain, from which the key can be read, or `None` for an empty slot.
@@ -187,12 +189,14 @@ pub(super) fn plain<'g>(record: Record<'g>, horizon: impl Horizon) -> Option<Ver
 pub(super) fn any_record<'g>(mut word: Word, guard: &'g Guard<'_>) -> Option<Record<'g>> {
     loop {
         match word.view(guard) {
-            View::Record(record) => return Some(record),
-            View::Node(node) => match node.new.view(guard) {
-                View::Record(record) => return Some(record),
+            DecodedWord::Record(record) => return Some(record),
+            DecodedWord::Node(node) => match node.new.view(guard) {
+                DecodedWord::Record(record) => return Some(record),
                 _ => word = node.old(),
             },
-            View::Empty | View::Tombstone(_) | View::Dropped | View::Link(_) => return None,
+            DecodedWord::Empty | DecodedWord::Tombstone(_) | DecodedWord::Dropped | DecodedWord::Link(_) => {
+                return None;
+            }
         }
     }
 }
@@ -205,7 +209,7 @@ pub(super) fn has_key(word: Word, key: &[u8], guard: &Guard<'_>) -> bool {
 
 /// The new version that a commit writes to a slot.
 pub(crate) enum Change {
-    Put(Draft),
+    Put(OwnedRecord),
     Delete(Removal),
 }
 
@@ -232,13 +236,13 @@ pub(crate) struct ReadPoints {
 
 impl ReadPoints {
     /// Returns the read points of a store that has no readers and in which all commits are visible.
-    pub(crate) fn of_nobody(history: usize, forgotten: u64) -> ReadPoints {
+    pub(crate) fn without_readers(history: usize, forgotten: u64) -> ReadPoints {
         ReadPoints { points: vec![u64::MAX], visible: u64::MAX, history, forgotten }
     }
 
     /// Returns whether `version` is a deletion whose history has been dropped.
     fn forgets(&self, version: Word, guard: &Guard<'_>) -> bool {
-        let View::Node(node) = version.view(guard) else { return false };
+        let DecodedWord::Node(node) = version.view(guard) else { return false };
         // The deletion must be visible first, because until then readers need the previous version.
         !node.new.is_record() && node.revision() <= self.forgotten.min(self.visible)
     }
@@ -267,7 +271,7 @@ impl ReadPoints {
 }
 
 /// The result of pruning a version chain.
-pub(super) struct Settled {
+pub(super) struct Pruned {
     /// The new content of the slot.
     pub(super) word: Word,
     pub(super) freed_bytes: u64,
@@ -278,13 +282,13 @@ pub(super) struct Settled {
 /// Retires the first version of the chain at `word` and returns the rest of the chain.
 fn retire(word: Word, freed_bytes: &mut u64, guard: &Guard<'_>, trash: &mut Trash) -> Word {
     match word.view(guard) {
-        View::Record(record) => {
+        DecodedWord::Record(record) => {
             *freed_bytes += record.bytes();
             trash.retire(record.into_garbage());
             Word::EMPTY
         }
-        View::Node(node) => {
-            if let View::Record(record) = node.new.view(guard) {
+        DecodedWord::Node(node) => {
+            if let DecodedWord::Record(record) = node.new.view(guard) {
                 *freed_bytes += record.bytes();
                 trash.retire(record.into_garbage());
             }
@@ -292,8 +296,8 @@ fn retire(word: Word, freed_bytes: &mut u64, guard: &Guard<'_>, trash: &mut Tras
             trash.retire(node.into_garbage());
             node.old()
         }
-        View::Dropped => Word::DROPPED,
-        View::Empty | View::Tombstone(_) | View::Link(_) => Word::EMPTY,
+        DecodedWord::Dropped => Word::DROPPED,
+        DecodedWord::Empty | DecodedWord::Tombstone(_) | DecodedWord::Link(_) => Word::EMPTY,
     }
 }
 
@@ -311,19 +315,19 @@ pub(super) fn retire_all(mut word: Word, guard: &Guard<'_>, trash: &mut Trash) -
 ///
 /// With history on, the invisible versions, the visible version and the configured number of older versions always
 /// stay, without gaps. Beyond those, the chain may have gaps.
-pub(super) fn settle(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: &mut Trash) -> Settled {
+pub(super) fn prune(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: &mut Trash) -> Pruned {
     let mut freed_bytes = 0;
     let mut successor = head;
     // `wanted` counts the versions kept for history, excluding the newest. `older` counts those that precede the
     // visible version.
     let (mut wanted, mut older, mut waits) = (0, 0, false);
     let mut has_history = points.history > 0 && !points.forgets(head, guard);
-    while let View::Node(node) = successor.view(guard) {
+    while let DecodedWord::Node(node) = successor.view(guard) {
         let old = node.old();
         let from = match old.view(guard) {
-            View::Record(record) => record.revision().0,
-            View::Node(node) => node.revision(),
-            View::Empty | View::Tombstone(_) | View::Dropped | View::Link(_) => break,
+            DecodedWord::Record(record) => record.revision().0,
+            DecodedWord::Node(node) => node.revision(),
+            DecodedWord::Empty | DecodedWord::Tombstone(_) | DecodedWord::Dropped | DecodedWord::Link(_) => break,
         };
         has_history = has_history && !points.forgets(old, guard);
         // If history stops at a deletion before it is full, keep the deletion as a boundary for as long as readers need
@@ -346,23 +350,23 @@ pub(super) fn settle(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: 
         let rest = retire(last, &mut freed_bytes, guard, trash);
         before.set_old(points.rest(rest, older));
     }
-    if let View::Node(node) = head.view(guard) {
+    if let DecodedWord::Node(node) = head.view(guard) {
         let is_alone = node.old().is_end();
         let is_tombstone = !node.new.is_record();
         if is_alone && (is_tombstone || node.revision() <= points.visible) {
             // The record moves directly into the slot, so it needs its own revision.
-            if let View::Record(record) = node.new.view(guard) {
+            if let DecodedWord::Record(record) = node.new.view(guard) {
                 record.set_revision(Revision(node.revision()));
             }
             // Use the slot's tag, because a rehash may have changed it since the node was created.
             let word = if is_tombstone { Word::EMPTY } else { node.new.with_tag(head.tag()) };
             freed_bytes += size_of::<Node>() as u64;
             trash.retire(node.into_garbage());
-            return Settled { word, freed_bytes, waits: false };
+            return Pruned { word, freed_bytes, waits: false };
         }
         waits |= is_alone;
     }
-    Settled { word: head, freed_bytes, waits }
+    Pruned { word: head, freed_bytes, waits }
 }
 
 /// Returns a tombstone at the end of the chain and the node that links to it, unless the tombstone is among the
@@ -371,11 +375,11 @@ pub(super) fn settle(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: 
 /// To readers, such a tombstone is equivalent to no version. Keeping it could leave a chain without any record that
 /// identifies its key.
 fn trailing_tombstone<'g>(head: Word, wanted: usize, guard: &'g Guard<'_>) -> Option<(Word, &'g Node)> {
-    let View::Node(mut before) = head.view(guard) else { return None };
+    let DecodedWord::Node(mut before) = head.view(guard) else { return None };
     let mut older = 1;
     loop {
         let word = before.old();
-        let View::Node(node) = word.view(guard) else { return None };
+        let DecodedWord::Node(node) = word.view(guard) else { return None };
         if node.old().is_end() {
             return (!node.new.is_record() && older > wanted).then_some((word, before));
         }
@@ -385,7 +389,13 @@ fn trailing_tombstone<'g>(head: Word, wanted: usize, guard: &'g Guard<'_>) -> Op
 }
 
 /// Retires the discarded versions above `visible` and returns the rest of the chain. Requires the bucket lock.
-pub(super) fn take_back(head: Word, visible: u64, freed_bytes: &mut u64, guard: &Guard<'_>, trash: &mut Trash) -> Word {
+pub(super) fn discard_uncommitted(
+    head: Word,
+    visible: u64,
+    freed_bytes: &mut u64,
+    guard: &Guard<'_>,
+    trash: &mut Trash,
+) -> Word {
     let mut word = head;
     while version_is_above(word, visible, guard) {
         word = retire(word, freed_bytes, guard, trash);
@@ -395,7 +405,7 @@ pub(super) fn take_back(head: Word, visible: u64, freed_bytes: &mut u64, guard: 
 }
 
 fn version_is_above(word: Word, visible: u64, guard: &Guard<'_>) -> bool {
-    matches!(word.view(guard), View::Node(node) if node.revision() > visible)
+    matches!(word.view(guard), DecodedWord::Node(node) if node.revision() > visible)
 }
 
 /// Undoes the node of an aborted commit and returns the slot's previous word.
@@ -403,8 +413,8 @@ fn version_is_above(word: Word, visible: u64, guard: &Guard<'_>) -> bool {
 /// Readers that hold the node always see revision 0 and follow `old`. The record is retired instead of freed, because
 /// another thread may be comparing its key.
 pub(super) fn undo(word: Word, guard: &Guard<'_>, trash: &mut Trash) -> Word {
-    let View::Node(node) = word.view(guard) else { return word };
-    if let View::Record(record) = node.new.view(guard) {
+    let DecodedWord::Node(node) = word.view(guard) else { return word };
+    if let DecodedWord::Record(record) = node.new.view(guard) {
         trash.retire(record.into_garbage());
     }
     trash.retire(node.into_garbage());
@@ -423,7 +433,7 @@ pub(super) fn held_bytes(before: Word, guard: &Guard<'_>) -> u64 {
 
 /// Sets the revision of the chain's first node.
 pub(super) fn set_head_revision(word: Word, revision: Revision, guard: &Guard<'_>) {
-    if let View::Node(node) = word.view(guard) {
+    if let DecodedWord::Node(node) = word.view(guard) {
         node.set_revision(revision);
     }
 }
@@ -431,8 +441,8 @@ pub(super) fn set_head_revision(word: Word, revision: Revision, guard: &Guard<'_
 /// Returns the revision of the chain's newest version, or 0 for an empty slot.
 pub(super) fn head_revision(word: Word, guard: &Guard<'_>) -> u64 {
     match word.view(guard) {
-        View::Node(node) => node.revision(),
-        View::Record(record) => record.revision().0,
+        DecodedWord::Node(node) => node.revision(),
+        DecodedWord::Record(record) => record.revision().0,
         _ => 0,
     }
 }
@@ -440,7 +450,7 @@ pub(super) fn head_revision(word: Word, guard: &Guard<'_>) -> u64 {
 /// Returns the revision of the newest version, if it is a deletion.
 pub(super) fn deleted_at(word: Word, guard: &Guard<'_>) -> Option<Revision> {
     match word.view(guard) {
-        View::Node(node) if !node.new.is_record() => Some(Revision(node.revision())),
+        DecodedWord::Node(node) if !node.new.is_record() => Some(Revision(node.revision())),
         _ => None,
     }
 }
@@ -453,9 +463,9 @@ pub(super) unsafe fn free_chain(mut word: Word, guard: &Guard<'_>) {
     loop {
         match word.view(guard) {
             // SAFETY: the caller guarantees that the chain is unreachable.
-            View::Record(record) => return unsafe { record::free_record(record) },
-            View::Node(node) => {
-                if let View::Record(record) = node.new.view(guard) {
+            DecodedWord::Record(record) => return unsafe { record::free_record(record) },
+            DecodedWord::Node(node) => {
+                if let DecodedWord::Record(record) = node.new.view(guard) {
                     // SAFETY: the caller guarantees that the chain is unreachable.
                     unsafe { record::free_record(record) };
                 }
@@ -463,7 +473,7 @@ pub(super) unsafe fn free_chain(mut word: Word, guard: &Guard<'_>) {
                 // SAFETY: the node came from a `Box`, and the caller guarantees that it is unreachable.
                 unsafe { free_boxed::<Node>(std::ptr::from_ref(node).cast_mut().cast()) };
             }
-            View::Empty | View::Tombstone(_) | View::Dropped | View::Link(_) => return,
+            DecodedWord::Empty | DecodedWord::Tombstone(_) | DecodedWord::Dropped | DecodedWord::Link(_) => return,
         }
     }
 }

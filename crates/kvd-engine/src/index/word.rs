@@ -44,7 +44,7 @@ pub(crate) struct Removal {
 
 /// The decoded form of a `Word`.
 #[derive(Clone, Copy)]
-pub(super) enum View<'g> {
+pub(super) enum DecodedWord<'g> {
     Empty,
     /// A version that is stored without a node.
     Record(Record<'g>),
@@ -164,18 +164,18 @@ impl Word {
     /// The word must have been loaded from the index with Acquire while `_guard` was held, or under its bucket lock.
     /// Its target is then initialized and stays allocated for the lifetime of the guard.
     #[inline]
-    pub(super) fn view<'g>(self, _guard: &'g Guard<'_>) -> View<'g> {
+    pub(super) fn view<'g>(self, _guard: &'g Guard<'_>) -> DecodedWord<'g> {
         match self.0 & KIND_MASK {
-            RECORD => View::Record(Record::from_address(self.address())),
+            RECORD => DecodedWord::Record(Record::from_address(self.address())),
             // SAFETY: only `Word::node` creates this kind, from a live `Node`. An unlinked node is retired, not freed,
             // so the guard keeps it allocated. Its mutable fields are atomic.
-            NODE => View::Node(unsafe { &*std::ptr::with_exposed_provenance(self.address()) }),
+            NODE => DecodedWord::Node(unsafe { &*std::ptr::with_exposed_provenance(self.address()) }),
             // SAFETY: only `Word::link` creates this kind, from a live `Bucket` that the guard keeps allocated. Its
             // fields are atomic.
-            LINK => View::Link(unsafe { &*std::ptr::with_exposed_provenance(self.address()) }),
-            TOMBSTONE => View::Tombstone(self.removal()),
-            DROPPED => View::Dropped,
-            _ => View::Empty,
+            LINK => DecodedWord::Link(unsafe { &*std::ptr::with_exposed_provenance(self.address()) }),
+            TOMBSTONE => DecodedWord::Tombstone(self.removal()),
+            DROPPED => DecodedWord::Dropped,
+            _ => DecodedWord::Empty,
         }
     }
 }
@@ -191,8 +191,9 @@ mod tests {
                 let removal = Removal { reason, time_ms };
                 let word = Word::tombstone(removal, 0xffff);
                 assert_eq!((word.removal(), word.tag()), (removal, 0xffff));
-                let found =
-                    Guard::unprotected(|guard| matches!(word.view(guard), View::Tombstone(seen) if seen == removal));
+                let found = Guard::unprotected(
+                    |guard| matches!(word.view(guard), DecodedWord::Tombstone(seen) if seen == removal),
+                );
                 assert!(found && !word.is_end());
             }
         }

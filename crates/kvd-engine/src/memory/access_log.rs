@@ -22,7 +22,7 @@ struct Ring {
 pub(crate) struct AccessLog(Option<Arc<Ring>>);
 
 /// The evictor's read end of an access log.
-pub(crate) struct Taker {
+pub(crate) struct AccessLogReader {
     ring: Arc<Ring>,
     /// The number of accesses consumed or overwritten so far.
     taken: u64,
@@ -30,7 +30,7 @@ pub(crate) struct Taker {
 
 impl AccessLog {
     /// Returns a disabled log, for a store that does not evict.
-    pub(crate) fn unnoted() -> AccessLog {
+    pub(crate) fn disabled() -> AccessLog {
         AccessLog(None)
     }
 
@@ -39,15 +39,15 @@ impl AccessLog {
         self.0.is_some()
     }
 
-    pub(crate) fn new() -> (AccessLog, Taker) {
+    pub(crate) fn new() -> (AccessLog, AccessLogReader) {
         let slots = std::array::from_fn(|_| AtomicU64::new(0));
         let ring = Arc::new(Ring { noted: Padded(AtomicU64::new(0)), slots });
-        (AccessLog(Some(Arc::clone(&ring))), Taker { ring, taken: 0 })
+        (AccessLog(Some(Arc::clone(&ring))), AccessLogReader { ring, taken: 0 })
     }
 
     /// Records a read or overwrite of the key with this hash. Costs two stores to the worker's own cache lines.
     #[inline]
-    pub(crate) fn note(&mut self, hash: u64) {
+    pub(crate) fn record(&mut self, hash: u64) {
         let Some(ring) = &self.0 else { return };
         let noted = ring.noted.load(Ordering::Relaxed); // only this worker writes it
         ring.slots[noted as usize % SLOTS].store(hash, Ordering::Relaxed); // published by the next store
@@ -55,10 +55,10 @@ impl AccessLog {
     }
 }
 
-impl Taker {
+impl AccessLogReader {
     /// Visits the hashes recorded since the last call that have not been overwritten.
     pub(crate) fn take(&mut self, visit: impl FnMut(u64)) {
-        let noted = self.ring.noted.load(Ordering::Acquire); // pairs with the store in `note`
+        let noted = self.ring.noted.load(Ordering::Acquire); // pairs with the store in `record`
         let first = self.taken.max(noted.saturating_sub(SLOTS as u64));
         // Relaxed: a slot that is overwritten concurrently holds a later access, which is an equally good sample.
         (first..noted).map(|at| self.ring.slots[at as usize % SLOTS].load(Ordering::Relaxed)).for_each(visit);
@@ -66,7 +66,7 @@ impl Taker {
     }
 
     /// Returns whether the worker has been dropped.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         Arc::strong_count(&self.ring) == 1
     }
 }
@@ -75,7 +75,7 @@ impl Taker {
 mod tests {
     use super::*;
 
-    fn taken(taker: &mut Taker) -> Vec<u64> {
+    fn taken(taker: &mut AccessLogReader) -> Vec<u64> {
         let mut taken = Vec::new();
         taker.take(|hash| taken.push(hash));
         taken
@@ -84,13 +84,13 @@ mod tests {
     #[test]
     fn accesses_are_drained_once_and_in_order() {
         let (mut uses, mut taker) = AccessLog::new();
-        [7, 8, 7].into_iter().for_each(|hash| uses.note(hash));
+        [7, 8, 7].into_iter().for_each(|hash| uses.record(hash));
         assert_eq!(taken(&mut taker), [7, 8, 7]);
         assert_eq!(taken(&mut taker), [0; 0]);
-        uses.note(9);
-        assert!(!taker.is_over());
+        uses.record(9);
+        assert!(!taker.is_closed());
         drop(uses);
-        assert!(taker.is_over());
+        assert!(taker.is_closed());
         assert_eq!(taken(&mut taker), [9], "recorded accesses outlive the worker");
     }
 
@@ -98,7 +98,7 @@ mod tests {
     fn overflow_keeps_the_latest_accesses() {
         let (mut uses, mut taker) = AccessLog::new();
         let count = 3 * SLOTS as u64 + 5;
-        (0..count).for_each(|hash| uses.note(hash));
+        (0..count).for_each(|hash| uses.record(hash));
         assert_eq!(taken(&mut taker), (count - SLOTS as u64..count).collect::<Vec<_>>());
     }
 }

@@ -7,8 +7,8 @@ use kvd_types::{Error, Key};
 
 use crate::command::current::Current;
 use crate::command::moment::Moment;
-use crate::commit::mutation::{Demand, Mutation, nominal_bytes};
-use crate::commit::protocol::{self, Committed, Mutations, Outcome, Stop};
+use crate::commit::mutation::{CapacityDemand, Mutation, nominal_bytes};
+use crate::commit::protocol::{self, CommitAbort, Committed, Mutations, Outcome};
 use crate::durability::flusher;
 use crate::memory::limit;
 use crate::store::{Store, Worker};
@@ -21,11 +21,11 @@ pub(crate) fn one<'c>(
     store: &Store,
     worker: &mut Worker,
     key: &'c Key<'_>,
-    room: Demand,
-    mut decide: impl FnMut(&Current<'_>, Moment, &Demand) -> Result<Option<Mutation<'c>>, Stop>,
+    room: CapacityDemand,
+    mut decide: impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
 ) -> Result<Committed, Error> {
     admit(store, worker, room, |worker, room, full| {
-        protocol::one(store, worker, key, room, &mut |current, moment, room| {
+        protocol::commit_one(store, worker, key, room, &mut |current, moment, room| {
             let mutation = decide(current, moment, room)?;
             if let (Some(full), Some(mutation)) = (full, &mutation) {
                 check_frees(net_freed(store, key, current, mutation), full)?;
@@ -40,11 +40,11 @@ pub(crate) fn many<'c>(
     store: &Store,
     worker: &mut Worker,
     keys: &[&'c Key<'_>],
-    room: Demand,
-    mut decide: impl FnMut(&[Current<'_>], Moment, &Demand) -> Result<Mutations<'c>, Stop>,
+    room: CapacityDemand,
+    mut decide: impl FnMut(&[Current<'_>], Moment, &CapacityDemand) -> Result<Mutations<'c>, CommitAbort>,
 ) -> Result<Committed, Error> {
     admit(store, worker, room, |worker, room, full| {
-        protocol::many(store, worker, keys, room, &mut |current, moment, room| {
+        protocol::commit_many(store, worker, keys, room, &mut |current, moment, room| {
             let mutations = decide(current, moment, room)?;
             if let Some(full) = full.filter(|_| !mutations.is_empty()) {
                 let freed = mutations.iter().map(|(at, mutation)| net_freed(store, keys[*at], &current[*at], mutation));
@@ -60,13 +60,13 @@ pub(crate) fn many<'c>(
 fn admit(
     store: &Store,
     worker: &mut Worker,
-    mut room: Demand,
-    mut commit: impl FnMut(&mut Worker, &Demand, Option<&Error>) -> Result<Outcome, Error>,
+    mut room: CapacityDemand,
+    mut commit: impl FnMut(&mut Worker, &CapacityDemand, Option<&Error>) -> Result<Outcome, Error>,
 ) -> Result<Committed, Error> {
     loop {
-        let full = match limit::make(store, worker, room.memory_bytes) {
+        let full = match limit::ensure_capacity(store, worker, room.memory_bytes) {
             Err(full @ Error::MemoryFull { max, .. }) => {
-                if store.sequence.queue_bytes() > max / QUEUE_SHARE && !flusher::catch_up(store)? {
+                if store.sequencer.queue_bytes() > max / QUEUE_SHARE && !flusher::catch_up(store)? {
                     return Err(full);
                 }
                 Some(full)
@@ -75,12 +75,12 @@ fn admit(
         };
         match commit(worker, &room, full.as_ref())? {
             Outcome::Done(committed) => return Ok(committed),
-            Outcome::Short(needed) => room = needed,
+            Outcome::NeedsCapacity(needed) => room = needed,
         }
     }
 }
 
-fn check_frees(net_freed: i64, full: &Error) -> Result<(), Stop> {
+fn check_frees(net_freed: i64, full: &Error) -> Result<(), CommitAbort> {
     if net_freed > 0 { Ok(()) } else { Err(full.clone().into()) }
 }
 

@@ -18,7 +18,7 @@
 use kvd_types::{Database, Error, Key, Reason, Revision};
 
 use crate::command::current::Current;
-use crate::commit::mutation::{Demand, Mutation};
+use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::protocol::{self, Outcome};
 use crate::index::{Index, Newest, Reordered, Version};
 use crate::memory::policy::Chooser;
@@ -76,13 +76,13 @@ impl Chooser {
         let (mut found, mut orders) = (Vec::new(), [None; Database::COUNT]);
         let mut candidates: Vec<Candidate<'_>> = Vec::with_capacity(CANDIDATES + 16);
         for _ in 0..BUCKETS_AT_ONCE {
-            let (from, database) = self.hindmost(store).expect("the scan restarts as soon as it ends");
+            let (from, database) = self.slowest_scan(store).expect("the scan restarts as soon as it ends");
             let index = store.index_of(database);
             // Use one hash order for the whole step, or a key could be sampled twice.
             let is_keyed = *orders[database.index()].get_or_insert_with(|| index.is_keyed(Newest, &guard));
-            self.from[database.index()] = index.walk(from, is_keyed, Newest, &mut found, &guard)?;
+            self.from[database.index()] = index.scan(from, is_keyed, Newest, &mut found, &guard)?;
             candidates.extend(found.drain(..).map(|(_, version)| self.candidate(index, version)));
-            let is_end = self.hindmost(store).is_none();
+            let is_end = self.slowest_scan(store).is_none();
             if is_end {
                 self.from.fill(Some(0));
             }
@@ -95,7 +95,7 @@ impl Chooser {
     }
 
     /// Returns the position of the database scan that is furthest behind, or `None` if all scans have finished.
-    fn hindmost(&self, store: &Store) -> Option<(u64, Database)> {
+    fn slowest_scan(&self, store: &Store) -> Option<(u64, Database)> {
         store.in_use.iter().filter_map(|database| Some((self.from[database.index()]?, database))).min()
     }
 
@@ -105,7 +105,7 @@ impl Chooser {
             database: index.database,
             version,
             hash,
-            uses: self.frequency.of(hash),
+            uses: self.frequency.estimate(hash),
             bytes: version.record.bytes() + SLOT_BYTES,
         }
     }
@@ -147,7 +147,7 @@ fn least_useful(mut candidates: Vec<Candidate<'_>>) -> impl Iterator<Item = Cand
 pub(crate) fn step(store: &Store, worker: &mut Worker) -> Result<bool, Error> {
     let Some(chooser) = store.eviction.chooser() else { return Ok(false) };
     let victims = loop {
-        let mut chooser = store.eviction.learn(store.sequence.enter().totals().0.keys, chooser);
+        let mut chooser = store.eviction.refresh(store.sequencer.enter().totals().0.keys, chooser);
         let chosen = chooser.choose(store, worker);
         drop(chooser);
         match chosen {
@@ -165,7 +165,7 @@ pub(crate) fn step(store: &Store, worker: &mut Worker) -> Result<bool, Error> {
 
 fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), Error> {
     let keys: Vec<&Key<'_>> = victims.iter().map(|victim| &victim.key).collect();
-    let demand = keys.iter().fold(Demand::NONE, |demand, key| demand.delete(key));
+    let demand = keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
     // Preserve the writer's position. Its response waits for its own commit, which follows this eviction.
     let position = worker.position;
     // These preconditions belong to the writer's commit, not to the eviction.
@@ -177,7 +177,7 @@ fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), 
         let judged = current.iter().enumerate().filter(is_judged);
         Ok(judged.map(|(at, _)| (at, Mutation::Delete(Reason::Evicted))).collect())
     };
-    let outcome = protocol::many(store, worker, &keys, &demand, decide);
+    let outcome = protocol::commit_many(store, worker, &keys, &demand, decide);
     (worker.position, worker.unchanged, worker.expired_meanwhile) = (position, unchanged, expired);
     let Outcome::Done(committed) = outcome? else { unreachable!("a delete needs no memory") };
     worker.counters.evicted(committed.changed);
@@ -186,18 +186,18 @@ fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), 
 
 /// Evicts keys on a background thread until there is some headroom, so that writers rarely have to evict. Returns
 /// whether more work remains.
-pub(crate) fn ahead(store: &Store, worker: &mut Worker) -> bool {
+pub(crate) fn evict_in_background(store: &Store, worker: &mut Worker) -> bool {
     let Some(chooser) = store.eviction.chooser() else { return false };
-    if store.sequence.follows() {
+    if store.sequencer.follows() {
         return false;
     }
-    drop(store.eviction.learn(store.sequence.enter().totals().0.keys, chooser));
+    drop(store.eviction.refresh(store.sequencer.enter().totals().0.keys, chooser));
     let max = store.memory_max.get();
     let target = max - store.eviction.slack(max);
     for _ in 0..STEPS_AHEAD {
         let memory = Memory::of(store, &mut worker.reader);
         // Stop at the target, or if even evicting every key could not reach it.
-        if memory.used - memory.leaving() <= target || memory.staying() > target {
+        if memory.used - memory.transient_bytes() <= target || memory.permanent_bytes() > target {
             return false;
         }
         // Errors can be ignored here. If the store is closed or its disk is full or failed, client writes report the
@@ -205,7 +205,7 @@ pub(crate) fn ahead(store: &Store, worker: &mut Worker) -> bool {
         if !matches!(step(store, worker), Ok(true)) {
             return false;
         }
-        worker.trash.tidy();
+        worker.trash.submit_if_full();
     }
     true
 }

@@ -11,12 +11,12 @@ use crate::store::{Store, Worker};
 pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 {
     let mut lag_ms = 0;
     // A follower removes expired keys only by applying the leader's commits.
-    if !store.indexes().any(Index::has_expiries) || store.sequence.follows() {
+    if !store.indexes().any(Index::has_expiries) || store.sequencer.follows() {
         return lag_ms;
     }
     for _ in 0..segments {
         let (database, from) = *store.sweep_from();
-        let now = store.sequence.now();
+        let now = store.sequencer.now();
         let mut expired = Vec::new();
         let guard = worker.reader.pin();
         let (next, late_ms) = store.index_of(database).expired(from, now, &mut expired, &guard);
@@ -28,7 +28,7 @@ pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 
             remove(store, worker, database, expired);
             // Tidy after each segment. Retired memory is not counted until it reaches the collector, and could grow to
             // gigabytes.
-            worker.trash.tidy();
+            worker.trash.submit_if_full();
         }
         if next.is_none() {
             break;

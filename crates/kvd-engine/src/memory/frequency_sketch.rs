@@ -30,7 +30,7 @@ const KEYS_PER_LINE: u64 = 16;
 const USES_PER_HALVING: u64 = 8;
 
 /// The access frequency sketch of a store.
-pub(crate) struct Frequency {
+pub(crate) struct FrequencySketch {
     /// The counters, in hash order.
     lines: Vec<Line>,
     /// The line to be halved next.
@@ -41,9 +41,9 @@ pub(crate) struct Frequency {
     interval: u64,
 }
 
-impl Frequency {
-    pub(crate) fn new() -> Frequency {
-        let mut frequency = Frequency { lines: vec![Line([0; WORDS])], fading: 0, uses: 0, interval: 1 };
+impl FrequencySketch {
+    pub(crate) fn new() -> FrequencySketch {
+        let mut frequency = FrequencySketch { lines: vec![Line([0; WORDS])], fading: 0, uses: 0, interval: 1 };
         frequency.fit(0);
         frequency
     }
@@ -93,7 +93,7 @@ impl Frequency {
     }
 
     /// Returns the estimated number of recent accesses, up to 15. Collisions occasionally make the estimate too high.
-    pub(crate) fn of(&self, hash: u64) -> u64 {
+    pub(crate) fn estimate(&self, hash: u64) -> u64 {
         self.lines[self.line_of(hash)].least(hash)
     }
 
@@ -150,41 +150,41 @@ mod tests {
     #[test]
     fn frequent_keys_are_distinguished_from_rare_keys() {
         const KEYS: u64 = 10_000;
-        let mut frequency = Frequency::new();
+        let mut frequency = FrequencySketch::new();
         frequency.fit(KEYS);
         for round in 0..5 {
             // Access a tenth of the keys in every round, and each other key only once.
             (0..KEYS / 10).for_each(|key| frequency.count(hash(key)));
             (0..KEYS / 5).for_each(|key| frequency.count(hash(KEYS + round * KEYS / 5 + key)));
         }
-        assert!((0..KEYS / 10).all(|key| frequency.of(hash(key)) >= 2), "only aging may lower a count");
-        let looks_used = (0..KEYS).filter(|key| frequency.of(hash(10 * KEYS + key)) > 0).count() as u64;
+        assert!((0..KEYS / 10).all(|key| frequency.estimate(hash(key)) >= 2), "only aging may lower a count");
+        let looks_used = (0..KEYS).filter(|key| frequency.estimate(hash(10 * KEYS + key)) > 0).count() as u64;
         assert!(looks_used < KEYS / 10, "{looks_used} of {KEYS} keys that were never accessed have a nonzero count");
-        let twice = (0..KEYS).filter(|key| frequency.of(hash(KEYS + key)) > 1).count() as u64;
+        let twice = (0..KEYS).filter(|key| frequency.estimate(hash(KEYS + key)) > 1).count() as u64;
         assert!(twice < KEYS / 20, "{twice} of {KEYS} keys that were accessed once have a count above one");
     }
 
     #[test]
     fn counts_of_unused_keys_decay() {
         const KEYS: u64 = 1_000;
-        let mut frequency = Frequency::new();
+        let mut frequency = FrequencySketch::new();
         frequency.fit(KEYS);
         (0..20).for_each(|_| frequency.count(hash(1)));
-        assert_eq!(frequency.of(hash(1)), COUNT_MAX);
+        assert_eq!(frequency.estimate(hash(1)), COUNT_MAX);
         // Access enough distinct other keys to halve every line twice.
         (0..2 * USES_PER_HALVING * KEYS + KEYS).for_each(|key| frequency.count(hash(2 + key)));
-        let left = frequency.of(hash(1));
+        let left = frequency.estimate(hash(1));
         assert!((3..=4).contains(&left), "expected the count to be halved about twice, found {left}");
     }
 
     #[test]
     fn counts_survive_growth_and_shrinking() {
-        let mut frequency = Frequency::new();
+        let mut frequency = FrequencySketch::new();
         frequency.fit(100);
         for key in 0..50 {
             (0..1 + key % 3).for_each(|_| frequency.count(hash(key)));
         }
-        let counts = |frequency: &Frequency| (0..50).map(|key| frequency.of(hash(key))).collect::<Vec<_>>();
+        let counts = |frequency: &FrequencySketch| (0..50).map(|key| frequency.estimate(hash(key))).collect::<Vec<_>>();
         let (before, bytes) = (counts(&frequency), frequency.bytes());
         frequency.fit(1_000_000);
         assert_eq!(counts(&frequency), before);

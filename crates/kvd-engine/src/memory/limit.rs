@@ -49,13 +49,13 @@ fn write_bytes_max(store: &Store) -> u64 {
 }
 
 /// Ensures that `needed` bytes fit within the memory limit. May block or evict, so the caller must hold no lock.
-pub(crate) fn make(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Error> {
-    make_beside(store, worker, needed, 0)
+pub(crate) fn ensure_capacity(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Error> {
+    ensure_capacity_for_txn(store, worker, needed, 0)
 }
 
 /// Ensures that `needed` bytes fit within the memory limit, for a transaction that already holds `own` bytes of the
 /// counted memory.
-pub(crate) fn make_beside(store: &Store, worker: &mut Worker, needed: u64, own: u64) -> Result<(), Error> {
+pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed: u64, own: u64) -> Result<(), Error> {
     let mut freed = 0;
     while store.collector.retired_bytes() > RETIRED_BYTES_MAX && freed <= needed {
         // Free only as much as this write needs, because a clear can retire gigabytes.
@@ -101,7 +101,7 @@ pub(crate) fn make_beside(store: &Store, worker: &mut Worker, needed: u64, own: 
             continue;
         }
         let refused = Err(Error::MemoryFull { needed, used: memory.used, max });
-        if !is_flushed && fits(memory.used - memory.leaving()) {
+        if !is_flushed && fits(memory.used - memory.transient_bytes()) {
             // A flush frees queued commits, and versions that are retained until their removal is durable.
             if !flusher::catch_up(store)? {
                 return refused;
@@ -109,7 +109,7 @@ pub(crate) fn make_beside(store: &Store, worker: &mut Worker, needed: u64, own: 
             is_flushed = true;
             continue;
         }
-        if memory.held > max / HELD_SHARE && store.sequence.revoke_oldest() {
+        if memory.held > max / HELD_SHARE && store.sequencer.revoke_oldest() {
             continue;
         }
         // Do not evict if the write would not fit even with all keys gone.
@@ -123,6 +123,6 @@ pub(crate) fn make_beside(store: &Store, worker: &mut Worker, needed: u64, own: 
 /// Runs one slice of background rehashing, eviction and cleanup. Returns whether more work remains.
 pub(crate) fn maintain(store: &Store, worker: &mut Worker) -> bool {
     let more_to_move = rehash::move_some(store, worker, MOVED_AT_ONCE);
-    let more_to_evict = evict::ahead(store, worker);
+    let more_to_evict = evict::evict_in_background(store, worker);
     clean_up(store, worker) || more_to_move || more_to_evict
 }

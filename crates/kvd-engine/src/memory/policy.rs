@@ -4,8 +4,8 @@ use std::sync::atomic::AtomicBool;
 
 use kvd_types::Database;
 
-use crate::memory::access_log::{AccessLog, Taker};
-use crate::memory::frequency_sketch::Frequency;
+use crate::memory::access_log::{AccessLog, AccessLogReader};
+use crate::memory::frequency_sketch::FrequencySketch;
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering, lock};
 
 /// The policy for a write that would exceed the memory limit.
@@ -35,15 +35,16 @@ pub(crate) struct Eviction {
 /// The access frequencies and scan positions used to choose keys for eviction.
 pub(crate) struct Chooser {
     /// The read end of each worker's access log.
-    takers: Vec<Taker>,
-    pub(crate) frequency: Frequency,
+    takers: Vec<AccessLogReader>,
+    pub(crate) frequency: FrequencySketch,
     /// For each database, the hash at which sampling continues, or `None` if this pass has finished the database.
     pub(crate) from: [Option<u64>; Database::COUNT],
 }
 
 impl Eviction {
     pub(crate) fn new(policy: MemoryPolicy) -> Eviction {
-        let chooser = Chooser { takers: Vec::new(), frequency: Frequency::new(), from: [Some(0); Database::COUNT] };
+        let chooser =
+            Chooser { takers: Vec::new(), frequency: FrequencySketch::new(), from: [Some(0); Database::COUNT] };
         let evicts = AtomicBool::new(policy == MemoryPolicy::Evict);
         Eviction { evicts, chooser: Mutex::new(chooser), bytes: AtomicU64::new(0) }
     }
@@ -73,7 +74,7 @@ impl Eviction {
 
     /// Registers a new worker and returns its access log.
     pub(crate) fn join(&self) -> AccessLog {
-        let Some(chooser) = self.chooser() else { return AccessLog::unnoted() };
+        let Some(chooser) = self.chooser() else { return AccessLog::disabled() };
         let (uses, taker) = AccessLog::new();
         let mut chooser = lock(chooser);
         // This also removes the logs of dropped workers, which would accumulate if nothing is evicted for a long time.
@@ -83,7 +84,7 @@ impl Eviction {
     }
 
     /// Locks the chooser, resizes its sketch for `keys` keys, and drains all access logs into it.
-    pub(crate) fn learn<'e>(&self, keys: u64, chooser: &'e Mutex<Chooser>) -> MutexGuard<'e, Chooser> {
+    pub(crate) fn refresh<'e>(&self, keys: u64, chooser: &'e Mutex<Chooser>) -> MutexGuard<'e, Chooser> {
         let mut chooser = lock(chooser);
         chooser.frequency.fit(keys);
         chooser.take_uses();
@@ -102,7 +103,7 @@ impl Chooser {
         let Chooser { takers, frequency, .. } = self;
         takers.retain_mut(|taker| {
             // Check before draining, so that a worker's final accesses are not lost.
-            let is_over = taker.is_over();
+            let is_over = taker.is_closed();
             taker.take(|hash| frequency.count(hash));
             !is_over
         });

@@ -23,7 +23,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::planted::{self, Bug};
+use crate::failpoints::{self, Fault};
 use crate::prefetch::prefetch;
 use crate::sync::{AtomicU64, Mutex, Ordering, Padded, fence, lock, yield_now};
 
@@ -108,7 +108,7 @@ struct State {
 impl State {
     /// Returns whether the oldest bag is safe to free.
     fn is_ready(&self, epoch: u64) -> bool {
-        let epochs = if planted::is(Bug::FreedEarly) { 1 } else { 2 };
+        let epochs = if failpoints::is(Fault::FreedEarly) { 1 } else { 2 };
         self.bags.front().is_some_and(|bag| bag.epoch + epochs <= epoch)
     }
 
@@ -313,15 +313,15 @@ impl Trash {
     /// Submits the retired objects once enough have accumulated. Call it while unpinned, or this thread blocks the
     /// epoch from advancing.
     #[inline]
-    pub(crate) fn tidy(&mut self) {
+    pub(crate) fn submit_if_full(&mut self) {
         if self.garbage.len() >= BAG_ITEMS || self.bytes >= BAG_BYTES {
-            self.hand_over();
+            self.submit();
             self.collector.collect_in_passing();
         }
     }
 
     /// Submits all retired objects to the collector.
-    pub(crate) fn hand_over(&mut self) {
+    pub(crate) fn submit(&mut self) {
         if self.garbage.is_empty() {
             return;
         }
@@ -337,7 +337,7 @@ impl Trash {
 
 impl Drop for Trash {
     fn drop(&mut self) {
-        self.hand_over();
+        self.submit();
     }
 }
 

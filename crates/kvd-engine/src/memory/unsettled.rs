@@ -11,13 +11,13 @@ use crate::sync::{AtomicU64, Mutex, Ordering, lock};
 /// A min-heap of keys, ordered by the revision that the oldest reader must reach before their old versions can be
 /// freed. Every key with such versions is listed, and stale entries are harmless.
 #[derive(Default)]
-pub(crate) struct Settling {
+pub(crate) struct GcQueue {
     waiting: Mutex<BinaryHeap<Reverse<(u64, Database, u64)>>>,
     /// The length of the heap, so that an empty heap can be detected without the lock.
     len: AtomicU64,
 }
 
-impl Settling {
+impl GcQueue {
     /// Schedules the key with this hash to be revisited once no reader is below `revision`.
     pub(crate) fn note(&self, revision: Revision, database: Database, hash: u64) {
         let mut waiting = lock(&self.waiting);

@@ -74,8 +74,8 @@ impl Memory {
         let guard = reader.pin();
         let held = store.held_bytes(&guard);
         let (retired, watched) = (store.collector.retired_bytes(), store.changes.bytes());
-        let keys = store.sequence.used_bytes() + store.index_bytes(&guard);
-        let queue = store.sequence.queue_bytes();
+        let keys = store.sequencer.used_bytes() + store.index_bytes(&guard);
+        let queue = store.sequencer.queue_bytes();
         let fixed = queue + store.buffers.bytes() + watched + store.transactions_bytes();
         // The frequency sketch is not part of `fixed`, because it shrinks with the number of keys.
         let used = keys + store.eviction.bytes() + held + retired + fixed;
@@ -83,12 +83,12 @@ impl Memory {
     }
 
     /// Returns the bytes that will be freed without eviction, once readers finish and the journal is flushed.
-    pub(crate) fn leaving(&self) -> u64 {
+    pub(crate) fn transient_bytes(&self) -> u64 {
         self.held + self.retired + self.queue
     }
 
     /// Returns the bytes that would remain after flushing the journal and evicting every key.
-    pub(crate) fn staying(&self) -> u64 {
+    pub(crate) fn permanent_bytes(&self) -> u64 {
         self.fixed - self.queue
     }
 }
@@ -97,7 +97,7 @@ impl Memory {
 /// more may remain.
 pub(crate) fn clean_up(store: &Store, worker: &mut Worker) -> bool {
     let more_to_settle = version_gc::settle_due(store, worker, SETTLED_AT_ONCE);
-    worker.trash.hand_over();
+    worker.trash.submit();
     let more_to_collect = store.collector.collect();
     let mut freed = 0;
     while freed < FREED_AT_ONCE_BYTES {

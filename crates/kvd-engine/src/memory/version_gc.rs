@@ -16,7 +16,7 @@ pub(crate) fn settle_due(store: &Store, worker: &mut Worker, keys: usize) -> boo
         return false;
     }
     for _ in 0..keys {
-        let Some((database, hash)) = store.settling.pop(store.sequence.oldest_read_point()) else { return false };
+        let Some((database, hash)) = store.settling.pop(store.sequencer.oldest_read_point()) else { return false };
         settle_one(store, worker, database, hash);
     }
     true
@@ -26,15 +26,15 @@ pub(crate) fn settle_due(store: &Store, worker: &mut Worker, keys: usize) -> boo
 pub(crate) fn settle_one(store: &Store, worker: &mut Worker, database: Database, hash: u64) {
     let index = store.index_of(database);
     let guard = worker.reader.pin();
-    let copy = |points: &mut ReadPoints| store.sequence.enter().read_points(points);
-    let left = index.settle_hash(hash, &mut worker.points, copy, &guard, &mut worker.trash);
-    let (visible, cleared_at) = (store.sequence.visible(), index.cleared_at(&guard));
+    let copy = |points: &mut ReadPoints| store.sequencer.enter().read_points(points);
+    let left = index.prune_hash(hash, &mut worker.points, copy, &guard, &mut worker.trash);
+    let (visible, cleared_at) = (store.sequencer.visible(), index.cleared_at(&guard));
     drop(guard);
     // Revisit the key later if versions remain, or if it predates a clear that could still be discarded.
     if let Some(revision) = left.max((cleared_at > visible).then_some(visible)) {
         store.settling.note(revision, database, hash);
     }
-    worker.trash.tidy();
+    worker.trash.submit_if_full();
 }
 
 /// Frees cleared index roots that no reader needs. Returns whether all clears are visible. Until then a clear could be
@@ -43,11 +43,11 @@ fn settle_roots(store: &Store, worker: &mut Worker) -> bool {
     let guard = worker.reader.pin();
     let mut are_seen = true;
     for index in store.indexes() {
-        if index.is_settling_due(store.sequence.oldest_read_point(), &guard) {
-            let copy = |points: &mut ReadPoints| store.sequence.enter().read_points(points);
-            index.settle_roots(&mut worker.points, copy, &guard, &mut worker.trash);
+        if index.is_pruning_due(store.sequencer.oldest_read_point(), &guard) {
+            let copy = |points: &mut ReadPoints| store.sequencer.enter().read_points(points);
+            index.prune_roots(&mut worker.points, copy, &guard, &mut worker.trash);
         }
-        are_seen &= index.cleared_at(&guard) <= store.sequence.visible();
+        are_seen &= index.cleared_at(&guard) <= store.sequencer.visible();
     }
     are_seen
 }
@@ -69,7 +69,7 @@ fn forget(store: &Store, worker: &mut Worker, kept: usize) -> bool {
     let mut has_forgotten = false;
     while let Some((revision, database, hash)) = store.history.pop_deleted(kept, store.depth().forgotten) {
         // Advance the history start first, so that a reader that misses a version reports it as dropped.
-        store.sequence.forget(revision);
+        store.sequencer.forget(revision);
         settle_one(store, worker, database, hash);
         has_forgotten = true;
     }

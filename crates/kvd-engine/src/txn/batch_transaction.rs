@@ -13,10 +13,10 @@ use kvd_types::{
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, read};
-use crate::commit::mutation::Demand;
+use crate::commit::mutation::CapacityDemand;
 use crate::commit::protocol::{self, Mutations};
+use crate::failpoints::{self, Fault};
 use crate::memory::admit;
-use crate::planted::{self, Bug};
 use crate::stats::{self, Tally};
 use crate::store::{Store, Worker};
 use crate::txn::overlay::{self, Overlay, PENDING, Write};
@@ -44,8 +44,8 @@ pub(crate) fn transfer(store: &Store, worker: &mut Worker, transfer: &Transfer<'
 fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {
     let Transaction { checks, commands, .. } = transaction;
     let named = Named::by(transaction)?;
-    let seen = planted::is(Bug::ChecksBeforeLock).then(|| {
-        let current: Vec<_> = checks.iter().map(|check| read::too_early(store, worker, &check.key)).collect();
+    let seen = failpoints::is(Fault::ChecksBeforeLock).then(|| {
+        let current: Vec<_> = checks.iter().map(|check| read::read_unlocked(store, worker, &check.key)).collect();
         condition::failures(
             checks.iter().map(|check| &check.condition),
             current.iter().map(Option::as_ref),
@@ -58,17 +58,17 @@ fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Res
         let failed_checks = seen.clone().unwrap_or_else(|| named.failures(checks, current, store));
         let own = vec![None; current.len()];
         let mut keys = Locked { named: &named, current, moment, own, tally: Tally::default() };
-        let replies = carry_out(&mut keys, store, transaction, &failed_checks)?;
+        let replies = execute_branch(&mut keys, store, transaction, &failed_checks)?;
         let mutations = keys.mutations();
-        let needed = mutations.iter().fold(Demand::NONE, |needed, (at, mutation)| {
-            needed.mutation(named.keys[*at], mutation, current[*at].gone(store))
+        let needed = mutations.iter().fold(CapacityDemand::NONE, |needed, (at, mutation)| {
+            needed.mutation(named.keys[*at], mutation, current[*at].freed_version(store))
         });
-        protocol::check_room(demand, needed)?;
+        protocol::check_capacity(demand, needed)?;
         outcome = Some(Outcome { failed_checks, replies, tally: keys.tally });
         Ok(mutations)
     })?;
     let mut outcome = outcome.expect("a successful commit has run the transaction");
-    outcome.replies.iter_mut().for_each(|reply| fill_in(reply, committed.revision));
+    outcome.replies.iter_mut().for_each(|reply| fill_in_revision(reply, committed.revision));
     worker.counters.tally(&outcome.tally);
     let carried_out = transaction.branch(outcome.failed_checks.is_empty());
     carried_out.iter().for_each(|command| note_reads(store, worker, command));
@@ -77,7 +77,7 @@ fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Res
 
 /// Records the keys that `command` reads as accesses for eviction. The commit has already recorded overwritten keys.
 pub(crate) fn note_reads(store: &Store, worker: &mut Worker, command: &Command<'_>) {
-    let mut note = |key: &Key<'_>| worker.uses.note(store.hash(key).fast());
+    let mut note = |key: &Key<'_>| worker.uses.record(store.hash(key).fast());
     match command {
         Command::Get { key } => note(key),
         Command::MultiGet { keys, .. } => keys.iter().for_each(note),
@@ -86,7 +86,7 @@ pub(crate) fn note_reads(store: &Store, worker: &mut Worker, command: &Command<'
 }
 
 /// Executes the commands of the branch selected by the checks, in order.
-pub(crate) fn carry_out(
+pub(crate) fn execute_branch(
     keys: &mut impl Overlay,
     store: &Store,
     Transaction { checks, commands, otherwise, on_failure }: &Transaction<'_>,
@@ -205,16 +205,16 @@ impl Overlay for Locked<'_, '_, '_> {
         PENDING
     }
 
-    fn below(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
+    fn read_base(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         let alive = self.current[self.named.position(key)].alive;
         Ok(alive.map(|version| version.record.entry(version.revision)))
     }
 
-    fn own(&self, key: &Key<'_>) -> Option<&Write> {
+    fn pending_write(&self, key: &Key<'_>) -> Option<&Write> {
         self.own[self.named.position(key)].as_ref()
     }
 
-    fn put_on_top(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
+    fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
         self.own[self.named.position(key)] = Some(write);
         Ok(())
     }
@@ -225,11 +225,11 @@ impl Overlay for Locked<'_, '_, '_> {
 }
 
 /// Estimates the capacity needed from unlocked reads. The actual need is checked again under the locks.
-pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>]) -> Demand {
+pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>]) -> CapacityDemand {
     let mut modified = BTreeSet::new();
-    commands.iter().fold(Demand::NONE, |demand, command| match command {
+    commands.iter().fold(CapacityDemand::NONE, |demand, command| match command {
         Command::Set(set) => demand.set(set),
-        Command::MultiSet { sets } => sets.iter().fold(demand, Demand::set),
+        Command::MultiSet { sets } => sets.iter().fold(demand, CapacityDemand::set),
         Command::Delete(delete) => demand.delete(&delete.key),
         Command::MultiDelete { deletes, .. } => {
             deletes.iter().fold(demand, |demand, delete| demand.delete(&delete.key))
@@ -260,7 +260,7 @@ fn values_of(command: &Command<'_>, reply: &Reply) -> (usize, usize) {
 }
 
 /// Replaces the placeholder revisions in a transaction's reply with the revision of its commit.
-pub fn fill_in(reply: &mut Result<Reply, Error>, committed: Revision) {
+pub fn fill_in_revision(reply: &mut Result<Reply, Error>, committed: Revision) {
     let fill = |revision: &mut Revision| {
         if *revision == PENDING {
             *revision = committed;

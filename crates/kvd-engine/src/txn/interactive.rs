@@ -11,13 +11,13 @@ use kvd_types::{Check, Command, Condition, Delete, Entry, Error, Key, Limits, Li
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, read, sorted};
-use crate::commit::mutation::{Demand, nominal_bytes};
+use crate::commit::mutation::{CapacityDemand, nominal_bytes};
 use crate::commit::position::Position;
 use crate::commit::protocol::Committed;
 use crate::durability::checksum;
+use crate::failpoints::{self, Fault};
 use crate::index::{At, Newest};
 use crate::memory::{admit, limit};
-use crate::planted::{self, Bug};
 use crate::stats::Tally;
 use crate::store::{Engine, Store, Worker};
 use crate::txn::batch_transaction;
@@ -34,7 +34,7 @@ struct Point {
 impl Point {
     fn begin(store: &Arc<Store>, at_last: bool) -> Result<Point, Error> {
         store.check_open()?;
-        Ok(Point { store: Arc::clone(store), pinned: store.sequence.pin(at_last)? })
+        Ok(Point { store: Arc::clone(store), pinned: store.sequencer.pin(at_last)? })
     }
 
     /// Returns the store, asserting that `worker` belongs to it. Another store's epoch pin would not protect reads
@@ -47,12 +47,12 @@ impl Point {
 
     /// Reads a key at the pinned revision. The caller updates the statistics.
     fn read(&self, worker: &mut Worker, key: &Key<'_>) -> Result<Option<Entry>, Error> {
-        if planted::is(Bug::RevokedNotSeen) {
+        if failpoints::is(Fault::RevokedNotSeen) {
             self.pinned.check()?;
         }
         let guard = worker.reader.pin();
         let horizon = At(self.pinned.revision);
-        let found = if planted::is(Bug::UpdateReadsNewest) {
+        let found = if failpoints::is(Fault::UpdateReadsNewest) {
             read::get_at(&self.store, key, Newest, self.pinned.now, &guard)
         } else {
             read::get_at(&self.store, key, horizon, self.pinned.now, &guard)
@@ -60,7 +60,7 @@ impl Point {
         let entry = found.map(|found| found.entry());
         drop(guard);
         // Check after the read, so that a version discarded in the meantime is not reported as a missing key.
-        if !planted::is(Bug::RevokedNotSeen) {
+        if !failpoints::is(Fault::RevokedNotSeen) {
             self.pinned.check()?;
         }
         Ok(entry)
@@ -69,7 +69,7 @@ impl Point {
 
 impl Drop for Point {
     fn drop(&mut self) {
-        self.store.sequence.unpin(&self.pinned);
+        self.store.sequencer.unpin(&self.pinned);
     }
 }
 
@@ -102,8 +102,10 @@ impl View {
             Command::ListSorted(list) => sorted::list_at(store, worker, list, &self.0.pinned).map(Reply::SortedPage),
             _ => {
                 worker.counters.rejected(command);
-                Err(Error::NotInTransaction { what: "cannot write in a read-only transaction; start a read-write \
-                     transaction" })
+                Err(Error::NotInTransaction {
+                    what: "cannot write in a read-only transaction; start a read-write \
+                     transaction",
+                })
             }
         }
     }
@@ -112,7 +114,7 @@ impl View {
     pub fn get(&self, engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         self.0.store(engine, worker);
         let entry = self.0.read(worker, key)?;
-        worker.uses.note(self.0.store.hash(key).fast());
+        worker.uses.record(self.0.store.hash(key).fast());
         worker.counters.get(entry.is_some());
         Ok(entry)
     }
@@ -135,7 +137,7 @@ impl View {
 pub struct Update {
     point: Point,
     /// The read set and the write set.
-    keys: KeyMap<Remembered>,
+    keys: KeyMap<TrackedKey>,
     memory: Memory,
     /// The operation counts to add to the statistics on commit.
     tally: Tally,
@@ -145,7 +147,7 @@ pub struct Update {
 
 /// A read-write transaction's state for one key.
 #[derive(Default)]
-struct Remembered {
+struct TrackedKey {
     /// The condition to validate at commit if the key was read: its revision is unchanged, or it is still absent.
     read: Option<Condition>,
     /// The latest pending write.
@@ -206,7 +208,7 @@ impl Update {
     /// failure could still lose.
     pub fn position(&self) -> Position {
         let Pinned { reign, revision, .. } = *self.point.pinned;
-        if planted::is_at_disk(Bug::BeginAtOnce) { Position::NONE } else { Position::new(reign, revision) }
+        if failpoints::is_at_disk(Fault::BeginAtOnce) { Position::NONE } else { Position::new(reign, revision) }
     }
 
     /// Executes a command on the transaction's revision overlaid with its own writes, and records the reads for
@@ -232,7 +234,7 @@ impl Update {
             // Pending values are buffered in full, even if the store already has them, so reserve at least their
             // journal size.
             let needed = demand.memory_bytes.max(demand.journal.bytes() as u64);
-            match limit::make_beside(store, worker, needed, self.memory.bytes as u64) {
+            match limit::ensure_capacity_for_txn(store, worker, needed, self.memory.bytes as u64) {
                 Err(error @ Error::MemoryFull { .. }) => full = Some(error),
                 made => made?,
             }
@@ -309,15 +311,15 @@ impl Update {
     /// Buffers a write, and returns the pending write that it replaces.
     fn write(&mut self, key: &Key<'_>, write: Write) -> Result<Option<Write>, Error> {
         let before = self.own(key).map_or(0, Write::value_len);
-        let bytes = self.room_for(key, before, write.value_len())?;
+        let bytes = self.check_limits(key, before, write.value_len())?;
         self.memory.set(bytes);
         Ok(self.remember(key, |remembered| remembered.write.replace(write)))
     }
 
     /// Updates the state of a key, and keeps `net_freed` up to date.
-    fn remember<T>(&mut self, key: &Key<'_>, change: impl FnOnce(&mut Remembered) -> T) -> T {
+    fn remember<T>(&mut self, key: &Key<'_>, change: impl FnOnce(&mut TrackedKey) -> T) -> T {
         let keeps_history = self.point.store.keeps_history();
-        let net_freed = |Remembered { write, stored_bytes, .. }: &Remembered| match write {
+        let net_freed = |TrackedKey { write, stored_bytes, .. }: &TrackedKey| match write {
             None => 0,
             Some(Write::Delete) => *stored_bytes,
             Some(Write::Put { value, content_type, .. }) => {
@@ -341,7 +343,7 @@ impl Update {
 
     /// Checks the transaction's limits for adding `key` and resizing its pending value from `before` to `after` bytes.
     /// Returns the new total size.
-    fn room_for(&self, key: &Key<'_>, before: usize, after: usize) -> Result<usize, Error> {
+    fn check_limits(&self, key: &Key<'_>, before: usize, after: usize) -> Result<usize, Error> {
         let limits = &self.point.store.limits;
         let is_new = self.keys.get(key).is_none();
         let own = Limits { batch_items_max: self.point.store.update_keys_max, ..*limits };
@@ -356,7 +358,7 @@ impl Update {
     pub fn into_parts(self) -> Result<(Vec<Check<'static>>, Vec<Command<'static>>), Error> {
         self.point.pinned.check()?;
         let (mut checks, mut writes) = (Vec::new(), Vec::new());
-        for (key, Remembered { read, write, .. }) in self.keys.iter() {
+        for (key, TrackedKey { read, write, .. }) in self.keys.iter() {
             checks.extend(read.clone().map(|condition| Check { key: key.clone(), condition }));
             writes.extend(write.clone().map(|write| write.into_command(key.clone(), self.point.pinned.now)));
         }
@@ -378,7 +380,7 @@ impl Update {
             Ok(()) if has_writes => commit(store, worker, &keys, &mut tally).map(|committed| committed.revision),
             other => other.map(|()| revision),
         };
-        worker.trash.tidy();
+        worker.trash.submit_if_full();
         match committed {
             Ok(_) => worker.counters.tally(&tally),
             Err(_) => worker.counters.rejected_keys(tally.sets + tally.deletes),
@@ -391,25 +393,25 @@ impl Update {
 fn commit(
     store: &Store,
     worker: &mut Worker,
-    keys: &KeyMap<Remembered>,
+    keys: &KeyMap<TrackedKey>,
     tally: &mut Tally,
 ) -> Result<Committed, Error> {
-    let is_locked = |remembered: &Remembered| remembered.write.is_some() || !planted::is(Bug::ReadSetUnlocked);
+    let is_locked = |remembered: &TrackedKey| remembered.write.is_some() || !failpoints::is(Fault::ReadSetUnlocked);
     // Injected bug: validate read-only keys before taking the locks.
     for (key, remembered) in keys.iter().filter(|(_, remembered)| !is_locked(remembered)) {
-        let held = read::too_early(store, worker, key);
+        let held = read::read_unlocked(store, worker, key);
         if remembered.read.as_ref().is_some_and(|read| !condition::holds(read, held.as_ref(), store.epoch)) {
             return Err(Error::Conflict { keys: vec![key.borrow().into_owned()] });
         }
     }
-    let (names, remembered): (Vec<&Key<'_>>, Vec<&Remembered>) =
+    let (names, remembered): (Vec<&Key<'_>>, Vec<&TrackedKey>) =
         keys.iter().filter(|(_, remembered)| is_locked(remembered)).unzip();
-    let demand = keys.iter().fold(Demand::NONE, |demand, (key, remembered)| match &remembered.write {
+    let demand = keys.iter().fold(CapacityDemand::NONE, |demand, (key, remembered)| match &remembered.write {
         Some(Write::Put { value, content_type, .. }) => demand.put(key, value.len(), content_type.as_ref()),
         Some(Write::Delete) => demand.delete(key),
         None => demand,
     });
-    let expired_too = planted::is(Bug::ExpiredNotSeen);
+    let expired_too = failpoints::is(Fault::ExpiredNotSeen);
     let mut missed = 0;
     let committed = admit::many(store, worker, &names, demand, |current, moment, _| {
         let is_changed = |at: &usize| {
@@ -424,7 +426,7 @@ fn commit(
         let pairs = || remembered.iter().zip(current);
         missed =
             pairs().filter(|(remembered, current)| remembered.is_deleted_unseen && current.alive.is_none()).count();
-        let mutation = |(remembered, current): (&&Remembered, &Current<'_>)| {
+        let mutation = |(remembered, current): (&&TrackedKey, &Current<'_>)| {
             remembered.write.as_ref()?.mutation(current.alive, moment)
         };
         Ok(pairs().map(mutation).enumerate().filter_map(|(at, mutation)| Some((at, mutation?))).collect())
@@ -451,12 +453,12 @@ impl Overlay for Session<'_> {
     }
 
     /// Reads a key at the pinned revision and adds it to the read set.
-    fn below(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
+    fn read_base(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         let update = &mut *self.update;
-        let bytes = update.room_for(key, 0, 0)?;
+        let bytes = update.check_limits(key, 0, 0)?;
         let entry = update.point.read(self.worker, key)?;
         let condition = entry.as_ref().map_or(Condition::Absent, |entry| Condition::Revision(entry.revision));
-        if !(entry.is_none() && planted::is(Bug::AbsentNotRead)) {
+        if !(entry.is_none() && failpoints::is(Fault::AbsentNotRead)) {
             let stored = entry.as_ref().map_or(0, |one| nominal_bytes(key, one.value.len(), one.content_type.as_ref()));
             update.remember(key, |remembered| (remembered.read, remembered.stored_bytes) = (Some(condition), stored));
             update.memory.set(bytes);
@@ -464,11 +466,11 @@ impl Overlay for Session<'_> {
         Ok(entry)
     }
 
-    fn own(&self, key: &Key<'_>) -> Option<&Write> {
+    fn pending_write(&self, key: &Key<'_>) -> Option<&Write> {
         self.update.own(key)
     }
 
-    fn put_on_top(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
+    fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
         let before = self.update.write(key, write)?;
         self.replaced.push((key.borrow().into_owned(), before));
         Ok(())

@@ -17,24 +17,24 @@ use std::sync::atomic::Ordering;
 
 use kvd_types::{Check, Command, Database, Databases, Entry, Error, Key, Modify, Now, Reply, Revision, Rule};
 
-pub use self::given::{Draft, Given};
-use self::keys::{Keys, Known};
+pub use self::given::{SuppliedKeys, WriteSet};
+use self::keys::{Keys, TrackedKey};
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, read};
-use crate::commit::mutation::{Demand, Mutation};
+use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::position::Position;
-use crate::commit::protocol::Stop;
+use crate::commit::protocol::CommitAbort;
+use crate::failpoints::{self, Fault};
 use crate::index::{At, Newest};
 use crate::memory::admit;
-use crate::planted::{self, Bug};
 use crate::stats::{self, Tally};
 use crate::store::{Engine, Store, Worker};
 use crate::txn::batch_transaction;
 use crate::txn::overlay::{self, Overlay, PENDING, Write};
 use crate::txn::pinned::Pinned;
 
-const NO_ROOM_TOGETHER: &str = "running scripts and transactions together exceed memory.max or \
+const TOTAL_MEMORY_EXCEEDED: &str = "running scripts and transactions together exceed memory.max or \
      limits.transactions_bytes_max; nothing was changed: try again";
 
 /// The amount of work that an optimistic transaction may do.
@@ -63,7 +63,7 @@ pub enum Abort {
     /// The transaction must be retried with [`Scope::Long`].
     NotBrief,
     /// The store rejected the transaction.
-    Refused(Error),
+    Rejected(Error),
 }
 
 impl From<Error> for Abort {
@@ -71,14 +71,14 @@ impl From<Error> for Abort {
         match error {
             Error::Conflict { keys } => Abort::Conflict(keys.into_iter().next()),
             Error::SnapshotTooOld { .. } => Abort::Conflict(None),
-            error => Abort::Refused(error),
+            error => Abort::Rejected(error),
         }
     }
 }
 
-/// A reusable, single-threaded optimistic transaction. Each run lasts from [`Attempt::begin`] to [`Attempt::commit`] or
-/// [`Attempt::discard`].
-pub struct Attempt {
+/// A reusable, single-threaded optimistic transaction. Each run lasts from [`OptimisticTxn::begin`] to [`OptimisticTxn::commit`] or
+/// [`OptimisticTxn::discard`].
+pub struct OptimisticTxn {
     engine: Engine,
     worker: Worker,
     /// The position of the newest commit when the transaction started.
@@ -106,8 +106,8 @@ pub struct Attempt {
 
 impl Engine {
     /// Creates a reusable optimistic transaction with its own worker.
-    pub fn attempt(&self) -> Attempt {
-        Attempt {
+    pub fn attempt(&self) -> OptimisticTxn {
+        OptimisticTxn {
             engine: self.clone(),
             worker: self.worker(),
             begun: Position::NONE,
@@ -125,19 +125,19 @@ impl Engine {
     }
 }
 
-impl Attempt {
+impl OptimisticTxn {
     /// Discards any previous state and starts a new transaction. Fails if the store is closed.
     pub fn begin(&mut self, scope: Scope) -> Result<(), Abort> {
         self.discard();
         self.worker.follow_memory_policy();
         let store = self.engine.parts();
         store.check_open()?;
-        let sequence = &store.sequence;
+        let sequence = &store.sequencer;
         self.pinned = (scope == Scope::Long).then(|| sequence.pin_last());
         (self.begun, self.now) = match &self.pinned {
             Some(pinned) => (Position::new(pinned.reign, pinned.revision), pinned.now),
             // Load the revision before the time, so that the time is not earlier than any commit that is read.
-            None => (Position::new(sequence.reign(), sequence.last()), sequence.now()),
+            None => (Position::new(sequence.leadership_epoch(), sequence.last()), sequence.now()),
         };
         Ok(())
     }
@@ -153,7 +153,7 @@ impl Attempt {
     /// Releases the pinned revision and the memory charged to the store.
     fn release(&mut self) {
         if let Some(pinned) = self.pinned.take() {
-            self.engine.parts().sequence.unpin(&pinned);
+            self.engine.parts().sequencer.unpin(&pinned);
             self.count(0);
         }
     }
@@ -195,19 +195,19 @@ impl Attempt {
     /// Evaluates a condition against the stored key, and adds the key to the read set. After an error, the caller must
     /// discard the transaction.
     pub fn holds(&mut self, check: &Check<'_>) -> Result<bool, Abort> {
-        let at = self.know(&check.key)?;
-        Ok(condition::holds(&check.condition, self.keys.all()[at].below.as_ref(), self.engine.epoch()))
+        let at = self.track(&check.key)?;
+        Ok(condition::holds(&check.condition, self.keys.all()[at].base.as_ref(), self.engine.epoch()))
     }
 
     /// Sets a savepoint, replacing any previous one.
-    pub fn mark(&mut self) {
-        self.keys.mark();
+    pub fn savepoint(&mut self) {
+        self.keys.savepoint();
         self.marked = self.tally;
     }
 
     /// Undoes the writes since the savepoint. Reads made since then are still validated.
-    pub fn back_to_mark(&mut self) {
-        self.keys.back_to_mark();
+    pub fn rollback_to_savepoint(&mut self) {
+        self.keys.rollback_to_savepoint();
         self.tally = Tally { hits: self.tally.hits, misses: self.tally.misses, ..self.marked };
     }
 
@@ -216,7 +216,7 @@ impl Attempt {
         self.keys.all().iter().filter(|known| known.write.is_some()).map(|known| &known.key)
     }
 
-    /// Commits like [`Attempt::commit`], but validates the reads even of a long transaction without writes.
+    /// Commits like [`OptimisticTxn::commit`], but validates the reads even of a long transaction without writes.
     pub fn commit_checked(&mut self) -> Result<Position, Abort> {
         self.release();
         self.commit()
@@ -230,7 +230,7 @@ impl Attempt {
             self.worker.counters.tally(&self.tally);
         }
         self.discard();
-        self.worker.trash.tidy();
+        self.worker.trash.submit_if_full();
         committed
     }
 
@@ -241,24 +241,26 @@ impl Attempt {
         if known.is_empty() || is_pinned && known.iter().all(|known| known.write.is_none()) {
             return Ok(self.begun);
         }
-        let (store, worker, reign) = (self.engine.parts(), &mut self.worker, self.begun.reign());
-        let demand = known.iter().fold(Demand::NONE, |demand, known| match &known.write {
+        let (store, worker, leadership_epoch) = (self.engine.parts(), &mut self.worker, self.begun.leadership_epoch());
+        let demand = known.iter().fold(CapacityDemand::NONE, |demand, known| match &known.write {
             Some(Write::Put { value, content_type, .. }) => demand.put(&known.key, value.len(), content_type.as_ref()),
             Some(Write::Delete) => demand.delete(&known.key),
             None => demand,
         });
-        let is_whole_checked = self.whole != Databases::NONE && !planted::is(Bug::WholeNotChecked);
+        let is_whole_checked = self.whole != Databases::NONE && !failpoints::is(Fault::WholeNotChecked);
         worker.unchanged = is_whole_checked.then_some((self.whole, self.begun.revision()));
         let committed = match known {
             [known] => admit::one(store, worker, &known.key, demand, |current, moment, _| {
-                decide(store, reign, known, current, moment)
+                decide(store, leadership_epoch, known, current, moment)
             }),
             _ => to_lock(store, worker, known).and_then(|known| {
                 let names: Vec<&Key<'_>> = known.iter().map(|known| &known.key).collect();
                 admit::many(store, worker, &names, demand, |current, moment, _| {
                     let mut mutations = Vec::new();
                     for (at, (known, current)) in known.iter().zip(current).enumerate() {
-                        mutations.extend(decide(store, reign, known, current, moment)?.map(|mutation| (at, mutation)));
+                        mutations.extend(
+                            decide(store, leadership_epoch, known, current, moment)?.map(|mutation| (at, mutation)),
+                        );
                     }
                     Ok(mutations)
                 })
@@ -270,9 +272,9 @@ impl Attempt {
 
     /// Returns the index of `key` in `keys`, reading it from the store on first use. A key is read again only if a
     /// delete dropped its value and was then undone.
-    fn know(&mut self, key: &Key<'_>) -> Result<usize, Abort> {
+    fn track(&mut self, key: &Key<'_>) -> Result<usize, Abort> {
         let found_at = self.keys.find(key);
-        let is_complete = |known: &Known| !known.lacks_value || known.write.is_some();
+        let is_complete = |known: &TrackedKey| !known.lacks_value || known.write.is_some();
         if let Some(at) = found_at.filter(|at| is_complete(&self.keys.all()[*at])) {
             return Ok(at);
         }
@@ -321,7 +323,7 @@ impl Attempt {
         }
         let all_max = most.min(limits.transactions_bytes_max as u64);
         if self.count(bytes) > all_max {
-            Err(Error::NotInTransaction { what: NO_ROOM_TOGETHER }.into())
+            Err(Error::NotInTransaction { what: TOTAL_MEMORY_EXCEEDED }.into())
         } else {
             Ok(())
         }
@@ -342,17 +344,17 @@ impl Attempt {
     }
 }
 
-impl Drop for Attempt {
+impl Drop for OptimisticTxn {
     fn drop(&mut self) {
         self.release();
     }
 }
 
 /// Returns the keys that the commit locks: all of them, unless a bug is injected.
-fn to_lock<'k>(store: &Store, worker: &mut Worker, known: &'k [Known]) -> Result<Vec<&'k Known>, Error> {
-    let is_locked = |known: &&Known| known.write.is_some() || !planted::is(Bug::ReadSetUnlocked);
+fn to_lock<'k>(store: &Store, worker: &mut Worker, known: &'k [TrackedKey]) -> Result<Vec<&'k TrackedKey>, Error> {
+    let is_locked = |known: &&TrackedKey| known.write.is_some() || !failpoints::is(Fault::ReadSetUnlocked);
     for known in known.iter().filter(|known| !is_locked(known)) {
-        if read::too_early(store, worker, &known.key) != known.below {
+        if read::read_unlocked(store, worker, &known.key) != known.base {
             return Err(Error::Conflict { keys: Vec::new() });
         }
     }
@@ -362,21 +364,23 @@ fn to_lock<'k>(store: &Store, worker: &mut Worker, known: &'k [Known]) -> Result
 /// Validates one key under its bucket lock, and returns its mutation if it was written.
 fn decide(
     store: &Store,
-    reign: u64,
-    known: &Known,
+    leadership_epoch: u64,
+    known: &TrackedKey,
     current: &Current<'_>,
     moment: Moment,
-) -> Result<Option<Mutation<'static>>, Stop> {
-    let read = known.below.as_ref().map(|entry| entry.revision);
-    let is_checked = !planted::is(if read.is_some() { Bug::ReadNotChecked } else { Bug::AbsentNotRead });
+) -> Result<Option<Mutation<'static>>, CommitAbort> {
+    let read = known.base.as_ref().map(|entry| entry.revision);
+    let is_checked = !failpoints::is(if read.is_some() { Fault::ReadNotChecked } else { Fault::AbsentNotRead });
     // A leader change is also a conflict, because revisions may then be reused for different commits.
-    if is_checked && read != current.alive.map(|version| version.revision) || reign != store.sequence.reign() {
+    if is_checked && read != current.alive.map(|version| version.revision)
+        || leadership_epoch != store.sequencer.leadership_epoch()
+    {
         return Err(Error::Conflict { keys: vec![known.key.clone()] }.into());
     }
     Ok(known.write.as_ref().and_then(|write| write.mutation(current.alive, moment)))
 }
 
-impl Overlay for Attempt {
+impl Overlay for OptimisticTxn {
     fn moment(&self) -> Moment {
         self.engine.parts().moment(self.now)
     }
@@ -385,17 +389,17 @@ impl Overlay for Attempt {
         PENDING
     }
 
-    fn below(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
-        let at = self.know(key).map_err(|abort| self.give_up(abort))?;
-        Ok(self.keys.all()[at].below.clone())
+    fn read_base(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
+        let at = self.track(key).map_err(|abort| self.give_up(abort))?;
+        Ok(self.keys.all()[at].base.clone())
     }
 
-    fn own(&self, key: &Key<'_>) -> Option<&Write> {
+    fn pending_write(&self, key: &Key<'_>) -> Option<&Write> {
         self.keys.all()[self.keys.find(key)?].write.as_ref()
     }
 
-    fn put_on_top(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
-        let at = self.know(key).map_err(|abort| self.give_up(abort))?;
+    fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
+        let at = self.track(key).map_err(|abort| self.give_up(abort))?;
         // The value can be dropped, because the pinned revision still has it if the delete is undone.
         if matches!(write, Write::Delete) && self.pinned.is_some() && !self.is_given {
             self.keys.drop_value(at);

@@ -16,8 +16,8 @@ use kvd_types::{
 };
 
 use crate::command::decide::{Deletes, Sets};
-use crate::command::modify::{self, Held, Outcome};
-use crate::command::moment::{End, Moment};
+use crate::command::modify::{self, CurrentValue, Outcome};
+use crate::command::moment::{Moment, PendingExpiry};
 use crate::command::{condition, decide};
 use crate::commit::mutation::Mutation;
 use crate::index::{SHARED_BYTES, Version};
@@ -34,7 +34,7 @@ pub(crate) enum Write {
         value: Bytes,
         content_type: Option<ContentType>,
         /// The expiry. `Keep` preserves the stored key's expiry.
-        end: End,
+        end: PendingExpiry,
         /// Whether the value is the stored one, so that only the expiry changes.
         is_stored: bool,
     },
@@ -44,7 +44,7 @@ pub(crate) enum Write {
 impl Write {
     pub(crate) fn set(set: &Set<'_>) -> Write {
         let (value, content_type) = (set.value.clone(), set.content_type.clone());
-        Write::Put { value, content_type, end: End::Said(set.ttl), is_stored: false }
+        Write::Put { value, content_type, end: PendingExpiry::Requested(set.ttl), is_stored: false }
     }
 
     /// Returns the bytes that the buffered value uses. A large value shared with the store counts as 0.
@@ -72,8 +72,8 @@ impl Write {
     pub(crate) fn into_command(self, key: Key<'static>, now: Now) -> Command<'static> {
         let Write::Put { value, content_type, end, .. } = self else { return Command::Delete(Delete::new(key)) };
         let ttl = match end {
-            End::Said(ttl) => ttl,
-            End::Copied(expiry) => expiry.map_or(Ttl::None, |expiry| Ttl::At(now.wall_ms_at(expiry))),
+            PendingExpiry::Requested(ttl) => ttl,
+            PendingExpiry::Copied(expiry) => expiry.map_or(Ttl::None, |expiry| Ttl::At(now.wall_ms_at(expiry))),
         };
         Command::Set(Set { content_type, ttl, ..Set::new(key, value) })
     }
@@ -85,7 +85,7 @@ impl Write {
                 let end = match before {
                     Write::Put { end, .. } if before.is_alive(moment) => *end,
                     // The key was deleted or has expired, so there is no expiry to keep.
-                    Write::Put { .. } | Write::Delete => End::Said(Ttl::Default),
+                    Write::Put { .. } | Write::Delete => PendingExpiry::Requested(Ttl::Default),
                 };
                 Write::Put { value, content_type, end, is_stored }
             }
@@ -112,23 +112,23 @@ pub(crate) trait Overlay {
     fn revision(&self) -> Revision;
 
     /// Reads a key from the base state, ignoring pending writes.
-    fn below(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error>;
+    fn read_base(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error>;
 
     /// Returns the key's latest pending write.
-    fn own(&self, key: &Key<'_>) -> Option<&Write>;
+    fn pending_write(&self, key: &Key<'_>) -> Option<&Write>;
 
     /// Buffers a write, replacing the key's previous pending write.
-    fn put_on_top(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error>;
+    fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error>;
 
     /// Returns the transaction's operation counts.
     fn tally(&mut self) -> &mut Tally;
 
     /// Reads a key, taking pending writes into account.
-    fn look(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
+    fn read(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         let moment = self.moment();
-        let Some(own) = self.own(key).cloned() else { return self.below(key) };
+        let Some(own) = self.pending_write(key).cloned() else { return self.read_base(key) };
         let Write::Put { value, content_type, end, .. } = own else { return Ok(None) };
-        let before = if end.is_kept() { self.below(key)?.map(|entry| entry.expiry) } else { None };
+        let before = if end.is_kept() { self.read_base(key)?.map(|entry| entry.expiry) } else { None };
         let expiry = end.expiry(moment, before);
         let entry = Entry { value, content_type, expiry, revision: PENDING };
         Ok(moment.is_before(expiry).then_some(entry))
@@ -140,8 +140,8 @@ pub(crate) trait Overlay {
     }
 
     fn write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
-        let write = write.after(self.own(key), self.moment());
-        self.put_on_top(key, write)
+        let write = write.after(self.pending_write(key), self.moment());
+        self.buffer_write(key, write)
     }
 }
 
@@ -150,21 +150,21 @@ pub(crate) trait Overlay {
 pub(crate) fn execute(keys: &mut impl Overlay, store: &Store, command: &Command<'_>) -> Result<Reply, Error> {
     match command {
         Command::Get { key } => {
-            let entry = keys.look(key)?;
+            let entry = keys.read(key)?;
             keys.tally().get(entry.is_some());
             Ok(Reply::Got { entry, revision: keys.revision() })
         }
-        Command::Peek { key } => Ok(Reply::Got { entry: keys.look(key)?, revision: keys.revision() }),
+        Command::Peek { key } => Ok(Reply::Got { entry: keys.read(key)?, revision: keys.revision() }),
         Command::MultiGet { keys: names, require_all } => multi_get(keys, store, names, *require_all),
         Command::Set(set) => {
-            let before = keys.look(&set.key)?;
+            let before = keys.read(&set.key)?;
             let created = decide::set(set, before.as_ref(), store.epoch)?;
             self::set(keys, set)?;
             Ok(Reply::Set { revision: PENDING, created })
         }
         Command::MultiSet { sets } => multi_set(keys, store, sets),
         Command::Delete(delete) => {
-            let before = keys.look(&delete.key)?;
+            let before = keys.read(&delete.key)?;
             let found = decide::delete(delete, before.as_ref(), store.epoch)?;
             self::delete(keys, &delete.key, found)?;
             Ok(Reply::Deleted { revision: keys.revision_after(found), found })
@@ -205,7 +205,7 @@ fn look_all<'c, 'k: 'c>(
     keys: &mut impl Overlay,
     names: impl Iterator<Item = &'c Key<'k>>,
 ) -> Result<Vec<Option<Entry>>, Error> {
-    names.map(|key| keys.look(key)).collect()
+    names.map(|key| keys.read(key)).collect()
 }
 
 fn set(keys: &mut impl Overlay, set: &Set<'_>) -> Result<(), Error> {
@@ -260,43 +260,48 @@ fn multi_delete(
 }
 
 fn modify(keys: &mut impl Overlay, store: &Store, modify: &Modify<'_>) -> Result<Reply, Error> {
-    let before = keys.look(&modify.key)?;
-    condition::one(&modify.condition, before.as_ref(), store.epoch)?;
-    let outcome = modify::apply(&modify.rule, before.as_ref().map(Held::from), keys.moment(), &store.limits)?;
+    let before = keys.read(&modify.key)?;
+    condition::check_one(&modify.condition, before.as_ref(), store.epoch)?;
+    let outcome = modify::apply(&modify.rule, before.as_ref().map(CurrentValue::from), keys.moment(), &store.limits)?;
     let write = match outcome {
         Outcome::Unchanged => {
             return Ok(Reply::Modified { revision: keys.revision(), entry: before, changed: false });
         }
         Outcome::Value(value) => {
             let content_type = before.and_then(|entry| entry.content_type);
-            Write::Put { value, content_type, end: End::Said(Ttl::Keep), is_stored: false }
+            Write::Put { value, content_type, end: PendingExpiry::Requested(Ttl::Keep), is_stored: false }
         }
         Outcome::Expiry(_) => {
             let entry = before.expect("only an existing key can get an expiry");
             let Rule::Expire { ttl, .. } = modify.rule else { unreachable!("no other rule changes an expiry") };
             // The write keeps the requested TTL, not the computed expiry, because a TTL counts from the commit, which
             // may be much later.
-            let is_stored = !matches!(keys.own(&modify.key), Some(Write::Put { is_stored: false, .. }));
-            Write::Put { value: entry.value, content_type: entry.content_type, end: End::Said(ttl), is_stored }
+            let is_stored = !matches!(keys.pending_write(&modify.key), Some(Write::Put { is_stored: false, .. }));
+            Write::Put {
+                value: entry.value,
+                content_type: entry.content_type,
+                end: PendingExpiry::Requested(ttl),
+                is_stored,
+            }
         }
         Outcome::Delete => Write::Delete,
     };
     keys.write(&modify.key, write)?;
     keys.tally().sets += usize::from(!matches!(modify.rule, Rule::Expire { .. }));
-    Ok(Reply::Modified { revision: PENDING, entry: keys.look(&modify.key)?, changed: true })
+    Ok(Reply::Modified { revision: PENDING, entry: keys.read(&modify.key)?, changed: true })
 }
 
 fn transfer(keys: &mut impl Overlay, transfer: &Transfer<'_>) -> Result<Reply, Error> {
     let Transfer { from, to, replace, keep } = transfer;
-    let source = keys.look(from)?;
-    let target_exists = !replace && keys.look(to)?.is_some();
+    let source = keys.read(from)?;
+    let target_exists = !replace && keys.read(to)?.is_some();
     let outcome = match source {
         None => Transferred::NoSource,
         Some(_) if target_exists => Transferred::TargetExists,
         // Copying or renaming a key to itself changes nothing.
         Some(_) if from == to => Transferred::Done,
         Some(Entry { value, content_type, expiry, .. }) => {
-            keys.write(to, Write::Put { value, content_type, end: End::Copied(expiry), is_stored: false })?;
+            keys.write(to, Write::Put { value, content_type, end: PendingExpiry::Copied(expiry), is_stored: false })?;
             keys.tally().sets += 1;
             if !keep {
                 delete(keys, from, true)?;

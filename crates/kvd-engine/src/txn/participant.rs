@@ -26,27 +26,27 @@ impl Engine {
     /// statistics.
     pub fn look(&self, worker: &mut Worker, key: &Key<'_>, is_newest: bool) -> Option<Entry> {
         let store = self.store(worker);
-        worker.uses.note(store.hash(key).fast());
+        worker.uses.record(store.hash(key).fast());
         let guard = worker.reader.pin();
         let found = match is_newest {
-            true => read::get_at(store, key, Newest, store.sequence.now(), &guard),
-            false => read::get_at(store, key, Visible(&store.sequence), store.sequence.clocks.readers(), &guard),
+            true => read::get_at(store, key, Newest, store.sequencer.now(), &guard),
+            false => read::get_at(store, key, Visible(&store.sequencer), store.sequencer.clocks.readers(), &guard),
         };
         found.map(|found| found.entry())
     }
 
     /// Returns the position that a response must wait for if it depends on all commits so far.
     pub fn newest_position(&self) -> Position {
-        let sequence = &self.parts().sequence;
-        Position::new(sequence.reign(), sequence.last())
+        let sequence = &self.parts().sequencer;
+        Position::new(sequence.leadership_epoch(), sequence.last())
     }
 
     /// Frees memory and disk space for a write of `bytes` bytes, without reserving them. Returns the bytes available,
     /// or fails if memory or the disk is full.
-    pub fn make_room(&self, worker: &mut Worker, bytes: u64) -> Result<u64, Error> {
+    pub fn ensure_capacity(&self, worker: &mut Worker, bytes: u64) -> Result<u64, Error> {
         let store = self.store(worker);
         if bytes > 0 {
-            limit::make(store, worker, bytes)?;
+            limit::ensure_capacity(store, worker, bytes)?;
             flusher::reserve(store, worker, BatchSize::EMPTY.put(0, bytes as usize, 0), Purpose::Write)?;
         }
         let free = match store.memory_max.get() {
@@ -85,10 +85,10 @@ impl Engine {
         worker.expired_meanwhile = Some(Vec::new());
         let committed = change(store, worker, effects).and_then(|cleared| match cleared {
             Some(cleared) => Ok(cleared),
-            None => protocol::nothing(store, worker).map(|()| 0),
+            None => protocol::commit_empty(store, worker).map(|()| 0),
         });
         (worker.mark, worker.expired_meanwhile) = (None, None);
-        worker.trash.tidy();
+        worker.trash.submit_if_full();
         committed
     }
 }
@@ -111,16 +111,21 @@ fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<
             let keys: Vec<&Key<'_>> = effects.iter().map(apply::key).collect();
             let mut room = apply::demand(effects);
             room.purpose = Purpose::Delete;
-            let outcome = protocol::many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
-                // The key may have expired or been evicted since it was read.
-                let is_change = |(at, effect): &(usize, &Effect<'_>)| {
-                    matches!(effect, Effect::Put { .. }) || current[*at].alive.is_some()
-                };
-                let changes = effects.iter().enumerate().filter(is_change);
-                Ok(changes.map(|(at, effect)| (at, apply::mutation(effect))).collect())
-            })?;
-            let Outcome::Done(committed) = outcome else { unreachable!("the commit needs no more capacity than it \
-                 requested") };
+            let outcome =
+                protocol::commit_many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
+                    // The key may have expired or been evicted since it was read.
+                    let is_change = |(at, effect): &(usize, &Effect<'_>)| {
+                        matches!(effect, Effect::Put { .. }) || current[*at].alive.is_some()
+                    };
+                    let changes = effects.iter().enumerate().filter(is_change);
+                    Ok(changes.map(|(at, effect)| (at, apply::mutation(effect))).collect())
+                })?;
+            let Outcome::Done(committed) = outcome else {
+                unreachable!(
+                    "the commit needs no more capacity than it \
+                 requested"
+                )
+            };
             Ok((committed.changed > 0).then_some(0))
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kvd_engine::{Config, Engine, SnapshotRun, Worker};
-use kvd_journal::{Error as JournalError, Policy, What, inspect};
+use kvd_journal::{Error as JournalError, PartContents, Policy, inspect};
 use kvd_testkit::crash::{self, Ended};
 use kvd_testkit::disk::{Geometry, SimDisk};
 use kvd_testkit::durability::{Oracle, State, Version};
@@ -59,9 +59,11 @@ fn unmarked_file(disk: &SimDisk) -> Option<String> {
     names.filter(|name| disk.bytes(name)[8] <= 3).find(|name| {
         let mut found = BTreeSet::from([Database::ZERO]);
         inspect(disk, name, &mut |part| match part.what {
-            What::Group { batches, .. } => found.extend(batches.iter().flat_map(|batch| &batch.effects).map(database)),
-            What::Entries(entries) => found.extend(entries.iter().map(|entry| entry.key.database())),
-            What::Histories(histories) => found.extend(histories.iter().map(|history| history.key.database())),
+            PartContents::Group { batches, .. } => {
+                found.extend(batches.iter().flat_map(|batch| &batch.effects).map(database))
+            }
+            PartContents::Entries(entries) => found.extend(entries.iter().map(|entry| entry.key.database())),
+            PartContents::Histories(histories) => found.extend(histories.iter().map(|history| history.key.database())),
             _ => {}
         })
         .unwrap();

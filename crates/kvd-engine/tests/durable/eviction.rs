@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvd_engine::{Bug, Config, Engine, MemoryPolicy, Worker, plant};
+use kvd_engine::{Config, Engine, Fault, MemoryPolicy, Worker, inject};
 use kvd_journal::{Options, Policy};
 use kvd_testkit::crash::{self, Ended};
 use kvd_testkit::disk::{Geometry, SimDisk};
@@ -158,7 +158,7 @@ fn what_was_found_evicted_stays_so_in_every_crash() {
 
 #[test]
 fn an_eviction_that_the_journal_does_not_know_of_is_found() {
-    plant(Some(Bug::EvictionNotJournalled));
+    inject(Some(Fault::EvictionNotJournalled));
     let found = crash::explore::<Evicting>(1, 50_000).expect_err("the mistake is found");
     // What was evicted is back: it is seen, or counted, or it does not fit.
     let shows = ["after it was found", "and the journal has", "are allowed"];

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use kvd_engine::{Bug, Config, Engine, Worker, plant};
+use kvd_engine::{Config, Engine, Fault, Worker, inject};
 use kvd_journal::Policy;
 use kvd_testkit::disk::SimDisk;
 use kvd_testkit::scaled;
@@ -295,7 +295,7 @@ proptest! {
 
 #[test]
 fn durations_that_stay_wrong_on_disk_are_found() {
-    plant(Some(Bug::DurationsNotCorrected));
+    inject(Some(Fault::DurationsNotCorrected));
     let mut runner =
         TestRunner::new(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() });
     let found = runner.run(&vec(step(), 1..60), run).expect_err("the mistake is found").to_string();
@@ -335,7 +335,7 @@ fn after_the_clock_was_set_neither_readers_nor_watches_see_a_commit_before_a_sna
         Poll::Pending => 0,
         Poll::Ready(commits) => {
             let commits = commits.unwrap();
-            commits.iter().for_each(|commit| watch.saw(commit.revision()));
+            commits.iter().for_each(|commit| watch.advance_past(commit.revision()));
             commits.len()
         }
     };

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use kvd_engine::{Bug, Config, Engine, Pause, Schedule, Worker, plant};
+use kvd_engine::{Config, Engine, Fault, Pause, Schedule, Worker, inject};
 use kvd_journal::{Disk, Error as JournalError, Policy};
 use kvd_testkit::disk::{Call, SimDisk};
 use kvd_types::*;
@@ -148,7 +148,7 @@ fn readers_who_see_what_may_be_lost_are_found() {
         holds(&engine, &mut worker, "a")
     };
     assert!(!sees_it());
-    plant(Some(Bug::FailureShowsAll));
+    inject(Some(Fault::FailureShowsAll));
     assert!(sees_it(), "the mistake is found");
 }
 
@@ -221,7 +221,7 @@ fn a_snapshot_leaves_a_damaged_journal_behind() {
         let mut schedule = Schedule::new(u64::MAX, Duration::MAX, 0);
         let mut snapshot = |name: &str| {
             set(&engine, &mut worker, name, 4000).unwrap();
-            schedule.make(&engine, &mut worker, &|| true, &|| 0).unwrap().unwrap().purged
+            schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 0).unwrap().unwrap().purged
         };
         assert_eq!(snapshot("before").damaged, []);
         let damaged = disk.names().into_iter().rfind(|name| name.ends_with(".journal")).unwrap();
@@ -261,14 +261,14 @@ fn a_snapshot_takes_the_place_of_what_someone_has_removed() {
                 set(&engine, &mut worker, &format!("{round} {number}"), 400).unwrap();
             }
             if round < snapshots {
-                schedule.make(&engine, &mut worker, &|| true, &|| 0).unwrap().unwrap();
+                schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 0).unwrap().unwrap();
             }
         }
         engine.flush(1).unwrap();
         assert!(!schedule.is_due(&engine, 1_000));
         harm(&disk);
         assert!(schedule.is_due(&engine, 2_000));
-        let made = schedule.make(&engine, &mut worker, &|| true, &|| 1).unwrap().unwrap();
+        let made = schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 1).unwrap().unwrap();
         assert!(!made.purged.damaged.is_empty());
         assert!(!schedule.is_due(&engine, 3_000));
         let (other, _) = open(&disk.fork(), options(Policy::Always), 1).unwrap();
@@ -307,7 +307,7 @@ fn nothing_is_durable_behind_a_removed_journal_until_a_snapshot_is() {
         assert!(open(&disk.fork(), options(Policy::Always), 1).is_err());
     }
     assert!(schedule.is_due(&engine, 1_000));
-    schedule.make(&engine, &mut worker, &|| true, &|| 2).unwrap().unwrap();
+    schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 2).unwrap().unwrap();
     engine.flush(3).unwrap();
     assert!(!schedule.is_due(&engine, 2_000));
     set(&engine, &mut worker, "later", 1).unwrap();
@@ -425,7 +425,7 @@ fn a_start_without_room_can_be_read_and_takes_writes_when_there_is_some() {
     assert!(matches!(set(&engine, &mut worker, "refused", 1), Err(Error::DiskFull { .. })));
     // Some room for others is none for a snapshot: the disk does not know its revision.
     disk.set_capacity(disk.used() + 4096);
-    let refused = schedule.make(&engine, &mut worker, &|| true, &|| 0).unwrap_err();
+    let refused = schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 0).unwrap_err();
     assert!(matches!(refused, JournalError::DiskFull { .. }), "{refused}");
     open(&disk.fork(), options(Policy::Always), 1).unwrap();
     disk.set_capacity(u64::MAX);
@@ -433,7 +433,7 @@ fn a_start_without_room_can_be_read_and_takes_writes_when_there_is_some() {
     let after = set(&engine, &mut worker, "after", 1).unwrap();
     engine.flush(3).unwrap();
     assert_eq!((engine.wait(after.into()), engine.durability().unwrap().pause), (Ok(()), None));
-    schedule.make(&engine, &mut worker, &|| true, &|| 0).unwrap().unwrap();
+    schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 0).unwrap().unwrap();
     engine.close();
     engine.finish(4).unwrap();
     let (report, state) = replica(&disk, options(Policy::Always)).unwrap();

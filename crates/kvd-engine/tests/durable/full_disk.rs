@@ -44,7 +44,7 @@ impl Small {
             let clock = Cell::new(self.now_ms);
             let now_ms = || clock.replace(clock.get() + 50);
             // One that does not fit now may fit at the next look.
-            let _ = self.schedule.make(&self.engine, &mut self.worker, &|| true, &now_ms);
+            let _ = self.schedule.take_snapshot(&self.engine, &mut self.worker, &|| true, &now_ms);
         }
         self.engine.flush(0).unwrap();
     }

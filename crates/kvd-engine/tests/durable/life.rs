@@ -397,7 +397,7 @@ impl Life<'_> {
                 if revision.0 != place.0 + 1 || self.model.at(revision).is_none() {
                     return broken(format!("commit {revision} is shown after {place}"));
                 }
-                self.watch.saw(revision);
+                self.watch.advance_past(revision);
                 if self.policy == Policy::Always {
                     self.oracle.acknowledged(revision);
                 }

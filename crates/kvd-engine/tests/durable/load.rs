@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use kvd_engine::{Config, Engine, MemoryPolicy};
-use kvd_journal::{Error as JournalError, Inspected, Policy, What, inspect};
+use kvd_journal::{Error as JournalError, Inspected, PartContents, Policy, inspect};
 use kvd_testkit::disk::SimDisk;
 use kvd_testkit::durability::State;
 use kvd_types::*;
@@ -144,7 +144,7 @@ fn a_snapshot_whose_tail_can_not_be_read_is_damaged_though_its_checksums_are_rig
     let mut bytes = disk.bytes(&newest);
     let mut tail = None;
     let mut look = |part: Inspected| {
-        if let What::Group { .. } = part.what {
+        if let PartContents::Group { .. } = part.what {
             tail = Some(part.offset as usize);
         }
     };

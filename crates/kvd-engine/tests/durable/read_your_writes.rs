@@ -1,7 +1,7 @@
 //! A client sees its own writes before others do, in one batch and in the next, and whatever tells of them waits as they do.
 
 use bytes::Bytes;
-use kvd_engine::{Bug, Config, Engine, Visibility, Worker, plant};
+use kvd_engine::{Config, Engine, Fault, Visibility, Worker, inject};
 use kvd_types::*;
 
 use crate::durable::life::key;
@@ -63,6 +63,6 @@ fn a_client_sees_its_own_writes_and_others_do_not() {
 
 #[test]
 fn a_pipeline_that_does_not_see_its_writes_is_found() {
-    plant(Some(Bug::OwnWritesNotSeen));
+    inject(Some(Fault::OwnWritesNotSeen));
     own_writes_are_seen().unwrap_err();
 }

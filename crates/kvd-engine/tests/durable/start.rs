@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kvd_engine::{Bug, Config, Engine, plant};
+use kvd_engine::{Config, Engine, Fault, inject};
 use kvd_journal::{Disk, DiskFile, DiskLock, Options, Policy, RealDisk};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::*;
@@ -314,6 +314,6 @@ fn is_seen_too_early() -> bool {
 #[test]
 fn what_comes_during_a_sync_is_not_seen_after_it() {
     assert!(!is_seen_too_early());
-    plant(Some(Bug::VisibleIsLast));
+    inject(Some(Fault::VisibleIsLast));
     assert!(is_seen_too_early(), "the mistake is found");
 }

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvd_engine::{Bug, Config, Engine, Found, Visibility, Worker, plant};
+use kvd_engine::{Config, Engine, Fault, Found, Visibility, Worker, inject};
 use kvd_types::*;
 use loom::thread::{self, JoinHandle};
 
@@ -66,10 +66,10 @@ fn holds(preemptions: usize, model: fn() -> Verdict) {
 }
 
 /// The model notices that `bug` was planted, by the promise it is about.
-fn catches(bug: Bug, preemptions: usize, model: fn() -> Verdict) {
-    plant(Some(bug));
+fn catches(bug: Fault, preemptions: usize, model: fn() -> Verdict) {
+    inject(Some(bug));
     let verdict = explore(&format!("{bug:?}"), preemptions, model);
-    plant(None);
+    inject(None);
     let message = verdict.expect_err("the planted mistake was not found");
     assert!(message.starts_with(BROKEN) || message.contains(UNPUBLISHED), "{bug:?} was found by accident: {message}");
 }
@@ -79,7 +79,7 @@ fn catches(bug: Bug, preemptions: usize, model: fn() -> Verdict) {
 fn catches_apart(test: &str, preemptions: usize, model: fn() -> Verdict) {
     const CHILD: &str = "KVD_LOOM_CHILD";
     if std::env::var_os(CHILD).is_some() {
-        return catches(Bug::RelaxedPublish, preemptions, model);
+        return catches(Fault::RelaxedPublish, preemptions, model);
     }
     let mut child = std::process::Command::new(std::env::current_exe().unwrap());
     child.args(["--exact", test, "--nocapture"]).env(CHILD, "1");
@@ -271,7 +271,7 @@ fn a_commit_of_two_keys_and_a_multi_get() -> Verdict {
 #[test]
 fn a_multi_get_is_of_one_revision() {
     holds(1, a_commit_of_two_keys_and_a_multi_get);
-    catches(Bug::SingleCollect, 2, a_commit_of_two_keys_and_a_multi_get);
+    catches(Fault::SingleCollect, 2, a_commit_of_two_keys_and_a_multi_get);
 }
 
 /// Two commits of one key that are not visible at once, who makes them visible, and a get.
@@ -299,12 +299,12 @@ fn a_get_is_of_what_is_visible_while_it_runs() {
 
 #[test]
 fn a_revision_loaded_before_the_old_version_is_found() {
-    catches(Bug::RevisionBeforeOld, 3, two_commits_that_become_visible_later);
+    catches(Fault::RevisionBeforeOld, 3, two_commits_that_become_visible_later);
 }
 
 #[test]
 fn a_version_dropped_while_its_group_is_synced_is_found() {
-    catches(Bug::SettleForgetsSealed, 3, two_commits_that_become_visible_later);
+    catches(Fault::PruneIgnoresSealed, 3, two_commits_that_become_visible_later);
 }
 
 /// A new key that splits the segment, beside a write and gets of the key that is there. `set` writes that key. Three threads: one
@@ -339,7 +339,7 @@ fn a_split_loses_nothing() {
 
 #[test]
 fn a_reader_that_ignores_where_keys_went_is_found() {
-    catches(Bug::IgnoreMoved, 1, a_split_beside_a_commit_of_many);
+    catches(Fault::IgnoreMoved, 1, a_split_beside_a_commit_of_many);
 }
 
 #[test]
@@ -392,7 +392,7 @@ fn memory_under_a_reader() -> Verdict {
 
 #[test]
 fn memory_freed_one_epoch_early_is_found() {
-    catches(Bug::FreedEarly, 3, memory_under_a_reader);
+    catches(Fault::FreedEarly, 3, memory_under_a_reader);
 }
 
 #[test]
@@ -442,5 +442,5 @@ fn a_write_to_what_exists_and_the_end() -> Verdict {
 #[test]
 fn what_has_ended_does_not_exist_for_a_condition() {
     holds(3, a_write_to_what_exists_and_the_end);
-    catches(Bug::NoExpiryRecheck, 3, a_write_to_what_exists_and_the_end);
+    catches(Fault::NoExpiryRecheck, 3, a_write_to_what_exists_and_the_end);
 }

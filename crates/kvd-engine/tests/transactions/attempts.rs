@@ -39,9 +39,9 @@ proptest! {
         for (at, command) in kept.iter().enumerate() {
             prop_assert!(attempt.execute(&engine, command).is_ok());
             if at == kept.len() / 2 {
-                attempt.mark();
+                attempt.savepoint();
                 prop_assert!(taken_back.iter().all(|command| attempt.execute(&engine, command).is_ok()));
-                attempt.back_to_mark();
+                attempt.rollback_to_savepoint();
             }
         }
         let begun = engine.revision();

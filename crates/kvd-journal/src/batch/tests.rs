@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::Place;
+use crate::EffectCursor;
 
 fn key() -> impl Strategy<Value = Key<'static>> {
     (vec(any::<u8>(), 0..40), database()).prop_map(|(bytes, database)| Key::new(bytes).unwrap().in_database(database))
@@ -39,7 +39,7 @@ pub(crate) fn effect() -> impl Strategy<Value = Effect<'static>> {
 
 #[test]
 fn small_commits_share_a_buffer_and_large_ones_do_not_grow_it() {
-    let mut space = Space::default();
+    let mut space = EncodeBuffer::default();
     let mut encode = |value_bytes| {
         let value = vec![7; value_bytes].into();
         let put = Effect::Put { key: Key::new(vec![1; 16]).unwrap(), value, content_type: None, expires_at_ms: None };
@@ -124,7 +124,7 @@ proptest! {
             Effect::Put { key, .. } | Effect::Delete { key, .. } => is_wanted(key.as_bytes()),
             Effect::Clear(_) => true,
         });
-        let mut place = Place::default();
+        let mut place = EffectCursor::default();
         for effect in expected {
             let mut again = place;
             let found = encoded.next_effect(&mut place, is_wanted);

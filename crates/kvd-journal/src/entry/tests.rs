@@ -71,6 +71,11 @@ proptest! {
 #[test]
 fn plain_commit_is_not_an_entry() {
     let effect = Effect::Clear(kvd_types::Database::ZERO);
-    assert_eq!(Encoded::parse(&Encoded::new([&effect]).unwrap().to_bytes()).err(), Some("an entry has no control \
-         data"));
+    assert_eq!(
+        Encoded::parse(&Encoded::new([&effect]).unwrap().to_bytes()).err(),
+        Some(
+            "an entry has no control \
+         data"
+        )
+    );
 }

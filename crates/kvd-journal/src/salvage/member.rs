@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use kvd_types::{Epoch, Revision};
 
-use super::{Salvaged, chain, headers, journal, newest_whole, or_empty};
+use super::{Salvaged, chain, headers, journal, newest_intact, or_empty};
 use crate::disk::Disk;
 use crate::error::Error;
 use crate::group::Group;
-use crate::record::{HEAD_BYTES, Head, Kind};
+use crate::record::{HEAD_BYTES, Kind, RecordHeader};
 use crate::recover::{lock, lock_shared, one_store};
-use crate::segment::{Draft, HEADER_BYTES, Header, Place};
+use crate::segment::{HEADER_BYTES, Header, NewSegment, SegmentPosition};
 use crate::snapshot::{self, Snapshot, SnapshotWriter, Snapshots};
 
 /// Returns whether a directory belongs to a cluster member. One intact segment header or snapshot is enough. Fails if a
@@ -45,12 +45,12 @@ pub fn read_member<T>(
     let _lock = lock_shared(disk)?;
     let names = disk.list().map_err(Error::io("list", &disk.location()))?;
     let mut damaged = Vec::new();
-    let snapshot = newest_whole(disk, &names, &mut damaged)?;
+    let snapshot = newest_intact(disk, &names, &mut damaged)?;
     let start = snapshot.as_ref().map_or(Revision(0), Snapshot::revision);
     let headers = headers(disk, &names, &mut damaged)?;
     one_store(&disk.location(), &headers, snapshot.as_ref())?;
     let mut target = begin(snapshot.as_ref())?;
-    let mut take = |header: &Header, offset, head: &Head, body, (_, stands_to)| match head.kind {
+    let mut take = |header: &Header, offset, head: &RecordHeader, body, (_, stands_to)| match head.kind {
         Kind::Group => {
             let wanted = Revision(start.0 + 1)..=stands_to;
             group(&mut target, Group::new(&header.name().into(), offset, head, wanted, body))
@@ -59,7 +59,7 @@ pub fn read_member<T>(
     };
     let (last, is_cut) = journal(disk, chain(&headers, start), start, &mut take, &mut damaged)?;
     if last == Revision(0) {
-        return Err(Error::NothingWhole { location: disk.location() });
+        return Err(Error::NothingIntact { location: disk.location() });
     }
     Ok((target, Salvaged { last, is_cut, damaged }))
 }
@@ -79,7 +79,7 @@ pub fn create_store(
         writer.finish(revision, revision, now_ms)?;
         // The journal comes last. Without it, an interrupted run leaves a directory that does not start.
         let (format, has_databases) = (crate::FORMAT_PLAIN, false);
-        let place = Place {
+        let place = SegmentPosition {
             epoch,
             number: 1,
             previous_end: 0,
@@ -89,8 +89,8 @@ pub fn create_store(
             has_databases,
             hard_state: None,
         };
-        let mut draft = Draft::new(&**to, place, HEADER_BYTES + HEAD_BYTES as u64)?;
-        draft.fill(Head::bare(Kind::Resume, 0, revision, now_ms), &[])?;
+        let mut draft = NewSegment::new(&**to, place, HEADER_BYTES + HEAD_BYTES as u64)?;
+        draft.fill(RecordHeader::bare(Kind::Resume, 0, revision, now_ms), &[])?;
         draft.finish(&snapshots).map(drop)
     };
     or_empty(&**to, create())

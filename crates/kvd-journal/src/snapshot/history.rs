@@ -51,12 +51,12 @@ pub enum Content {
         expires_at_ms: Option<u64>,
     },
     /// The key was deleted for this reason.
-    Gone(Reason),
+    Deleted(Reason),
 }
 
 /// The revision metadata of a snapshot with history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Past {
+pub struct HistoryMetadata {
     /// The revision at which the history starts. A key's earlier state is unknown unless it has a version at or before
     /// this revision.
     pub begins: Revision,
@@ -71,7 +71,7 @@ impl History<'static> {
             Content::Put { value, content_type, expires_at_ms } => {
                 Some(Entry { key: self.key, value, content_type, expires_at_ms, revision })
             }
-            Content::Gone(_) => None,
+            Content::Deleted(_) => None,
         }
     }
 }
@@ -129,7 +129,7 @@ impl Version {
             Content::Put { value, content_type, .. } => {
                 HEAD + content_type.as_ref().map_or(0, |text| text.as_bytes().len()) + value.len()
             }
-            Content::Gone(_) => HEAD,
+            Content::Deleted(_) => HEAD,
         }
     }
 
@@ -142,14 +142,12 @@ impl Version {
                 let content_type_len = u8::try_from(content_type.len()).expect("ContentType has at most 255 bytes");
                 let expiry = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
                 to.put_slice(&[PUT, time | expiry, content_type_len, 0]);
-                to.put_u32_le(
-                    u32::try_from(value.len()).expect("a value is smaller than the batch size limit"),
-                );
+                to.put_u32_le(u32::try_from(value.len()).expect("a value is smaller than the batch size limit"));
                 [self.time_ms, *expires_at_ms].into_iter().flatten().for_each(|at| to.put_u64_le(at));
                 to.put_slice(content_type);
                 to.put_slice(value);
             }
-            Content::Gone(reason) => {
+            Content::Deleted(reason) => {
                 let reason = match reason {
                     Reason::Asked => 0,
                     Reason::Expired => 1,
@@ -186,14 +184,14 @@ impl Version {
                     2 => Reason::Evicted,
                     _ => return Err("a deletion has an unknown reason"),
                 };
-                Ok(Version { revision, time_ms: optional(HAS_TIME, from)?, content: Content::Gone(reason) })
+                Ok(Version { revision, time_ms: optional(HAS_TIME, from)?, content: Content::Deleted(reason) })
             }
             _ => Err("a version has an unknown type"),
         }
     }
 }
 
-impl Past {
+impl HistoryMetadata {
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(8 + 16 * self.jumps.len());
         bytes.put_u64_le(self.begins.0);
@@ -205,13 +203,13 @@ impl Past {
     }
 
     /// Decodes a record body with `count` jumps. Fails with a description if it is malformed.
-    pub(crate) fn parse(mut from: &[u8], count: u32) -> Result<Past, &'static str> {
+    pub(crate) fn parse(mut from: &[u8], count: u32) -> Result<HistoryMetadata, &'static str> {
         if from.len() as u64 != 8 + 16 * u64::from(count) {
             return Err("the history metadata has the wrong length");
         }
         let begins = Revision(from.get_u64_le());
         let jumps = (0..count).map(|_| Jump { from: Revision(from.get_u64_le()), to: Revision(from.get_u64_le()) });
-        Ok(Past { begins, jumps: jumps.collect() })
+        Ok(HistoryMetadata { begins, jumps: jumps.collect() })
     }
 }
 
@@ -221,11 +219,7 @@ pub(crate) fn decode_histories(mut body: &[u8], count: u32) -> Result<Vec<Histor
     while !body.is_empty() {
         histories.push(History::decode(&mut body)?);
     }
-    if histories.len() == count as usize {
-        Ok(histories)
-    } else {
-        Err("a chunk's key count does not match its header")
-    }
+    if histories.len() == count as usize { Ok(histories) } else { Err("a chunk's key count does not match its header") }
 }
 
 #[cfg(test)]
@@ -241,7 +235,7 @@ mod tests {
             |(value, content_type, expires_at_ms)| Content::Put { value: value.into(), content_type, expires_at_ms },
         );
         let reason = prop_oneof![Just(Reason::Asked), Just(Reason::Expired), Just(Reason::Evicted)];
-        let content = prop_oneof![3 => put, 1 => reason.prop_map(Content::Gone)];
+        let content = prop_oneof![3 => put, 1 => reason.prop_map(Content::Deleted)];
         (any::<Option<u64>>(), content).prop_map(|(time_ms, content)| Version {
             revision: Revision(0),
             time_ms,
@@ -283,8 +277,11 @@ mod tests {
 
     #[test]
     fn versions_out_of_order_are_an_error() {
-        let version =
-            |revision| Version { revision: Revision(revision), time_ms: None, content: Content::Gone(Reason::Asked) };
+        let version = |revision| Version {
+            revision: Revision(revision),
+            time_ms: None,
+            content: Content::Deleted(Reason::Asked),
+        };
         let history = |versions| History { key: Key::empty(), versions, is_cut: false };
         assert!(decode_histories(&encoded(&[history(vec![version(2), version(1)])]), 1).is_ok());
         for wrong in [vec![version(1), version(2)], vec![version(1), version(1)], vec![]] {
@@ -309,9 +306,9 @@ mod tests {
     #[test]
     fn history_metadata_round_trips() {
         let jump = |from, to| Jump { from: Revision(from), to: Revision(to) };
-        let past = Past { begins: Revision(3), jumps: vec![jump(5, 9), jump(11, 20)] };
+        let past = HistoryMetadata { begins: Revision(3), jumps: vec![jump(5, 9), jump(11, 20)] };
         let bytes = past.to_bytes();
-        assert_eq!(Past::parse(&bytes, 2), Ok(past));
-        assert!(Past::parse(&bytes, 1).is_err() && Past::parse(&bytes[..39], 2).is_err());
+        assert_eq!(HistoryMetadata::parse(&bytes, 2), Ok(past));
+        assert!(HistoryMetadata::parse(&bytes, 1).is_err() && HistoryMetadata::parse(&bytes[..39], 2).is_err());
     }
 }

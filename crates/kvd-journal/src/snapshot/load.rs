@@ -8,11 +8,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvd_types::{Epoch, Revision};
 
-use super::{Entry, HEADER_BYTES, Header, History, Past, SharedState, Sums, decode_entries, decode_histories, name};
+use super::{
+    Entry, HEADER_BYTES, Header, History, HistoryMetadata, SharedState, Totals, decode_entries, decode_histories, name,
+};
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::group::Group;
-use crate::record::{HEAD_BYTES, Head, Kind};
+use crate::record::{HEAD_BYTES, Kind, RecordHeader};
 
 /// An open snapshot whose record headers have been validated.
 #[derive(Clone)]
@@ -21,15 +23,15 @@ pub struct Snapshot {
     name: Arc<str>,
     header: Header,
     /// The offset and header of each chunk of entries.
-    chunks: Vec<(u64, Head)>,
+    chunks: Vec<(u64, RecordHeader)>,
     /// The offset and header of each group in the tail.
-    groups: Vec<(u64, Head)>,
+    groups: Vec<(u64, RecordHeader)>,
     /// The revision at which the snapshot ends (R1).
     end: Revision,
     now_ms: u64,
-    sums: Sums,
+    sums: Totals,
     /// Present if the snapshot has history.
-    past: Option<Past>,
+    past: Option<HistoryMetadata>,
     /// Present if the snapshot belongs to a cluster member.
     shared: Option<SharedState>,
 }
@@ -58,7 +60,7 @@ impl Snapshot {
         let size = file.size().map_err(Error::reading("measure", &name, 0))?;
         let header = Header::read(&*file, &name)?;
         let damaged = |at, what: &str| Error::damaged(&name, at, what);
-        let (mut chunks, mut groups, mut found) = (Vec::new(), Vec::new(), Sums::default());
+        let (mut chunks, mut groups, mut found) = (Vec::new(), Vec::new(), Totals::default());
         let is_replicated = header.format == crate::FORMAT_REPLICATED;
         let may_have_history = is_replicated || header.format == crate::FORMAT_HISTORY;
         let mut keys = (header.format < crate::FORMAT_REPLICATED).then_some(match may_have_history {
@@ -96,14 +98,14 @@ impl Snapshot {
         let mut snapshot =
             Snapshot { file, name, header, chunks, groups, end: revision, now_ms, sums, past: None, shared: None };
         if let Some((at, head)) = past {
-            let parsed = Past::parse(&snapshot.body(&(at, head))?, head.count);
+            let parsed = HistoryMetadata::parse(&snapshot.body(&(at, head))?, head.count);
             snapshot.past = Some(parsed.map_err(|flaw| snapshot.damaged(at, flaw))?);
         }
         if let Some(record) = shared {
             let parsed = SharedState::parse(&snapshot.body(&record)?);
             snapshot.shared = Some(parsed.map_err(|flaw| snapshot.damaged(record.0, flaw))?);
         }
-        let sums = Sums::parse(&snapshot.body(&(offset, trailer))?);
+        let sums = Totals::parse(&snapshot.body(&(offset, trailer))?);
         let has_history = snapshot.past.is_some();
         let is_whole = sums == Some(found)
             && keys.is_none_or(|keys| (keys == Kind::Histories) == has_history)
@@ -174,7 +176,7 @@ impl Snapshot {
     }
 
     /// Returns the history metadata, or `None` if the snapshot has no history.
-    pub fn past(&self) -> Option<&Past> {
+    pub fn past(&self) -> Option<&HistoryMetadata> {
         self.past.as_ref()
     }
 
@@ -202,7 +204,7 @@ impl Snapshot {
     }
 
     /// Reads and verifies a record's body, and returns it without padding.
-    fn body(&self, (offset, head): &(u64, Head)) -> Result<Bytes, Error> {
+    fn body(&self, (offset, head): &(u64, RecordHeader)) -> Result<Bytes, Error> {
         let mut body = vec![0; head.record_bytes() as usize - HEAD_BYTES];
         let read = self.file.read_at(offset + HEAD_BYTES as u64, &mut body);
         read.map_err(Error::reading("read", &self.name, *offset))?;
@@ -245,7 +247,7 @@ impl Chunk {
 }
 
 /// Reads the record header at `offset`, and checks that the record fits in a file of `size` bytes.
-fn read_head(file: &dyn DiskFile, name: &str, size: u64, header: &Header, offset: u64) -> Result<Head, Error> {
+fn read_head(file: &dyn DiskFile, name: &str, size: u64, header: &Header, offset: u64) -> Result<RecordHeader, Error> {
     let damaged = |what: &str| Error::damaged(name, offset, what);
     let too_long = || damaged("a record extends past the end of the file");
     let body_at = offset.saturating_add(HEAD_BYTES as u64);
@@ -254,7 +256,7 @@ fn read_head(file: &dyn DiskFile, name: &str, size: u64, header: &Header, offset
     }
     let mut bytes = [0; HEAD_BYTES];
     file.read_at(offset, &mut bytes).map_err(Error::reading("read", name, offset))?;
-    let head = Head::parse(&bytes, header.salt(), offset)
+    let head = RecordHeader::parse(&bytes, header.salt(), offset)
         .ok_or_else(|| damaged("a record's header has a wrong checksum"))?;
     if offset + head.record_bytes() > size { Err(too_long()) } else { Ok(head) }
 }

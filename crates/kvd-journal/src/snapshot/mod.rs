@@ -11,10 +11,10 @@ use bytes::{Buf, BufMut, Bytes};
 use kvd_types::{ContentType, Effect, Epoch, Key, Revision};
 
 pub(crate) use history::decode_histories;
-pub use history::{Content, History, Past, Version};
+pub use history::{Content, History, HistoryMetadata, Version};
 pub use load::{Chunk, Snapshot};
 pub use shared_state::SharedState;
-pub use transfer::Arriving;
+pub use transfer::IncomingSnapshot;
 pub use write::{SnapshotWriter, Snapshots};
 
 use crate::batch::{Values, decode_effect, encode_put, take};
@@ -122,14 +122,14 @@ impl Header {
 
 /// The totals in a snapshot's trailer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sums {
+pub(crate) struct Totals {
     /// The number of keys, including deleted keys that only have history.
     pub(crate) entries: u64,
     /// The number of batches in the tail.
     pub(crate) batches: u64,
 }
 
-impl Sums {
+impl Totals {
     fn to_bytes(self) -> [u8; 16] {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.entries.to_le_bytes());
@@ -137,8 +137,8 @@ impl Sums {
         bytes
     }
 
-    pub(crate) fn parse(mut from: &[u8]) -> Option<Sums> {
-        (from.len() == 16).then(|| Sums { entries: from.get_u64_le(), batches: from.get_u64_le() })
+    pub(crate) fn parse(mut from: &[u8]) -> Option<Totals> {
+        (from.len() == 16).then(|| Totals { entries: from.get_u64_le(), batches: from.get_u64_le() })
     }
 }
 
@@ -166,7 +166,7 @@ pub(crate) fn has_header(disk: &dyn Disk, revision: Revision) -> Result<bool, Er
     let name = name(revision);
     let file = disk.open(&name).map_err(Error::reading("open", &name, 0));
     match file.and_then(|file| Header::read(&*file, &name)) {
-        Err(error) if error.is_passing() => Err(error),
+        Err(error) if error.is_transient() => Err(error),
         header => Ok(header.is_ok()),
     }
 }

@@ -14,7 +14,7 @@ use crate::error::Error;
 pub(super) const ARRIVING: &str = "received.new";
 
 /// A snapshot that is being received from another member. Dropping it unfinished removes the file.
-pub struct Arriving {
+pub struct IncomingSnapshot {
     snapshots: Snapshots,
     file: Box<dyn DiskFile>,
     /// The number of bytes received, of which `synced` have been fsynced.
@@ -37,15 +37,15 @@ impl Snapshots {
     }
 
     /// Starts receiving a snapshot from another member. Only one transfer may run at a time.
-    pub fn receive(&self) -> Result<Arriving, Error> {
+    pub fn receive(&self) -> Result<IncomingSnapshot, Error> {
         self.check()?;
         crate::segment::remove_leftover(self.disk(), ARRIVING)?;
         let file = self.disk().create(ARRIVING).map_err(Error::growing("create", ARRIVING, 0))?;
-        Ok(Arriving { snapshots: self.clone(), file, bytes: 0, synced: 0, is_finished: false })
+        Ok(IncomingSnapshot { snapshots: self.clone(), file, bytes: 0, synced: 0, is_finished: false })
     }
 }
 
-impl Arriving {
+impl IncomingSnapshot {
     /// Appends the next bytes of the file. After an error, drop the transfer.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         let written = self.file.write_at(self.bytes, &mut [IoSlice::new(bytes)]);
@@ -80,7 +80,7 @@ impl Arriving {
     }
 }
 
-impl Drop for Arriving {
+impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         if !self.is_finished {
             // If this fails, the next transfer or startup retries the removal and reports the error.

@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use kvd_types::{Database, Epoch, Revision};
 
-use super::{DRAFT, Entry, HEADER_BYTES, Header, History, Past, RENAMING, SharedState, Sums, name};
+use super::{DRAFT, Entry, HEADER_BYTES, Header, History, HistoryMetadata, RENAMING, SharedState, Totals, name};
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::Error;
-use crate::planted::{self, Bug};
+use crate::failpoints::{self, Fault};
 use crate::purge::{self, Purged};
-use crate::record::{self, Head, Kind};
+use crate::record::{self, Kind, RecordHeader};
 use crate::{read, recover, segment};
 
 /// The size at which a chunk is written out and a new one is started.
@@ -30,7 +30,7 @@ pub struct Snapshots {
     epoch: Epoch,
     entropy: u64,
     /// The snapshots that this process has verified, which a purge need not read again.
-    whole: Arc<Mutex<Vec<Revision>>>,
+    verified: Arc<Mutex<Vec<Revision>>>,
     /// The last revision found at startup. Snapshots up to it were written by earlier processes.
     found: Revision,
     /// A snapshot from an earlier process whose name this process has made durable.
@@ -62,12 +62,12 @@ pub struct SnapshotWriter {
     first: Revision,
     /// The Raft term of the batches in `chunk`.
     term: u32,
-    sums: Sums,
+    sums: Totals,
     has_history: bool,
     /// Whether this is a copy of another store, so that the local journal has no tail for it.
     is_copy: bool,
     /// The history metadata, written before the trailer if the snapshot has history.
-    past: Past,
+    past: HistoryMetadata,
     /// The cluster metadata, written before the trailer of a member's snapshot.
     shared: Option<SharedState>,
     /// Whether the file has its final name and must not be removed on drop.
@@ -85,9 +85,9 @@ impl Snapshots {
         loaded: Option<Revision>,
         found: Revision,
     ) -> Snapshots {
-        let whole = Arc::new(Mutex::new(loaded.into_iter().collect()));
+        let verified = Arc::new(Mutex::new(loaded.into_iter().collect()));
         let (named_anew, purging, syncing_dir, failed) = Default::default();
-        Snapshots { disk, _lock: lock, epoch, entropy, whole, found, named_anew, purging, syncing_dir, failed }
+        Snapshots { disk, _lock: lock, epoch, entropy, verified, found, named_anew, purging, syncing_dir, failed }
     }
 
     /// Starts a snapshot. `begin` is the last assigned revision (R0), read before the keys are scanned.
@@ -137,10 +137,10 @@ impl Snapshots {
             count: 0,
             first: begin,
             term: 0,
-            sums: Sums::default(),
+            sums: Totals::default(),
             has_history,
             is_copy: false,
-            past: Past::default(),
+            past: HistoryMetadata::default(),
             shared: None,
             finished: false,
         };
@@ -161,16 +161,16 @@ impl Snapshots {
         let _purging = locked(&self.purging);
         self.check()?;
         // The list is copied, because reading a snapshot takes long and `needed_bytes` must not wait for it.
-        let mut whole = locked(&self.whole).clone();
-        let purged = purge::purge(self, &*self.disk, &mut whole, through);
-        *locked(&self.whole) = whole;
+        let mut verified = locked(&self.verified).clone();
+        let purged = purge::purge(self, &*self.disk, &mut verified, through);
+        *locked(&self.verified) = verified;
         purged
     }
 
     /// Returns the disk space needed for snapshots before a purge can free any. That is `data_bytes` for each snapshot
     /// still to be written, plus a margin for writes made in the meantime.
     pub(crate) fn needed_bytes(&self, data_bytes: u64) -> u64 {
-        let snapshots = if locked(&self.whole).is_empty() { 2 } else { 1 };
+        let snapshots = if locked(&self.verified).is_empty() { 2 } else { 1 };
         snapshots * data_bytes + data_bytes / 8
     }
 
@@ -201,18 +201,18 @@ impl Snapshots {
     }
 
     /// Returns whether an earlier process named this snapshot, in which case the name may not be durable.
-    pub(crate) fn has_only_seen(&self, snapshot: Revision) -> bool {
+    pub(crate) fn name_may_be_unsynced(&self, snapshot: Revision) -> bool {
         snapshot <= self.found && *locked(&self.named_anew) != Some(snapshot)
     }
 
     /// Makes the name of an earlier process's snapshot durable by renaming it away and back and fsyncing the directory.
     /// A power failure in between loses the snapshot, so a newer one must exist.
     ///
-    /// Errors are fatal unless they are [transient](Error::is_passing).
-    pub(crate) fn name_anew(&self, snapshot: Revision) -> Result<(), Error> {
+    /// Errors are fatal unless they are [transient](Error::is_transient).
+    pub(crate) fn rewrite_name(&self, snapshot: Revision) -> Result<(), Error> {
         let name = super::name(snapshot);
         let taken = self.disk.rename(&name, RENAMING).map_err(Error::growing("name", RENAMING, 0));
-        taken.map_err(|error| if error.is_passing() { error } else { self.fail(error) })?;
+        taken.map_err(|error| if error.is_transient() { error } else { self.fail(error) })?;
         self.disk.rename(RENAMING, &name).map_err(|error| self.fail(Error::io("name", &name)(error)))?;
         self.sync_dir("fsync the directory entry of", &name)?;
         *locked(&self.named_anew) = Some(snapshot);
@@ -257,7 +257,7 @@ impl SnapshotWriter {
     }
 
     /// Sets the history metadata of a snapshot with history.
-    pub fn set_past(&mut self, past: Past) {
+    pub fn set_past(&mut self, past: HistoryMetadata) {
         self.past = past;
     }
 
@@ -290,14 +290,14 @@ impl SnapshotWriter {
             is_replicated,
             "cluster metadata must be set for a member's snapshot, and only for that"
         );
-        if durable < end && !planted::is(Bug::SnapshotTooEarly) {
+        if durable < end && !failpoints::is(Fault::SnapshotTooEarly) {
             return Err(Error::NotDurable { end, durable });
         }
         self.snapshots.check()?;
         self.flush(self.keys())?;
         self.first.0 += 1;
         let disk = Arc::clone(&self.snapshots.disk);
-        if !self.is_copy && !planted::is(Bug::NoTail) {
+        if !self.is_copy && !failpoints::is(Fault::NoTail) {
             read::groups_between(&*disk, self.header.begin, end, &mut |group| {
                 self.header.has_databases = self.header.has_databases || group.has_databases()?;
                 if group.term() != self.term {
@@ -317,15 +317,15 @@ impl SnapshotWriter {
             let past = self.past.to_bytes();
             let body_len = u32::try_from(past.len()).expect("the number of jumps is bounded");
             let count = u32::try_from(self.past.jumps.len()).expect("the number of jumps is bounded");
-            self.record(Head { body_len, count, ..Head::bare(Kind::Past, 0, end, 0) }, &past)?;
+            self.record(RecordHeader { body_len, count, ..RecordHeader::bare(Kind::Past, 0, end, 0) }, &past)?;
         }
         if let Some(shared) = self.shared.take() {
             let bytes = shared.to_bytes();
             let body_len = u32::try_from(bytes.len()).expect("the cluster metadata is smaller than 4 GiB");
-            self.record(Head { body_len, ..Head::bare(Kind::HardState, 0, end, 0) }, &bytes)?;
+            self.record(RecordHeader { body_len, ..RecordHeader::bare(Kind::HardState, 0, end, 0) }, &bytes)?;
         }
         let sums = self.sums.to_bytes();
-        let trailer = Head { body_len: sums.len() as u32, ..Head::bare(Kind::Trailer, 0, end, now_ms) };
+        let trailer = RecordHeader { body_len: sums.len() as u32, ..RecordHeader::bare(Kind::Trailer, 0, end, now_ms) };
         self.record(trailer, &sums)?;
         let name = name(end);
         if self.header.has_databases {
@@ -335,10 +335,10 @@ impl SnapshotWriter {
         }
         self.file.sync().map_err(Error::growing("sync", &name, self.offset))?;
         // The rename may replace a snapshot of the same revision, so the new file counts as unverified.
-        locked(&self.snapshots.whole).retain(|revision| *revision != end);
+        locked(&self.snapshots.verified).retain(|revision| *revision != end);
         disk.rename(DRAFT, &name).map_err(Error::growing("name", &name, self.offset))?;
         self.finished = true;
-        if !planted::is(Bug::SnapshotNameNotSynced) {
+        if !failpoints::is(Fault::SnapshotNameNotSynced) {
             self.snapshots.sync_dir("fsync the directory entry of", &name)?;
         }
         Ok(())
@@ -350,9 +350,12 @@ impl SnapshotWriter {
             return Ok(());
         }
         let body = std::mem::take(&mut self.chunk);
-        let body_len = u32::try_from(body.len()).expect("a chunk exceeds 1 MiB by at most one item, which is below \
-             2 GiB");
-        let head = Head { body_len, count: self.count, term: self.term, ..Head::bare(kind, 0, self.first, 0) };
+        let body_len = u32::try_from(body.len()).expect(
+            "a chunk exceeds 1 MiB by at most one item, which is below \
+             2 GiB",
+        );
+        let head =
+            RecordHeader { body_len, count: self.count, term: self.term, ..RecordHeader::bare(kind, 0, self.first, 0) };
         self.record(head, &body)?;
         if kind == Kind::Group {
             self.first.0 += u64::from(self.count);
@@ -363,10 +366,10 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    fn record(&mut self, head: Head, body: &[u8]) -> Result<(), Error> {
+    fn record(&mut self, head: RecordHeader, body: &[u8]) -> Result<(), Error> {
         let salt = self.header.salt();
         let padding = record::padding(u64::from(head.body_len));
-        let head = Head { body_sum: salt.sum(self.offset, [body, padding]), ..head };
+        let head = RecordHeader { body_sum: salt.sum(self.offset, [body, padding]), ..head };
         let bytes = head.seal(salt, self.offset);
         self.write(&mut [IoSlice::new(&bytes), IoSlice::new(body), IoSlice::new(padding)])
     }
@@ -400,7 +403,7 @@ mod tests {
     use super::*;
     use crate::batch::Encoded;
     use crate::snapshot::Snapshot;
-    use crate::{Group, Load, Options, Policy, RealDisk, Recovery, Share};
+    use crate::{Group, Load, Options, Policy, RealDisk, Recovery, ReplayProgress};
 
     /// A loader for an empty directory.
     struct Nothing;
@@ -410,7 +413,7 @@ mod tests {
             Ok(())
         }
 
-        fn group(&mut self, _: Group, _: Share) -> Result<(), Error> {
+        fn group(&mut self, _: Group, _: ReplayProgress) -> Result<(), Error> {
             unreachable!("the directory is empty")
         }
     }
@@ -431,8 +434,8 @@ mod tests {
             writer.flush(Kind::Group).unwrap();
         }
         let end = Revision(revisions.len() as u64);
-        let sums = Sums { entries: 0, batches: end.0 }.to_bytes();
-        let trailer = Head { body_len: sums.len() as u32, ..Head::bare(Kind::Trailer, 0, end, 0) };
+        let sums = Totals { entries: 0, batches: end.0 }.to_bytes();
+        let trailer = RecordHeader { body_len: sums.len() as u32, ..RecordHeader::bare(Kind::Trailer, 0, end, 0) };
         writer.record(trailer, &sums).unwrap();
         disk.rename(DRAFT, &name(end)).unwrap();
         Snapshot::open(&*disk, end)

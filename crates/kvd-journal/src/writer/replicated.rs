@@ -4,9 +4,9 @@ use bytes::Bytes;
 use kvd_types::Revision;
 
 use super::Writer;
-use super::rotate::segment_room;
+use super::rotate::segment_capacity;
 use crate::error::Error;
-use crate::record::{Head, Kind};
+use crate::record::{Kind, RecordHeader};
 use crate::snapshot;
 
 impl Writer {
@@ -17,7 +17,7 @@ impl Writer {
     /// Durably removes all entries after `last`. After a crash during this call, the log is either truncated or
     /// unchanged.
     ///
-    /// Fails without changing anything on a [transient](Error::is_passing) error, and with [`Error::Committed`] if a
+    /// Fails without changing anything on a [transient](Error::is_transient) error, and with [`Error::Committed`] if a
     /// snapshot includes any of the entries. Other errors are fatal.
     ///
     /// Panics unless this is a Raft log, because other journals never reuse a revision.
@@ -29,14 +29,14 @@ impl Writer {
             return Ok(());
         }
         let names = self.disk.list().map_err(Error::trying("list", &self.disk.location()));
-        let names = names.map_err(|error| if error.is_passing() { error } else { self.fail(error) })?;
+        let names = names.map_err(|error| if error.is_transient() { error } else { self.fail(error) })?;
         if let Some(snapshot) = snapshot::revisions(&names).pop().filter(|newest| *newest > last) {
             return Err(Error::Committed { last, snapshot });
         }
         self.sync()?;
         let taken_back = std::mem::replace(&mut self.last, last);
         // The new segment starts after `last`, which invalidates all later entries in earlier segments.
-        self.rotate(0, segment_room(&self.options, &*self.disk), 0).inspect_err(|_| self.last = taken_back)?;
+        self.rotate(0, segment_capacity(&self.options, &*self.disk), 0).inspect_err(|_| self.last = taken_back)?;
         self.durable = last;
         self.room.synced(last);
         Ok(())
@@ -45,46 +45,48 @@ impl Writer {
     /// Saves and fsyncs the member's Raft hard state, after all entries appended so far. It replaces the previous
     /// state.
     ///
-    /// After a [transient](Error::is_passing) error, the previous state remains and the vote must not be granted. Other
+    /// After a [transient](Error::is_transient) error, the previous state remains and the vote must not be granted. Other
     /// errors are fatal. Panics unless this is a Raft log.
     pub fn save_hard_state(&mut self, state: Bytes) -> Result<(), Error> {
         assert!(self.is_replicated(), "only a Raft log has a hard state");
         self.check()?;
         self.check_written()?;
         let body_len = u32::try_from(state.len()).expect("the hard state is smaller than 4 GiB");
-        let head = Head { body_len, ..Head::bare(Kind::HardState, self.synced, self.last, self.now_ms) };
+        let head =
+            RecordHeader { body_len, ..RecordHeader::bare(Kind::HardState, self.synced, self.last, self.now_ms) };
         if self.room.take(head.record_bytes(), 0) {
             self.write(head, &[&state]).map_err(|error| self.fail(error))?;
-            (self.hard_state, self.is_state_kept) = (Some((head, state)), false);
+            (self.hard_state, self.is_state_pending) = (Some((head, state)), false);
             return self.sync();
         }
         // There is no space left, so start a new segment, which begins with the hard state.
         let before = self.hard_state.replace((head, state));
-        self.rotate(0, segment_room(&self.options, &*self.disk), 0).inspect_err(|_| self.hard_state = before)
+        self.rotate(0, segment_capacity(&self.options, &*self.disk), 0).inspect_err(|_| self.hard_state = before)
     }
 
     /// Updates the hard state without an fsync, for changes that are safe to lose. It is written with the next append.
     /// Panics unless this is a Raft log.
-    pub fn keep_hard_state(&mut self, state: Bytes) {
+    pub fn stage_hard_state(&mut self, state: Bytes) {
         assert!(self.is_replicated(), "only a Raft log has a hard state");
         let body_len = u32::try_from(state.len()).expect("the hard state is smaller than 4 GiB");
-        let head = Head { body_len, ..Head::bare(Kind::HardState, self.synced, self.last, self.now_ms) };
-        (self.hard_state, self.is_state_kept) = (Some((head, state)), true);
+        let head =
+            RecordHeader { body_len, ..RecordHeader::bare(Kind::HardState, self.synced, self.last, self.now_ms) };
+        (self.hard_state, self.is_state_pending) = (Some((head, state)), true);
     }
 
     /// Writes a pending hard state, if there is unreserved space for it.
-    pub(super) fn write_kept_state(&mut self) -> Result<(), Error> {
-        let Some((head, state)) = self.hard_state.clone().filter(|_| self.is_state_kept) else { return Ok(()) };
+    pub(super) fn write_pending_state(&mut self) -> Result<(), Error> {
+        let Some((head, state)) = self.hard_state.clone().filter(|_| self.is_state_pending) else { return Ok(()) };
         if !self.room.take(head.record_bytes(), 0) {
             return Ok(());
         }
-        let head = Head { synced: self.synced, revision: self.last, now_ms: self.now_ms, ..head };
+        let head = RecordHeader { synced: self.synced, revision: self.last, now_ms: self.now_ms, ..head };
         match self.write(head, &[&state]) {
             // The next append tries again.
-            Err(Error::Unwritten { .. }) => self.room.give(head.record_bytes()),
+            Err(Error::Unwritten { .. }) => self.room.release(head.record_bytes()),
             written => {
                 written?;
-                self.is_state_kept = false;
+                self.is_state_pending = false;
             }
         }
         Ok(())

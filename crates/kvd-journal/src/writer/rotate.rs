@@ -5,16 +5,16 @@ use std::sync::Arc;
 use super::{HEADROOM_BYTES, SEGMENT_BYTES_MIN, SET_ASIDE_BYTES, Writer};
 use crate::disk::Disk;
 use crate::error::Error;
-use crate::planted::{self, Bug};
+use crate::failpoints::{self, Fault};
 use crate::record::{self, HEAD_BYTES};
 use crate::recover::Options;
-use crate::segment::{Draft, HEADER_BYTES, HardState, Header, Place};
+use crate::segment::{HEADER_BYTES, HardState, Header, NewSegment, SegmentPosition};
 use crate::snapshot::Snapshots;
 use crate::start::Start;
 
 /// Returns the usual capacity of a new segment. It is smaller on a small disk, because the current segment cannot be
 /// purged.
-pub(super) fn segment_room(options: &Options, disk: &dyn Disk) -> u64 {
+pub(super) fn segment_capacity(options: &Options, disk: &dyn Disk) -> u64 {
     options.segment_bytes.min(disk.free_bytes() / 32).max(SEGMENT_BYTES_MIN)
 }
 
@@ -38,7 +38,7 @@ impl Writer {
         start: Start,
         hard_state: Option<HardState>,
     ) -> Result<Writer, Error> {
-        let size = segment_size(segment_room(&options, &*disk) + start.copied_bytes());
+        let size = segment_size(segment_capacity(&options, &*disk) + start.copied_bytes());
         let begun = start.begin(&*disk, &snapshots, hard_state.as_ref(), size);
         let (last, now_ms) = (start.last, start.now_ms);
         match (begun, start.tail) {
@@ -66,9 +66,9 @@ impl Writer {
         // Do not settle a segment that must be recreated: a power failure could remove it, along with data that readers
         // have seen.
         if is_full(&begun)
-            && let Some(start) = self.start.as_mut().filter(|start| !start.is_made_anew())
+            && let Some(start) = self.start.as_mut().filter(|start| !start.must_recreate())
         {
-            start.settle(&*self.disk)?;
+            start.sync_in_place(&*self.disk)?;
             begun = self.begin_small();
             if is_full(&begun) {
                 return Ok(());
@@ -86,11 +86,11 @@ impl Writer {
         self.rotate(SEGMENT_BYTES_MIN, usual, 0)
     }
 
-    /// Starts a new segment, even if the current one has space. After a [transient](Error::is_passing) error, the
+    /// Starts a new segment, even if the current one has space. After a [transient](Error::is_transient) error, the
     /// journal continues in the current segment. Other errors are fatal.
     pub fn leave_segment(&mut self) -> Result<(), Error> {
         self.check()?;
-        self.rotate(0, segment_room(&self.options, &*self.disk), 0)
+        self.rotate(0, segment_capacity(&self.options, &*self.disk), 0)
     }
 
     /// Starts a new segment if space is low or a reservation was rejected, and returns whether it did. The flusher
@@ -99,9 +99,9 @@ impl Writer {
     /// Disk space for snapshots of `data_bytes` is kept free, because the journal could never be purged without them.
     /// Only deletes may use that space.
     ///
-    /// After a [transient](Error::is_passing) error, the journal continues with the space it has and the next call
+    /// After a [transient](Error::is_transient) error, the journal continues with the space it has and the next call
     /// retries. Other errors are fatal.
-    pub fn make_room(&mut self, data_bytes: impl FnOnce() -> u64) -> Result<bool, Error> {
+    pub fn ensure_space(&mut self, data_bytes: impl FnOnce() -> u64) -> Result<bool, Error> {
         self.check()?;
         self.check_written()?;
         let (free, wanted) = (self.room.free_bytes(), self.room.wanted());
@@ -109,14 +109,14 @@ impl Writer {
         let low = |usual: u64| (usual / 4).max(2 * self.room.headroom());
         let is_enough = |usual: u64| free >= low(usual).max(asked);
         // The first test usually succeeds, which avoids a system call for the free disk space.
-        if is_enough(self.options.segment_bytes) || is_enough(segment_room(&self.options, &*self.disk)) {
+        if is_enough(self.options.segment_bytes) || is_enough(segment_capacity(&self.options, &*self.disk)) {
             if self.room.is_full() {
                 // A rejected reservation is evaluated again when it is retried.
                 self.room.refuse_none();
             }
             return Ok(false);
         }
-        let usual = segment_room(&self.options, &*self.disk);
+        let usual = segment_capacity(&self.options, &*self.disk);
         let low = low(usual);
         let all = low.max(asked);
         // Data written to the new segment will enlarge the snapshots too.
@@ -189,10 +189,10 @@ impl Writer {
         }
         match begun {
             Ok(()) => {
-                self.room.give(self.segment.size - SET_ASIDE_BYTES - self.end - remaining);
+                self.room.release(self.segment.size - SET_ASIDE_BYTES - self.end - remaining);
                 Ok(())
             }
-            Err(error) if error.is_passing() => Err(error),
+            Err(error) if error.is_transient() => Err(error),
             Err(error) => {
                 // If the current segment was deleted with its directory, report that as the cause.
                 let removed = self.file.check_name().err();
@@ -208,7 +208,7 @@ impl Writer {
             (self.start, self.durable) = (None, self.last);
             begun
         } else {
-            let place = Place {
+            let place = SegmentPosition {
                 epoch: self.segment.epoch,
                 number: self.segment.number + 1,
                 previous_end: self.end,
@@ -218,10 +218,10 @@ impl Writer {
                 has_databases: self.segment.has_databases,
                 hard_state: self.hard_state.as_ref(),
             };
-            let draft = Draft::new(&*disk, place, size)?;
+            let draft = NewSegment::new(&*disk, place, size)?;
             // Fsync before the new segment gets its name, because that name implies that the previous segment is fully
             // durable.
-            if !planted::is(Bug::SegmentTooEarly) {
+            if !failpoints::is(Fault::SegmentTooEarly) {
                 self.sync()?;
             }
             if self.file.check_name().is_err() {
@@ -235,7 +235,7 @@ impl Writer {
         self.synced = self.end;
         self.marked = self.end;
         // The new segment starts with the latest hard state.
-        self.is_state_kept = false;
+        self.is_state_pending = false;
         Ok(())
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn kill_then_cut() -> Result<u64, String> {
         let mut store = Store::open(disk, options(Policy::Always))?;
         oracle.recovered(store.report.last, &store.replica.state).expect("the first start finds nothing");
         oracle.resumed(store.last).expect("nothing was given");
-        while !store.writer.make_room(|| 0)? {
+        while !store.writer.ensure_space(|| 0)? {
             let key = format!("key{}", store.last);
             commit(&mut store, oracle, put(&key, vec![7; 1000]))?;
         }

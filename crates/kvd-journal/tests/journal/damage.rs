@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvd_journal::{Bug, Error, Policy, What, inspect, plant};
+use kvd_journal::{Error, Fault, PartContents, Policy, inject, inspect};
 use kvd_testkit::disk::SimDisk;
 use kvd_testkit::durability::State;
 use kvd_types::Revision;
@@ -102,7 +102,7 @@ fn last_segment(disk: &SimDisk) -> String {
 fn last_record(disk: &SimDisk) -> usize {
     let mut last = 0;
     inspect(disk, &last_segment(disk), &mut |part| {
-        if matches!(part.what, What::Group { .. } | What::Mark { .. } | What::Resume { .. }) {
+        if matches!(part.what, PartContents::Group { .. } | PartContents::Mark { .. } | PartContents::Resume { .. }) {
             last = part.offset;
         }
     })
@@ -194,7 +194,7 @@ fn what_was_lost_after_the_last_sync_is_cut_and_reported() {
     let name = last_segment(&left.disk);
     let mut groups = Vec::new();
     inspect(&left.disk, &name, &mut |part| {
-        if let What::Group { .. } = part.what {
+        if let PartContents::Group { .. } = part.what {
             groups.push(part.offset);
         }
     })
@@ -279,7 +279,7 @@ fn a_stop_in_order_with_something_behind_it_was_none() {
 
 #[test]
 fn a_cut_that_looks_at_no_synced_is_found() {
-    plant(Some(Bug::CutAnyway));
+    inject(Some(Fault::CutAnyway));
     let left = leave(|store| assert!(store.writer.mark(5).unwrap()));
     let last = left.open(&zeroed(&left, last_record(&left.disk) - 8, 8), "a word of zeros");
     assert!(last.is_some_and(|last| last < left.newest()), "the mistake loses what was acknowledged");
@@ -304,7 +304,7 @@ fn a_damaged_newest_snapshot_leaves_a_way_back() {
 
 #[test]
 fn keeping_only_the_newest_snapshot_is_found() {
-    plant(Some(Bug::PurgeToNewest));
+    inject(Some(Fault::PurgeToNewest));
     let left = leave(|store| {
         store.snapshot().unwrap();
         store.writer.snapshots().purge().unwrap();

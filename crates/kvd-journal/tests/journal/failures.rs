@@ -4,7 +4,7 @@
 
 use std::io::ErrorKind;
 
-use kvd_journal::{Batch, Bug, Encoded, Error, FORMAT, Policy, Purpose, Refused, plant};
+use kvd_journal::{Batch, Encoded, Error, FORMAT, Fault, Policy, Purpose, ReserveError, inject};
 use kvd_testkit::disk::{Call, SimDisk};
 use kvd_testkit::durability::Version;
 use kvd_types::Revision;
@@ -21,10 +21,10 @@ fn store(disk: &SimDisk) -> Store {
 }
 
 fn is_shut(store: &mut Store) {
-    let again = [store.writer.sync(), store.writer.mark(0).map(drop), store.writer.make_room(|| 0).map(drop)];
+    let again = [store.writer.sync(), store.writer.mark(0).map(drop), store.writer.ensure_space(|| 0).map(drop)];
     assert!(again.iter().all(|result| matches!(result, Err(Error::Failed { .. }))), "{again:?}");
     let refused = store.reserve(&[put("refused", "3")]).unwrap().map(drop);
-    assert_eq!(refused, Err(Refused::Failed));
+    assert_eq!(refused, Err(ReserveError::Failed));
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn a_failed_sync_is_final() {
 
 #[test]
 fn a_sync_that_is_tried_again_is_found() {
-    plant(Some(Bug::SyncRetried));
+    inject(Some(Fault::SyncRetried));
     let disk = SimDisk::new();
     let mut store = store(&disk);
     disk.fail(Call::Sync, 0, ErrorKind::Other);
@@ -113,7 +113,7 @@ fn a_segment_whose_name_can_not_be_made_durable_is_not_built_upon() {
             store.commit(&[put("fill", vec![7; 100])]);
         }
         disk.fail(Call::SyncDir, 0, ErrorKind::Other);
-        store.writer.make_room(|| 0).unwrap_err()
+        store.writer.ensure_space(|| 0).unwrap_err()
     };
     for fail in [&by_start as &dyn Fn(&SimDisk) -> Error, &by_rotation] {
         let disk = SimDisk::new();
@@ -150,12 +150,12 @@ fn a_rotation_that_fails_is_final_unless_the_disk_is_full() {
             disk.fail(call, 1, kind);
             disk.fail(call, 2, kind);
         }
-        let error = store.writer.make_room(|| 0).unwrap_err();
+        let error = store.writer.ensure_space(|| 0).unwrap_err();
         assert_eq!(matches!(error, Error::DiskFull { .. }), !is_final, "{call:?} {kind}: {error}");
         if is_final {
             is_shut(&mut store);
         } else {
-            assert!(store.writer.make_room(|| 0).unwrap(), "{call:?} {kind}");
+            assert!(store.writer.ensure_space(|| 0).unwrap(), "{call:?} {kind}");
         }
     }
 }
@@ -247,9 +247,9 @@ fn batches_out_of_order_are_refused_and_if_not_they_are_damage() {
         appended
     };
     for order in [&[2, 1][..], &[1, 3], &[1, 1], &[2], &[0]] {
-        plant(None);
+        inject(None);
         assert!(matches!(append(&SimDisk::new(), order), Err(Error::OutOfOrder { .. })));
-        plant(Some(Bug::AnyOrder));
+        inject(Some(Fault::AnyOrder));
         let disk = SimDisk::new();
         append(&disk, order).unwrap();
         let error = support::recover(&disk, options(Policy::Always)).err().unwrap();

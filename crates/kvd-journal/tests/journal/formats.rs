@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kvd_journal::{
-    Batch, Commit, Content, Disk, Encoded, Entry, EntryCommit, History, Inspected, Jump, Options, Past, Policy,
-    Purpose, Recovery, SharedState, Version, What, Writer, entries_between, inspect, salvage,
+    Batch, Commit, Content, Disk, Encoded, Entry, EntryCommit, History, HistoryMetadata, Inspected, Jump, Options,
+    PartContents, Policy, Purpose, Recovery, SharedState, Version, Writer, entries_between, inspect, salvage,
 };
 use kvd_testkit::disk::SimDisk;
 use kvd_types::{ContentType, Database, Effect, Reason, Revision};
@@ -80,7 +80,7 @@ fn histories() -> Vec<History<'static>> {
         },
         History {
             key: key("gone"),
-            versions: vec![version(2, second, Content::Gone(Reason::Asked)), version(1, first, put("", None, None))],
+            versions: vec![version(2, second, Content::Deleted(Reason::Asked)), version(1, first, put("", None, None))],
             is_cut: true,
         },
     ]
@@ -132,7 +132,7 @@ fn replicated() -> SimDisk {
     append(&mut writer, 1, "a round", &[(2, put("a", "is taken back"))]);
     writer.save_hard_state("term 1, a vote".into()).unwrap();
     writer.truncate_after(Revision(1)).unwrap();
-    writer.keep_hard_state("term 2, a vote".into());
+    writer.stage_hard_state("term 2, a vote".into());
     append(&mut writer, 2, "a leader", &[]);
     append(&mut writer, 2, "a round", &[(2, put("a", "again")), (3, delete("a"))]);
     writer.save_hard_state("term 2, no vote".into()).unwrap();
@@ -140,8 +140,8 @@ fn replicated() -> SimDisk {
     disk
 }
 
-fn past() -> Past {
-    Past { begins: Revision(1), jumps: vec![Jump { from: Revision(0), to: Revision(1) }] }
+fn past() -> HistoryMetadata {
+    HistoryMetadata { begins: Revision(1), jumps: vec![Jump { from: Revision(0), to: Revision(1) }] }
 }
 
 /// Each part of each file, as text.
@@ -157,7 +157,7 @@ fn dump(disk: &SimDisk) -> String {
 
 /// A commit is shown as revision and effects, with its time between them where that is kept.
 fn shown(part: &Inspected) -> String {
-    let What::Group { synced, now_ms, batches } = &part.what else { return format!("{:?}", part.what) };
+    let PartContents::Group { synced, now_ms, batches } = &part.what else { return format!("{:?}", part.what) };
     let commit = |Commit { revision, term, time_ms, effects }: &Commit| match time_ms {
         None if *term > 0 => format!("{:?}", (revision, format!("term {term}"), effects)),
         None => format!("{:?}", (revision, effects)),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvd_journal::{Content, History, Jump, Options, Past, Policy, Recovery, Version};
+use kvd_journal::{Content, History, HistoryMetadata, Jump, Options, Policy, Recovery, Version};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::Revision;
 
@@ -66,7 +66,7 @@ fn a_jump_is_told_by_the_journal_and_by_snapshots() {
         let content = Content::Put { value: "2".into(), content_type: None, expires_at_ms: None };
         let versions = vec![Version { revision, time_ms: Some(0), content }];
         snapshot.add_history(&History { key: key("a"), versions, is_cut: true }).unwrap();
-        snapshot.set_past(Past { begins: Revision(0), jumps: vec![jump, second] });
+        snapshot.set_past(HistoryMetadata { begins: Revision(0), jumps: vec![jump, second] });
         snapshot.finish(store.last, store.writer.durable(), 0).unwrap();
     }
     store.writer.snapshots().purge().unwrap();

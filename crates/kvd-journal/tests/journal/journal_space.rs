@@ -3,18 +3,20 @@
 
 use std::sync::Arc;
 
-use kvd_journal::{Batch, Bug, Encoded, Error, Policy, Purpose, REVISION_JUMP, Refused, What, inspect, plant};
+use kvd_journal::{
+    Batch, Encoded, Error, Fault, PartContents, Policy, Purpose, REVISION_JUMP, ReserveError, inject, inspect,
+};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::{Effect, Revision};
 
 use crate::support::{self, Store, delete, options, put};
 
-fn refused(store: &mut Store, effects: &[Effect<'static>]) -> Refused {
+fn refused(store: &mut Store, effects: &[Effect<'static>]) -> ReserveError {
     store.reserve(effects).unwrap().map(drop).expect_err("it is refused")
 }
 
 /// Commits values until one is refused.
-fn fill(store: &mut Store) -> Refused {
+fn fill(store: &mut Store) -> ReserveError {
     loop {
         let effects = [put(&format!("key{}", store.last), vec![7; 300])];
         match store.reserve(&effects).unwrap() {
@@ -33,9 +35,9 @@ fn a_full_disk_refuses_and_loses_nothing() {
     let disk = SimDisk::new();
     disk.set_capacity(40 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
-    assert!(matches!(fill(&mut store), Refused::DiskFull { .. }));
+    assert!(matches!(fill(&mut store), ReserveError::DiskFull { .. }));
     assert!(store.writer.room().is_full());
-    assert!(matches!(store.writer.make_room(|| 0), Err(Error::DiskFull { .. })));
+    assert!(matches!(store.writer.ensure_space(|| 0), Err(Error::DiskFull { .. })));
     let there = store.replica.state.clone();
     drop(store);
     // What was cut off the end of segments may be back after a power cut.
@@ -63,7 +65,7 @@ fn deletes_have_the_last_of_the_room() {
         })
         .count();
     assert!(deletes >= 5, "{deletes}");
-    assert!(matches!(refused(&mut store, &[delete("key0")]), Refused::DiskFull { .. }));
+    assert!(matches!(refused(&mut store, &[delete("key0")]), ReserveError::DiskFull { .. }));
     // Even then it stops in order.
     store.writer.close(0).unwrap();
     let replayed = support::recover(&disk, options(Policy::Always)).unwrap().0;
@@ -77,7 +79,7 @@ fn room_comes_back_without_a_restart() {
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     fill(&mut store);
     disk.set_capacity(80 << 10);
-    store.writer.make_room(|| 0).unwrap();
+    store.writer.ensure_space(|| 0).unwrap();
     assert!(!store.writer.room().is_full());
     store.commit(&[put("again", vec![7; 300])]);
     store.writer.sync().unwrap();
@@ -102,7 +104,7 @@ fn a_purge_makes_room() {
 
 #[test]
 fn room_that_is_found_missing_at_the_write_is_found() {
-    plant(Some(Bug::UnreservedRoom));
+    inject(Some(Fault::UnreservedRoom));
     let disk = SimDisk::new();
     disk.set_capacity(40 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
@@ -134,7 +136,7 @@ fn one_batch_that_is_too_large_keeps_no_other_waiting() {
     disk.set_capacity(64 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     for _ in 0..40 {
-        assert!(matches!(refused(&mut store, &[put("large", vec![1; 100_000])]), Refused::DiskFull { .. }));
+        assert!(matches!(refused(&mut store, &[put("large", vec![1; 100_000])]), ReserveError::DiskFull { .. }));
         store.commit(&[put("small", vec![7; 300])]);
     }
 }
@@ -194,7 +196,8 @@ fn no_room_is_lost_and_none_is_invented() {
         drop(store.reserve(&[put("undone", vec![7; len])]).unwrap());
         let segment = disk.names().into_iter().rfind(|name| name.ends_with(".journal")).unwrap();
         let mut unused = 0;
-        inspect(&disk, &segment, &mut |part| unused = if part.what == What::Unused { part.bytes } else { 0 }).unwrap();
+        inspect(&disk, &segment, &mut |part| unused = if part.what == PartContents::Unused { part.bytes } else { 0 })
+            .unwrap();
         assert_eq!(
             store.writer.room().free_bytes(),
             unused - 48,
@@ -212,7 +215,7 @@ fn nobody_runs_further_ahead_of_the_disk_than_a_restart_jumps() {
     let encoded = Encoded::new(&[put("key", "")]).unwrap();
     let at = |last| room.reserve(encoded.size(), Purpose::Write, Revision(last)).map(drop);
     assert_eq!(at(REVISION_JUMP / 2 - 1), Ok(()));
-    assert_eq!(at(REVISION_JUMP / 2), Err(Refused::Behind));
+    assert_eq!(at(REVISION_JUMP / 2), Err(ReserveError::Behind));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::io::ErrorKind;
 
-use kvd_journal::{Bug, Error, Policy, REVISION_JUMP, Refused, plant};
+use kvd_journal::{Error, Fault, Policy, REVISION_JUMP, ReserveError, inject};
 use kvd_testkit::disk::{Call, SimDisk};
 use kvd_testkit::durability::State;
 use kvd_types::Revision;
@@ -48,12 +48,12 @@ fn a_start_on_a_full_disk_takes_the_unused_end_of_the_last_segment() {
     }
     let mut store = Store::open(&disk, options).unwrap();
     let large = [put("large", vec![1; 200_000])];
-    assert!(matches!(store.reserve(&large).unwrap().map(drop), Err(Refused::DiskFull { .. })));
+    assert!(matches!(store.reserve(&large).unwrap().map(drop), Err(ReserveError::DiskFull { .. })));
     store.commit(&[delete("key0")]);
     store.writer.sync().unwrap();
     assert!(is_there_after_power_cuts(&disk, &store.replica.state));
     disk.set_capacity(u64::MAX);
-    assert!(store.writer.make_room(|| 0).unwrap());
+    assert!(store.writer.ensure_space(|| 0).unwrap());
     store.commit(&large);
     store.writer.close(0).unwrap();
     assert!(is_there_after_power_cuts(&disk, &store.replica.state));
@@ -72,8 +72,8 @@ fn a_start_without_any_room_shows_what_is_there_and_begins_when_there_is_some() 
         let mut store = open_without_any_room(&disk);
         assert!(!store.writer.has_begun() && store.writer.room().is_full());
         assert!(store.replica.state == state && is_there_after_power_cuts(&disk, &state), "readers were shown that");
-        assert!(matches!(store.reserve(&[delete("key0")]).unwrap().map(drop), Err(Refused::DiskFull { .. })));
-        let error = store.writer.make_room(|| 0).unwrap_err();
+        assert!(matches!(store.reserve(&[delete("key0")]).unwrap().map(drop), Err(ReserveError::DiskFull { .. })));
+        let error = store.writer.ensure_space(|| 0).unwrap_err();
         assert!(matches!(error, Error::DiskFull { .. }), "{error}");
         // The disk does not know the revision to go on after, so nothing may end there.
         assert!(store.writer.durable() < store.writer.last() && !store.writer.mark(1).unwrap());
@@ -81,7 +81,7 @@ fn a_start_without_any_room_shows_what_is_there_and_begins_when_there_is_some() 
     }
     let mut store = open_without_any_room(&disk);
     disk.set_capacity(u64::MAX);
-    assert!(store.writer.make_room(|| 0).unwrap() && store.writer.has_begun());
+    assert!(store.writer.ensure_space(|| 0).unwrap() && store.writer.has_begun());
     assert_eq!(store.writer.durable(), Revision(6 + REVISION_JUMP));
     store.commit(&[put("after", "1")]);
     store.writer.sync().unwrap();
@@ -90,7 +90,7 @@ fn a_start_without_any_room_shows_what_is_there_and_begins_when_there_is_some() 
 
 #[test]
 fn what_is_shown_without_being_on_disk_is_found() {
-    plant(Some(Bug::TailNotSettled));
+    inject(Some(Fault::TailNotSettled));
     let (disk, state) = killed_on_full_disk(4 << 10);
     let _store = open_without_any_room(&disk);
     assert!(!is_there_after_power_cuts(&disk, &state));
@@ -121,11 +121,11 @@ fn a_shortage_of_files_or_memory_passes() {
             let mut store = nearly_used_up(&disk);
             let names = disk.names();
             disk.fail(call, 0, error);
-            let told = store.writer.make_room(|| 0).unwrap_err();
+            let told = store.writer.ensure_space(|| 0).unwrap_err();
             assert!(matches!(told, Error::Shortage { .. }), "{call:?} {error}: {told}");
             assert!(store.writer.room().is_full() && disk.names() == names, "{call:?} {error}");
             store.commit(&[put("small", "there is room for it")]);
-            assert!(store.writer.make_room(|| 0).unwrap() && !store.writer.room().is_full());
+            assert!(store.writer.ensure_space(|| 0).unwrap() && !store.writer.room().is_full());
             store.commit(&[put("large", vec![7; 3000])]);
             store.writer.sync().unwrap();
             assert!(is_there_after_power_cuts(&disk, &store.replica.state), "{call:?} {error}");
@@ -178,10 +178,10 @@ fn what_the_disk_has_no_space_for_is_written_when_it_has() {
         assert!(store.writer.durable() < store.last && store.writer.has_unwritten());
         assert!(is_there_after_power_cuts(&disk, &durable), "half of it is cut");
         for effect in [put("refused", "1"), delete("before")] {
-            assert!(matches!(store.reserve(&[effect]).unwrap().map(drop), Err(Refused::DiskFull { .. })));
+            assert!(matches!(store.reserve(&[effect]).unwrap().map(drop), Err(ReserveError::DiskFull { .. })));
         }
-        let told = store.writer.make_room(|| 0).unwrap_err();
-        assert!(matches!(told, Error::Unwritten { .. }) && told.is_passing(), "{told}");
+        let told = store.writer.ensure_space(|| 0).unwrap_err();
+        assert!(matches!(told, Error::Unwritten { .. }) && told.is_transient(), "{told}");
         assert!(!store.writer.mark(1).unwrap(), "nothing comes in between");
 
         let late = store.give(late, &[put("late", "1")]);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_journal::{
-    Batch, Commit, Encoded, Error, Options, Policy, Purpose, Recovery, Refused, Replayed, SharedState, What, Writer,
-    between, check, inspect, read_member,
+    Batch, Commit, Encoded, Error, Options, PartContents, Policy, Purpose, Recovery, Replayed, ReserveError,
+    SharedState, Writer, between, check, inspect, read_member,
 };
 use kvd_testkit::crash::{self, Ended, workload};
 use kvd_testkit::disk::{Geometry, SimDisk};
@@ -169,7 +169,7 @@ impl Member {
                 let vote = Bytes::from(vec![self.random.random(); self.random.random_range(1..40)]);
                 model.votes.push(vote.clone());
                 if self.random.random() {
-                    writer.keep_hard_state(vote);
+                    writer.stage_hard_state(vote);
                 } else {
                     writer.save_hard_state(vote)?;
                     (model.vote, model.durable) = (model.votes.len() - 1, model.log.len());
@@ -178,7 +178,7 @@ impl Member {
             75..90 => self.truncate(writer, model, model.committed)?,
             90..94 => self.snapshot(writer, model)?,
             94..96 => self.receive(writer, model)?,
-            _ => drop(writer.make_room(|| 0)?),
+            _ => drop(writer.ensure_space(|| 0)?),
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ impl Member {
             let encoded = Encoded::entry(b"a note", [(index, &Encoded::new(&effects).unwrap())]).unwrap();
             let reserved = loop {
                 match writer.room().reserve(encoded.size(), Purpose::Write, writer.last()) {
-                    Err(Refused::Wait { .. }) => drop(writer.make_room(|| 0)),
+                    Err(ReserveError::Wait { .. }) => drop(writer.ensure_space(|| 0)),
                     reserved => break reserved,
                 }
             };
@@ -320,7 +320,7 @@ fn what_is_kept_comes_to_the_disk_with_the_next_entry() {
     let disk = SimDisk::new();
     let mut writer = load(&disk, options(Policy::Off)).unwrap().0.resume(0).unwrap();
     writer.save_hard_state("a vote".into()).unwrap();
-    writer.keep_hard_state("a vote, and 1 is committed".into());
+    writer.stage_hard_state("a vote, and 1 is committed".into());
     writer.sync().unwrap();
     let vote = |disk: SimDisk| {
         let writer = load(&disk, options(Policy::Off)).unwrap().0.resume(0).unwrap();
@@ -344,7 +344,7 @@ fn salvage_skips_replaced_entries_even_if_they_are_damaged() {
     writer.sync().unwrap();
     let (first_segment, mut replaced_at) = ("00000000000000000001.journal", 0);
     let mut find = |part: kvd_journal::Inspected| {
-        if matches!(part.what, What::Group { .. }) {
+        if matches!(part.what, PartContents::Group { .. }) {
             replaced_at = part.offset as usize;
         }
     };

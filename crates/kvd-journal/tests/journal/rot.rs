@@ -2,7 +2,7 @@
 //! another file's bytes. Everything is there, or the start is refused: nothing else may open. `KVD_DAMAGED_FILES` makes it
 //! longer, `KVD_CRASH_SEED` begins elsewhere.
 
-use kvd_journal::{Error, Policy, What, inspect};
+use kvd_journal::{Error, PartContents, Policy, inspect};
 use kvd_testkit::crash::Workload as _;
 use kvd_testkit::disk::SimDisk;
 use kvd_testkit::durability::{Oracle, State};
@@ -40,7 +40,7 @@ impl Left {
         let segment = disk.names().into_iter().rfind(|name| name.ends_with(".journal")).expect("there is one");
         let mut mark = 0;
         let mut look = |part: kvd_journal::Inspected| {
-            if let What::Mark { clean: true, .. } = part.what {
+            if let PartContents::Mark { clean: true, .. } = part.what {
                 mark = part.offset as usize;
             }
         };

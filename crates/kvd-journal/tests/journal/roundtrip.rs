@@ -2,7 +2,7 @@
 //! record by record. And `durable` moves when the policy says so.
 
 use bytes::Bytes;
-use kvd_journal::{Commit, Options, Policy, REVISION_JUMP, What, between, inspect};
+use kvd_journal::{Commit, Options, PartContents, Policy, REVISION_JUMP, between, inspect};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::{ContentType, Effect, Reason, Revision};
 use proptest::collection::{btree_map, vec};
@@ -78,17 +78,22 @@ fn every_part_of_a_file_can_be_looked_at() {
     }
     assert_eq!(end, disk.bytes(name).len() as u64);
     let what: Vec<_> = parts.into_iter().map(|part| part.what).collect();
-    let [What::Segment { base, .. }, What::Resume { last, .. }, What::Group { batches, .. }, rest @ ..] = &what[..]
+    let [
+        PartContents::Segment { base, .. },
+        PartContents::Resume { last, .. },
+        PartContents::Group { batches, .. },
+        rest @ ..,
+    ] = &what[..]
     else {
         panic!("{what:?}")
     };
     let commit = Commit { revision, term: 0, time_ms: None, effects: vec![put("key", "value")] };
     assert_eq!((*base, *last, &batches[..]), (Revision(0), Revision(0), &[commit][..]));
     let [
-        What::Mark { clean: false, now_ms: 3, .. },
-        What::Group { .. },
-        What::Mark { clean: true, now_ms: 4, .. },
-        What::Unused,
+        PartContents::Mark { clean: false, now_ms: 3, .. },
+        PartContents::Group { .. },
+        PartContents::Mark { clean: true, now_ms: 4, .. },
+        PartContents::Unused,
     ] = rest
     else {
         panic!("{rest:?}")
@@ -104,16 +109,18 @@ fn looking_goes_on_behind_what_is_bad() {
     }
     let name = &disk.names()[0];
     let mut groups = Vec::new();
-    inspect(&disk, name, &mut |part| groups.extend(matches!(part.what, What::Group { .. }).then_some(part.offset)))
-        .unwrap();
+    inspect(&disk, name, &mut |part| {
+        groups.extend(matches!(part.what, PartContents::Group { .. }).then_some(part.offset))
+    })
+    .unwrap();
     let mut bytes = disk.bytes(name);
     bytes[groups[1] as usize + 50] ^= 1;
     disk.put(name, bytes);
     let mut bad = Vec::new();
     let mut after = 0;
     inspect(&disk, name, &mut |part| match part.what {
-        What::Bad(_) => bad.push((part.offset, part.bytes)),
-        What::Group { .. } if part.offset > groups[1] => after += 1,
+        PartContents::Bad(_) => bad.push((part.offset, part.bytes)),
+        PartContents::Group { .. } if part.offset > groups[1] => after += 1,
         _ => {}
     })
     .unwrap();

@@ -2,7 +2,7 @@
 //! rotations, snapshots and purges in any order, each told to the oracle before and after.
 
 use bytes::Bytes;
-use kvd_journal::{Error, Options, Policy, Refused};
+use kvd_journal::{Error, Options, Policy, ReserveError};
 use kvd_testkit::crash::{self, Ended};
 use kvd_testkit::disk::{Geometry, SimDisk};
 use kvd_testkit::durability::Oracle;
@@ -60,7 +60,7 @@ impl crash::Workload for Workload {
                 return Err(Ended::Full);
             }
             disk.set_capacity(u64::MAX);
-            writer.make_room(|| 0).map_err(|error| ended(disk, "a late begin fails", &error))?;
+            writer.ensure_space(|| 0).map_err(|error| ended(disk, "a late begin fails", &error))?;
         }
         oracle.resumed(writer.last()).map_err(Ended::Broken)?;
         let mut store = Store::of(writer, replica, report);
@@ -86,7 +86,7 @@ impl Workload {
             0..70 => self.commit(store, oracle)?,
             70..76 => store.writer.sync()?,
             76..82 => drop(store.writer.mark(store.now_ms)?),
-            82..88 => drop(unless_full(store.writer.make_room(|| 0))?),
+            82..88 => drop(unless_full(store.writer.ensure_space(|| 0))?),
             _ => {
                 for _ in 0..self.random.random_range(1..4) {
                     unless_full(self.snapshot(store, oracle))?;
@@ -111,7 +111,7 @@ impl Workload {
                     oracle.tried(store.last, effects);
                 }
                 // Taken back before it has a revision, or refused.
-                Ok(_) | Err(Refused::DiskFull { .. }) => {}
+                Ok(_) | Err(ReserveError::DiskFull { .. }) => {}
                 Err(refused) => panic!("no other reason: {refused}"),
             }
         }

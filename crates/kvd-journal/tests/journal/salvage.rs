@@ -84,7 +84,7 @@ fn what_lies_before_the_damage_is_saved() {
             let case = format!("seed {seed}, {name} from byte {at} on");
             match salvage(&disk, Arc::new(to.clone()), seed) {
                 // Damage before the first commit, which may be in the second segment.
-                Err(Error::NothingWhole { .. }) => {
+                Err(Error::NothingIntact { .. }) => {
                     let is_first =
                         ["00000000000000000001.", "00000000000000000002."].iter().any(|first| name.starts_with(first));
                     assert!(started.is_none() && is_first, "{case}");
@@ -173,7 +173,7 @@ fn files_of_two_histories_of_one_store_come_to_an_end() {
                 let store = opened.unwrap_or_else(|error| panic!("seed {seed}, {saved:?}: {error}"));
                 assert!(store.last > saved.last, "seed {seed}");
             }
-            Err(error) => assert!(matches!(error, Error::NothingWhole { .. }), "seed {seed}: {error}"),
+            Err(error) => assert!(matches!(error, Error::NothingIntact { .. }), "seed {seed}: {error}"),
         }
     }
 }

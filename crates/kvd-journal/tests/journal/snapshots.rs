@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvd_journal::{Chunk, Entry, Error, Group, Load, Policy, Recovery, Share, Snapshot};
+use kvd_journal::{Chunk, Entry, Error, Group, Load, Policy, Recovery, ReplayProgress, Snapshot};
 use kvd_testkit::disk::SimDisk;
 use kvd_testkit::durability::{Replica, Version};
 use kvd_types::{Effect, Epoch, Revision};
@@ -82,7 +82,7 @@ impl Load for Threads {
         Ok(())
     }
 
-    fn group(&mut self, group: Group, replayed: Share) -> Result<(), Error> {
+    fn group(&mut self, group: Group, replayed: ReplayProgress) -> Result<(), Error> {
         self.replica.group(group, replayed)
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_journal::{
-    Batch, Commit, Disk, Encoded, Entry, Error, Group, History, Load, Options, Past, Policy, Purpose, Recovery,
-    Refused, Replayed, Report, Reservation, Share, Snapshot, Writer,
+    Batch, Commit, Disk, Encoded, Entry, Error, Group, History, HistoryMetadata, Load, Options, Policy, Purpose,
+    Recovery, ReplayProgress, Replayed, Report, Reservation, ReserveError, Snapshot, Writer,
 };
 use kvd_testkit::disk::SimDisk;
 use kvd_testkit::durability::{Replica, Version};
@@ -43,7 +43,7 @@ fn recover_from(recovery: Recovery) -> Result<(Replayed, Replica), Error> {
 /// What a directory holds, as commits.
 #[derive(Default)]
 pub(crate) struct Commits {
-    pub(crate) past: Option<Past>,
+    pub(crate) past: Option<HistoryMetadata>,
     /// Of the snapshot.
     pub(crate) histories: Vec<History<'static>>,
     pub(crate) commits: Vec<Commit>,
@@ -60,7 +60,7 @@ impl Load for Commits {
         Ok(())
     }
 
-    fn group(&mut self, group: Group, _: Share) -> Result<(), Error> {
+    fn group(&mut self, group: Group, _: ReplayProgress) -> Result<(), Error> {
         group.commits(&mut |commit| {
             self.commits.push(commit);
             Ok(())
@@ -105,7 +105,7 @@ impl Store {
     pub(crate) fn reserve(
         &mut self,
         effects: &[Effect<'static>],
-    ) -> Result<Result<(Encoded, Reservation), Refused>, Error> {
+    ) -> Result<Result<(Encoded, Reservation), ReserveError>, Error> {
         let encoded = Encoded::at(self.keeps_history.then_some(self.now_ms), effects).unwrap();
         let only_deletes = effects.iter().all(|effect| matches!(effect, Effect::Delete { .. } | Effect::Clear(_)));
         let purpose = if only_deletes { Purpose::Delete } else { Purpose::Write };
@@ -113,10 +113,10 @@ impl Store {
         // Another one's wish that was too large may cost a round.
         for _ in 0..3 {
             let reserved = room.reserve(encoded.size(), purpose, self.last);
-            let Err(Refused::Wait { .. }) = reserved else {
+            let Err(ReserveError::Wait { .. }) = reserved else {
                 return Ok(reserved.map(|reservation| (encoded, reservation)));
             };
-            match self.writer.make_room(|| 0) {
+            match self.writer.ensure_space(|| 0) {
                 Ok(_) | Err(Error::DiskFull { .. }) => {}
                 Err(error) => return Err(error),
             }

@@ -13,17 +13,17 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
         let table = call.table(1)?;
         // Check the limits, because finding the next key can be slow in a table whose entries were removed.
         call.limits.on_hook(call.lua)?;
-        Ok(next.call::<MultiValue>((call.behind(table)?.as_ref().unwrap_or(table), call.value(2)))?)
+        Ok(next.call::<MultiValue>((call.proxy_target(table)?.as_ref().unwrap_or(table), call.value(2)))?)
     })?;
     let proxy_next: Function = library.table.raw_get("next")?;
     library.add("pairs", move |call| {
         let table = call.table(1)?;
-        let next = if call.behind(table)?.is_some() { &proxy_next } else { &stock_next };
+        let next = if call.proxy_target(table)?.is_some() { &proxy_next } else { &stock_next };
         Ok((next.clone(), table.clone(), Value::Nil))
     })?;
     library.add("rawget", |call| {
         let table = call.table(1)?;
-        Ok(call.behind(table)?.as_ref().unwrap_or(table).raw_get::<Value>(call.any(2)?)?)
+        Ok(call.proxy_target(table)?.as_ref().unwrap_or(table).raw_get::<Value>(call.any(2)?)?)
     })?;
     library.add("rawset", |call| {
         call.writable_table(1)?.raw_set(call.any(2)?, call.any(3)?)?;

@@ -80,7 +80,7 @@ impl Decoder<'_> {
         if depth > self.depth_max || self.call.limits.is_too_deep(depth) {
             return fail(format!("Found too many nested data structures ({depth}) at character {}", self.at));
         }
-        self.call.limits.make_room(self.call.lua, 0)?;
+        self.call.limits.collect_if_needed(self.call.lua, 0)?;
         Ok(self.call.lua.create_table()?)
     }
 

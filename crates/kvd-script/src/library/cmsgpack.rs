@@ -159,7 +159,7 @@ impl<'a> Unpacker<'a> {
         if self.call.limits.is_too_deep(depth + 1) {
             return fail("stack overflow (too many nested tables in input)");
         }
-        self.call.limits.make_room(self.call.lua, 0)?;
+        self.call.limits.collect_if_needed(self.call.lua, 0)?;
         let table = self.call.lua.create_table()?;
         for index in 1..=count {
             let key = if is_map { self.value(depth + 1)? } else { Value::Integer(index as i64) };

@@ -16,10 +16,10 @@ pub(super) enum Capture {
 }
 
 /// An offset into the subject and an offset into the pattern.
-type Places = (usize, usize);
+type Offsets = (usize, usize);
 
 /// An entry of the backtracking stack: a change to undo or an alternative to try after a mismatch.
-enum Retreat {
+enum Backtrack {
     DropCapture,
     Reopen {
         index: usize,
@@ -42,13 +42,13 @@ pub(super) struct Matcher<'a> {
     /// The captures of the last match.
     pub(super) captures: Vec<Capture>,
     pattern: &'a [u8],
-    retreats: Vec<Retreat>,
+    backtracks: Vec<Backtrack>,
     limits: &'a Limits,
 }
 
 impl<'a> Matcher<'a> {
     pub(super) fn new(limits: &'a Limits, subject: &'a [u8], pattern: &'a [u8]) -> Matcher<'a> {
-        Matcher { subject, captures: Vec::new(), pattern, retreats: Vec::new(), limits }
+        Matcher { subject, captures: Vec::new(), pattern, backtracks: Vec::new(), limits }
     }
 
     /// Returns the first match at or after `from`. An anchored pattern must match exactly at `from`.
@@ -62,40 +62,40 @@ impl<'a> Matcher<'a> {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.retreats.capacity() * size_of::<Retreat>()
+        self.backtracks.capacity() * size_of::<Backtrack>()
     }
 
     fn match_at(&mut self, start: usize) -> Outcome<Option<usize>> {
         self.captures.clear();
-        self.retreats.clear();
+        self.backtracks.clear();
         let mut places = Some((start, 0));
         loop {
             self.limits.spend(2)?;
             places = match places {
                 Some((at, item)) if item == self.pattern.len() => return Ok(Some(at)),
                 Some((at, item)) => self.advance(at, item)?,
-                None => match self.retreats.pop() {
-                    Some(retreat) => self.retreat(retreat)?,
+                None => match self.backtracks.pop() {
+                    Some(retreat) => self.backtrack(retreat)?,
                     None => return Ok(None),
                 },
             };
         }
     }
 
-    fn retreat(&mut self, retreat: Retreat) -> Outcome<Option<Places>> {
+    fn backtrack(&mut self, retreat: Backtrack) -> Outcome<Option<Offsets>> {
         match retreat {
-            Retreat::DropCapture => self.captures.truncate(self.captures.len() - 1),
-            Retreat::Reopen { index, start } => self.captures[index] = Capture::Open(start),
-            Retreat::Shorter { mut ends, next } => {
+            Backtrack::DropCapture => self.captures.truncate(self.captures.len() - 1),
+            Backtrack::Reopen { index, start } => self.captures[index] = Capture::Open(start),
+            Backtrack::Shorter { mut ends, next } => {
                 if let Some(end) = ends.next_back() {
-                    self.retreats.push(Retreat::Shorter { ends, next });
+                    self.backtracks.push(Backtrack::Shorter { ends, next });
                     return Ok(Some((end, next)));
                 }
             }
-            Retreat::Longer { at, item } => {
+            Backtrack::Longer { at, item } => {
                 if self.accepts(&item, at)? {
                     let next = item.end + 1;
-                    self.retreats.push(Retreat::Longer { at: at + 1, item });
+                    self.backtracks.push(Backtrack::Longer { at: at + 1, item });
                     return Ok(Some((at + 1, next)));
                 }
             }
@@ -104,7 +104,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches one item of the pattern.
-    fn advance(&mut self, at: usize, item: usize) -> Outcome<Option<Places>> {
+    fn advance(&mut self, at: usize, item: usize) -> Outcome<Option<Offsets>> {
         match self.pattern[item..] {
             [b'(', b')', ..] => self.open(Capture::Position(at)).map(|()| Some((at, item + 2))),
             [b'(', ..] => self.open(Capture::Open(at)).map(|()| Some((at, item + 1))),
@@ -132,7 +132,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn repetition(&mut self, at: usize, item: Range<usize>) -> Outcome<Option<Places>> {
+    fn repetition(&mut self, at: usize, item: Range<usize>) -> Outcome<Option<Offsets>> {
         self.limits.allow_bytes(self.memory_bytes())?;
         let next = item.end + 1;
         let (fewest, most) = match self.pattern.get(item.end) {
@@ -140,7 +140,7 @@ impl<'a> Matcher<'a> {
             Some(b'*') => (0, usize::MAX),
             Some(b'+') => (1, usize::MAX),
             Some(b'-') => {
-                self.retreats.push(Retreat::Longer { at, item });
+                self.backtracks.push(Backtrack::Longer { at, item });
                 return Ok(Some((at, next)));
             }
             _ => return Ok(self.accepts(&item, at)?.then_some((at + 1, item.end))),
@@ -150,7 +150,7 @@ impl<'a> Matcher<'a> {
             count += 1;
         }
         if count > fewest {
-            self.retreats.push(Retreat::Shorter { ends: at + fewest..at + count, next });
+            self.backtracks.push(Backtrack::Shorter { ends: at + fewest..at + count, next });
         }
         Ok((count >= fewest).then_some((at + count, next)))
     }
@@ -160,7 +160,7 @@ impl<'a> Matcher<'a> {
             return fail("too many captures");
         }
         self.captures.push(capture);
-        self.retreats.push(Retreat::DropCapture);
+        self.backtracks.push(Backtrack::DropCapture);
         Ok(())
     }
 
@@ -168,7 +168,7 @@ impl<'a> Matcher<'a> {
         for (index, capture) in self.captures.iter_mut().enumerate().rev() {
             if let Capture::Open(start) = *capture {
                 *capture = Capture::Closed(start, at);
-                self.retreats.push(Retreat::Reopen { index, start });
+                self.backtracks.push(Backtrack::Reopen { index, start });
                 return Ok(());
             }
         }

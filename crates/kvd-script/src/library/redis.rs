@@ -71,9 +71,9 @@ impl Redis {
     fn command(&self, call: &Call<'_>) -> Outcome<Result<Value, Value>> {
         let mut reply = self.reply.take();
         let is_resp3 = call.context.is_resp3.get();
-        match self.ask(call, |host, arguments| host.call(arguments, is_resp3, &mut reply))? {
+        match self.call_host(call, |host, arguments| host.call(arguments, is_resp3, &mut reply))? {
             Ok(Ok(())) => call.limits.check()?,
-            Ok(Err(Halt)) => return Err(call.limits.end(Failure::Halted)),
+            Ok(Err(Halt)) => return Err(call.limits.abort(Failure::Halted)),
             Err(error) => return Ok(Err(error)),
         }
         let value = convert::read(call, &self.fields, &mut &reply[..])?;
@@ -86,15 +86,19 @@ impl Redis {
     }
 
     fn allows(&self, call: &Call<'_>) -> Outcome<Value> {
-        match self.ask(call, |host, arguments| host.allows(arguments))?.or_else(raise)? {
+        match self.call_host(call, |host, arguments| host.allows(arguments))?.or_else(raise)? {
             Ok(is_allowed) => Ok(Value::Boolean(is_allowed)),
-            Err(text) => self.refuse(call, &text),
+            Err(text) => self.raise_error(call, &text),
         }
     }
 
     /// Passes the call's arguments to the host as byte strings. The inner error is an error table for invalid
     /// arguments.
-    fn ask<T>(&self, call: &Call<'_>, ask: impl FnOnce(&mut dyn Host, &[&[u8]]) -> T) -> Outcome<Result<T, Value>> {
+    fn call_host<T>(
+        &self,
+        call: &Call<'_>,
+        ask: impl FnOnce(&mut dyn Host, &[&[u8]]) -> T,
+    ) -> Outcome<Result<T, Value>> {
         // `wide.lua` passes the arguments as a table, followed by their count.
         let packed = if call.context.is_wide { Some(call.table(1)?) } else { None };
         let count = if packed.is_some() { call.integer(2)? as usize } else { call.count() };
@@ -154,7 +158,7 @@ impl Redis {
 
     fn sha1_hex(&self, call: &Call<'_>) -> Outcome<Value> {
         if call.count() != 1 {
-            return self.refuse(call, "ERR wrong number of arguments");
+            return self.raise_error(call, "ERR wrong number of arguments");
         }
         let mut hasher = sha1_smol::Sha1::new();
         for piece in Text::of(call.value(1)).as_deref().unwrap_or_default().chunks(4096) {
@@ -166,12 +170,12 @@ impl Redis {
 
     fn log(&self, call: &Call<'_>) -> Outcome<Value> {
         if call.count() < 2 {
-            return self.refuse(call, "ERR redis.log() requires two arguments or more.");
+            return self.raise_error(call, "ERR redis.log() requires two arguments or more.");
         }
         let level = match first_integer(call)? {
             Some(level @ 0..=3) => level as u8,
-            Some(_) => return self.refuse(call, "ERR Invalid log level."),
-            None => return self.refuse(call, "ERR First argument must be a number (log level)."),
+            Some(_) => return self.raise_error(call, "ERR Invalid log level."),
+            None => return self.raise_error(call, "ERR First argument must be a number (log level)."),
         };
         let mut line = Vec::new();
         for text in call.values.iter().skip(1).filter_map(Text::of) {
@@ -187,8 +191,8 @@ impl Redis {
     fn set_protocol(&self, call: &Call<'_>) -> Outcome<Value> {
         match (call.count(), first_integer(call)?) {
             (1, Some(version @ (2 | 3))) => call.context.is_resp3.set(version == 3),
-            (1, _) => return self.refuse(call, "ERR RESP version must be 2 or 3."),
-            _ => return self.refuse(call, "ERR redis.setresp() requires one argument."),
+            (1, _) => return self.raise_error(call, "ERR RESP version must be 2 or 3."),
+            _ => return self.raise_error(call, "ERR redis.setresp() requires one argument."),
         }
         Ok(Value::Nil)
     }
@@ -197,10 +201,9 @@ impl Redis {
     fn set_replication(&self, call: &Call<'_>) -> Outcome<Value> {
         match (call.count(), first_integer(call)?) {
             (1, None | Some(0..=3)) => Ok(Value::Nil),
-            (1, _) => {
-                self.refuse(call, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
-            }
-            _ => self.refuse(call, "ERR redis.set_repl() requires one argument."),
+            (1, _) => self
+                .raise_error(call, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."),
+            _ => self.raise_error(call, "ERR redis.set_repl() requires one argument."),
         }
     }
 
@@ -208,7 +211,7 @@ impl Redis {
         tagged(call.lua, &self.fields.err, call.string(text)?)
     }
 
-    fn refuse(&self, call: &Call<'_>, text: &str) -> Outcome<Value> {
+    fn raise_error(&self, call: &Call<'_>, text: &str) -> Outcome<Value> {
         raise(self.error(call, text.as_bytes())?)
     }
 }

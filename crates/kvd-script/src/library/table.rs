@@ -33,7 +33,7 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
     library.add("maxn", highest_index)?;
     library.add("foreach", |call| {
         let table = call.table(1)?;
-        visit(call, call.behind(table)?.as_ref().unwrap_or(table).pairs())
+        visit(call, call.proxy_target(table)?.as_ref().unwrap_or(table).pairs())
     })?;
     library.add("foreachi", |call| {
         let table = call.table(1)?;

@@ -1,18 +1,18 @@
 //! What COMMAND, COMMAND INFO, COMMAND DOCS and HELP say: all of it from the table. Clients find a command's keys by it, and
 //! redis-cli shows its hints from it.
 
-use super::commands::{CommandFilter, Flags, Group, KeyArguments, RECORDS, Record, lookup};
+use super::commands::{CommandFilter, CommandSpec, Flags, Group, KeyArguments, RECORDS, lookup};
 use super::encode::Output;
 use super::glob;
 use super::syntax::{self, Argument, Kind};
 
 /// The commands that are not part of another.
-fn commands() -> impl Iterator<Item = &'static Record> {
+fn commands() -> impl Iterator<Item = &'static CommandSpec> {
     RECORDS.iter().filter(|record| record.container().is_none())
 }
 
 /// A command by the name that people give, `client|id` included.
-fn named(name: &[u8]) -> Option<&'static Record> {
+fn named(name: &[u8]) -> Option<&'static CommandSpec> {
     match name.iter().position(|byte| *byte == b'|') {
         Some(bar) => lookup(&name[..bar], Some(&name[bar + 1..])),
         None => lookup(name, None),
@@ -27,7 +27,7 @@ pub fn count(output: &mut Output) {
 /// COMMAND LIST, which includes subcommands.
 pub fn list(output: &mut Output, filter: CommandFilter<'_>) {
     let pattern = if let CommandFilter::Pattern(pattern) = filter { pattern.to_ascii_lowercase() } else { Vec::new() };
-    let is_listed = |record: &&Record| match filter {
+    let is_listed = |record: &&CommandSpec| match filter {
         CommandFilter::All => true,
         CommandFilter::Module => false,
         CommandFilter::Category(name) => {
@@ -55,7 +55,7 @@ pub fn info(output: &mut Output, names: Option<&[&[u8]]>) {
     }
 }
 
-fn one_info(output: &mut Output, record: &'static Record) {
+fn one_info(output: &mut Output, record: &'static CommandSpec) {
     let KeyArguments { first, last, step } = record.keys;
     output.array(10);
     output.bulk(record.name.as_bytes());
@@ -81,7 +81,7 @@ fn simple_set(output: &mut Output, words: &[&str]) {
 }
 
 /// The categories that access lists are made of.
-fn categories(record: &Record) -> Vec<&'static str> {
+fn categories(record: &CommandSpec) -> Vec<&'static str> {
     let has = |flag| record.flags.has(flag);
     let group = match record.group {
         Group::String => "@string",
@@ -109,7 +109,7 @@ fn categories(record: &Record) -> Vec<&'static str> {
 }
 
 /// Where the keys are, in the words that came with Redis 7.
-fn key_specification(output: &mut Output, record: &Record) {
+fn key_specification(output: &mut Output, record: &CommandSpec) {
     let KeyArguments { first, last, step } = record.keys;
     let is_script = record.flags.has(Flags::MOVABLE_KEYS);
     if first == 0 && !is_script {
@@ -160,7 +160,7 @@ pub fn docs(output: &mut Output, names: Option<&[&[u8]]>) {
     records.into_iter().for_each(|record| one_doc(output, record));
 }
 
-fn one_doc(output: &mut Output, record: &'static Record) {
+fn one_doc(output: &mut Output, record: &'static CommandSpec) {
     let arguments = syntax::parse(record.syntax);
     let subcommands = record.subcommands().count();
     output.bulk(record.name.as_bytes());

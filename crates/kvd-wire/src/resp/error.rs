@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use kvd_types::{Error, Limit, LimitExceeded};
 
 /// A refusal as it is sent: its code, a space, its text.
-pub type Refusal = Cow<'static, str>;
+pub type RespError = Cow<'static, str>;
 
 pub(super) const SYNTAX: &str = "ERR syntax error";
 pub(super) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
@@ -67,7 +67,7 @@ pub const NOT_IN_SCRIPT: &str = "ERR This Redis command is not allowed from scri
 pub const READ_ONLY_SCRIPT: &str = "ERR Write commands are not allowed from read-only scripts.";
 
 /// A refusal of [`find`](super::commands::find), as a script is told it.
-pub fn in_script(refusal: Refusal) -> Refusal {
+pub fn in_script(refusal: RespError) -> RespError {
     match &*refusal {
         text if text.starts_with("ERR unknown ") => "ERR Unknown Redis command called from script".into(),
         text if text.starts_with("ERR wrong number ") => {
@@ -78,12 +78,12 @@ pub fn in_script(refusal: Refusal) -> Refusal {
 }
 
 /// A command is not for this client.
-pub fn no_permission(user: &str, command: &str) -> Refusal {
+pub fn no_permission(user: &str, command: &str) -> RespError {
     format!("NOPERM User {user} has no permissions to run the '{command}' command").into()
 }
 
 /// What can't be part of a transaction. `is_of_data`: Redis allows it.
-pub fn not_in_multi(name: &str, is_of_data: bool) -> Refusal {
+pub fn not_in_multi(name: &str, is_of_data: bool) -> RespError {
     const REFUSED: &str = "ERR Command not allowed inside a transaction";
     if !is_of_data {
         return REFUSED.into();
@@ -93,17 +93,17 @@ pub fn not_in_multi(name: &str, is_of_data: bool) -> Refusal {
 }
 
 /// EXEC itself was refused, and the transaction is gone.
-pub fn exec_abort(reason: &str) -> Refusal {
+pub fn exec_abort(reason: &str) -> RespError {
     format!("EXECABORT Transaction discarded because of: {}", reason.trim_start_matches("ERR ")).into()
 }
 
 /// Too many or too few arguments.
-pub(super) fn arity(name: &str) -> Refusal {
+pub(super) fn arity(name: &str) -> RespError {
     format!("ERR wrong number of arguments for '{name}' command").into()
 }
 
 /// A time to live that is none.
-pub(super) fn expire_time(name: &str) -> Refusal {
+pub(super) fn expire_time(name: &str) -> RespError {
     format!("ERR invalid expire time in '{name}' command").into()
 }
 
@@ -116,7 +116,7 @@ pub fn shown(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// A command that does not exist, with the begin of what came with it, as Redis has it.
-pub(super) fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &'a [u8]>) -> Refusal {
+pub(super) fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &'a [u8]>) -> RespError {
     let mut beginning = String::new();
     for argument in arguments {
         let Some(left) = SHOWN_BYTES.checked_sub(beginning.len()).filter(|left| *left > 0) else { break };
@@ -126,12 +126,12 @@ pub(super) fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &
 }
 
 /// A subcommand that does not exist.
-pub(super) fn unknown_subcommand(container: &str, name: &[u8]) -> Refusal {
+pub(super) fn unknown_subcommand(container: &str, name: &[u8]) -> RespError {
     format!("ERR unknown subcommand '{}'. Try {} HELP.", shown(name), container.to_ascii_uppercase()).into()
 }
 
 /// There will never be memory for an argument of `bytes`, behind those before it; for one of `most` there may be.
-pub fn never_fits(bytes: usize, most: usize) -> Refusal {
+pub fn never_fits(bytes: usize, most: usize) -> RespError {
     format!(
         "OOM {bytes} bytes more never fit into memory, at most {most} bytes do; nothing was changed. Send less at once, or raise \
          memory.max and limits.inbound_bytes_max"
@@ -140,7 +140,7 @@ pub fn never_fits(bytes: usize, most: usize) -> Refusal {
 }
 
 /// Why a command was not carried out.
-pub fn refusal(error: &Error) -> Refusal {
+pub fn refusal(error: &Error) -> RespError {
     match error {
         Error::NotAnInteger => NOT_AN_INTEGER.into(),
         Error::NotANumber => NOT_A_FLOAT.into(),

@@ -1,5 +1,5 @@
 //! The store's replies, as Redis would give them. What is told of a reply depends on the command that was asked for: its
-//! [`Shape`].
+//! [`ReplyFormat`].
 
 use bytes::Bytes;
 use kvd_types::{Entry, Error, Expiry, Now, RECORD_OVERHEAD_BYTES, Reply, Transferred};
@@ -14,7 +14,7 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 
 /// What is told of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum ReplyFormat {
     /// The value, or nothing.
     Value,
     /// Many values.
@@ -83,22 +83,22 @@ pub enum Shape {
     Copied,
 }
 
-impl Shape {
+impl ReplyFormat {
     /// How many replies it is told from.
     pub fn replies(self) -> usize {
         match self {
-            Shape::Found { keys } => keys,
-            Shape::Previous => 2,
+            ReplyFormat::Found { keys } => keys,
+            ReplyFormat::Previous => 2,
             _ => 1,
         }
     }
 }
 
 /// Writes the answer to one request, told from what `next` gives, as often as the shape wants.
-pub fn write(output: &mut Output, shape: Shape, now: Now, mut next: impl FnMut() -> Result<Reply, Error>) {
+pub fn write(output: &mut Output, shape: ReplyFormat, now: Now, mut next: impl FnMut() -> Result<Reply, Error>) {
     let told = match shape {
-        Shape::Found { keys } => found(keys, next).map(|found| output.count(found)),
-        Shape::Previous => previous(next(), next()).map(|entry| value(output, entry.as_ref())),
+        ReplyFormat::Found { keys } => found(keys, next).map(|found| output.count(found)),
+        ReplyFormat::Previous => previous(next(), next()).map(|entry| value(output, entry.as_ref())),
         _ => next().map(|reply| tell(output, shape, now, reply)),
     };
     if let Err(error) = told {
@@ -106,11 +106,11 @@ pub fn write(output: &mut Output, shape: Shape, now: Now, mut next: impl FnMut()
     }
 }
 
-fn refuse(output: &mut Output, shape: Shape, error: &Error) {
+fn refuse(output: &mut Output, shape: ReplyFormat, error: &Error) {
     match (shape, error) {
-        (Shape::Set, Error::PreconditionFailed { .. }) => output.null(),
-        (Shape::SetIfAbsent | Shape::Deleted, Error::PreconditionFailed { .. }) => output.integer(0),
-        (Shape::Float, Error::Overflow) => output.error(error::NOT_FINITE),
+        (ReplyFormat::Set, Error::PreconditionFailed { .. }) => output.null(),
+        (ReplyFormat::SetIfAbsent | ReplyFormat::Deleted, Error::PreconditionFailed { .. }) => output.integer(0),
+        (ReplyFormat::Float, Error::Overflow) => output.error(error::NOT_FINITE),
         _ => output.error(&refusal(error)),
     }
 }
@@ -129,44 +129,44 @@ fn previous(first: Result<Reply, Error>, second: Result<Reply, Error>) -> Result
     }
 }
 
-fn tell(output: &mut Output, shape: Shape, now: Now, reply: Reply) {
+fn tell(output: &mut Output, shape: ReplyFormat, now: Now, reply: Reply) {
     let entry = entry_of(&reply);
     match shape {
-        Shape::Value | Shape::Float => value(output, entry),
-        Shape::Values => values(output, &reply),
-        Shape::Ok | Shape::Set => output.simple("OK"),
-        Shape::SetIfAbsent => output.integer(1),
-        Shape::Length => output.count(entry.map_or(0, |entry| entry.value.len())),
-        Shape::Range { start, end } => {
+        ReplyFormat::Value | ReplyFormat::Float => value(output, entry),
+        ReplyFormat::Values => values(output, &reply),
+        ReplyFormat::Ok | ReplyFormat::Set => output.simple("OK"),
+        ReplyFormat::SetIfAbsent => output.integer(1),
+        ReplyFormat::Length => output.count(entry.map_or(0, |entry| entry.value.len())),
+        ReplyFormat::Range { start, end } => {
             output.value(&entry.map_or(Bytes::new(), |entry| range(&entry.value, start, end)))
         }
-        Shape::Integer => output.integer_text(entry.map_or(b"0", |entry| &entry.value)),
-        Shape::Count | Shape::Deleted => output.count(count(&reply)),
-        Shape::Digest => of_key(output, entry, |output, entry| output.bulk(digest(&entry.value).as_bytes())),
-        Shape::Changed => output.integer(i64::from(matches!(reply, Reply::Modified { changed: true, .. }))),
-        Shape::Expiry { in_seconds, is_absolute } => {
+        ReplyFormat::Integer => output.integer_text(entry.map_or(b"0", |entry| &entry.value)),
+        ReplyFormat::Count | ReplyFormat::Deleted => output.count(count(&reply)),
+        ReplyFormat::Digest => of_key(output, entry, |output, entry| output.bulk(digest(&entry.value).as_bytes())),
+        ReplyFormat::Changed => output.integer(i64::from(matches!(reply, Reply::Modified { changed: true, .. }))),
+        ReplyFormat::Expiry { in_seconds, is_absolute } => {
             let told = if is_absolute { Now::wall_ms_at } else { Now::left_ms };
             output.integer(expiry(entry, in_seconds, |expiry| told(now, expiry)));
         }
-        Shape::Type => output.simple(if entry.is_some() { "string" } else { "none" }),
-        Shape::Encoding => of_key(output, entry, |output, entry| output.bulk(encoding(&entry.value).as_bytes())),
-        Shape::Memory { key_bytes } => of_key(output, entry, |output, entry| {
+        ReplyFormat::Type => output.simple(if entry.is_some() { "string" } else { "none" }),
+        ReplyFormat::Encoding => of_key(output, entry, |output, entry| output.bulk(encoding(&entry.value).as_bytes())),
+        ReplyFormat::Memory { key_bytes } => of_key(output, entry, |output, entry| {
             let content_type = entry.content_type.as_ref().map_or(0, |given| given.as_str().len());
             output.count(key_bytes + entry.value.len() + content_type + RECORD_OVERHEAD_BYTES as usize);
         }),
-        Shape::IdleTime => of_key(output, entry, |output, _| output.integer(0)),
-        Shape::ReferenceCount => of_key(output, entry, |output, _| output.integer(1)),
-        Shape::Frequency => of_key(output, entry, |output, _| output.error(error::NO_FREQUENCY)),
-        Shape::Renamed => match transferred(&reply) {
+        ReplyFormat::IdleTime => of_key(output, entry, |output, _| output.integer(0)),
+        ReplyFormat::ReferenceCount => of_key(output, entry, |output, _| output.integer(1)),
+        ReplyFormat::Frequency => of_key(output, entry, |output, _| output.error(error::NO_FREQUENCY)),
+        ReplyFormat::Renamed => match transferred(&reply) {
             Transferred::NoSource => output.error(error::NO_SUCH_KEY),
             Transferred::Done | Transferred::TargetExists => output.simple("OK"),
         },
-        Shape::RenamedIfAbsent => match transferred(&reply) {
+        ReplyFormat::RenamedIfAbsent => match transferred(&reply) {
             Transferred::NoSource => output.error(error::NO_SUCH_KEY),
             outcome => output.integer(i64::from(outcome == Transferred::Done)),
         },
-        Shape::Copied => output.integer(i64::from(transferred(&reply) == Transferred::Done)),
-        Shape::Found { .. } | Shape::Previous => unreachable!("told from several replies"),
+        ReplyFormat::Copied => output.integer(i64::from(transferred(&reply) == Transferred::Done)),
+        ReplyFormat::Found { .. } | ReplyFormat::Previous => unreachable!("told from several replies"),
     }
 }
 

@@ -12,18 +12,18 @@ use kvd_types::{Database, Grant, Revision};
 
 use super::body::WhoamiAnswer;
 use super::problem::Problem;
-use super::response::Answer;
+use super::response::ResponseBuilder;
 
 /// Unverified credentials sent by a client.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Claim {
+pub struct ClientCredentials {
     /// The token name. Only the Basic scheme has one.
     pub name: Option<Vec<u8>>,
     pub secret: Vec<u8>,
 }
 
 /// Omits the secret so that it is never logged.
-impl fmt::Debug for Claim {
+impl fmt::Debug for ClientCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Claim").field("name", &self.name).finish_non_exhaustive()
     }
@@ -31,28 +31,32 @@ impl fmt::Debug for Claim {
 
 /// Parses an `Authorization` header: `Bearer SECRET`, or `Basic` with `NAME:SECRET` in base64. Fails with 401 if the
 /// header is missing or malformed.
-pub fn read(header: Option<&[u8]>) -> Result<Claim, Problem> {
+pub fn read(header: Option<&[u8]>) -> Result<ClientCredentials, Problem> {
     let Some(header) = header else {
         let detail = "this server requires a token: send `Authorization: Bearer SECRET`; create a token with `kvd \
              token create`";
         return Err(Problem::unauthenticated(detail));
     };
-    claim(header).ok_or_else(|| Problem::unauthenticated("invalid Authorization header: expected `Bearer SECRET`, \
-         or Basic with NAME:SECRET"))
+    claim(header).ok_or_else(|| {
+        Problem::unauthenticated(
+            "invalid Authorization header: expected `Bearer SECRET`, \
+         or Basic with NAME:SECRET",
+        )
+    })
 }
 
-fn claim(header: &[u8]) -> Option<Claim> {
+fn claim(header: &[u8]) -> Option<ClientCredentials> {
     let space = header.iter().position(|byte| *byte == b' ')?;
     let (scheme, rest) = (&header[..space], header[space..].trim_ascii());
     if scheme.eq_ignore_ascii_case(b"bearer") {
-        return Some(Claim { name: None, secret: rest.to_vec() });
+        return Some(ClientCredentials { name: None, secret: rest.to_vec() });
     }
     let pair = BASE64_STANDARD.decode(rest).ok().filter(|_| scheme.eq_ignore_ascii_case(b"basic"))?;
     let colon = pair.iter().position(|byte| *byte == b':')?;
-    Some(Claim { name: Some(pair[..colon].to_vec()), secret: pair[colon + 1..].to_vec() })
+    Some(ClientCredentials { name: Some(pair[..colon].to_vec()), secret: pair[colon + 1..].to_vec() })
 }
 
-impl Answer {
+impl ResponseBuilder {
     /// Builds the response to `GET /v1/whoami`: the token's name, permissions and expiry time.
     pub fn whoami(
         &self,
@@ -86,7 +90,9 @@ mod tests {
     #[test]
     fn bearer_and_basic_credentials_are_parsed() {
         let claim = |header: &str| read(Some(header.as_bytes())).ok();
-        let of = |name: Option<&[u8]>| Some(Claim { name: name.map(<[u8]>::to_vec), secret: b"kvd_x:y".to_vec() });
+        let of = |name: Option<&[u8]>| {
+            Some(ClientCredentials { name: name.map(<[u8]>::to_vec), secret: b"kvd_x:y".to_vec() })
+        };
         assert_eq!(claim("Bearer kvd_x:y"), of(None));
         assert_eq!(claim("bearer  kvd_x:y "), of(None));
         let basic = |pair: &str| format!("Basic {}", BASE64_STANDARD.encode(pair));

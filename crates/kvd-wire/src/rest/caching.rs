@@ -4,20 +4,20 @@ use http::header::CACHE_CONTROL;
 use http::{HeaderMap, HeaderValue, Method};
 
 /// Any key can change at any time, so caches must revalidate before they reuse a response.
-pub(super) const ASK_FIRST: HeaderValue = HeaderValue::from_static("no-cache");
+pub(super) const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache");
 
 /// The directive for responses that are specific to one moment or one client.
-pub(super) const KEEP_NOTHING: HeaderValue = HeaderValue::from_static("no-store");
+pub(super) const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
 /// Adds `Cache-Control` to a response. Only GET and HEAD responses are cacheable, including errors.
-pub fn complete(method: &Method, request: &HeaderMap, answer: &mut HeaderMap) {
+pub fn set_cache_control(method: &Method, request: &HeaderMap, answer: &mut HeaderMap) {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return;
     }
     if request.contains_key("kvd-tx") {
         // The response may contain uncommitted writes.
-        answer.insert(CACHE_CONTROL, KEEP_NOTHING);
+        answer.insert(CACHE_CONTROL, NO_STORE);
     } else {
-        answer.entry(CACHE_CONTROL).or_insert(ASK_FIRST);
+        answer.entry(CACHE_CONTROL).or_insert(NO_CACHE);
     }
 }

@@ -86,7 +86,7 @@ codes! {
     JOURNAL_FAILED = "journal-failed" SERVICE_UNAVAILABLE "Journal failed" retryable;
     NO_SNAPSHOT = "no-snapshot" SERVICE_UNAVAILABLE "No snapshot" retryable;
     OUTCOME_UNKNOWN = "outcome-unknown" SERVICE_UNAVAILABLE "Outcome unknown";
-    NO_ROOM = "disk-full" SERVICE_UNAVAILABLE "Disk full" retryable;
+    DISK_FULL_NOT_READY = "disk-full" SERVICE_UNAVAILABLE "Disk full" retryable;
     MEMORY_FULL = "memory-full" INSUFFICIENT_STORAGE "Memory full" retryable;
     DISK_FULL = "disk-full" INSUFFICIENT_STORAGE "Disk full" retryable;
 }

@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use kvd_types::{Database, Databases, Epoch, Key, Now, PageItem, Revision};
 
 use super::body::{Format, encode_begin_record, encode_end_record, encode_item};
-use super::caching::KEEP_NOTHING;
+use super::caching::NO_STORE;
 use super::database::Selection;
 use super::negotiate;
 use super::problem::Problem;
@@ -64,7 +64,7 @@ impl<'a> Export<'a> {
         let mut response = Response::new(());
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(self.format.sequence_type()));
-        headers.insert(CACHE_CONTROL, KEEP_NOTHING);
+        headers.insert(CACHE_CONTROL, NO_STORE);
         headers.insert(VARY, HeaderValue::from_static("accept"));
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.insert(KVD_STORE, epoch.to_string().parse().expect("hexadecimal digits are a valid header value"));
@@ -72,8 +72,13 @@ impl<'a> Export<'a> {
         let is_left_out = |database: &Database| !self.databases().contains(*database);
         let others: Vec<String> = used.iter().filter(is_left_out).map(|database| database.to_string()).collect();
         if !others.is_empty() {
-            headers.insert(KVD_OTHER_DATABASES, others.join(",").parse().expect("digits and commas are a valid \
-                 header value"));
+            headers.insert(
+                KVD_OTHER_DATABASES,
+                others.join(",").parse().expect(
+                    "digits and commas are a valid \
+                 header value",
+                ),
+            );
         }
         response
     }
@@ -81,26 +86,26 @@ impl<'a> Export<'a> {
 
 /// An incremental encoder for an export.
 #[derive(Clone, Copy, Debug)]
-pub struct ExportText {
+pub struct ExportEncoder {
     format: Format,
     /// The number of items written so far.
     items: u64,
 }
 
-impl ExportText {
+impl ExportEncoder {
     /// Writes the header record.
-    pub fn begin(export: &Export<'_>, revision: Revision, to: &mut Vec<u8>) -> ExportText {
-        let text = ExportText { format: export.format, items: 0 };
+    pub fn begin(export: &Export<'_>, revision: Revision, to: &mut Vec<u8>) -> ExportEncoder {
+        let text = ExportEncoder { format: export.format, items: 0 };
         text.push(encode_begin_record(export.format, (!export.sorted).then_some(revision), export.all_databases), to);
         text
     }
 
     /// Writes the record for a key. `now` is used to convert its expiry to wall-clock time.
     pub fn item(&mut self, item: PageItem, now: Now, to: &mut Vec<u8>) {
-        self.add(ExportText::record(self.format, item, now), to);
+        self.add(ExportEncoder::record(self.format, item, now), to);
     }
 
-    /// Encodes the record for a key, to be passed to [`add`](ExportText::add).
+    /// Encodes the record for a key, to be passed to [`add`](ExportEncoder::add).
     pub fn record(format: Format, item: PageItem, now: Now) -> Vec<u8> {
         encode_item(format, item.key, item.entry, now)
     }

@@ -124,13 +124,13 @@ enum State {
 
 /// The result of one call to `ImportReader::read`.
 #[derive(Debug, Default)]
-pub struct Read<'b> {
+pub struct ImportChunk<'b> {
     /// The number of bytes consumed. The caller must pass the remainder again, followed by more input.
     pub bytes: usize,
     /// The writes to apply. A key may appear more than once.
     pub sets: Vec<Set<'b>>,
     /// The error that stopped decoding. `sets` holds the items before the error.
-    pub refusal: Option<Problem>,
+    pub decode_error: Option<Problem>,
 }
 
 impl ImportReader {
@@ -151,24 +151,24 @@ impl ImportReader {
 
     /// Returns whether the import can be resumed after the items read so far. It cannot after a count mismatch, because
     /// it is unknown which items are missing.
-    pub fn can_go_on(&self) -> bool {
+    pub fn can_resume(&self) -> bool {
         self.state != State::Miscounted
     }
 
     /// Decodes complete records from the start of `bytes`, producing at most `sets_max` writes. `is_end` marks the end
     /// of the file.
-    pub fn read<'b>(&mut self, bytes: &'b [u8], is_end: bool, sets_max: usize) -> Read<'b> {
-        let mut read = Read::default();
+    pub fn read<'b>(&mut self, bytes: &'b [u8], is_end: bool, sets_max: usize) -> ImportChunk<'b> {
+        let mut read = ImportChunk::default();
         while read.sets.len() < sets_max {
             let rest = &bytes[read.bytes..];
             let next = match self.next_record(rest, is_end) {
                 Ok(Some(next)) => next,
                 Ok(None) => {
-                    read.refusal = if is_end { self.check_end(rest) } else { None };
+                    read.decode_error = if is_end { self.check_end(rest) } else { None };
                     break;
                 }
                 Err(problem) => {
-                    read.refusal = Some(problem);
+                    read.decode_error = Some(problem);
                     break;
                 }
             };
@@ -176,11 +176,11 @@ impl ImportReader {
                 Ok(set) => read.sets.extend(set),
                 // Report any error in an unterminated last line as a truncated file.
                 Err(_) if next.is_cut && matches!(self.state, State::Begin | State::Items) => {
-                    read.refusal = self.check_end(rest);
+                    read.decode_error = self.check_end(rest);
                     break;
                 }
                 Err(problem) => {
-                    read.refusal = Some(self.at_record(problem));
+                    read.decode_error = Some(self.at_record(problem));
                     break;
                 }
             }
@@ -217,7 +217,7 @@ impl ImportReader {
             State::Begin => {
                 let (ttl, all_databases) = decode_begin_record(self.import.format, record)?;
                 if let Some(target) = self.target.filter(|_| all_databases) {
-                    return Err(refuse_merge("the file is an export of all databases", target));
+                    return Err(merge_error("the file is an export of all databases", target));
                 }
                 self.ttl = ttl;
                 self.state = State::Items;
@@ -244,9 +244,7 @@ impl ImportReader {
                     Err(Problem::new(INCOMPLETE_FILE, detail))
                 }
             },
-            State::Ended | State::Miscounted => {
-                Err(Problem::new(INVALID_ITEM, "unexpected data after the end record"))
-            }
+            State::Ended | State::Miscounted => Err(Problem::new(INVALID_ITEM, "unexpected data after the end record")),
         }
     }
 
@@ -255,7 +253,7 @@ impl ImportReader {
         let named = set.key.database();
         let source = *self.source.get_or_insert(named);
         if named != source {
-            return Err(refuse_merge(&format!("the file contains items from databases {source} and {named}"), target));
+            return Err(merge_error(&format!("the file contains items from databases {source} and {named}"), target));
         }
         Ok(Set { key: set.key.in_database(target), ..set })
     }
@@ -292,7 +290,7 @@ impl ImportReader {
 
 /// Returns the error for importing several databases into one, where keys with the same name would overwrite each
 /// other.
-fn refuse_merge(why: &str, target: Database) -> Problem {
+fn merge_error(why: &str, target: Database) -> Problem {
     let advice = "select the database `all` to import each item into its original database";
     Problem::new(INVALID_ITEM, format!("{why}, which cannot be merged into database {target}: {advice}"))
 }

@@ -59,8 +59,18 @@ pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: OfCluster<'_>) -
     text.some("kvd_certificate_expires_seconds", GAUGE, "Expiry of the TLS certificate, in Unix time.", expires);
     text.one("kvd_transactions", GAUGE, "Open transactions.", stats.transactions);
     text.one("kvd_watches", GAUGE, "Open watches.", stats.watch.watches);
-    text.one("kvd_watches_lagged_total", COUNTER, "Watches closed because they fell too far behind.", stats.watch.lagged);
-    text.one("kvd_watch_retained_bytes", GAUGE, "Size of the commits retained for watches.", stats.watch.retained_bytes);
+    text.one(
+        "kvd_watches_lagged_total",
+        COUNTER,
+        "Watches closed because they fell too far behind.",
+        stats.watch.lagged,
+    );
+    text.one(
+        "kvd_watch_retained_bytes",
+        GAUGE,
+        "Size of the commits retained for watches.",
+        stats.watch.retained_bytes,
+    );
 
     let durability = &stats.durability;
     text.some("kvd_durable_revision", GAUGE, "Latest revision that is durable on disk.", durability.revision_durable);
@@ -96,7 +106,9 @@ impl Text {
             }
         };
         each("kvd_database_keys", "Number of keys in each database other than 0.", |database| database.keys);
-        each("kvd_database_expiring_keys", "Number of keys with an expiry in the database.", |database| database.expires);
+        each("kvd_database_expiring_keys", "Number of keys with an expiry in the database.", |database| {
+            database.expires
+        });
         each("kvd_database_key_bytes", "Total size of the keys in the database.", |database| database.key_bytes);
         each("kvd_database_value_bytes", "Total size of the values in the database.", |database| database.value_bytes);
     }
@@ -105,22 +117,33 @@ impl Text {
     fn cluster(&mut self, ClusterAnswer { member, members, term }: &ClusterAnswer) {
         let leader = members.iter().find(|member| member.role == "leader").map(|leader| leader.id);
         self.one("kvd_cluster_members", GAUGE, "Number of cluster members.", members.len());
-        self.one("kvd_cluster_has_leader", GAUGE, "1 if the cluster has a leader, otherwise 0.", u8::from(leader.is_some()));
+        self.one(
+            "kvd_cluster_has_leader",
+            GAUGE,
+            "1 if the cluster has a leader, otherwise 0.",
+            u8::from(leader.is_some()),
+        );
         let leads = u8::from(leader.is_some() && leader == *member);
         self.one("kvd_cluster_leads", GAUGE, "1 if this member is the leader, otherwise 0.", leads);
         self.one("kvd_cluster_term", COUNTER, "Current Raft term.", term);
         let others = || members.iter().filter(|other| Some(other.id) != *member);
-        self.each("kvd_cluster_behind_entries", "Log entries by which a member trails. Reported by the leader only.", {
-            others().filter_map(|other| Some((other.id, other.behind? as f64)))
-        });
-        self.each("kvd_cluster_silent_seconds", "Time since the last contact with a member. Reported by the leader \
-             only.", {
-            others().filter_map(|other| Some((other.id, Duration::from_millis(other.heard_ms?).as_secs_f64())))
-        });
-        self.each("kvd_cluster_clock_ahead_seconds", "How far another member's clock is ahead of this member's \
-             clock.", {
-            others().filter_map(|other| Some((other.id, other.clock_ahead_ms? as f64 / 1_000.0)))
-        });
+        self.each(
+            "kvd_cluster_behind_entries",
+            "Log entries by which a member trails. Reported by the leader only.",
+            { others().filter_map(|other| Some((other.id, other.behind? as f64))) },
+        );
+        self.each(
+            "kvd_cluster_silent_seconds",
+            "Time since the last contact with a member. Reported by the leader \
+             only.",
+            { others().filter_map(|other| Some((other.id, Duration::from_millis(other.heard_ms?).as_secs_f64()))) },
+        );
+        self.each(
+            "kvd_cluster_clock_ahead_seconds",
+            "How far another member's clock is ahead of this member's \
+             clock.",
+            { others().filter_map(|other| Some((other.id, other.clock_ahead_ms? as f64 / 1_000.0))) },
+        );
     }
 
     /// Alarms are counted per code and member, so the number of series does not grow with the number of partitions.

@@ -48,12 +48,16 @@ fn is_utf8(charset: &str) -> bool {
 }
 
 /// Returns the response format that `Accept` prefers, or `default` if it has no preference.
-pub(crate) fn answer_format(headers: &HeaderMap, default: Format) -> Result<Format, Problem> {
+pub(crate) fn response_format(headers: &HeaderMap, default: Format) -> Result<Format, Problem> {
     let formats = [Format::Json, Format::Cbor].map(Format::content_type);
     let Some([json, cbor]) = qualities(headers, formats)? else { return Ok(default) };
-    preferred(json, cbor, default)
-        .ok_or_else(|| Problem::new(NOT_ACCEPTABLE, "this route responds only with application/json or \
-             application/cbor"))
+    preferred(json, cbor, default).ok_or_else(|| {
+        Problem::new(
+            NOT_ACCEPTABLE,
+            "this route responds only with application/json or \
+             application/cbor",
+        )
+    })
 }
 
 /// Returns the format of an export. `application/json` and `application/cbor` select the corresponding sequence format.
@@ -90,7 +94,7 @@ pub(crate) fn check_accepts(headers: &HeaderMap, media_type: &'static str) -> Re
 
 /// Returns the quality value of each media type, or `None` if the request has no `Accept` header.
 fn qualities<const N: usize>(headers: &HeaderMap, media_types: [&str; N]) -> Result<Option<[f32; N]>, Problem> {
-    let mut wishes = [Wish::default(); N];
+    let mut wishes = [Preference::default(); N];
     let mut lines = headers.get_all(ACCEPT).iter().peekable();
     if lines.peek().is_none() {
         return Ok(None);
@@ -109,12 +113,12 @@ fn qualities<const N: usize>(headers: &HeaderMap, media_types: [&str; N]) -> Res
 
 /// A client's preference for one media type: the quality value of the most specific matching media range.
 #[derive(Clone, Copy, Debug, Default)]
-struct Wish {
+struct Preference {
     specificity: u8,
     quality: f32,
 }
 
-impl Wish {
+impl Preference {
     fn consider(&mut self, media_range: &str, media_type: &str, quality: f32) {
         let is_of_its_kind = || match (media_range.split_once('/'), media_type.split_once('/')) {
             (Some((kind, "*")), Some((own, _))) => kind.eq_ignore_ascii_case(own),
@@ -127,7 +131,7 @@ impl Wish {
             _ => return,
         };
         if specificity >= self.specificity {
-            *self = Wish { specificity, quality };
+            *self = Preference { specificity, quality };
         }
     }
 }

@@ -7,7 +7,7 @@ use http::Method;
 use serde_json::{Map, Value, json};
 
 use super::route_path::Path;
-use super::routes::{Answer, Body, DbField, ROUTES, Record, Route};
+use super::routes::{Body, DbField, Endpoint, ROUTES, ResponseSpec, Route};
 
 static COMPONENTS: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_str(include_str!("components.json")).expect("components.json is valid JSON"));
@@ -16,7 +16,7 @@ static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(build().to_strin
 
 /// The headers and the body of a successful response.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Shows {
+pub(super) enum ResponseContent {
     Nothing,
     /// Only the revision.
     Revision,
@@ -46,15 +46,17 @@ pub fn document() -> Bytes {
 
 /// Returns the Markdown table of routes for docs/rest.md.
 pub fn table() -> String {
-    let mut table = String::from("| Method and path | Description | Success | Route-specific errors \
-         |\n|---|---|---|---|\n");
+    let mut table = String::from(
+        "| Method and path | Description | Success | Route-specific errors \
+         |\n|---|---|---|---|\n",
+    );
     for route in ROUTES {
         for record in route.records {
             let statuses = |list: Vec<u16>| list.iter().map(u16::to_string).collect::<Vec<_>>().join(" ");
             let (path, method, summary) = (&route.path.templates()[0], &record.method, record.summary);
-            let success = statuses(record.answers.iter().map(|answer| answer.status).collect());
-            let refusals = statuses(record.refusals.to_vec());
-            table.push_str(&format!("| {method} `{path}` | {summary} | {success} | {refusals} |\n"));
+            let success = statuses(record.success_responses.iter().map(|answer| answer.status).collect());
+            let error_statuses = statuses(record.error_statuses.to_vec());
+            table.push_str(&format!("| {method} `{path}` | {summary} | {success} | {error_statuses} |\n"));
         }
     }
     table
@@ -138,7 +140,7 @@ fn operations(route: &Route, is_base64: bool) -> Value {
     Value::Object(operations)
 }
 
-fn operation(record: &Record, name: &str, named: &[&str], is_head: bool) -> Value {
+fn operation(record: &Endpoint, name: &str, named: &[&str], is_head: bool) -> Value {
     // Ranges are defined for GET alone.
     let fields = record.fields.iter().filter(|field| !(is_head && matches!(**field, "Range" | "IfRange")));
     let in_transaction = record.is_in_transaction.then_some(&"Tx");
@@ -151,12 +153,12 @@ fn operation(record: &Record, name: &str, named: &[&str], is_head: bool) -> Valu
     });
     let fields = named.iter().chain(fields).chain(reads).chain(in_transaction).chain(db);
     let fields: Vec<Value> = fields.map(|field| of("parameters", field)).collect();
-    let answers = record.answers.iter().filter(|answer| !(is_head && answer.shows == Shows::Part));
+    let answers = record.success_responses.iter().filter(|answer| !(is_head && answer.shows == ResponseContent::Part));
     let mut responses: Map<String, Value> =
         answers.map(|answer| (answer.status.to_string(), response(answer, &record.method, is_head))).collect();
-    let refusals = record.refusals.iter().filter(|status| !(is_head && **status == 416));
+    let error_statuses = record.error_statuses.iter().filter(|status| !(is_head && **status == 416));
     let problem = if is_head { "HeadProblem" } else { "Problem" };
-    responses.extend(refusals.map(|status| (status.to_string(), of("responses", &format!("{problem}{status}")))));
+    responses.extend(error_statuses.map(|status| (status.to_string(), of("responses", &format!("{problem}{status}")))));
     for (status, name) in [("414", "UriTooLong"), ("431", "HeadersTooLarge"), ("default", problem)] {
         responses.insert(status.to_owned(), of("responses", name));
     }
@@ -208,22 +210,22 @@ const VERSION: &[&str] = &["ETag", "Kvd-Revision"];
 const VALUE: &[&str] =
     &["Kvd-TTL", "X-Content-Type-Options", "Content-Security-Policy", "Cross-Origin-Resource-Policy"];
 
-fn response(answer: &Answer, method: &Method, is_head: bool) -> Value {
+fn response(answer: &ResponseSpec, method: &Method, is_head: bool) -> Value {
     let any = || Some(json!({"*/*": {"schema": of("schemas", "Any")}}));
     let (sets, content): (&[&[&str]], Option<Value>) = match answer.shows {
-        Shows::Nothing => (&[], None),
-        Shows::Revision => (&[&["Kvd-Revision"]], None),
-        Shows::Snapshot => (&[&["Kvd-Revision", "Kvd-Revisions"]], None),
-        Shows::Created => (&[VERSION, &["Preference-Applied"]], None),
-        Shows::Version => (&[VERSION], None),
-        Shows::Value => (&[VERSION, VALUE, &["Accept-Ranges"]], any()),
-        Shows::Part => (&[VERSION, VALUE, &["Accept-Ranges", "Content-Range"]], any()),
-        Shows::Deleted => (&[&["Kvd-Revision"], VALUE], any()),
-        Shows::Written => (&[VERSION, VALUE, &["Preference-Applied"]], any()),
-        Shows::Message(schema, more) => {
+        ResponseContent::Nothing => (&[], None),
+        ResponseContent::Revision => (&[&["Kvd-Revision"]], None),
+        ResponseContent::Snapshot => (&[&["Kvd-Revision", "Kvd-Revisions"]], None),
+        ResponseContent::Created => (&[VERSION, &["Preference-Applied"]], None),
+        ResponseContent::Version => (&[VERSION], None),
+        ResponseContent::Value => (&[VERSION, VALUE, &["Accept-Ranges"]], any()),
+        ResponseContent::Part => (&[VERSION, VALUE, &["Accept-Ranges", "Content-Range"]], any()),
+        ResponseContent::Deleted => (&[&["Kvd-Revision"], VALUE], any()),
+        ResponseContent::Written => (&[VERSION, VALUE, &["Preference-Applied"]], any()),
+        ResponseContent::Message(schema, more) => {
             (&[&["Kvd-Revision", "Vary", "X-Content-Type-Options"], more], Some(message(schema)))
         }
-        Shows::Other(kinds, headers) => {
+        ResponseContent::Other(kinds, headers) => {
             let kinds =
                 kinds.iter().map(|(kind, schema)| ((*kind).to_owned(), json!({"schema": of("schemas", schema)})));
             (&[headers], Some(Value::Object(kinds.collect())))
@@ -233,7 +235,7 @@ fn response(answer: &Answer, method: &Method, is_head: bool) -> Value {
     let headers = sets.iter().copied().flatten().chain(caching);
     let headers: Map<String, Value> = headers.map(|name| ((*name).to_owned(), of("headers", name))).collect();
     let mut response = json!({"description": answer.text, "headers": headers});
-    if answer.shows == Shows::Created {
+    if answer.shows == ResponseContent::Created {
         // OpenAPI has no optional bodies, and clients reject a response that lacks a declared one.
         let note = "The response has no body unless the request has `Prefer: return=representation`, which returns \
              the stored value";

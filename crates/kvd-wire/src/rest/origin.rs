@@ -29,7 +29,7 @@ const PROBES: [&str; 2] = ["/healthz", "/readyz"];
 
 /// The host names that clients may use to address this server.
 #[derive(Clone, Debug)]
-pub struct Access {
+pub struct HostAllowlist {
     /// The allowed hosts in addition to localhost.
     hosts: Vec<Host>,
 }
@@ -45,7 +45,7 @@ enum Host {
     Subdomains(String),
 }
 
-/// The level of access granted to a request that has passed [`Access::check`].
+/// The level of access granted to a request that has passed [`HostAllowlist::check`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Admission {
@@ -62,16 +62,16 @@ pub struct InvalidHost {
     pub host: String,
 }
 
-impl Access {
+impl HostAllowlist {
     /// Parses listen addresses and allowed hosts such as `db.example`, `*.example`, `10.0.0.5:7480` and `[::1]:7480`.
     /// Localhost and IP addresses are always allowed. Returns [`InvalidHost`] for the first invalid entry.
-    pub fn new(hosts: impl IntoIterator<Item: AsRef<str>>) -> Result<Access, InvalidHost> {
+    pub fn new(hosts: impl IntoIterator<Item: AsRef<str>>) -> Result<HostAllowlist, InvalidHost> {
         let read = |text: &str| {
             let bare_v6 = text.parse::<Ipv6Addr>().ok().map(|_| Host::Address);
             let host = bare_v6.or_else(|| split_port(text).and_then(|(host, _)| Host::read_configured(host)));
             host.ok_or_else(|| InvalidHost { host: text.to_owned() })
         };
-        Ok(Access { hosts: hosts.into_iter().map(|text| read(text.as_ref())).collect::<Result<_, _>>()? })
+        Ok(HostAllowlist { hosts: hosts.into_iter().map(|text| read(text.as_ref())).collect::<Result<_, _>>()? })
     }
 
     /// Checks the host and origin of a request. Fails with 400 for a missing or malformed `Host`, 421 for a host that
@@ -91,14 +91,17 @@ impl Access {
         if host.is_none() && version >= Version::HTTP_11 {
             return Err(Problem::new(BAD_HEADER, "missing Host header"));
         }
-        let is_host_ours = host.is_some_and(|host| self.is_ours(host));
+        let is_host_ours = host.is_some_and(|host| self.is_allowed(host));
         if !is_host_ours && host.is_some_and(|host| !is_authority(host)) {
-            return Err(Problem::new(BAD_HEADER, "invalid Host header: expected a name or an IP address, with an \
-                 optional port"));
+            return Err(Problem::new(
+                BAD_HEADER,
+                "invalid Host header: expected a name or an IP address, with an \
+                 optional port",
+            ));
         }
         let (authority, is_ours) = match uri.authority() {
             // The authority of an absolute-form target overrides Host (RFC 9112, section 3.2).
-            Some(named) => (named.as_str(), self.is_ours(named.as_str())),
+            Some(named) => (named.as_str(), self.is_allowed(named.as_str())),
             // Browsers always send Host, so a probe without it does not come from a page.
             None => (host.unwrap_or_default(), is_host_ours || host.is_none() && is_probe(method, uri.path())),
         };
@@ -112,7 +115,7 @@ impl Access {
     }
 
     /// Returns whether the authority in a `Host` header is allowed.
-    pub(super) fn is_ours(&self, authority: &str) -> bool {
+    pub(super) fn is_allowed(&self, authority: &str) -> bool {
         let Some((host, _)) = split_port(authority) else { return false };
         if host.eq_ignore_ascii_case("localhost") {
             return true;

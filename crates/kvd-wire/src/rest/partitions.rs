@@ -17,7 +17,7 @@ use super::body::{
 use super::code::{BAD_HEADER, BAD_QUERY, CONFLICT, CROSS_PARTITION};
 use super::problem::{ItemProblem, Problem};
 use super::query::{self, Query, bad_cursor, digits};
-use super::response::{Answer, Store};
+use super::response::{ResponseBuilder, StoreContext};
 
 /// The header that carries per-partition revisions in a streaming response, such as `0=17, 1=5`.
 const KVD_REVISIONS: HeaderName = HeaderName::from_static("kvd-revisions");
@@ -43,7 +43,7 @@ impl Revisions {
 }
 
 /// The context needed to build the response to a cross-partition command.
-pub struct Across<'a> {
+pub struct CrossPartitionContext<'a> {
     /// The time at which the command was evaluated.
     pub now: Now,
     /// The revisions of all partitions involved.
@@ -53,18 +53,18 @@ pub struct Across<'a> {
     pub place: &'a dyn Fn(&Key<'_>) -> (Epoch, Revision),
 }
 
-impl Answer {
-    /// Like [`respond`](Answer::respond), but for a cross-partition batch or transaction. Each ETag belongs to its
+impl ResponseBuilder {
+    /// Like [`respond`](ResponseBuilder::respond), but for a cross-partition batch or transaction. Each ETag belongs to its
     /// key's partition.
-    pub fn respond_across(
+    pub fn respond_cross_partition(
         &self,
-        Across { now, revisions, place }: &Across<'_>,
+        CrossPartitionContext { now, revisions, place }: &CrossPartitionContext<'_>,
         command: &Command<'_>,
         result: Result<Reply, Error>,
     ) -> Result<Response<Bytes>, Problem> {
-        let (revision, store) = (revisions.highest(), |key: &Key<'_>| Store { epoch: place(key).0, now: *now });
+        let (revision, store) = (revisions.highest(), |key: &Key<'_>| StoreContext { epoch: place(key).0, now: *now });
         let reply = result.map_err(|error| {
-            let problem = self.refuse(command, error);
+            let problem = self.command_error(command, error);
             let mut errors = problem.errors().to_vec();
             for ItemProblem { key, have, .. } in &mut errors {
                 have.iter_mut().flatten().zip(key).for_each(|(have, key)| have.epoch = place(key).0);
@@ -102,7 +102,7 @@ impl Answer {
     /// Builds a response from `message` plus a `revisions` field. The field is spliced into the encoded body, because
     /// adding it to the public message types would break code that constructs or matches them.
     pub fn merged(&self, revisions: &Revisions, message: &impl Message) -> Response<Bytes> {
-        let with_body = Answer { head: false, ..self.clone() }.message(revisions.highest(), message);
+        let with_body = ResponseBuilder { head: false, ..self.clone() }.message(revisions.highest(), message);
         let numbers: BTreeMap<_, _> = revisions.0.iter().map(|(one, revision)| (one.to_string(), revision.0)).collect();
         let (name, numbers) = (encode(self.format, &"revisions"), encode(self.format, &numbers));
         self.finish(with_body.map(|body| {
@@ -164,8 +164,10 @@ impl Problem {
 
     /// Returns the 422 error for a list in a transaction that would scan all partitions.
     pub fn list_across_partitions() -> Problem {
-        let detail = format!("listing keys in a transaction requires a read-only transaction and a prefix with a \
-             hash tag: {ONE_TAG}");
+        let detail = format!(
+            "listing keys in a transaction requires a read-only transaction and a prefix with a \
+             hash tag: {ONE_TAG}"
+        );
         Problem::new(CROSS_PARTITION, detail)
     }
 
@@ -305,7 +307,8 @@ mod tests {
         let revisions = Revisions([(0, Revision(9)), (12, Revision(300))].into());
         let message = DeletePrefixAnswer { deleted: 2, revision: revisions.highest() };
         for format in [Format::Json, Format::Cbor] {
-            let body = Answer { format, ..Answer::default() }.merged(&revisions, &message).into_body();
+            let body =
+                ResponseBuilder { format, ..ResponseBuilder::default() }.merged(&revisions, &message).into_body();
             assert_eq!(DeletePrefixAnswer::decode(format, &body).unwrap(), message);
             let all: serde_json::Value = match format {
                 Format::Json => serde_json::from_slice(&body).unwrap(),

@@ -11,9 +11,9 @@ use http::{HeaderValue, Response};
 use httparse::Status;
 use kvd_types::{ContentType, Epoch, Key, Revision};
 
-use super::caching::ASK_FIRST;
+use super::caching::NO_CACHE;
 use super::etag::write_epoch;
-use super::origin::Access;
+use super::origin::HostAllowlist;
 use super::path::{PATH_PREFIX, unescape};
 use super::problem::Problem;
 use super::response::{KVD_REVISION, VALUE_HEADERS};
@@ -36,7 +36,7 @@ const LINE_END: &[u8] = b" HTTP/1.1\r\n";
 
 /// Headers that force the slow path, because they affect the meaning, access checks or framing of a GET. `Host`,
 /// `Connection` and `Authorization` are handled separately. A test checks that `request` ignores all other headers.
-const TELLING: [&str; 13] = [
+const SLOW_PATH_HEADERS: [&str; 13] = [
     "content-length",
     "content-type",
     "expect",
@@ -58,7 +58,7 @@ pub enum Next<'b> {
     /// A plain GET: its key, its length in bytes, and its `Authorization` header.
     Get(Key<'b>, usize, Option<&'b [u8]>),
     /// The request is incomplete.
-    Part,
+    Incomplete,
     /// The input is not a plain GET.
     Other,
 }
@@ -75,7 +75,7 @@ pub struct Reader {
 
 impl Reader {
     /// Parses one request. `access` must be the same as in the previous call.
-    pub fn read<'b>(&mut self, input: &'b [u8], access: &Access) -> Next<'b> {
+    pub fn read<'b>(&mut self, input: &'b [u8], access: &HostAllowlist) -> Next<'b> {
         if let Some(next) = self.read_again(input) {
             return next;
         }
@@ -92,7 +92,7 @@ impl Reader {
         let (path, after) = after.split_at(after.iter().position(|&byte| !in_path(byte))?);
         let headers = after.strip_prefix(LINE_END)?.get(..self.headers.len())?;
         let length = BEGIN.len() + path.len() + LINE_END.len() + headers.len();
-        if headers.is_empty() || length > HEAD_BYTES_MAX || !is_same(headers, &self.headers) {
+        if headers.is_empty() || length > HEAD_BYTES_MAX || !constant_time_eq(headers, &self.headers) {
             return None;
         }
         let said = self.authorization.clone().map(|range| &headers[range]);
@@ -116,24 +116,24 @@ impl Reader {
 }
 
 /// Compares in constant time, because the headers may contain a secret.
-fn is_same(one: &[u8], other: &[u8]) -> bool {
+fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.iter().zip(other).fold(0, |differ, (one, other)| differ | (one ^ other)) == 0
 }
 
 /// Parses one request without using the cached headers.
-fn parse<'b>(input: &'b [u8], access: &Access) -> Next<'b> {
+fn parse<'b>(input: &'b [u8], access: &HostAllowlist) -> Next<'b> {
     if !input.starts_with(&BEGIN[..BEGIN.len().min(input.len())]) {
         return Next::Other;
     }
     // This is the usual case at the end of a pipeline, where the input is empty.
     if input.len() < BEGIN.len() {
-        return Next::Part;
+        return Next::Incomplete;
     }
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut []);
     let length = match request.parse_with_uninit_headers(input, &mut headers) {
         Ok(Status::Complete(length)) if length <= HEAD_BYTES_MAX => length,
-        Ok(Status::Partial) if input.len() < HEAD_BYTES_MAX => return Next::Part,
+        Ok(Status::Partial) if input.len() < HEAD_BYTES_MAX => return Next::Incomplete,
         _ => return Next::Other,
     };
     let path = request.path.and_then(|path| path.strip_prefix(PATH_PREFIX)).map(str::as_bytes);
@@ -169,7 +169,7 @@ fn in_path(byte: u8) -> bool {
 }
 
 /// Returns the optional `Authorization` value, or `None` if the headers require the slow path.
-fn credentials<'b>(headers: &[httparse::Header<'b>], access: &Access) -> Option<Option<&'b [u8]>> {
+fn credentials<'b>(headers: &[httparse::Header<'b>], access: &HostAllowlist) -> Option<Option<&'b [u8]>> {
     let (mut host, mut authorization) = (None, None);
     for header in headers {
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
@@ -185,12 +185,12 @@ fn credentials<'b>(headers: &[httparse::Header<'b>], access: &Access) -> Option<
             if authorization.replace(header.value).is_some() {
                 return None;
             }
-        } else if TELLING.into_iter().any(is) {
+        } else if SLOW_PATH_HEADERS.into_iter().any(is) {
             return None;
         }
     }
     let host = host.and_then(|host| std::str::from_utf8(host).ok());
-    host.filter(|host| access.is_ours(host)).map(|_| authorization)
+    host.filter(|host| access.is_allowed(host)).map(|_| authorization)
 }
 
 /// The metadata of a value that was found.
@@ -207,25 +207,25 @@ pub struct Value<'v> {
 
 /// A writer of response heads. It includes the `Date` header, so it is valid for one second.
 #[derive(Debug)]
-pub struct Heads {
+pub struct HeadWriter {
     /// The constant start of a 200 response, up to the revision in the ETag.
     value: Vec<u8>,
     date: HeaderValue,
 }
 
-impl Heads {
+impl HeadWriter {
     /// Creates a writer for the store with `epoch`. `date` is the value of the `Date` header.
-    pub fn new(epoch: Epoch, date: HeaderValue) -> Heads {
+    pub fn new(epoch: Epoch, date: HeaderValue) -> HeadWriter {
         let mut value = b"HTTP/1.1 200 OK\r\n".to_vec();
         let differ = [CONTENT_TYPE, ETAG, KVD_REVISION];
         for (name, same) in VALUE_HEADERS.iter().filter(|(name, _)| !differ.contains(name)) {
             write_header(name.as_str(), same.as_bytes(), &mut value);
         }
-        write_header(CACHE_CONTROL.as_str(), ASK_FIRST.as_bytes(), &mut value);
+        write_header(CACHE_CONTROL.as_str(), NO_CACHE.as_bytes(), &mut value);
         write_header(DATE.as_str(), date.as_bytes(), &mut value);
         value.extend_from_slice(b"etag: \"");
         write_epoch(epoch, &mut value);
-        Heads { value, date }
+        HeadWriter { value, date }
     }
 
     /// Writes the head of a 200 response. The caller appends the value.
@@ -242,7 +242,7 @@ impl Heads {
         output.extend(value.content_type.unwrap_or(ContentType::DEFAULT.as_bytes()));
         if let Some(ttl_ms) = value.ttl_ms {
             output.extend(b"\r\nkvd-ttl: ");
-            output.extend(ttl::header_of_rest(ttl_ms).as_bytes());
+            output.extend(ttl::remaining_header(ttl_ms).as_bytes());
         }
         output.extend(b"\r\n\r\n");
     }
@@ -259,7 +259,7 @@ impl Heads {
         for (name, value) in response.headers() {
             write_header(name.as_str(), value.as_bytes(), &mut head);
         }
-        write_header(CACHE_CONTROL.as_str(), ASK_FIRST.as_bytes(), &mut head);
+        write_header(CACHE_CONTROL.as_str(), NO_CACHE.as_bytes(), &mut head);
         write_header(CONTENT_LENGTH.as_str(), body.len().to_string().as_bytes(), &mut head);
         write_header(DATE.as_str(), self.date.as_bytes(), &mut head);
         head.extend_from_slice(b"\r\n");

@@ -12,11 +12,11 @@ use kvd_types::{Etag, Key, Limit, LimitExceeded, Revision};
 
 use super::body::{Format, encode_problem};
 use super::code::{
-    BAD_CONFIGURATION, BEHIND, BUSY, CLOSED, Code, FORBIDDEN, INTERNAL, INVALID_ITEM, JOURNAL_FAILED, LIMIT_EXCEEDED,
-    LOADING, MALFORMED_BODY, MEMBERS_UNCHANGED, MEMORY_FULL, METHOD_NOT_ALLOWED, NO_LEADER, NO_ROOM, NO_SNAPSHOT,
-    NOT_FOUND, OUTCOME_UNKNOWN, PAGE_LIMIT_EXCEEDED, RANGE_NOT_SATISFIABLE, REQUEST_TIMEOUT, SNAPSHOT_TOO_OLD,
-    TLS_REQUIRED, TOO_MANY_TRANSACTIONS, TRANSACTION_ENDED, TX_BUSY, UNAUTHENTICATED, UNEXPECTED_BODY, UNHEALTHY,
-    UNSUPPORTED, UNSUPPORTED_MEDIA_TYPE,
+    BAD_CONFIGURATION, BEHIND, BUSY, CLOSED, Code, DISK_FULL_NOT_READY, FORBIDDEN, INTERNAL, INVALID_ITEM,
+    JOURNAL_FAILED, LIMIT_EXCEEDED, LOADING, MALFORMED_BODY, MEMBERS_UNCHANGED, MEMORY_FULL, METHOD_NOT_ALLOWED,
+    NO_LEADER, NO_SNAPSHOT, NOT_FOUND, OUTCOME_UNKNOWN, PAGE_LIMIT_EXCEEDED, RANGE_NOT_SATISFIABLE, REQUEST_TIMEOUT,
+    SNAPSHOT_TOO_OLD, TLS_REQUIRED, TOO_MANY_TRANSACTIONS, TRANSACTION_ENDED, TX_BUSY, UNAUTHENTICATED,
+    UNEXPECTED_BODY, UNHEALTHY, UNSUPPORTED, UNSUPPORTED_MEDIA_TYPE,
 };
 use super::response::KVD_REVISION;
 
@@ -172,9 +172,12 @@ impl Problem {
 
     /// Returns the 415 error for a body with a content encoding.
     pub(crate) fn encoded_body() -> Problem {
-        Problem::new(UNSUPPORTED_MEDIA_TYPE, "encoded bodies are not supported; send the body without \
-             Content-Encoding")
-            .with_header(ACCEPT_ENCODING, HeaderValue::from_static("identity"))
+        Problem::new(
+            UNSUPPORTED_MEDIA_TYPE,
+            "encoded bodies are not supported; send the body without \
+             Content-Encoding",
+        )
+        .with_header(ACCEPT_ENCODING, HeaderValue::from_static("identity"))
     }
 
     /// Returns a 416 error that reports the length of the value.
@@ -245,8 +248,7 @@ impl Problem {
 
     /// Returns the 503 error for a request that was not executed because the cluster has no leader.
     pub fn no_leader() -> Problem {
-        let detail =
-            "the cluster has no leader: electing one requires a majority of the members. The request was not \
+        let detail = "the cluster has no leader: electing one requires a majority of the members. The request was not \
              executed; try again";
         Problem::new(NO_LEADER, detail)
     }
@@ -286,7 +288,7 @@ impl Problem {
     /// known.
     pub fn no_room(reason: Option<String>) -> Problem {
         let detail = reason.map_or("not enough disk space for the journal; free some space".into(), Cow::Owned);
-        Problem::new(NO_ROOM, detail)
+        Problem::new(DISK_FULL_NOT_READY, detail)
     }
 
     /// Returns the 503 readiness error for a journal that cannot be written for lack of file descriptors or memory.
@@ -313,8 +315,10 @@ impl Problem {
 
     /// Returns the 429 error for open transactions that have reached their memory limit.
     pub fn transactions_full(exceeded: LimitExceeded) -> Problem {
-        let detail = format!("{exceeded}: open transactions use too much memory; commit or abort one, or try again \
-             later");
+        let detail = format!(
+            "{exceeded}: open transactions use too much memory; commit or abort one, or try again \
+             later"
+        );
         let mut problem = Problem::from(exceeded);
         let (code, limit) = (TOO_MANY_TRANSACTIONS, problem.0.limit.take());
         problem = Problem::new(code, detail);
@@ -332,7 +336,8 @@ impl Problem {
     pub fn after_items(mut self, items: u64) -> Problem {
         if items > 0 {
             let detail = std::mem::take(&mut self.0.detail);
-            self.0.detail = format!("{detail}; items processed before the error: {items}, resume with skip={items}").into();
+            self.0.detail =
+                format!("{detail}; items processed before the error: {items}, resume with skip={items}").into();
         }
         self.0.items_done = Some(items);
         self

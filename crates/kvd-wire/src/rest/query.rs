@@ -1,5 +1,5 @@
 //! Parses and builds URL queries. Parameters are percent-decoded once, and `+` is a literal plus sign. Unknown and
-//! duplicate parameters are rejected. `one_key` handles the parameters of single-key routes.
+//! duplicate parameters are rejected. `single_key` handles the parameters of single-key routes.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -69,8 +69,7 @@ pub(super) fn of_request<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Result<Opt
     }
     let mut values = headers.get_all(KVD_QUERY).iter();
     let query = values.next().filter(|_| values.next().is_none()).and_then(|value| value.to_str().ok());
-    let refusal =
-        "`query=header` requires exactly one Kvd-Query header that contains the URL-encoded query";
+    let refusal = "`query=header` requires exactly one Kvd-Query header that contains the URL-encoded query";
     query.map(Some).ok_or_else(|| Problem::new(BAD_HEADER, refusal))
 }
 
@@ -234,8 +233,11 @@ impl<'a> Query<'a> {
         match (self.take_key("prefix", "prefix_b64")?, all) {
             (Some(prefix), false) if !prefix.is_empty() => Ok(Some(prefix)),
             (None, true) => Ok(None),
-            _ => Err(Problem::new(BAD_QUERY, "specify the keys to delete: a non-empty `prefix`, or `all=true` for \
-                 every key")),
+            _ => Err(Problem::new(
+                BAD_QUERY,
+                "specify the keys to delete: a non-empty `prefix`, or `all=true` for \
+                 every key",
+            )),
         }
     }
 
@@ -252,8 +254,13 @@ impl<'a> Query<'a> {
                 let refuse = |why| Problem::new(BAD_QUERY, format!("`{base64}`: {why}"));
                 decode_base64url(&text).map(Some).map_err(refuse)
             }
-            (Some(_), Some(_)) => Err(Problem::new(BAD_QUERY, format!("`{plain}` and `{base64}` cannot be used \
-                 together"))),
+            (Some(_), Some(_)) => Err(Problem::new(
+                BAD_QUERY,
+                format!(
+                    "`{plain}` and `{base64}` cannot be used \
+                 together"
+                ),
+            )),
         }
     }
 
@@ -345,8 +352,11 @@ fn parse_sorted_cursor(text: &[u8]) -> Result<(Key<'static>, Option<u64>), Probl
 }
 
 pub(super) fn bad_cursor() -> Problem {
-    Problem::new(BAD_CURSOR, "invalid `cursor` for this kind of list; send the cursor from the previous page \
-         unchanged")
+    Problem::new(
+        BAD_CURSOR,
+        "invalid `cursor` for this kind of list; send the cursor from the previous page \
+         unchanged",
+    )
 }
 
 /// Formats a parameter name for an error message.

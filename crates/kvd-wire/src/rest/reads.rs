@@ -9,7 +9,7 @@ use kvd_types::Revision;
 use super::code::{BAD_HEADER, BAD_QUERY};
 use super::problem::Problem;
 use super::query::{self, Query, digits};
-use super::routes::{Record, Route};
+use super::routes::{Endpoint, Route};
 use super::transaction::KVD_TX;
 
 /// The consistency level of a read. A standalone server always returns the latest data.
@@ -71,15 +71,15 @@ impl Reads {
 }
 
 /// Returns the request's route entry if the request accepts a consistency level.
-fn read(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<&'static Record> {
+fn read(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<&'static Endpoint> {
     let record = Route::find(uri.path()).and_then(|(route, _)| route.record(method));
     record.filter(|record| record.is_read && !headers.contains_key(KVD_TX))
 }
 
 /// Returns whether all up-to-date members give the same response to a read. This is true for reads of the current
 /// values of named keys. It is not true for old versions, because members may retain different amounts of history.
-pub fn is_alike(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
-    let is_of_keys = |record: &Record| matches!(record.name, "get" | "mget" | "getTtl");
+pub fn is_member_independent(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
+    let is_of_keys = |record: &Endpoint| matches!(record.name, "get" | "mget" | "getTtl");
     let is_of_now = || {
         let query = query::of_request(uri, headers).and_then(Query::parse);
         query.is_ok_and(|mut query| query.take("rev").is_none())
@@ -89,7 +89,7 @@ pub fn is_alike(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
 
 /// Returns the consistency level of a request, or `default` if it specifies none. Returns `None` if the request is not
 /// a read or is invalid.
-pub fn wanted(method: &Method, uri: &Uri, headers: &HeaderMap, default: Reads) -> Option<Reads> {
+pub fn requested_consistency(method: &Method, uri: &Uri, headers: &HeaderMap, default: Reads) -> Option<Reads> {
     read(method, uri, headers)?;
     let mut query = Query::parse(query::of_request(uri, headers).ok()?).ok()?;
     query.take_reads().ok().map(|said| said.unwrap_or(default))
@@ -132,8 +132,9 @@ mod tests {
         let mut long = request(Method::GET, &url);
         long.headers_mut().extend(query);
         Reads::Lease.ask(&mut long);
-        let wanted =
-            |request: &Request<()>| wanted(request.method(), request.uri(), request.headers(), Reads::Linearizable);
+        let wanted = |request: &Request<()>| {
+            requested_consistency(request.method(), request.uri(), request.headers(), Reads::Linearizable)
+        };
         assert_eq!(wanted(&long), Some(Reads::Lease));
         assert_eq!(wanted(&request(Method::POST, "/v1/mget?read=local")), Some(Reads::Local(Revision(0))));
         assert_eq!(wanted(&request(Method::GET, "/v1/keys/a")), Some(Reads::Linearizable));
@@ -151,7 +152,11 @@ mod tests {
             (Method::GET, "/v1/keys?prefix=a", false),
             (Method::PUT, "/v1/keys/a", false),
         ] {
-            assert_eq!(is_alike(&method, &url.parse().unwrap(), &HeaderMap::new()), expected, "{method} {url}");
+            assert_eq!(
+                is_member_independent(&method, &url.parse().unwrap(), &HeaderMap::new()),
+                expected,
+                "{method} {url}"
+            );
         }
     }
 }

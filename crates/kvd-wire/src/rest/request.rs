@@ -1,19 +1,19 @@
 //! Parses a request head into an [`Operation`] and the options for its response. Operations that need a body are
 //! returned as [`Put`], [`Batch`], [`Rollback`] or [`Begin`], which the server completes after reading the body.
 
-mod about;
+mod admin;
+mod pending;
 mod scope;
-mod waiting;
 
 use http::{HeaderMap, Method, Uri};
 use kvd_types::{Command, Condition, ContentType, Database, Delete, Key, Limit, Limits, Ttl};
 
-pub(super) use about::{
+pub(super) use admin::{
     cluster, create_tokens, health, healthz, info, lead, metrics, openapi, partitions, readyz, reload, remove,
     revoke_token, snapshot, stats, tokens, whoami,
 };
-pub use scope::{is_about_keys, is_local, is_open};
-pub use waiting::{Batch, Begin, Put};
+pub use pending::{Batch, Begin, Put};
+pub use scope::{is_about_keys, is_local, is_public};
 
 use super::body::{Bounds, Format, Verb};
 use super::code::{BAD_HEADER, BAD_KEY, BAD_QUERY, NO_SUCH_ROUTE, NOT_IMPLEMENTED, UNSUPPORTED};
@@ -23,16 +23,16 @@ use super::export::Export;
 use super::head::Head;
 use super::history::Rollback;
 use super::import::Import;
-use super::negotiate::{answer_format, body_format};
-use super::one_key;
+use super::negotiate::{body_format, response_format};
 use super::path::{BadKey, key_in_header};
 use super::problem::Problem;
 use super::query::{self, Query};
 use super::range::ByteRange;
 use super::reads;
-use super::response::{self, Answer, Returning};
-use super::route_path::Named;
+use super::response::{self, ResponseBuilder, Returning};
+use super::route_path::PathParam;
 use super::routes::{self, Body, Route};
+use super::single_key;
 use super::transaction::TransactionId;
 use super::watch::Watch;
 
@@ -41,19 +41,19 @@ use super::watch::Watch;
 pub struct Request<'a> {
     /// The operation to execute. Its keys are borrowed from the URL.
     pub operation: Operation<'a>,
-    pub answer: Answer,
+    pub response_builder: ResponseBuilder,
     /// The open transaction in which to execute the operation.
     pub transaction: Option<TransactionId>,
-    /// Whether the request has an unneeded body that must pass [`check_idle_body`].
-    pub has_idle_body: bool,
+    /// Whether the request has an unneeded body that must pass [`check_unused_body`].
+    pub has_unused_body: bool,
 }
 
 /// The maximum length of a body that counts as empty, in bytes.
-pub const IDLE_BODY_BYTES_MAX: usize = 64;
+pub const UNUSED_BODY_BYTES_MAX: usize = 64;
 
 /// Accepts an empty body or `{}`, which some libraries send with every DELETE. Any other body fails with 400 rather
 /// than being ignored.
-pub fn check_idle_body(body: &[u8]) -> Result<(), Problem> {
+pub fn check_unused_body(body: &[u8]) -> Result<(), Problem> {
     let said: Vec<u8> = body.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
     if matches!(&said[..], b"" | b"{}") { Ok(()) } else { Err(Problem::unexpected_body(&Method::DELETE)) }
 }
@@ -138,14 +138,14 @@ impl Operation<'_> {
 }
 
 /// The partly parsed request that is passed to a route's parser.
-pub(super) struct Asked<'a, 'h> {
+pub(super) struct RouteInput<'a, 'h> {
     method: &'h Method,
-    named: Named<'a>,
+    named: PathParam<'a>,
     head: Head<'h>,
     headers: &'h HeaderMap,
     query: Query<'a>,
     selection: Option<Selection>,
-    answer: Answer,
+    answer: ResponseBuilder,
     limits: &'h Limits,
     /// Whether the store has partitions.
     is_routed: bool,
@@ -180,14 +180,19 @@ pub fn parse_for<'a>(
     let path = uri.path();
     if method == Method::OPTIONS && matches!(path, "*" | "/") {
         // Some load balancers probe with `OPTIONS /` instead of `OPTIONS *`.
-        let answer = Answer::default();
-        return Ok(Request { operation: Operation::Options, answer, transaction: None, has_idle_body: false });
+        let response_builder = ResponseBuilder::default();
+        return Ok(Request {
+            operation: Operation::Options,
+            response_builder,
+            transaction: None,
+            has_unused_body: false,
+        });
     }
     let Some((route, mut named)) = Route::find(path) else {
         let detail = "no such route; keys are at /v1/keys/KEY, and server information is at /v1/info";
         return Err(Problem::new(NO_SUCH_ROUTE, detail));
     };
-    if let Named::Key(key @ Err(BadKey::NoBase64)) = &mut named
+    if let PathParam::Key(key @ Err(BadKey::NoBase64)) = &mut named
         && let Some(in_header) = key_in_header(headers)
     {
         *key = in_header;
@@ -200,8 +205,8 @@ pub fn parse_for<'a>(
     }
     let head = Head::read(headers)?;
     let takes_body = !matches!(record.body, Body::Nothing | Body::EmptyObject);
-    let has_idle_body = head.has_body && !takes_body;
-    if has_idle_body && record.body != Body::EmptyObject {
+    let has_unused_body = head.has_body && !takes_body;
+    if has_unused_body && record.body != Body::EmptyObject {
         return Err(Problem::unexpected_body(method));
     }
     if head.is_encoded && takes_body {
@@ -221,20 +226,21 @@ pub fn parse_for<'a>(
         return Err(reads::refuse_in_transaction());
     }
     let is_read = record.is_read && transaction.is_none();
-    let answer = Answer { head: *method == Method::HEAD, is_read, reads, ..Answer::default() };
+    let response_builder =
+        ResponseBuilder { head: *method == Method::HEAD, is_read, reads, ..ResponseBuilder::default() };
     let selection = query.take_selection(record.db)?;
-    let mut asked = Asked { method, named, head, headers, query, selection, answer, limits, is_routed };
+    let mut asked = RouteInput { method, named, head, headers, query, selection, answer, limits, is_routed };
     let operation = (record.read)(&mut asked)?;
     asked.query.finish()?;
     if transaction.is_some() && matches!(operation, Operation::Run(Command::GetAt { .. })) {
         return Err(Problem::new(BAD_QUERY, "`rev` cannot be used in a transaction; omit either `rev` or Kvd-Tx"));
     }
-    Ok(Request { operation, answer: asked.answer, transaction, has_idle_body })
+    Ok(Request { operation, response_builder: asked.answer, transaction, has_unused_body })
 }
 
 type Read<'a> = Result<Operation<'a>, Problem>;
 
-impl<'a> Asked<'a, '_> {
+impl<'a> RouteInput<'a, '_> {
     fn database(&self) -> Database {
         self.selection.and_then(Selection::one).unwrap_or_default()
     }
@@ -245,16 +251,16 @@ impl<'a> Asked<'a, '_> {
     }
 
     fn key(&mut self) -> Result<Key<'a>, Problem> {
-        match std::mem::replace(&mut self.named, Named::Nothing) {
-            Named::Key(Ok(key)) => Ok(key.in_database(self.database())),
-            Named::Key(Err(why)) => Err(Problem::new(BAD_KEY, format!("invalid key in the URL: {why}"))),
+        match std::mem::replace(&mut self.named, PathParam::Nothing) {
+            PathParam::Key(Ok(key)) => Ok(key.in_database(self.database())),
+            PathParam::Key(Err(why)) => Err(Problem::new(BAD_KEY, format!("invalid key in the URL: {why}"))),
             _ => Err(Problem::internal()),
         }
     }
 
     fn transaction(&self) -> Result<TransactionId, Problem> {
         match self.named {
-            Named::Transaction(id) => id.ok_or_else(Problem::transaction_ended),
+            PathParam::Transaction(id) => id.ok_or_else(Problem::transaction_ended),
             _ => Err(Problem::internal()),
         }
     }
@@ -265,29 +271,32 @@ impl<'a> Asked<'a, '_> {
     }
 
     /// Negotiates the response format from `Accept`.
-    fn answers_message(&mut self, default: Format) -> Result<(), Problem> {
-        self.answer.format = answer_format(self.headers, default)?;
+    fn negotiate_response(&mut self, default: Format) -> Result<(), Problem> {
+        self.answer.format = response_format(self.headers, default)?;
         Ok(())
     }
 
     /// Returns the format of the request body, and makes it the default for the response.
     fn message_format(&mut self) -> Result<Format, Problem> {
         let format = body_format(self.head.content_type)?;
-        self.answers_message(format)?;
+        self.negotiate_response(format)?;
         Ok(format)
     }
 
     fn batch(&mut self, verb: Verb) -> Read<'a> {
         if self.head.if_match.is_some() || self.head.if_none_match.is_some() {
-            return Err(Problem::new(BAD_HEADER, "a batch does not accept If-Match or If-None-Match; put conditions \
-                 in the `if` field of its items"));
+            return Err(Problem::new(
+                BAD_HEADER,
+                "a batch does not accept If-Match or If-None-Match; put conditions \
+                 in the `if` field of its items",
+            ));
         }
         let format = self.message_format()?;
         Ok(Operation::Batch(Batch { verb, format, bounds: Bounds::from(self.limits), database: self.database() }))
     }
 }
 
-pub(super) fn get<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn get<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let key = asked.key()?;
     asked.answer.read = read(&mut asked.head, asked.method);
     Ok(Operation::Run(match asked.query.take_revision("rev")? {
@@ -310,49 +319,49 @@ fn read(head: &mut Head<'_>, method: &Method) -> Option<Box<response::Read>> {
     }))
 }
 
-pub(super) fn put<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn put<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let key = asked.key()?;
     if asked.head.content_range.is_some() {
         return Err(Problem::new(UNSUPPORTED, "PUT replaces the entire value; Content-Range is not supported"));
     }
     let content_type = asked.head.content_type.map(|value| ContentType::new(value.as_bytes())).transpose();
     let content_type = content_type.map_err(|why| Problem::new(BAD_HEADER, format!("Content-Type: {why}")))?;
-    let ttl = one_key::ttl(asked.head.ttl, &mut asked.query)?.unwrap_or_default();
+    let ttl = single_key::ttl(asked.head.ttl, &mut asked.query)?.unwrap_or_default();
     let condition = asked.condition()?;
-    let returning = one_key::returning(asked.head.wants_representation, &mut asked.query)?;
+    let returning = single_key::returning(asked.head.wants_representation, &mut asked.query)?;
     asked.answer.returning = returning;
     let content_type = content_type.filter(|given| given.as_str() != ContentType::DEFAULT);
     Ok(Operation::Put(Put { key, content_type, ttl, condition, returning }))
 }
 
-pub(super) fn delete<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn delete<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = (asked.key()?, asked.condition()?);
     // A deleted key has no new value to return.
-    asked.answer.returning = one_key::returning(false, &mut asked.query)?;
+    asked.answer.returning = single_key::returning(false, &mut asked.query)?;
     let delete = Command::Delete(Delete { key: key.clone(), condition });
-    Ok(Operation::Run(one_key::with_read(delete, key, asked.answer.returning)))
+    Ok(Operation::Run(single_key::with_read(delete, key, asked.answer.returning)))
 }
 
-pub(super) fn get_many<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn get_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.answer.base64 = asked.query.take_base64()?;
     asked.batch(Verb::Get)
 }
 
-pub(super) fn set_many<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn set_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.batch(Verb::Set)
 }
 
-pub(super) fn delete_many<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn delete_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.batch(Verb::Delete)
 }
 
-pub(super) fn transact<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn transact<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.answer.base64 = asked.query.take_base64()?;
     asked.batch(Verb::Transact)
 }
 
-pub(super) fn list<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
-    asked.answers_message(Format::Json)?;
+pub(super) fn list<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+    asked.negotiate_response(Format::Json)?;
     asked.answer.base64 = asked.query.take_base64()?;
     if asked.is_routed && asked.head.transaction.is_none() {
         asked.query.take("cursor");
@@ -361,8 +370,8 @@ pub(super) fn list<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     asked.run(list)
 }
 
-pub(super) fn delete_prefix<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
-    asked.answers_message(Format::Json)?;
+pub(super) fn delete_prefix<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+    asked.negotiate_response(Format::Json)?;
     if asked.head.if_match.is_some() || asked.head.if_none_match.is_some() {
         return Err(Problem::new(BAD_HEADER, "deleting by prefix does not accept If-Match or If-None-Match"));
     }
@@ -372,67 +381,67 @@ pub(super) fn delete_prefix<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
     }
 }
 
-pub(super) fn ttl<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
-    asked.answers_message(Format::Json)?;
+pub(super) fn ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+    asked.negotiate_response(Format::Json)?;
     Ok(Operation::Run(Command::Peek { key: asked.key()? }))
 }
 
-pub(super) fn set_ttl<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn set_ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = changed(asked)?;
-    Ok(Operation::Run(one_key::expire(key, asked.head.ttl, &mut asked.query, condition)?))
+    Ok(Operation::Run(single_key::expire(key, asked.head.ttl, &mut asked.query, condition)?))
 }
 
-pub(super) fn delete_ttl<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn delete_ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = changed(asked)?;
-    Ok(Operation::Run(one_key::with_expiry(key, Ttl::None, condition)))
+    Ok(Operation::Run(single_key::with_expiry(key, Ttl::None, condition)))
 }
 
-pub(super) fn increment<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn increment<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = changed(asked)?;
-    Ok(Operation::Run(one_key::increment(key, &mut asked.query, condition)?))
+    Ok(Operation::Run(single_key::increment(key, &mut asked.query, condition)?))
 }
 
 /// Parses the key, condition and response options of a request that modifies one key.
-fn changed<'a>(asked: &mut Asked<'a, '_>) -> Result<(Key<'a>, Condition), Problem> {
-    asked.answers_message(Format::Json)?;
+fn changed<'a>(asked: &mut RouteInput<'a, '_>) -> Result<(Key<'a>, Condition), Problem> {
+    asked.negotiate_response(Format::Json)?;
     asked.answer.returning = asked.head.wants_representation.then_some(Returning::New);
     Ok((asked.key()?, asked.condition()?))
 }
 
-pub(super) fn history<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
-    asked.answers_message(Format::Json)?;
+pub(super) fn history<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+    asked.negotiate_response(Format::Json)?;
     Ok(Operation::Run(Command::History { key: asked.key()? }))
 }
 
-pub(super) fn rollback<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn rollback<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let format = asked.message_format()?;
     let (condition, key) = (asked.condition()?, asked.key()?);
     Ok(Operation::Rollback(Rollback::new(key, condition, format)))
 }
 
-pub(super) fn begin<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn begin<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::Begin(Begin { database: asked.selection.and_then(Selection::one), format: asked.message_format()? }))
 }
 
-pub(super) fn commit<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
-    asked.answers_message(Format::Json)?;
+pub(super) fn commit<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+    asked.negotiate_response(Format::Json)?;
     asked.transaction().map(Operation::Commit)
 }
 
-pub(super) fn abort<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn abort<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.transaction().map(Operation::RollBack)
 }
 
-pub(super) fn watch<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn watch<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let watch = Watch::read(asked.database(), &mut asked.query, asked.headers)?;
     Ok(Operation::Watch(if asked.is_routed { watch } else { watch.resumed(asked.headers)? }))
 }
 
-pub(super) fn export<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
+pub(super) fn export<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     Export::read(asked.selection, &mut asked.query, asked.headers).map(Operation::Export)
 }
 
-pub(super) fn import<'a>(asked: &mut Asked<'a, '_>) -> Read<'a> {
-    asked.answers_message(Format::Json)?;
+pub(super) fn import<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+    asked.negotiate_response(Format::Json)?;
     Ok(Operation::Import(Import::read(&mut asked.query, asked.headers)?, asked.selection.and_then(Selection::one)))
 }

@@ -26,8 +26,8 @@ use super::openapi;
 use super::problem::{ItemProblem, Problem};
 use super::range::{ByteRange, Part};
 use super::reads::Reads;
-use super::routes::TAKEN;
-pub use super::store::Store;
+use super::routes::SUPPORTED_METHODS;
+pub use super::store::StoreContext;
 use super::transaction;
 use super::ttl::{self, KVD_TTL};
 
@@ -65,7 +65,7 @@ pub(super) enum Returning {
 
 /// The request options that determine how the response is built.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct ResponseBuilder {
     pub(super) head: bool,
     pub(super) format: Format,
     /// Whether the request has `?enc=base64`.
@@ -81,9 +81,9 @@ pub struct Answer {
     pub(super) reads: Option<Reads>,
 }
 
-impl Default for Answer {
+impl Default for ResponseBuilder {
     fn default() -> Self {
-        Answer {
+        ResponseBuilder {
             head: false,
             format: Format::Json,
             base64: false,
@@ -106,10 +106,15 @@ pub(super) struct Read {
     pub(super) if_range: Option<Option<Etag>>,
 }
 
-impl Answer {
+impl ResponseBuilder {
     /// Builds the response to an executed command. Fails for outcomes that are errors only in HTTP: a missing key, a
     /// failed read condition or an unsatisfiable range.
-    pub fn respond(&self, store: Store, command: &Command<'_>, reply: Reply) -> Result<Response<Bytes>, Problem> {
+    pub fn respond(
+        &self,
+        store: StoreContext,
+        command: &Command<'_>,
+        reply: Reply,
+    ) -> Result<Response<Bytes>, Problem> {
         match (reply, command) {
             // The remaining TTL of an old version is meaningless, so omit it.
             (Reply::Got { entry: Some(entry), .. }, Command::GetAt { .. }) => {
@@ -161,7 +166,7 @@ impl Answer {
             }
             (Reply::Transaction { revision, failed_checks, replies }, Command::Transaction(transaction)) => {
                 let replies = replies.into_iter().collect::<Result<Vec<_>, _>>();
-                let replies = replies.map_err(|error| self.refuse(command, error))?;
+                let replies = replies.map_err(|error| self.command_error(command, error))?;
                 match self.returning {
                     Some(returning) => self.returned(store, returning, replies),
                     None => self.transaction(store, transaction, revision, &failed_checks, replies),
@@ -212,7 +217,7 @@ impl Answer {
     }
 
     /// Makes the read local. The caller must already have ensured that the local data is up to date.
-    pub fn read_as_it_is(&mut self) {
+    pub fn use_local_read(&mut self) {
         self.reads = Some(Reads::Local(Revision(0)));
     }
 
@@ -273,9 +278,14 @@ impl Answer {
 
     pub fn options(&self) -> Response<Bytes> {
         let mut response = Response::new(Bytes::new());
-        let taken = TAKEN.each_ref().map(Method::as_str).join(", ");
-        response.headers_mut().insert(ALLOW, HeaderValue::try_from(taken).expect("method names are valid header \
-             values"));
+        let taken = SUPPORTED_METHODS.each_ref().map(Method::as_str).join(", ");
+        response.headers_mut().insert(
+            ALLOW,
+            HeaderValue::try_from(taken).expect(
+                "method names are valid header \
+             values",
+            ),
+        );
         response
     }
 
@@ -293,7 +303,7 @@ impl Answer {
 
     fn modified(
         &self,
-        store: Store,
+        store: StoreContext,
         Modify { key, rule, .. }: &Modify<'_>,
         revision: Revision,
         entry: Option<Entry>,
@@ -317,7 +327,7 @@ impl Answer {
 
     fn transaction(
         &self,
-        store: Store,
+        store: StoreContext,
         asked: &Transaction<'_>,
         revision: Revision,
         failed_checks: &[ItemFailure],
@@ -332,7 +342,12 @@ impl Answer {
     }
 
     /// Builds the response to a write that returns the previous or new value.
-    fn returned(&self, store: Store, returning: Returning, replies: Vec<Reply>) -> Result<Response<Bytes>, Problem> {
+    fn returned(
+        &self,
+        store: StoreContext,
+        returning: Returning,
+        replies: Vec<Reply>,
+    ) -> Result<Response<Bytes>, Problem> {
         let mut replies = replies.into_iter();
         match (returning, replies.next(), replies.next()) {
             (Returning::Previous, Some(Reply::Got { entry, .. }), Some(written)) => {
@@ -362,7 +377,7 @@ impl Answer {
         response
     }
 
-    fn value(&self, store: Store, entry: Entry) -> Result<Response<Bytes>, Problem> {
+    fn value(&self, store: StoreContext, entry: Entry) -> Result<Response<Bytes>, Problem> {
         let etag = store.etag(entry.revision);
         let ttl_ms = store.ttl_ms(&entry);
         let len = entry.value.len();
@@ -424,7 +439,7 @@ impl Read {
 
 /// Builds a response that contains a value, with the ETag and revision of the write and without range support.
 fn written_value(
-    store: Store,
+    store: StoreContext,
     status: StatusCode,
     etag: Option<Etag>,
     revision: Revision,
@@ -455,7 +470,7 @@ fn value_headers(
     };
     headers.insert(KVD_REVISION, HeaderValue::from(revision.0));
     if let Some(ttl_ms) = ttl_ms {
-        headers.insert(KVD_TTL, ttl::header_of_rest(ttl_ms));
+        headers.insert(KVD_TTL, ttl::remaining_header(ttl_ms));
     }
     headers
 }

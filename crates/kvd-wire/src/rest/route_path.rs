@@ -17,7 +17,7 @@ pub(super) enum Path {
 const TRANSACTION: &str = "/v1/tx/";
 
 /// The parameter extracted from a path.
-pub(super) enum Named<'a> {
+pub(super) enum PathParam<'a> {
     Nothing,
     Key(Result<Key<'a>, BadKey>),
     /// A transaction ID, or `None` if it is malformed.
@@ -25,16 +25,16 @@ pub(super) enum Named<'a> {
 }
 
 impl Path {
-    pub(super) fn read<'a>(&self, path: &'a str) -> Option<Named<'a>> {
+    pub(super) fn read<'a>(&self, path: &'a str) -> Option<PathParam<'a>> {
         match self {
-            Path::Exact(own) => (path == *own).then_some(Named::Nothing),
+            Path::Exact(own) => (path == *own).then_some(PathParam::Nothing),
             Path::Key(plain, base64) => {
                 let plain = path.strip_prefix(plain).map(decode);
-                plain.or_else(|| path.strip_prefix(base64).map(decode_base64url)).map(Named::Key)
+                plain.or_else(|| path.strip_prefix(base64).map(decode_base64url)).map(PathParam::Key)
             }
             Path::Transaction(end) => {
                 let name = path.strip_prefix(TRANSACTION)?.strip_suffix(end)?;
-                Some(Named::Transaction(name.parse().ok()))
+                Some(PathParam::Transaction(name.parse().ok()))
             }
         }
     }

@@ -3,19 +3,19 @@
 
 use http::Method;
 
-use super::openapi::Shows;
-use super::request::{self, Asked, Operation};
-use super::route_path::{Named, Path};
+use super::openapi::ResponseContent;
+use super::request::{self, Operation, RouteInput};
+use super::route_path::{Path, PathParam};
 use crate::rest::problem::Problem;
 
 /// A path and the methods that it supports.
 pub(super) struct Route {
     pub(super) path: Path,
-    pub(super) records: &'static [Record],
+    pub(super) records: &'static [Endpoint],
 }
 
 /// The definition of one method on a path.
-pub(super) struct Record {
+pub(super) struct Endpoint {
     pub(super) method: Method,
     /// The `operationId` in openapi.json.
     pub(super) name: &'static str,
@@ -33,11 +33,11 @@ pub(super) struct Record {
     pub(super) db: Option<DbField>,
     /// The accepted query parameters and headers, by their names in components.json.
     pub(super) fields: &'static [&'static str],
-    pub(super) answers: &'static [Answer],
+    pub(super) success_responses: &'static [ResponseSpec],
     /// The error statuses in addition to those that any route can return.
-    pub(super) refusals: &'static [u16],
+    pub(super) error_statuses: &'static [u16],
     /// The parser that converts a request to an operation.
-    pub(super) read: for<'a, 'h> fn(&mut Asked<'a, 'h>) -> Result<Operation<'a>, Problem>,
+    pub(super) read: for<'a, 'h> fn(&mut RouteInput<'a, 'h>) -> Result<Operation<'a>, Problem>,
 }
 
 /// The meaning of the `db` query parameter on a route.
@@ -66,27 +66,27 @@ pub(super) enum Body {
 }
 
 /// The description of a successful response.
-pub(super) struct Answer {
+pub(super) struct ResponseSpec {
     pub(super) status: u16,
     pub(super) text: &'static str,
-    pub(super) shows: Shows,
+    pub(super) shows: ResponseContent,
 }
 
 impl Route {
     /// Returns the route that matches `path`, and the path parameter.
-    pub(super) fn find(path: &str) -> Option<(&'static Route, Named<'_>)> {
+    pub(super) fn find(path: &str) -> Option<(&'static Route, PathParam<'_>)> {
         ROUTES.iter().find_map(|route| Some((route, route.path.read(path)?)))
     }
 
     /// Returns the entry for a method. HEAD uses the entry for GET.
-    pub(super) fn record(&self, method: &Method) -> Option<&'static Record> {
+    pub(super) fn record(&self, method: &Method) -> Option<&'static Endpoint> {
         let method = if *method == Method::HEAD { &Method::GET } else { method };
         self.records.iter().find(|record| record.method == *method)
     }
 
     /// Returns the methods that the route supports.
     pub(super) fn methods(&self) -> Vec<Method> {
-        let with_head = |record: &Record| {
+        let with_head = |record: &Endpoint| {
             let head = (record.method == Method::GET).then_some(Method::HEAD);
             std::iter::once(record.method.clone()).chain(head)
         };
@@ -98,11 +98,11 @@ const fn record(
     method: Method,
     name: &'static str,
     summary: &'static str,
-    read: for<'a, 'h> fn(&mut Asked<'a, 'h>) -> Result<Operation<'a>, Problem>,
-) -> Record {
+    read: for<'a, 'h> fn(&mut RouteInput<'a, 'h>) -> Result<Operation<'a>, Problem>,
+) -> Endpoint {
     let (body, is_in_transaction, is_open, is_local, is_read) = (Body::Nothing, false, false, false, false);
-    let (fields, answers, refusals): (&[_], &[_], &[_]) = (&[], &[], &[]);
-    Record {
+    let (fields, success_responses, error_statuses): (&[_], &[_], &[_]) = (&[], &[], &[]);
+    Endpoint {
         method,
         name,
         summary,
@@ -113,65 +113,69 @@ const fn record(
         is_read,
         db: None,
         fields,
-        answers,
-        refusals,
+        success_responses,
+        error_statuses,
         read,
     }
 }
 
-impl Record {
-    const fn with(mut self, body: Body) -> Record {
+impl Endpoint {
+    const fn with(mut self, body: Body) -> Endpoint {
         self.body = body;
         self
     }
 
-    const fn in_transaction(mut self) -> Record {
+    const fn in_transaction(mut self) -> Endpoint {
         self.is_in_transaction = true;
         self.db(DbField::Keys)
     }
 
-    const fn db(mut self, field: DbField) -> Record {
+    const fn db(mut self, field: DbField) -> Endpoint {
         self.db = Some(field);
         self
     }
 
-    const fn open(mut self) -> Record {
+    const fn open(mut self) -> Endpoint {
         self.is_open = true;
         self.local()
     }
 
-    const fn local(mut self) -> Record {
+    const fn local(mut self) -> Endpoint {
         self.is_local = true;
         self
     }
 
-    const fn read(mut self) -> Record {
+    const fn read(mut self) -> Endpoint {
         self.is_read = true;
         self
     }
 
-    const fn fields(mut self, fields: &'static [&'static str]) -> Record {
+    const fn fields(mut self, fields: &'static [&'static str]) -> Endpoint {
         self.fields = fields;
         self
     }
 
-    const fn answers(mut self, answers: &'static [Answer], refusals: &'static [u16]) -> Record {
-        (self.answers, self.refusals) = (answers, refusals);
+    const fn success_responses(
+        mut self,
+        success_responses: &'static [ResponseSpec],
+        error_statuses: &'static [u16],
+    ) -> Endpoint {
+        (self.success_responses, self.error_statuses) = (success_responses, error_statuses);
         self
     }
 }
 
-const fn answer(status: u16, text: &'static str, shows: Shows) -> Answer {
-    Answer { status, text, shows }
+const fn answer(status: u16, text: &'static str, shows: ResponseContent) -> ResponseSpec {
+    ResponseSpec { status, text, shows }
 }
 
-const fn done(schema: &'static str) -> Answer {
-    answer(200, "Done", Shows::Message(schema, &[]))
+const fn done(schema: &'static str) -> ResponseSpec {
+    answer(200, "Done", ResponseContent::Message(schema, &[]))
 }
 
-const TOML: Shows = Shows::Other(&[("application/toml", "Text")], &[]);
+const TOML: ResponseContent = ResponseContent::Other(&[("application/toml", "Text")], &[]);
 
-const STATUS: Shows = Shows::Other(&[("application/json", "Status")], &[]);
+const STATUS: ResponseContent = ResponseContent::Other(&[("application/json", "Status")], &[]);
 
 /// All routes. They are matched in order, so the most frequent come first.
 pub(super) static ROUTES: &[Route] = &[
@@ -182,11 +186,11 @@ pub(super) static ROUTES: &[Route] = &[
                 .in_transaction()
                 .read()
                 .fields(&["Rev", "Range", "IfRange", "IfMatch", "IfNoneMatch"])
-                .answers(
+                .success_responses(
                     &[
-                        answer(200, "The value", Shows::Value),
-                        answer(206, "The requested range", Shows::Part),
-                        answer(304, "Not modified", Shows::Version),
+                        answer(200, "The value", ResponseContent::Value),
+                        answer(206, "The requested range", ResponseContent::Part),
+                        answer(304, "Not modified", ResponseContent::Version),
                     ],
                     &[404, 409, 410, 412, 416, 422],
                 ),
@@ -194,11 +198,11 @@ pub(super) static ROUTES: &[Route] = &[
                 .with(Body::Value)
                 .in_transaction()
                 .fields(&["Ttl", "Return", "Prefer", "IfMatch", "IfNoneMatch"])
-                .answers(
+                .success_responses(
                     &[
-                        answer(201, "Created", Shows::Created),
-                        answer(204, "Replaced", Shows::Version),
-                        answer(200, "The previous or new value, if requested", Shows::Written),
+                        answer(201, "Created", ResponseContent::Created),
+                        answer(204, "Replaced", ResponseContent::Version),
+                        answer(200, "The previous or new value, if requested", ResponseContent::Written),
                     ],
                     &[409, 410, 412, 413, 422, 507],
                 ),
@@ -206,10 +210,10 @@ pub(super) static ROUTES: &[Route] = &[
                 .with(Body::EmptyObject)
                 .in_transaction()
                 .fields(&["Return", "IfMatch", "IfNoneMatch"])
-                .answers(
+                .success_responses(
                     &[
-                        answer(204, "Deleted", Shows::Revision),
-                        answer(200, "The previous value, if requested", Shows::Deleted),
+                        answer(204, "Deleted", ResponseContent::Revision),
+                        answer(200, "The previous value, if requested", ResponseContent::Deleted),
                     ],
                     &[404, 409, 410, 412, 422, 507],
                 ),
@@ -222,21 +226,21 @@ pub(super) static ROUTES: &[Route] = &[
             .in_transaction()
             .read()
             .fields(&["Enc"])
-            .answers(&[done("ManyFound")], &[404, 409, 410, 422])],
+            .success_responses(&[done("ManyFound")], &[404, 409, 410, 422])],
     },
     Route {
         path: Path::Exact("/v1/mset"),
         records: &[record(Method::POST, "mset", "set several keys atomically", request::set_many)
             .with(Body::Message("Sets"))
             .in_transaction()
-            .answers(&[done("ManyWritten")], &[409, 410, 412, 422, 507])],
+            .success_responses(&[done("ManyWritten")], &[409, 410, 412, 422, 507])],
     },
     Route {
         path: Path::Exact("/v1/mdelete"),
         records: &[record(Method::POST, "mdelete", "delete several keys atomically", request::delete_many)
             .with(Body::Message("Deletes"))
             .in_transaction()
-            .answers(&[done("ManyDeleted")], &[404, 409, 410, 412, 422, 507])],
+            .success_responses(&[done("ManyDeleted")], &[404, 409, 410, 412, 422, 507])],
     },
     Route {
         path: Path::Exact("/v1/txn"),
@@ -244,7 +248,7 @@ pub(super) static ROUTES: &[Route] = &[
             .db(DbField::Keys)
             .with(Body::Message("Transaction"))
             .fields(&["Enc"])
-            .answers(&[done("TransactionResult")], &[409, 412, 422, 507])],
+            .success_responses(&[done("TransactionResult")], &[409, 412, 422, 507])],
     },
     Route {
         path: Path::Exact("/v1/keys"),
@@ -253,11 +257,11 @@ pub(super) static ROUTES: &[Route] = &[
                 .in_transaction()
                 .read()
                 .fields(&["Prefix", "Sort", "Delimiter", "Limit", "Cursor", "Values", "Enc"])
-                .answers(&[done("Page")], &[409, 410, 422]),
+                .success_responses(&[done("Page")], &[409, 410, 422]),
             record(Method::DELETE, "deletePrefix", "delete keys by prefix, or all keys", request::delete_prefix)
                 .db(DbField::Keys)
                 .fields(&["Deletion"])
-                .answers(&[done("Deleted")], &[507]),
+                .success_responses(&[done("Deleted")], &[507]),
         ],
     },
     Route {
@@ -266,15 +270,15 @@ pub(super) static ROUTES: &[Route] = &[
             record(Method::GET, "getTtl", "get a key's expiry", request::ttl)
                 .in_transaction()
                 .read()
-                .answers(&[done("Expiry")], &[404, 409, 410, 422]),
+                .success_responses(&[done("Expiry")], &[404, 409, 410, 422]),
             record(Method::PUT, "putTtl", "set a key's TTL", request::set_ttl)
                 .in_transaction()
                 .fields(&["NewTtl", "Prefer", "IfMatch", "IfNoneMatch"])
-                .answers(EXPIRED, &[404, 409, 410, 412, 422, 507]),
+                .success_responses(EXPIRED, &[404, 409, 410, 412, 422, 507]),
             record(Method::DELETE, "deleteTtl", "remove a key's expiry", request::delete_ttl)
                 .in_transaction()
                 .fields(&["Prefer", "IfMatch", "IfNoneMatch"])
-                .answers(EXPIRED, &[404, 409, 410, 412, 422, 507]),
+                .success_responses(EXPIRED, &[404, 409, 410, 412, 422, 507]),
         ],
     },
     Route {
@@ -282,8 +286,8 @@ pub(super) static ROUTES: &[Route] = &[
         records: &[record(Method::POST, "incr", "increment an integer value", request::increment)
             .in_transaction()
             .fields(&["By", "Prefer", "IfMatch", "IfNoneMatch"])
-            .answers(
-                &[answer(200, "Done", Shows::Message("Sum", &["Preference-Applied"]))],
+            .success_responses(
+                &[answer(200, "Done", ResponseContent::Message("Sum", &["Preference-Applied"]))],
                 &[409, 410, 412, 422, 507],
             )],
     },
@@ -292,7 +296,7 @@ pub(super) static ROUTES: &[Route] = &[
         records: &[record(Method::GET, "history", "list a key's retained versions", request::history)
             .db(DbField::Keys)
             .read()
-            .answers(&[done("History")], &[404, 409])],
+            .success_responses(&[done("History")], &[404, 409])],
     },
     Route {
         path: Path::Key("/v1/rollback/", "/v1/rollback64/"),
@@ -300,31 +304,37 @@ pub(super) static ROUTES: &[Route] = &[
             .db(DbField::Keys)
             .with(Body::Message("RollbackTo"))
             .fields(&["IfMatch", "IfNoneMatch"])
-            .answers(&[answer(200, "Done", Shows::Message("Written", &["ETag"]))], &[404, 409, 410, 412, 422, 507])],
+            .success_responses(
+                &[answer(200, "Done", ResponseContent::Message("Written", &["ETag"]))],
+                &[404, 409, 410, 412, 422, 507],
+            )],
     },
     Route {
         path: Path::Exact("/v1/tx"),
         records: &[record(Method::POST, "begin", "begin a transaction", request::begin)
             .db(DbField::Begin)
             .with(Body::Message("Begin"))
-            .answers(&[answer(201, "Open", Shows::Message("Begun", &["Location"]))], &[422, 429])],
+            .success_responses(&[answer(201, "Open", ResponseContent::Message("Begun", &["Location"]))], &[422, 429])],
     },
     Route {
         path: Path::Transaction("/commit"),
         records: &[record(Method::POST, "commit", "commit a transaction", request::commit)
-            .answers(&[done("Committed")], &[409, 410, 507])],
+            .success_responses(&[done("Committed")], &[409, 410, 507])],
     },
     Route {
         path: Path::Transaction(""),
         records: &[record(Method::DELETE, "abort", "abort a transaction", request::abort)
-            .answers(&[answer(204, "Aborted", Shows::Nothing)], &[409, 410])],
+            .success_responses(&[answer(204, "Aborted", ResponseContent::Nothing)], &[409, 410])],
     },
     Route {
         path: Path::Exact("/v1/watch"),
         records: &[record(Method::GET, "watch", "stream new and recent commits", request::watch)
             .db(DbField::Keys)
             .fields(&["Watched", "From", "LastEventId", "Enc"])
-            .answers(&[answer(200, "Events", Shows::Other(&[("text/event-stream", "WatchEvent")], STREAM))], &[410])],
+            .success_responses(
+                &[answer(200, "Events", ResponseContent::Other(&[("text/event-stream", "WatchEvent")], STREAM))],
+                &[410],
+            )],
     },
     Route {
         path: Path::Exact("/v1/export"),
@@ -332,7 +342,7 @@ pub(super) static ROUTES: &[Route] = &[
             .db(DbField::Export)
             .read()
             .fields(&["Prefix", "Sort"])
-            .answers(&[answer(200, "The file", Shows::Other(FILE, EXPORT))], &[410, 429])],
+            .success_responses(&[answer(200, "The file", ResponseContent::Other(FILE, EXPORT))], &[410, 429])],
     },
     Route {
         path: Path::Exact("/v1/import"),
@@ -340,47 +350,50 @@ pub(super) static ROUTES: &[Route] = &[
             .db(DbField::Import)
             .with(Body::File)
             .fields(&["Mode", "Skip"])
-            .answers(&[done("Imported")], &[422, 507])],
+            .success_responses(&[done("Imported")], &[422, 507])],
     },
     Route {
         path: Path::Exact("/v1/stats"),
         records: &[record(Method::GET, "stats", "show statistics", request::stats)
             .local()
-            .answers(&[done("Stats")], &[])],
+            .success_responses(&[done("Stats")], &[])],
     },
     Route {
         path: Path::Exact("/metrics"),
         records: &[record(Method::GET, "metrics", "show Prometheus metrics", request::metrics)
             .local()
-            .answers(&[answer(200, "The metrics", Shows::Other(&[("text/plain", "Text")], &[]))], &[])],
+            .success_responses(
+                &[answer(200, "The metrics", ResponseContent::Other(&[("text/plain", "Text")], &[]))],
+                &[],
+            )],
     },
     Route {
         path: Path::Exact("/v1/info"),
         records: &[record(Method::GET, "info", "show version and limits", request::info)
             .local()
-            .answers(&[done("Info")], &[])],
+            .success_responses(&[done("Info")], &[])],
     },
     Route {
         path: Path::Exact("/v1/cluster"),
         records: &[record(Method::GET, "cluster", "list the members and their roles", request::cluster)
-            .answers(&[done("Cluster")], &[])],
+            .success_responses(&[done("Cluster")], &[])],
     },
     Route {
         path: Path::Exact("/v1/health"),
         records: &[record(Method::GET, "health", "show redundancy and alarms", request::health)
             .local()
-            .answers(&[done("Health")], &[])],
+            .success_responses(&[done("Health")], &[])],
     },
     Route {
         path: Path::Exact("/v1/partitions"),
         records: &[record(Method::GET, "partitions", "list nodes and partitions", request::partitions)
             .local()
-            .answers(&[done("Partitions")], &[])],
+            .success_responses(&[done("Partitions")], &[])],
     },
     Route {
         path: Path::Exact("/v1/whoami"),
         records: &[record(Method::GET, "whoami", "show your identity and permissions", request::whoami)
-            .answers(&[done("Whoami")], &[])],
+            .success_responses(&[done("Whoami")], &[])],
     },
     Route {
         path: Path::Exact("/v1/admin/snapshot"),
@@ -392,41 +405,50 @@ pub(super) static ROUTES: &[Route] = &[
         )
         .local()
         .fields(&["Wait"])
-        .answers(&[answer(202, "Started", Shows::Nothing), answer(204, "Completed", Shows::Snapshot)], &[])],
+        .success_responses(
+            &[answer(202, "Started", ResponseContent::Nothing), answer(204, "Completed", ResponseContent::Snapshot)],
+            &[],
+        )],
     },
     Route {
         path: Path::Exact("/v1/admin/reload"),
-        records: &[record(Method::POST, "reload", "reload the configuration", request::reload).local().answers(
-            &[
-                answer(204, "All changes took effect", Shows::Nothing),
-                answer(200, "Some settings need a restart", Shows::Other(&[("application/json", "Reloaded")], &[])),
-            ],
-            &[422],
-        )],
+        records: &[record(Method::POST, "reload", "reload the configuration", request::reload)
+            .local()
+            .success_responses(
+                &[
+                    answer(204, "All changes took effect", ResponseContent::Nothing),
+                    answer(
+                        200,
+                        "Some settings need a restart",
+                        ResponseContent::Other(&[("application/json", "Reloaded")], &[]),
+                    ),
+                ],
+                &[422],
+            )],
     },
     Route {
         path: Path::Exact("/v1/admin/lead"),
         records: &[record(Method::POST, "lead", "transfer leadership to a member", request::lead)
             .fields(&["Member"])
-            .answers(&[answer(204, "Transferred", Shows::Nothing)], &[409])],
+            .success_responses(&[answer(204, "Transferred", ResponseContent::Nothing)], &[409])],
     },
     Route {
         path: Path::Exact("/v1/admin/remove"),
         records: &[record(Method::POST, "remove", "remove a member from the cluster", request::remove)
             .fields(&["Member"])
-            .answers(&[answer(204, "Removed", Shows::Nothing)], &[409])],
+            .success_responses(&[answer(204, "Removed", ResponseContent::Nothing)], &[409])],
     },
     Route {
         path: Path::Exact("/v1/admin/tokens"),
         records: &[
             record(Method::GET, "tokens", "list tokens in tokens.toml format", request::tokens)
-                .answers(&[answer(200, "The tokens, without secrets", TOML)], &[]),
+                .success_responses(&[answer(200, "The tokens, without secrets", TOML)], &[]),
             record(Method::POST, "createTokens", "create tokens on all members", request::create_tokens)
                 .with(Body::Value)
-                .answers(&[answer(204, "Created", Shows::Nothing)], &[409, 422]),
+                .success_responses(&[answer(204, "Created", ResponseContent::Nothing)], &[409, 422]),
             record(Method::DELETE, "revokeToken", "revoke a token on all members", request::revoke_token)
                 .fields(&["Name"])
-                .answers(&[answer(204, "Revoked", Shows::Nothing)], &[409, 422]),
+                .success_responses(&[answer(204, "Revoked", ResponseContent::Nothing)], &[409, 422]),
         ],
     },
     Route {
@@ -434,10 +456,10 @@ pub(super) static ROUTES: &[Route] = &[
         records: &[
             record(Method::GET, "healthz", "check liveness", request::healthz)
                 .open()
-                .answers(&[answer(200, "Yes", STATUS)], &[]),
+                .success_responses(&[answer(200, "Yes", STATUS)], &[]),
             record(Method::OPTIONS, "healthzOptions", "check liveness with OPTIONS", request::healthz)
                 .open()
-                .answers(&[answer(200, "Yes", STATUS)], &[]),
+                .success_responses(&[answer(200, "Yes", STATUS)], &[]),
         ],
     },
     Route {
@@ -445,23 +467,26 @@ pub(super) static ROUTES: &[Route] = &[
         records: &[
             record(Method::GET, "readyz", "check readiness", request::readyz)
                 .open()
-                .answers(&[answer(200, "Yes", STATUS)], &[]),
+                .success_responses(&[answer(200, "Yes", STATUS)], &[]),
             record(Method::OPTIONS, "readyzOptions", "check readiness with OPTIONS", request::readyz)
                 .open()
-                .answers(&[answer(200, "Yes", STATUS)], &[]),
+                .success_responses(&[answer(200, "Yes", STATUS)], &[]),
         ],
     },
     Route {
         path: Path::Exact("/openapi.json"),
         records: &[record(Method::GET, "openapi", "get the OpenAPI 3.1 document", request::openapi)
             .open()
-            .answers(&[answer(200, "The document", Shows::Other(&[("application/json", "Any")], &[]))], &[])],
+            .success_responses(
+                &[answer(200, "The document", ResponseContent::Other(&[("application/json", "Any")], &[]))],
+                &[],
+            )],
     },
 ];
 
-const EXPIRED: &[Answer] = &[
-    answer(204, "Done", Shows::Version),
-    answer(200, "The new expiry, if requested", Shows::Message("Expiry", &["Preference-Applied"])),
+const EXPIRED: &[ResponseSpec] = &[
+    answer(204, "Done", ResponseContent::Version),
+    answer(200, "The new expiry, if requested", ResponseContent::Message("Expiry", &["Preference-Applied"])),
 ];
 
 const FILE: &[(&str, &str)] = &[("application/x-ndjson", "ExportLines"), ("application/cbor-seq", "Any")];
@@ -472,10 +497,12 @@ const EXPORT: &[&str] =
     &["Kvd-Store", "Kvd-Revision", "Kvd-Revisions", "Kvd-Other-Databases", "Vary", "X-Content-Type-Options"];
 
 /// The methods listed in the response to `OPTIONS *`.
-pub(super) const TAKEN: [Method; 5] = [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
+pub(super) const SUPPORTED_METHODS: [Method; 5] =
+    [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
 
 /// Returns whether `method` is a standard HTTP method. Routes reject unsupported standard methods with 405; all others
 /// get 501.
 pub(super) fn is_known(method: &Method) -> bool {
-    TAKEN.contains(method) || [Method::OPTIONS, Method::PATCH, Method::TRACE, Method::CONNECT].contains(method)
+    SUPPORTED_METHODS.contains(method)
+        || [Method::OPTIONS, Method::PATCH, Method::TRACE, Method::CONNECT].contains(method)
 }

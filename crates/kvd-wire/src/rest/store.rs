@@ -4,14 +4,14 @@ use kvd_types::{Entry, Epoch, Etag, Now, Revision};
 
 /// The store's epoch and current time, as needed to build a response.
 #[derive(Clone, Copy, Debug)]
-pub struct Store {
+pub struct StoreContext {
     /// The epoch that identifies the store.
     pub epoch: Epoch,
     /// The store's current time.
     pub now: Now,
 }
 
-impl Store {
+impl StoreContext {
     /// Returns the entity tag for a revision, or `None` for revision 0, which marks an uncommitted write.
     pub(super) fn etag(self, revision: Revision) -> Option<Etag> {
         (revision != Revision(0)).then_some(Etag { epoch: self.epoch, revision })

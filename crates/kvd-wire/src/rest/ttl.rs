@@ -50,6 +50,6 @@ pub fn to_text(ttl: Ttl) -> Option<String> {
 }
 
 /// Formats a remaining TTL for the `Kvd-TTL` header.
-pub(crate) fn header_of_rest(ms: u64) -> HeaderValue {
+pub(crate) fn remaining_header(ms: u64) -> HeaderValue {
     HeaderValue::try_from(format!("{ms}ms")).expect("digits and letters are a valid header value")
 }

@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use kvd_types::{Database, Effect, Epoch, Etag, Key, Revision};
 
 use super::body::{EventWire, Format, Message, WatchEvent, WatchLagged, encode};
-use super::caching::KEEP_NOTHING;
+use super::caching::NO_STORE;
 use super::code::{BAD_HEADER, BAD_QUERY};
 use super::negotiate;
 use super::problem::Problem;
@@ -129,8 +129,11 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
     let Some(value) = first else { return Ok(None) };
     match digits(value.as_bytes()) {
         Some(revision) if second.is_none() => Ok(Some(Revision(revision))),
-        _ => Err(Problem::new(BAD_HEADER, "Last-Event-ID must be the `id` of an event from this stream: a single \
-             revision")),
+        _ => Err(Problem::new(
+            BAD_HEADER,
+            "Last-Event-ID must be the `id` of an event from this stream: a single \
+             revision",
+        )),
     }
 }
 
@@ -139,7 +142,7 @@ pub fn head(epoch: Epoch, place: Revision) -> Response<()> {
     let mut response = Response::new(());
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
-    headers.insert(CACHE_CONTROL, KEEP_NOTHING);
+    headers.insert(CACHE_CONTROL, NO_STORE);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(X_ACCEL_BUFFERING, HeaderValue::from_static("no"));
     headers.insert(KVD_STORE, epoch.to_string().parse().expect("hexadecimal digits are a valid header value"));
@@ -148,7 +151,7 @@ pub fn head(epoch: Epoch, place: Revision) -> Response<()> {
 }
 
 /// Writes a comment and an event ID. A client that reconnects with this ID resumes after `place`.
-pub fn write_place(comment: &str, place: impl Display, to: &mut Vec<u8>) {
+pub fn write_position(comment: &str, place: impl Display, to: &mut Vec<u8>) {
     write(to, format_args!(": {comment}\nid: {place}\n\n"));
 }
 
@@ -171,7 +174,7 @@ pub fn write_lagged_in(
     write(to, format_args!("id: {id}\nevent: lagged\ndata: {data}\n\n"));
 }
 
-/// Writes `id` followed by an event that was encoded with [`CommitText::in_partition`].
+/// Writes `id` followed by an event that was encoded with [`CommitEncoder::in_partition`].
 pub fn write_event(id: impl Display, event: &[u8], to: &mut Vec<u8>) {
     write(to, format_args!("id: {id}\n"));
     to.extend_from_slice(event);
@@ -179,7 +182,7 @@ pub fn write_event(id: impl Display, event: &[u8], to: &mut Vec<u8>) {
 
 /// An incremental encoder for the event of one commit.
 #[derive(Clone, Debug)]
-pub struct CommitText {
+pub struct CommitEncoder {
     /// The entity tag of the commit.
     etag: Etag,
     base64: bool,
@@ -194,14 +197,14 @@ pub struct CommitText {
 /// A partly encoded value.
 #[derive(Clone, Copy, Debug)]
 struct Value {
-    spelling: Spelling,
+    spelling: ValueEncoding,
     /// The number of value bytes encoded so far.
     written: usize,
 }
 
 /// The encoding of a value in an event.
 #[derive(Clone, Copy, Debug)]
-enum Spelling {
+enum ValueEncoding {
     /// Not decided yet. The first `checked` bytes are valid UTF-8.
     Unknown {
         checked: usize,
@@ -210,16 +213,16 @@ enum Spelling {
     Base64,
 }
 
-impl CommitText {
+impl CommitEncoder {
     /// Creates an encoder. If `base64` is set, all values are encoded in base64.
-    pub fn new(etag: Etag, base64: bool) -> CommitText {
-        CommitText { etag, base64, partition: None, has_begun: false, value: None }
+    pub fn new(etag: Etag, base64: bool) -> CommitEncoder {
+        CommitEncoder { etag, base64, partition: None, has_begun: false, value: None }
     }
 
     /// Adds the partition number to the event. The `id` is omitted, because it also depends on the other partitions.
     #[must_use]
-    pub fn in_partition(self, partition: u16) -> CommitText {
-        CommitText { partition: Some(partition), ..self }
+    pub fn in_partition(self, partition: u16) -> CommitEncoder {
+        CommitEncoder { partition: Some(partition), ..self }
     }
 
     pub fn has_begun(&self) -> bool {
@@ -234,7 +237,7 @@ impl CommitText {
             self.begin(effect, to);
         }
         let Effect::Put { value, .. } = effect else { return true };
-        let spelling = if self.base64 { Spelling::Base64 } else { Spelling::Unknown { checked: 0 } };
+        let spelling = if self.base64 { ValueEncoding::Base64 } else { ValueEncoding::Unknown { checked: 0 } };
         let mut unfinished = begun.unwrap_or(Value { spelling, written: 0 });
         let is_written = unfinished.write(value, to);
         self.value = (!is_written).then_some(unfinished);
@@ -278,13 +281,13 @@ impl Value {
         if self.written == 0 {
             self.choose(value);
             match self.spelling {
-                Spelling::Unknown { .. } => return false,
-                Spelling::Text => to.extend_from_slice(b",\"value\":\""),
-                Spelling::Base64 => to.extend_from_slice(b",\"value_b64\":\""),
+                ValueEncoding::Unknown { .. } => return false,
+                ValueEncoding::Text => to.extend_from_slice(b",\"value\":\""),
+                ValueEncoding::Base64 => to.extend_from_slice(b",\"value_b64\":\""),
             }
         }
         let mut end = value.len().min(self.written + PIECE_BYTES);
-        if let Spelling::Text = self.spelling {
+        if let ValueEncoding::Text = self.spelling {
             // Do not split a UTF-8 character.
             while value.get(end).is_some_and(|byte| byte & 0xc0 == 0x80) {
                 end -= 1;
@@ -305,18 +308,18 @@ impl Value {
 
     /// Validates the next chunk of the value as UTF-8, to choose between text and base64.
     fn choose(&mut self, value: &[u8]) {
-        let Spelling::Unknown { checked } = self.spelling else { return };
+        let ValueEncoding::Unknown { checked } = self.spelling else { return };
         let end = value.len().min(checked + CHECKED_BYTES);
         let checked = match std::str::from_utf8(&value[checked..end]) {
             Ok(_) => end,
             // The chunk ends in the middle of a character.
             Err(error) if error.error_len().is_none() && end < value.len() => checked + error.valid_up_to(),
             Err(_) => {
-                self.spelling = Spelling::Base64;
+                self.spelling = ValueEncoding::Base64;
                 return;
             }
         };
-        self.spelling = if checked == value.len() { Spelling::Text } else { Spelling::Unknown { checked } };
+        self.spelling = if checked == value.len() { ValueEncoding::Text } else { ValueEncoding::Unknown { checked } };
     }
 }
 

@@ -5,7 +5,7 @@ use kvd_types::{
     Command, Condition, Database, Databases, Delete, ExpiryCondition, Key, Modify, Rule, Set, Transfer, Ttl,
 };
 use kvd_wire::resp::commands::{self, Action, Plan};
-use kvd_wire::resp::reply::Shape;
+use kvd_wire::resp::reply::ReplyFormat;
 
 use crate::resp::support::{data, refused, requests};
 
@@ -51,30 +51,30 @@ fn values_are_read_and_written() {
     let with = |ttl, condition| Command::Set(Set { ttl, condition, ..set("k", "v") });
     let bytes = Bytes::from_static(b"v");
     for (line, command, shape) in [
-        ("GET k", get("k"), Shape::Value),
-        ("get _", get(""), Shape::Value),
-        ("STRLEN k", get("k"), Shape::Length),
-        ("GETRANGE k -3 -1", get("k"), Shape::Range { start: -3, end: -1 }),
-        ("SUBSTR k 0 1", get("k"), Shape::Range { start: 0, end: 1 }),
-        ("MGET a b a", gets(&["a", "b", "a"]), Shape::Values),
-        ("SET k v", with(Ttl::Default, Condition::Always), Shape::Set),
-        ("SET k v NX", with(Ttl::Default, Condition::Absent), Shape::Set),
-        ("SET k v xx KEEPTTL", with(Ttl::Keep, Condition::Exists), Shape::Set),
-        ("SET k v IFEQ w", with(Ttl::Default, Condition::Value(Bytes::from_static(b"w"))), Shape::Set),
-        ("SET k v EX 10 NX", with(Ttl::Ms(10_000), Condition::Absent), Shape::Set),
-        ("SET k v PX 10", with(Ttl::Ms(10), Condition::Always), Shape::Set),
-        ("SET k v EXAT 1", with(Ttl::At(1_000), Condition::Always), Shape::Set),
-        ("SET k v PXAT 1", with(Ttl::At(1), Condition::Always), Shape::Set),
-        ("SETNX k v", with(Ttl::Default, Condition::Absent), Shape::SetIfAbsent),
-        ("SETEX k 10 v", with(Ttl::Ms(10_000), Condition::Always), Shape::Set),
-        ("PSETEX k 10 v", with(Ttl::Ms(10), Condition::Always), Shape::Set),
-        ("APPEND k v", modify(Rule::Append { bytes: bytes.clone() }), Shape::Length),
-        ("SETRANGE k 5 v", modify(Rule::SetRange { offset: 5, bytes }), Shape::Length),
-        ("INCR k", modify(Rule::Increment { by: 1 }), Shape::Integer),
-        ("DECR k", modify(Rule::Increment { by: -1 }), Shape::Integer),
-        ("INCRBY k -7", modify(Rule::Increment { by: -7 }), Shape::Integer),
-        ("DECRBY k 7", modify(Rule::Increment { by: -7 }), Shape::Integer),
-        ("INCRBYFLOAT k 1.5e3", modify(Rule::IncrementDecimal { by: "1.5e3".into() }), Shape::Float),
+        ("GET k", get("k"), ReplyFormat::Value),
+        ("get _", get(""), ReplyFormat::Value),
+        ("STRLEN k", get("k"), ReplyFormat::Length),
+        ("GETRANGE k -3 -1", get("k"), ReplyFormat::Range { start: -3, end: -1 }),
+        ("SUBSTR k 0 1", get("k"), ReplyFormat::Range { start: 0, end: 1 }),
+        ("MGET a b a", gets(&["a", "b", "a"]), ReplyFormat::Values),
+        ("SET k v", with(Ttl::Default, Condition::Always), ReplyFormat::Set),
+        ("SET k v NX", with(Ttl::Default, Condition::Absent), ReplyFormat::Set),
+        ("SET k v xx KEEPTTL", with(Ttl::Keep, Condition::Exists), ReplyFormat::Set),
+        ("SET k v IFEQ w", with(Ttl::Default, Condition::Value(Bytes::from_static(b"w"))), ReplyFormat::Set),
+        ("SET k v EX 10 NX", with(Ttl::Ms(10_000), Condition::Absent), ReplyFormat::Set),
+        ("SET k v PX 10", with(Ttl::Ms(10), Condition::Always), ReplyFormat::Set),
+        ("SET k v EXAT 1", with(Ttl::At(1_000), Condition::Always), ReplyFormat::Set),
+        ("SET k v PXAT 1", with(Ttl::At(1), Condition::Always), ReplyFormat::Set),
+        ("SETNX k v", with(Ttl::Default, Condition::Absent), ReplyFormat::SetIfAbsent),
+        ("SETEX k 10 v", with(Ttl::Ms(10_000), Condition::Always), ReplyFormat::Set),
+        ("PSETEX k 10 v", with(Ttl::Ms(10), Condition::Always), ReplyFormat::Set),
+        ("APPEND k v", modify(Rule::Append { bytes: bytes.clone() }), ReplyFormat::Length),
+        ("SETRANGE k 5 v", modify(Rule::SetRange { offset: 5, bytes }), ReplyFormat::Length),
+        ("INCR k", modify(Rule::Increment { by: 1 }), ReplyFormat::Integer),
+        ("DECR k", modify(Rule::Increment { by: -1 }), ReplyFormat::Integer),
+        ("INCRBY k -7", modify(Rule::Increment { by: -7 }), ReplyFormat::Integer),
+        ("DECRBY k 7", modify(Rule::Increment { by: -7 }), ReplyFormat::Integer),
+        ("INCRBYFLOAT k 1.5e3", modify(Rule::IncrementDecimal { by: "1.5e3".into() }), ReplyFormat::Float),
     ] {
         assert_eq!(data(line), Ok((vec![command], shape)), "{line}");
     }
@@ -82,12 +82,12 @@ fn values_are_read_and_written() {
 
 #[test]
 fn what_asks_for_the_previous_value_is_two_commands_at_once() {
-    let previous = |then| Ok((vec![get("k"), then], Shape::Previous));
+    let previous = |then| Ok((vec![get("k"), then], ReplyFormat::Previous));
     assert_eq!(data("GETSET k v"), previous(Command::Set(set("k", "v"))));
     assert_eq!(data("GETDEL k"), previous(Command::Delete(Delete::new(key("k")))));
     let nx = Set { condition: Condition::Absent, ttl: Ttl::Ms(5), ..set("k", "v") };
     assert_eq!(data("SET k v GET PX 5 NX"), previous(Command::Set(nx)));
-    assert_eq!(data("GETEX k"), Ok((vec![get("k")], Shape::Value)));
+    assert_eq!(data("GETEX k"), Ok((vec![get("k")], ReplyFormat::Value)));
     assert_eq!(data("GETEX k PERSIST"), previous(expire(Ttl::None, ExpiryCondition::Always)));
     assert_eq!(data("GETEX k EX 2"), previous(expire(Ttl::Ms(2_000), ExpiryCondition::Always)));
 }
@@ -99,32 +99,32 @@ fn many_sets_are_one_command_and_the_last_value_of_a_key_counts() {
         let sets = sets.map(|(name, value)| Set { condition: condition.clone(), ..set(name, value) });
         Command::MultiSet { sets: sets.into() }
     };
-    assert_eq!(data("MSET a 1 b 2 a 3"), Ok((vec![sets(Condition::Always)], Shape::Ok)));
-    assert_eq!(data("MSETNX a 1 b 2 a 3"), Ok((vec![sets(Condition::Absent)], Shape::SetIfAbsent)));
+    assert_eq!(data("MSET a 1 b 2 a 3"), Ok((vec![sets(Condition::Always)], ReplyFormat::Ok)));
+    assert_eq!(data("MSETNX a 1 b 2 a 3"), Ok((vec![sets(Condition::Absent)], ReplyFormat::SetIfAbsent)));
 }
 
 #[test]
 fn keys_are_counted_moved_and_removed() {
     for (line, commands, shape) in [
-        ("DEL a", vec![Command::Delete(Delete::new(key("a")))], Shape::Count),
-        ("DEL a b a", vec![deletes(&["a", "b", "a"])], Shape::Count),
-        ("UNLINK a b", vec![deletes(&["a", "b"])], Shape::Count),
-        ("EXISTS a", vec![get("a")], Shape::Count),
-        ("EXISTS a a", vec![gets(&["a", "a"])], Shape::Count),
-        ("TOUCH a", vec![get("a")], Shape::Count),
-        ("TOUCH a b", vec![get("a"), get("b")], Shape::Found { keys: 2 }),
-        ("TYPE a", vec![peek("a")], Shape::Type),
-        ("OBJECT ENCODING a", vec![peek("a")], Shape::Encoding),
-        ("object idletime a", vec![peek("a")], Shape::IdleTime),
-        ("OBJECT REFCOUNT a", vec![peek("a")], Shape::ReferenceCount),
-        ("OBJECT FREQ a", vec![peek("a")], Shape::Frequency),
-        ("RENAME a b", vec![transfer("a", "b", true, false)], Shape::Renamed),
-        ("RENAME a a", vec![peek("a")], Shape::Renamed),
-        ("RENAMENX a b", vec![transfer("a", "b", false, false)], Shape::RenamedIfAbsent),
-        ("COPY a b", vec![transfer("a", "b", false, true)], Shape::Copied),
-        ("COPY a b DB 0 REPLACE", vec![transfer("a", "b", true, true)], Shape::Copied),
-        ("FLUSHALL", vec![Command::ClearDatabases(Databases::ALL)], Shape::Ok),
-        ("FLUSHDB ASYNC", vec![Command::ClearDatabases(Database::ZERO.into())], Shape::Ok),
+        ("DEL a", vec![Command::Delete(Delete::new(key("a")))], ReplyFormat::Count),
+        ("DEL a b a", vec![deletes(&["a", "b", "a"])], ReplyFormat::Count),
+        ("UNLINK a b", vec![deletes(&["a", "b"])], ReplyFormat::Count),
+        ("EXISTS a", vec![get("a")], ReplyFormat::Count),
+        ("EXISTS a a", vec![gets(&["a", "a"])], ReplyFormat::Count),
+        ("TOUCH a", vec![get("a")], ReplyFormat::Count),
+        ("TOUCH a b", vec![get("a"), get("b")], ReplyFormat::Found { keys: 2 }),
+        ("TYPE a", vec![peek("a")], ReplyFormat::Type),
+        ("OBJECT ENCODING a", vec![peek("a")], ReplyFormat::Encoding),
+        ("object idletime a", vec![peek("a")], ReplyFormat::IdleTime),
+        ("OBJECT REFCOUNT a", vec![peek("a")], ReplyFormat::ReferenceCount),
+        ("OBJECT FREQ a", vec![peek("a")], ReplyFormat::Frequency),
+        ("RENAME a b", vec![transfer("a", "b", true, false)], ReplyFormat::Renamed),
+        ("RENAME a a", vec![peek("a")], ReplyFormat::Renamed),
+        ("RENAMENX a b", vec![transfer("a", "b", false, false)], ReplyFormat::RenamedIfAbsent),
+        ("COPY a b", vec![transfer("a", "b", false, true)], ReplyFormat::Copied),
+        ("COPY a b DB 0 REPLACE", vec![transfer("a", "b", true, true)], ReplyFormat::Copied),
+        ("FLUSHALL", vec![Command::ClearDatabases(Databases::ALL)], ReplyFormat::Ok),
+        ("FLUSHDB ASYNC", vec![Command::ClearDatabases(Database::ZERO.into())], ReplyFormat::Ok),
     ] {
         assert_eq!(data(line), Ok((commands, shape)), "{line}");
     }
@@ -146,12 +146,12 @@ fn expiry_is_set_asked_for_and_taken_away() {
         ("EXPIRE k 10 LT XX", Ttl::Ms(10_000), PresentAndEarlier),
         ("PERSIST k", Ttl::None, Present),
     ] {
-        assert_eq!(data(line), Ok((vec![expire(ttl, only)], Shape::Changed)), "{line}");
+        assert_eq!(data(line), Ok((vec![expire(ttl, only)], ReplyFormat::Changed)), "{line}");
     }
     for (line, in_seconds, is_absolute) in
         [("TTL k", true, false), ("PTTL k", false, false), ("EXPIRETIME k", true, true), ("PEXPIRETIME k", false, true)]
     {
-        assert_eq!(data(line), Ok((vec![peek("k")], Shape::Expiry { in_seconds, is_absolute })), "{line}");
+        assert_eq!(data(line), Ok((vec![peek("k")], ReplyFormat::Expiry { in_seconds, is_absolute })), "{line}");
     }
 }
 

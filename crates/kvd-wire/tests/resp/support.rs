@@ -5,7 +5,7 @@ use kvd_types::{Command, Error, Limits, Now, Reply};
 use kvd_wire::resp::commands::{self, Commands, Plan};
 use kvd_wire::resp::encode::{Output, Protocol};
 use kvd_wire::resp::parse::{Parser, ProtocolError, Requests};
-use kvd_wire::resp::reply::{self, Shape};
+use kvd_wire::resp::reply::{self, ReplyFormat};
 
 /// Limits small enough to be met.
 pub(crate) fn limits() -> Limits {
@@ -69,12 +69,12 @@ pub(crate) fn requests(line: &str) -> Requests {
 }
 
 /// What a request means to the store: its commands and what is told, or the refusal.
-pub(crate) fn data(line: &str) -> Result<(Vec<Command<'static>>, Shape), String> {
+pub(crate) fn data(line: &str) -> Result<(Vec<Command<'static>>, ReplyFormat), String> {
     let requests = requests(line);
     let request = requests.get(0);
     let record = commands::find(&request).map_err(|refusal| refusal.into_owned())?;
     match record.plan(&request).map_err(|refusal| refusal.into_owned())? {
-        Plan::Get(key) => Ok((vec![Command::Get { key: key.into_owned() }], Shape::Value)),
+        Plan::Get(key) => Ok((vec![Command::Get { key: key.into_owned() }], ReplyFormat::Value)),
         Plan::Data(Commands::One(command), shape) => Ok((vec![command.into_owned()], shape)),
         Plan::Data(Commands::Several(commands), shape) => {
             Ok((commands.into_iter().map(Command::into_owned).collect(), shape))
@@ -92,7 +92,7 @@ pub(crate) fn refused(line: &str) -> String {
 }
 
 /// How replies are told in RESP2.
-pub(crate) fn told(shape: Shape, replies: Vec<Result<Reply, Error>>) -> String {
+pub(crate) fn told(shape: ReplyFormat, replies: Vec<Result<Reply, Error>>) -> String {
     let mut output = Output::new(Protocol::Resp2);
     let mut replies = replies.into_iter();
     reply::write(&mut output, shape, Now::at(1_000_000), || replies.next().unwrap());

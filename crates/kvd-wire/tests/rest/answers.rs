@@ -10,7 +10,7 @@ use kvd_wire::rest::body::{
     StatsAnswer,
 };
 use kvd_wire::rest::request::{Operation, Request};
-use kvd_wire::rest::response::{Answer, Store};
+use kvd_wire::rest::response::{ResponseBuilder, StoreContext};
 
 use crate::rest::support::{EPOCH, STORE, batch, etag, key, refusal, run, status_and_code, with_request};
 
@@ -31,8 +31,8 @@ fn hit(entry: Entry) -> Reply {
 }
 
 fn answered(line: &str, reply: Reply) -> Response<Bytes> {
-    let (command, answer) = run(line, &[]);
-    answer.respond(STORE, &command, reply).unwrap()
+    let (command, response_builder) = run(line, &[]);
+    response_builder.respond(STORE, &command, reply).unwrap()
 }
 
 #[test]
@@ -66,8 +66,9 @@ fn a_value_is_never_copied() {
 fn the_tag_in_a_header_is_that_of_the_store() {
     for epoch in [0, 1, 0x0fed_cba9, u32::MAX] {
         let epoch = kvd_types::Epoch(epoch);
-        let (command, answer) = run("GET /v1/keys/a", &[]);
-        let response = answer.respond(Store { epoch, ..STORE }, &command, hit(entry(b"", None, 7))).unwrap();
+        let (command, response_builder) = run("GET /v1/keys/a", &[]);
+        let response =
+            response_builder.respond(StoreContext { epoch, ..STORE }, &command, hit(entry(b"", None, 7))).unwrap();
         let tag = kvd_types::Etag { epoch, revision: Revision(7) };
         assert_eq!(response.headers()["etag"], format!("\"{tag}\""));
     }
@@ -97,9 +98,9 @@ fn a_write_of_one_key_is_answered_without_a_body() {
         let value = Bytes::from_static(b"1");
         let reply = Reply::Set { revision: Revision(57), created };
         with_request("PUT /v1/keys/a", &[], |request| {
-            let Request { operation, answer, .. } = request.unwrap();
+            let Request { operation, response_builder, .. } = request.unwrap();
             let Operation::Put(put) = operation else { panic!() };
-            written(&answer.respond(STORE, &put.command(value), reply).unwrap())
+            written(&response_builder.respond(STORE, &put.command(value), reply).unwrap())
         })
     };
     assert_eq!(put(true), "201\netag: \"e1b2c3d4-57\"\nkvd-revision: 57\n\n");
@@ -115,8 +116,8 @@ fn a_missing_key_is_404_with_the_revision_that_was_read() {
         ("DELETE /v1/keys/a", Reply::Deleted { revision: Revision(9), found: false }),
     ];
     for (line, reply) in table {
-        let (command, answer) = run(line, &[]);
-        let problem = answer.respond(STORE, &command, reply).unwrap_err();
+        let (command, response_builder) = run(line, &[]);
+        let problem = response_builder.respond(STORE, &command, reply).unwrap_err();
         assert_eq!(status_and_code(&problem), (404, "not-found"));
         let expected = "404
 content-type: application/problem+json
@@ -131,8 +132,8 @@ kvd-revision: 9
 
 /// The answer to a batch.
 fn batched(line: &str, format: Format, body: &[u8], reply: Reply) -> Response<Bytes> {
-    let (command, answer) = batch(line, format, body).unwrap();
-    answer.respond(STORE, &command, reply).unwrap()
+    let (command, response_builder) = batch(line, format, body).unwrap();
+    response_builder.respond(STORE, &command, reply).unwrap()
 }
 
 #[test]
@@ -210,7 +211,7 @@ fn the_answer_is_in_the_format_the_client_prefers() {
         with_request("POST /v1/mget", &lines, |request| {
             let command = Command::MultiGet { keys: vec![], require_all: false };
             let reply = Reply::MultiGot { revision: Revision(1), entries: vec![] };
-            let response = request.unwrap().answer.respond(STORE, &command, reply).unwrap();
+            let response = request.unwrap().response_builder.respond(STORE, &command, reply).unwrap();
             assert_eq!(response.headers()["content-type"], *expected, "{lines:?}");
         });
     }
@@ -229,11 +230,11 @@ fn the_answer_is_in_the_format_the_client_prefers() {
 
 fn report(line: &str, lines: &[(&str, &str)]) -> Response<Bytes> {
     with_request(line, lines, |request| {
-        let Request { operation, answer, .. } = request.unwrap();
+        let Request { operation, response_builder, .. } = request.unwrap();
         match operation {
-            Operation::Stats => answer.stats(&stats()),
-            Operation::Info => answer.info(&info()),
-            Operation::Healthz | Operation::Readyz => answer.probe(None),
+            Operation::Stats => response_builder.stats(&stats()),
+            Operation::Info => response_builder.info(&info()),
+            Operation::Healthz | Operation::Readyz => response_builder.probe(None),
             other => panic!("{other:?}"),
         }
     })
@@ -357,8 +358,8 @@ fn a_client_understands_a_newer_server_and_not_a_broken_one() {
 
 #[test]
 fn an_answer_that_does_not_fit_its_command_is_our_own_error() {
-    let answer = Answer::default();
+    let response_builder = ResponseBuilder::default();
     let reply = Reply::MultiGot { revision: Revision(1), entries: vec![] };
-    let problem = answer.respond(STORE, &Command::Get { key: key("a") }, reply).unwrap_err();
+    let problem = response_builder.respond(STORE, &Command::Get { key: key("a") }, reply).unwrap_err();
     assert_eq!(status_and_code(&problem), (500, "internal"));
 }

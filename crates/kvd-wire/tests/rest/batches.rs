@@ -99,7 +99,7 @@ fn keys_are_borrowed_from_the_body_and_values_are_not() {
     with_request("POST /v1/mset", &[], |request| {
         let mut request = request.unwrap();
         let Operation::Batch(batch) = request.operation else { panic!() };
-        let Command::MultiSet { sets } = batch.command(body, &mut request.answer).unwrap() else { panic!() };
+        let Command::MultiSet { sets } = batch.command(body, &mut request.response_builder).unwrap() else { panic!() };
         let inside = |bytes: &[u8]| body.as_ptr_range().contains(&bytes.as_ptr());
         assert!(inside(sets[0].key.as_bytes()), "a key costs no allocation");
         assert!(!inside(sets[1].key.as_bytes()));
@@ -301,7 +301,7 @@ fn too_many_items_are_refused_while_they_are_read() {
         let (uri, headers) = (target.parse().unwrap(), headers(&[("content-type", format.content_type())]));
         let mut request = parse(&Method::POST, &uri, &headers, &limits).unwrap();
         let Operation::Batch(batch) = request.operation else { panic!() };
-        batch.command(body, &mut request.answer).map(drop)
+        batch.command(body, &mut request.response_builder).map(drop)
     };
     assert_eq!(decode("/v1/mget", Json, br#"{"keys":["a","b","c"]}"#), Ok(()));
     // What follows the fourth item is never looked at.
@@ -350,7 +350,7 @@ fn a_body_comes_in_a_format_that_is_known() {
         with_request("POST /v1/mget", &lines, |request| {
             let mut request = request.unwrap();
             let Operation::Batch(batch) = request.operation else { panic!() };
-            assert!(batch.command(json, &mut request.answer).is_ok(), "{content_type:?}");
+            assert!(batch.command(json, &mut request.response_builder).is_ok(), "{content_type:?}");
         });
     }
     let refused = [
@@ -399,8 +399,8 @@ fn only_short_values_of_a_command_that_passes_lie_in_the_body() {
                 assert_eq!(read, sets);
                 read.iter().map(|set| body.as_ptr_range().contains(&set.value.as_ptr())).collect::<Vec<_>>()
             };
-            assert_eq!(lie_in_body(batch.command_in(&body, &mut request.answer)), [true, false]);
-            assert_eq!(lie_in_body(batch.command(&body, &mut request.answer)), [false, false]);
+            assert_eq!(lie_in_body(batch.command_in(&body, &mut request.response_builder)), [true, false]);
+            assert_eq!(lie_in_body(batch.command(&body, &mut request.response_builder)), [false, false]);
         });
     }
 }

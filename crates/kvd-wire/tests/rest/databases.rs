@@ -42,7 +42,9 @@ fn databases(line: &str, body: &'static str) -> Databases {
         match request.operation {
             Operation::Run(command) => of_command(&command),
             Operation::Put(put) => of_command(&put.command(body.into())),
-            Operation::Batch(batch) => of_command(&batch.command(body.as_bytes(), &mut request.answer).unwrap()),
+            Operation::Batch(batch) => {
+                of_command(&batch.command(body.as_bytes(), &mut request.response_builder).unwrap())
+            }
             Operation::Rollback(rollback) => of_command(&rollback.command(body.as_bytes()).unwrap()),
             Operation::DeletePrefix(prefix) => prefix.database().into(),
             Operation::Begin(begin) => begin.database.unwrap().into(),

@@ -3,8 +3,8 @@
 
 use kvd_types::{Condition, Databases, Entry, Expiry, Key, Now, PageItem, Revision, Set, Ttl};
 use kvd_wire::rest::body::Format;
-use kvd_wire::rest::export::{Export, ExportText};
-use kvd_wire::rest::import::{Import, ImportMode, ImportReader, Read, format_of, items_at_end};
+use kvd_wire::rest::export::{Export, ExportEncoder};
+use kvd_wire::rest::import::{Import, ImportChunk, ImportMode, ImportReader, format_of, items_at_end};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::Operation;
 use proptest::collection::vec;
@@ -15,7 +15,7 @@ use crate::rest::support::{EPOCH, key, refusal, status_and_code, with_request};
 
 fn written(items: &[(Key<'static>, Entry)], sorted: bool, format: Format) -> Vec<u8> {
     let (export, mut file) = (Export { prefix: Key::empty(), all_databases: false, sorted, format }, Vec::new());
-    let mut text = ExportText::begin(&export, Revision(57), &mut file);
+    let mut text = ExportEncoder::begin(&export, Revision(57), &mut file);
     for (key, entry) in items.iter().cloned() {
         text.item(PageItem { key, entry }, Now::at(1_000_000), &mut file);
     }
@@ -34,13 +34,13 @@ fn read(import: Import, file: &[u8], step: usize) -> (Vec<Set<'static>>, Option<
     loop {
         end = (end + step).min(file.len());
         loop {
-            let Read { bytes, sets, refusal } = reader.read(&file[behind..end], end == file.len(), 3);
+            let ImportChunk { bytes, sets, decode_error } = reader.read(&file[behind..end], end == file.len(), 3);
             assert!(sets.len() <= 3);
             let owned = |set: Set<'_>| Set { key: set.key.clone().into_owned(), ..set_without_key(set) };
             all.extend(sets.into_iter().map(owned));
             behind += bytes;
-            if refusal.is_some() {
-                return (all, refusal);
+            if decode_error.is_some() {
+                return (all, decode_error);
             }
             if bytes == 0 {
                 break;
@@ -71,8 +71,8 @@ proptest! {
         prop_assert_eq!(items_at_end(format, &file), Some(items.len() as u64));
         // Long keys byte by byte take too long to wait for.
         let step = if file.len() > 10_000 { usize::MAX / 2 } else { step };
-        let (sets, refusal) = read(Import { format, ..Import::default() }, &file, step);
-        prop_assert_eq!(refusal, None);
+        let (sets, decode_error) = read(Import { format, ..Import::default() }, &file, step);
+        prop_assert_eq!(decode_error, None);
         let expected = items.into_iter().map(|(key, entry)| Set {
             key,
             value: entry.value,
@@ -107,8 +107,8 @@ fn a_file_of_cbor_may_say_that_it_is_that() {
     let items = [(key("a"), entry(b"1"))];
     let file = [b"\xd9\xd9\xf7", &written(&items, true, Format::Cbor)[..]].concat();
     assert_eq!(format_of(file[0]), Format::Cbor);
-    let (sets, refusal) = read(Import { format: Format::Cbor, ..Import::default() }, &file, 7);
-    assert_eq!((sets.len(), refusal), (1, None));
+    let (sets, decode_error) = read(Import { format: Format::Cbor, ..Import::default() }, &file, 7);
+    assert_eq!((sets.len(), decode_error), (1, None));
 }
 
 #[test]
@@ -122,9 +122,10 @@ fn a_file_that_was_cut_anywhere_is_refused() {
         // Without its last newline it has everything.
         let whole = if format == Format::Json { file.len() - 1 } else { file.len() };
         for length in 0..whole {
-            let (sets, refusal) = read(import, &file[..length], usize::MAX / 2);
-            let refusal = refusal.unwrap_or_else(|| panic!("{length} bytes of {format:?} are taken for whole"));
-            assert_eq!(refusal.code(), "incomplete-file", "{length}: {refusal:?}");
+            let (sets, decode_error) = read(import, &file[..length], usize::MAX / 2);
+            let decode_error =
+                decode_error.unwrap_or_else(|| panic!("{length} bytes of {format:?} are taken for whole"));
+            assert_eq!(decode_error.code(), "incomplete-file", "{length}: {decode_error:?}");
             assert!(sets.len() <= items.len());
             assert_eq!(items_at_end(format, &file[..length]), None, "{length} bytes of {format:?}");
         }
@@ -163,13 +164,13 @@ fn what_is_wrong_is_named_with_its_line() {
         ),
     ];
     for (file, items, code, detail) in table {
-        let (sets, refusal) = read(Import::default(), file.as_bytes(), 11);
-        let refusal = refusal.unwrap_or_else(|| panic!("{file} is taken"));
-        assert_eq!((sets.len(), refusal.code()), (items, code), "{file}{refusal:?}");
-        assert!(refusal.detail().starts_with(detail), "{file}{refusal:?}");
+        let (sets, decode_error) = read(Import::default(), file.as_bytes(), 11);
+        let decode_error = decode_error.unwrap_or_else(|| panic!("{file} is taken"));
+        assert_eq!((sets.len(), decode_error.code()), (items, code), "{file}{decode_error:?}");
+        assert!(decode_error.detail().starts_with(detail), "{file}{decode_error:?}");
     }
-    let (_, refusal) = read(Import::default(), format!("{begin}{item}{{\"key\":1}}\n").as_bytes(), 99);
-    assert_eq!(refusal.unwrap().errors()[0].pointer.as_deref(), Some("#/items/1/key"));
+    let (_, decode_error) = read(Import::default(), format!("{begin}{item}{{\"key\":1}}\n").as_bytes(), 99);
+    assert_eq!(decode_error.unwrap().errors()[0].pointer.as_deref(), Some("#/items/1/key"));
 }
 
 #[test]
@@ -177,10 +178,10 @@ fn a_key_that_no_store_can_have_is_refused_where_it_stands() {
     let item = |len: usize| format!("{{\"key\":\"{}\",\"value\":\"\"}}\n", "k".repeat(len));
     let file = format!("{{\"kvd_export\":1}}\n{}{}", item(65_536), item(65_537));
     let mut reader = ImportReader::new(Import::default());
-    let Read { sets, refusal, .. } = reader.read(file.as_bytes(), true, 10);
-    let refusal = refusal.unwrap();
-    assert_eq!((sets.len(), reader.items(), status_and_code(&refusal)), (1, 1, (413, "limit-exceeded")));
-    assert!(refusal.detail().starts_with("line 3: key_bytes_max is 65536"), "{refusal:?}");
+    let ImportChunk { sets, decode_error, .. } = reader.read(file.as_bytes(), true, 10);
+    let decode_error = decode_error.unwrap();
+    assert_eq!((sets.len(), reader.items(), status_and_code(&decode_error)), (1, 1, (413, "limit-exceeded")));
+    assert!(decode_error.detail().starts_with("line 3: key_bytes_max is 65536"), "{decode_error:?}");
 }
 
 #[test]
@@ -191,15 +192,15 @@ fn a_mode_is_a_condition_and_the_first_items_can_be_passed_over() {
         (ImportMode::Insert, Condition::Absent),
         (ImportMode::Replace, Condition::Exists),
     ] {
-        let (sets, refusal) = read(Import { mode, skip: 1, format: Format::Json }, &file, 99);
-        assert_eq!(refusal, None);
+        let (sets, decode_error) = read(Import { mode, skip: 1, format: Format::Json }, &file, 99);
+        assert_eq!(decode_error, None);
         assert_eq!(sets, [Set { ttl: Ttl::None, condition, ..Set::new(key("b"), "2") }]);
     }
     let guarded =
         b"{\"kvd_export\":1}\n{\"key\":\"a\",\"value\":\"1\",\"if\":{\"absent\":true}}\n{\"end\":true,\"items\":1}\n";
     assert_eq!(read(Import::default(), guarded, 99).0[0].condition, Condition::Absent);
-    let (_, refusal) = read(Import { mode: ImportMode::Replace, ..Import::default() }, guarded, 99);
-    assert_eq!(refusal.unwrap().errors()[0].pointer.as_deref(), Some("#/items/0/if"));
+    let (_, decode_error) = read(Import { mode: ImportMode::Replace, ..Import::default() }, guarded, 99);
+    assert_eq!(decode_error.unwrap().errors()[0].pointer.as_deref(), Some("#/items/0/if"));
 }
 
 #[test]

@@ -7,16 +7,17 @@ use kvd_wire::rest::body::{Format, HistoryAnswer, Message, SetItem, encode_rollb
 use kvd_wire::rest::path::{KeyForm, form_below, form_in_header};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::{Operation, Request};
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 
 use crate::rest::support::{STORE, decode, etag, key, refusal, run, status_and_code, with_request};
 
 /// The command of a rollback with this body, and how it is to be answered.
-fn rollback(line: &str, lines: &[(&str, &str)], body: &[u8]) -> Result<(Command<'static>, Answer), Problem> {
+fn rollback(line: &str, lines: &[(&str, &str)], body: &[u8]) -> Result<(Command<'static>, ResponseBuilder), Problem> {
     with_request(line, lines, |request| {
-        let Request { operation, answer, .. } = request.unwrap_or_else(|problem| panic!("{line}: {problem:?}"));
+        let Request { operation, response_builder, .. } =
+            request.unwrap_or_else(|problem| panic!("{line}: {problem:?}"));
         let Operation::Rollback(rollback) = operation else { panic!("{line} is no rollback") };
-        Ok((rollback.command(body)?.into_owned(), answer))
+        Ok((rollback.command(body)?.into_owned(), response_builder))
     })
 }
 
@@ -101,22 +102,26 @@ fn an_old_version_is_answered_as_a_value_is() {
         expiry: Some(Expiry::Wall(1_000_001)),
         revision: Revision(41),
     };
-    let answer = |lines: &[(&str, &str)]| {
-        let (command, answer) = run("GET /v1/keys/a?rev=45", lines);
-        answer.respond(STORE, &command, Reply::Got { entry: Some(entry("hello")), revision: Revision(41) })
+    let response_builder = |lines: &[(&str, &str)]| {
+        let (command, response_builder) = run("GET /v1/keys/a?rev=45", lines);
+        response_builder.respond(STORE, &command, Reply::Got { entry: Some(entry("hello")), revision: Revision(41) })
     };
-    let whole = answer(&[]).unwrap();
+    let whole = response_builder(&[]).unwrap();
     assert_eq!((whole.status().as_u16(), &whole.body()[..]), (200, &b"hello"[..]));
     assert_eq!(whole.headers()["etag"], "\"e1b2c3d4-41\"");
     assert_eq!(whole.headers()["kvd-revision"], "41");
     assert!(!whole.headers().contains_key("kvd-ttl"), "its time is not counted from now");
-    let part = answer(&[("Range", "bytes=1-2")]).unwrap();
+    let part = response_builder(&[("Range", "bytes=1-2")]).unwrap();
     assert_eq!((part.status().as_u16(), &part.body()[..]), (206, &b"el"[..]));
-    assert_eq!(answer(&[("If-None-Match", "\"e1b2c3d4-41\"")]).unwrap().status(), 304);
-    assert_eq!(status_and_code(&answer(&[("If-Match", "\"e1b2c3d4-45\"")]).unwrap_err()), (412, "precondition-failed"));
+    assert_eq!(response_builder(&[("If-None-Match", "\"e1b2c3d4-41\"")]).unwrap().status(), 304);
+    assert_eq!(
+        status_and_code(&response_builder(&[("If-Match", "\"e1b2c3d4-45\"")]).unwrap_err()),
+        (412, "precondition-failed")
+    );
     // No version then.
-    let (command, answer) = run("GET /v1/keys/a?rev=40", &[]);
-    let problem = answer.respond(STORE, &command, Reply::Got { entry: None, revision: Revision(40) }).unwrap_err();
+    let (command, response_builder) = run("GET /v1/keys/a?rev=40", &[]);
+    let problem =
+        response_builder.respond(STORE, &command, Reply::Got { entry: None, revision: Revision(40) }).unwrap_err();
     assert_eq!(status_and_code(&problem), (404, "not-found"));
     assert_eq!(problem.detail(), "the key had no value at revision 40");
     assert_eq!(problem.respond("r").headers()["kvd-revision"], "40");
@@ -124,9 +129,10 @@ fn an_old_version_is_answered_as_a_value_is() {
 
 #[test]
 fn a_history_is_told_newest_first() {
-    let (command, answer) = run("GET /v1/history/a", &[]);
-    let response =
-        answer.respond(STORE, &command, Reply::History { revision: Revision(60), versions: items() }).unwrap();
+    let (command, response_builder) = run("GET /v1/history/a", &[]);
+    let response = response_builder
+        .respond(STORE, &command, Reply::History { revision: Revision(60), versions: items() })
+        .unwrap();
     let expected = concat!(
         r#"{"key":"a","items":[{"revision":57,"op":"set","size":5,"time_ms":1700000000123},"#,
         r#"{"revision":50,"op":"delete","size":0,"time_ms":1700000000000},"#,
@@ -136,20 +142,21 @@ fn a_history_is_told_newest_first() {
     assert_eq!(response.body(), expected);
     assert_eq!(response.headers()["kvd-revision"], "60");
     assert_eq!(decode::<HistoryAnswer<'_>>(&response), HistoryAnswer { key: key("a"), items: items() });
-    let (command, answer) = run("GET /v1/history64/AP8", &[("Accept", "application/cbor")]);
-    let response =
-        answer.respond(STORE, &command, Reply::History { revision: Revision(60), versions: items() }).unwrap();
+    let (command, response_builder) = run("GET /v1/history64/AP8", &[("Accept", "application/cbor")]);
+    let response = response_builder
+        .respond(STORE, &command, Reply::History { revision: Revision(60), versions: items() })
+        .unwrap();
     assert_eq!(decode::<HistoryAnswer<'_>>(&response), HistoryAnswer { key: key(b"\x00\xff"), items: items() });
     let reply = Reply::History { revision: Revision(60), versions: Vec::new() };
-    assert_eq!(status_and_code(&answer.respond(STORE, &command, reply).unwrap_err()), (404, "not-found"));
+    assert_eq!(status_and_code(&response_builder.respond(STORE, &command, reply).unwrap_err()), (404, "not-found"));
 }
 
 #[test]
 fn a_rollback_says_where_to_in_its_body() {
     let wanted = |condition| Command::Rollback(Rollback { key: key("a"), to: Revision(41), condition });
-    let (command, answer) = rollback("POST /v1/rollback/a", &[], br#"{"to_revision":41}"#).unwrap();
+    let (command, response_builder) = rollback("POST /v1/rollback/a", &[], br#"{"to_revision":41}"#).unwrap();
     assert_eq!(command, wanted(Condition::Always));
-    let response = answer.respond(STORE, &command, Reply::RolledBack { revision: Revision(61) }).unwrap();
+    let response = response_builder.respond(STORE, &command, Reply::RolledBack { revision: Revision(61) }).unwrap();
     assert_eq!(response.status(), 200);
     assert_eq!(response.body(), r#"{"key":"a","revision":61,"etag":"e1b2c3d4-61"}"#);
     assert_eq!(
@@ -159,9 +166,9 @@ fn a_rollback_says_where_to_in_its_body() {
     assert_eq!(decode::<SetItem<'_>>(&response), SetItem { key: key("a"), etag: Some(etag(61)) });
     let cbor = [("Content-Type", "application/cbor"), ("If-Match", "\"e1b2c3d4-57\"")];
     let body = encode_rollback(Revision(41), Format::Cbor);
-    let (command, answer) = rollback("POST /v1/rollback64/YQ", &cbor, &body).unwrap();
+    let (command, response_builder) = rollback("POST /v1/rollback64/YQ", &cbor, &body).unwrap();
     assert_eq!(command, wanted(Condition::AnyOf(vec![etag(57)])));
-    let response = answer.respond(STORE, &command, Reply::RolledBack { revision: Revision(61) }).unwrap();
+    let response = response_builder.respond(STORE, &command, Reply::RolledBack { revision: Revision(61) }).unwrap();
     assert_eq!(decode::<SetItem<'_>>(&response), SetItem { key: key("a"), etag: Some(etag(61)) });
     let json = encode_rollback(Revision(41), Format::Json);
     assert_eq!(json, br#"{"to_revision":41}"#);
@@ -194,7 +201,7 @@ fn a_rollback_that_names_no_revision_is_refused() {
 
 #[test]
 fn what_is_not_known_has_its_own_code() {
-    let (command, answer) = run("GET /v1/keys/a?rev=41", &[]);
+    let (command, response_builder) = run("GET /v1/keys/a?rev=41", &[]);
     let (revision, newest) = (Revision(41), Revision(40));
     for (error, status, code) in [
         (Error::HistoryOff, 409, "history-off"),
@@ -202,16 +209,17 @@ fn what_is_not_known_has_its_own_code() {
         (Error::NoVersion { revision }, 404, "not-found"),
         (Error::FutureRevision { revision, newest }, 400, "future-revision"),
     ] {
-        let problem = answer.refuse(&command, error.clone());
+        let problem = response_builder.command_error(&command, error.clone());
         assert_eq!(status_and_code(&problem), (status, code));
         assert_eq!((problem.detail(), problem.code()), (&*error.to_string(), error.code()));
         assert!(!problem.is_retryable() && !error.is_retryable());
     }
     assert!(Error::HistoryOff.to_string().contains("--history N"), "it says what to do");
     // A condition that did not hold tells what is there.
-    let (command, answer) = rollback("POST /v1/rollback/a", &[("If-Match", "*")], br#"{"to_revision":41}"#).unwrap();
+    let (command, response_builder) =
+        rollback("POST /v1/rollback/a", &[("If-Match", "*")], br#"{"to_revision":41}"#).unwrap();
     let failures = vec![kvd_types::ItemFailure { index: 0, have: Some(etag(57)) }];
-    let problem = answer.refuse(&command, Error::PreconditionFailed { failures, total: 1 });
+    let problem = response_builder.command_error(&command, Error::PreconditionFailed { failures, total: 1 });
     assert_eq!(problem.status(), 412);
     let [error] = problem.errors() else { panic!("one key") };
     assert_eq!((&error.pointer, &error.key, error.have), (&None, &Some(key("a")), Some(Some(etag(57)))));

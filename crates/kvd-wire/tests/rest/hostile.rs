@@ -8,7 +8,7 @@ use kvd_wire::rest::body::{
     BeginAnswer, CommitAnswer, DeletePrefixAnswer, Format, IncrementAnswer, InfoAnswer, ListAnswer, Message,
     MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, StatsAnswer, TransactionAnswer, TtlAnswer, encode_request,
 };
-use kvd_wire::rest::origin::Access;
+use kvd_wire::rest::origin::HostAllowlist;
 use kvd_wire::rest::path::{decode, decode_base64url};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::{Operation, parse};
@@ -68,14 +68,14 @@ proptest! {
             }
         }
         let method: Method = method.parse().unwrap();
-        let _ = Access::new(["db.example"]).unwrap().check(Version::HTTP_11, &method, &uri, &headers);
+        let _ = HostAllowlist::new(["db.example"]).unwrap().check(Version::HTTP_11, &method, &uri, &headers);
         if let Ok(request) = parse(&method, &uri, &headers, &Limits::DEFAULT)
             && let Operation::Run(command @ Command::Get { .. }) = request.operation
         {
             let value = Bytes::from_static(b"0123456789");
             let entry = Entry { value, content_type: None, expiry: None, revision: Revision(3) };
             let reply = Reply::Got { entry: Some(entry), revision: Revision(3) };
-            if let Ok(response) = request.answer.respond(STORE, &command, reply) {
+            if let Ok(response) = request.response_builder.respond(STORE, &command, reply) {
                 prop_assert!(response.body().len() <= 10);
             }
         }
@@ -87,7 +87,7 @@ proptest! {
         if let Ok(key) = decode(&text) {
             prop_assert!(key.len() <= text.len());
         }
-        let _ = Access::new([text]);
+        let _ = HostAllowlist::new([text]);
     }
 }
 

@@ -10,17 +10,17 @@ use kvd_wire::rest::body::Format::{Cbor, Json};
 use kvd_wire::rest::body::{IncrementAnswer, Message, TtlAnswer};
 use kvd_wire::rest::path::{KeyForm, form_below};
 use kvd_wire::rest::request::Operation;
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 use kvd_wire::rest::ttl;
 
 use crate::rest::support::{STORE, etag, key, refusal, run, status_and_code, with_request};
 
 /// The command of a PUT with the value `1`.
-fn put(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, Answer) {
+fn put(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, ResponseBuilder) {
     with_request(line, lines, |request| {
         let request = request.unwrap_or_else(|problem| panic!("{line} {lines:?}: {problem:?}"));
         let Operation::Put(put) = request.operation else { panic!() };
-        (put.command(Bytes::from_static(b"1")).into_owned(), request.answer)
+        (put.command(Bytes::from_static(b"1")).into_owned(), request.response_builder)
     })
 }
 
@@ -181,7 +181,7 @@ fn an_increment_answers_the_sum() {
     }
     let (command, answer) = run("POST /v1/incr/n", &[]);
     for (error, code) in [(Error::NotAnInteger, "not-an-integer"), (Error::Overflow, "overflow")] {
-        let problem = answer.refuse(&command, error);
+        let problem = answer.command_error(&command, error);
         assert_eq!(status_and_code(&problem), (409, code));
         assert_eq!(problem.errors()[0].key, Some(key("n")));
         assert_eq!(problem.errors()[0].pointer, None);
@@ -223,12 +223,12 @@ fn a_write_can_answer_what_was_there_before() {
     // One key was asked for: the refusal is that of one key.
     let failures = vec![ItemFailure { index: 0, have: Some(etag(9)) }];
     let failed = |error| Error::OperationFailed { index: 1, error: Box::new(error) };
-    let problem = answer.refuse(&command, failed(Error::PreconditionFailed { failures, total: 1 }));
+    let problem = answer.command_error(&command, failed(Error::PreconditionFailed { failures, total: 1 }));
     assert_eq!(status_and_code(&problem), (412, "precondition-failed"));
     let [item] = problem.errors() else { panic!() };
     assert_eq!((&item.pointer, &item.key, item.have), (&None, &Some(key("a")), Some(Some(etag(9)))));
     let too_long = LimitExceeded { limit: Limit::KeyBytes, max: 0, actual: Some(1), item: Some(0) };
-    let problem = answer.refuse(&command, too_long.into());
+    let problem = answer.command_error(&command, too_long.into());
     assert_eq!((status_and_code(&problem), problem.errors()), ((413, "limit-exceeded"), &[][..]));
 
     let (command, answer) = run("DELETE /v1/keys/a?return=previous", &[]);

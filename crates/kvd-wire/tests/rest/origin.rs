@@ -2,16 +2,16 @@
 //! site must not get in: not by our address, not by a name of its own that points to us, not by any method.
 
 use http::{Method, Uri, Version};
-use kvd_wire::rest::origin::{Access, Admission};
+use kvd_wire::rest::origin::{Admission, HostAllowlist};
 
 use crate::rest::support::{headers, status_and_code};
 
 /// 0 when the request is let in, else the status.
-fn check(access: &Access, method: &str, target: &str, lines: &[(&str, &str)]) -> u16 {
+fn check(access: &HostAllowlist, method: &str, target: &str, lines: &[(&str, &str)]) -> u16 {
     check_version(Version::HTTP_11, access, method, target, lines)
 }
 
-fn check_version(version: Version, access: &Access, method: &str, target: &str, lines: &[(&str, &str)]) -> u16 {
+fn check_version(version: Version, access: &HostAllowlist, method: &str, target: &str, lines: &[(&str, &str)]) -> u16 {
     let uri: Uri = target.parse().unwrap();
     let method: Method = method.parse().unwrap();
     match access.check(version, &method, &uri, &headers(lines)) {
@@ -24,8 +24,8 @@ fn check_version(version: Version, access: &Access, method: &str, target: &str, 
     }
 }
 
-fn access() -> Access {
-    Access::new(["127.0.0.1:7480", "10.0.0.5:7480", "DB.example:80", "[fd00::5]:7480", "fd00::6"]).unwrap()
+fn access() -> HostAllowlist {
+    HostAllowlist::new(["127.0.0.1:7480", "10.0.0.5:7480", "DB.example:80", "[fd00::5]:7480", "fd00::6"]).unwrap()
 }
 
 #[test]
@@ -173,13 +173,13 @@ fn a_configured_host_that_is_none_is_an_error() {
         "*.*.a",
         "*.[::1]",
     ] {
-        assert_eq!(Access::new([host]).unwrap_err().host, host);
+        assert_eq!(HostAllowlist::new([host]).unwrap_err().host, host);
     }
 }
 
 #[test]
 fn a_wildcard_allows_subdomains_of_any_depth_and_nothing_else() {
-    let access = Access::new(["*.Svc.example"]).unwrap();
+    let access = HostAllowlist::new(["*.Svc.example"]).unwrap();
     for (status, hosts) in [
         (0, &["a.svc.example", "A.SVC.example:7480", "kvd-0.kvd.svc.example"][..]),
         (421, &["svc.example", ".svc.example", "asvc.example", "a.svc.example.evil.example", "*.svc.example"]),

@@ -7,10 +7,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
 use kvd_types::{Command, Entry, Key, Limits, Reply, Revision};
 use kvd_wire::output::Output;
 use kvd_wire::rest::caching;
-use kvd_wire::rest::origin::Access;
-use kvd_wire::rest::plain_get::{Heads, Next, Reader, Value};
+use kvd_wire::rest::origin::HostAllowlist;
+use kvd_wire::rest::plain_get::{HeadWriter, Next, Reader, Value};
 use kvd_wire::rest::request::{self, Operation};
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -20,8 +20,8 @@ use crate::rest::support::{EPOCH, STORE, key};
 
 const HOST: &str = "Host: localhost\r\n";
 
-fn access() -> Access {
-    Access::new(["db.example"]).unwrap()
+fn access() -> HostAllowlist {
+    HostAllowlist::new(["db.example"]).unwrap()
 }
 
 /// The key of a plain GET that takes all of `text`.
@@ -31,7 +31,7 @@ fn plain(text: &str) -> Option<Key<'_>> {
             assert_eq!(length, text.len());
             Some(key)
         }
-        Next::Part | Next::Other => None,
+        Next::Incomplete | Next::Other => None,
     }
 }
 
@@ -41,7 +41,7 @@ fn who_asks_comes_along() {
         .read(format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}{headers}\r\n").as_bytes(), &access())
     {
         Next::Get(_, _, said) => Some(said.map(<[u8]>::to_vec)),
-        Next::Part | Next::Other => None,
+        Next::Incomplete | Next::Other => None,
     };
     assert_eq!(said(""), Some(None));
     assert_eq!(said("authorization: Bearer x\r\n"), Some(Some(b"Bearer x".to_vec())));
@@ -69,7 +69,7 @@ fn what_clients_send_is_plain() {
 fn what_has_not_come_whole_may_become_one() {
     let whole = format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}\r\n");
     for length in 0..whole.len() {
-        assert!(matches!(Reader::default().read(&whole.as_bytes()[..length], &access()), Next::Part), "{length}");
+        assert!(matches!(Reader::default().read(&whole.as_bytes()[..length], &access()), Next::Incomplete), "{length}");
     }
     let endless = format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}X: {}", "x".repeat(10_000));
     assert!(matches!(Reader::default().read(endless.as_bytes(), &access()), Next::Other), "it never ends");
@@ -215,13 +215,13 @@ proptest! {
         let long = request::parse(&method, &uri, &headers, &Limits::DEFAULT).unwrap();
         prop_assert!(matches!(&long.operation, Operation::Run(Command::Get { key }) if *key == short), "{:?}", long);
         prop_assert!(long.transaction.is_none());
-        prop_assert_eq!(format!("{:?}", long.answer), format!("{:?}", Answer::default()));
+        prop_assert_eq!(format!("{:?}", long.response_builder), format!("{:?}", ResponseBuilder::default()));
     }
 
     #[test]
     fn answers_are_those_of_the_long_road(entry in entries()) {
         let date = HeaderValue::from_static("Thu, 01 Jan 1970 00:00:00 GMT");
-        let heads = Heads::new(EPOCH, date.clone());
+        let heads = HeadWriter::new(EPOCH, date.clone());
         let found = Reply::Got { revision: entry.revision, entry: Some(entry.clone()) };
         let missing = Reply::Got { revision: Revision(7), entry: None };
         for reply in [found, missing] {
@@ -240,9 +240,9 @@ proptest! {
             let mut head = httparse::Response::new(&mut headers);
             let httparse::Status::Complete(length) = head.parse(&bytes).unwrap() else { panic!("{bytes:?}") };
 
-            let long = Answer::default().respond(STORE, &Command::Get { key: Key::empty() }, reply);
+            let long = ResponseBuilder::default().respond(STORE, &Command::Get { key: Key::empty() }, reply);
             let mut long = long.unwrap_or_else(|problem| problem.respond("id"));
-            caching::complete(&Method::GET, &HeaderMap::new(), long.headers_mut());
+            caching::set_cache_control(&Method::GET, &HeaderMap::new(), long.headers_mut());
             // These two hyper adds.
             let body = long.body().len();
             long.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(body));

@@ -7,7 +7,7 @@ use kvd_types::{Command, Condition, Delete, Error, ItemFailure, Key, Limit, Limi
 use kvd_wire::rest::body::{Format, Message};
 use kvd_wire::rest::code::CODES;
 use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 
 use crate::rest::support::{batch, etag, key, run, status_and_code};
 
@@ -53,7 +53,7 @@ fn errors() -> Vec<(Error, u16, &'static str)> {
 fn every_error_of_the_store_has_its_status_and_code() {
     let (command, answer) = batch("POST /v1/mget", Format::Json, br#"{"keys":["a","b"]}"#).unwrap();
     for (error, status, code) in errors() {
-        let problem = answer.refuse(&command, error.clone());
+        let problem = answer.command_error(&command, error.clone());
         assert_eq!(status_and_code(&problem), (status, code), "{error:?}");
         assert_eq!((problem.code(), problem.is_retryable()), (error.code(), error.is_retryable()), "{error:?}");
         assert_eq!(problem.detail(), error.to_string());
@@ -107,7 +107,7 @@ fn a_failed_condition_names_item_key_and_what_is_there() {
         {"key":"c","value":"1","if":{"exists":true}}]}"#;
     let (command, answer) = batch("POST /v1/mset", Format::Json, body).unwrap();
     let failures = vec![ItemFailure { index: 1, have: Some(etag(50)) }, ItemFailure { index: 2, have: None }];
-    let problem = answer.refuse(&command, Error::PreconditionFailed { failures, total: 3 });
+    let problem = answer.command_error(&command, Error::PreconditionFailed { failures, total: 3 });
     let expected = concat!(
         r#"{"type":"urn:kvd:problem:precondition-failed","title":"Precondition failed","status":412,"#,
         r#""code":"precondition-failed","retryable":false,"#,
@@ -125,22 +125,22 @@ fn an_error_points_into_the_array_that_the_client_sent() {
     {
         for line in ["POST /v1/mget", "POST /v1/mdelete"] {
             let (command, answer) = batch(line, Format::Json, body).unwrap();
-            let problem = answer.refuse(&command, Error::Missing { missing: vec![1], total: 2 });
+            let problem = answer.command_error(&command, Error::Missing { missing: vec![1], total: 2 });
             let [error] = problem.errors() else { panic!("{problem:?}") };
             assert_eq!((error.pointer.as_deref(), error.key.clone()), (Some(pointer), Some(key("b"))));
-            let problem = answer.refuse(&command, limit(Limit::KeyBytes, Some(1)).into());
+            let problem = answer.command_error(&command, limit(Limit::KeyBytes, Some(1)).into());
             assert_eq!(problem.errors()[0].pointer.as_deref(), Some(pointer));
         }
     }
     let (command, answer) = batch("POST /v1/mget", Format::Json, br#"{"keys":[]}"#).unwrap();
-    assert_eq!(answer.refuse(&command, Error::EmptyBatch).errors()[0].pointer.as_deref(), Some("#/keys"));
+    assert_eq!(answer.command_error(&command, Error::EmptyBatch).errors()[0].pointer.as_deref(), Some("#/keys"));
 }
 
 #[test]
 fn the_second_of_two_equal_keys_is_pointed_at() {
     let body = br#"{"items":[{"key":"a","value":"1"},{"key":"b","value":"1"},{"key_b64":"YQ==","value":"2"}]}"#;
     let (command, answer) = batch("POST /v1/mset", Format::Json, body).unwrap();
-    let problem = answer.refuse(&command, Error::DuplicateKey { first: 0, second: 2 });
+    let problem = answer.command_error(&command, Error::DuplicateKey { first: 0, second: 2 });
     assert_eq!(status_and_code(&problem), (422, "duplicate-key"));
     let [error] = problem.errors() else { panic!() };
     assert_eq!((error.pointer.as_deref(), error.key.clone()), (Some("#/items/2"), Some(key("a"))));
@@ -150,7 +150,7 @@ fn the_second_of_two_equal_keys_is_pointed_at() {
 fn a_request_of_one_key_has_no_pointer() {
     let (command, answer) = run("DELETE /v1/keys/a", &[("if-match", "\"e1b2c3d4-7\"")]);
     let failures = vec![ItemFailure { index: 0, have: None }];
-    let problem = answer.refuse(&command, Error::PreconditionFailed { failures, total: 1 });
+    let problem = answer.command_error(&command, Error::PreconditionFailed { failures, total: 1 });
     let [error] = problem.errors() else { panic!() };
     assert_eq!((&error.pointer, &error.key, error.have), (&None, &Some(key("a")), Some(None)));
     assert_eq!(problem.detail(), "the key's condition does not hold; nothing was changed");
@@ -166,7 +166,7 @@ fn a_limit_is_named_with_what_it_allows_and_what_came() {
         r#""retryable":false,"detail":"value_bytes_max is 3, this request comes to 4 in item 0","request_id":"r1","#,
         r##""limit_name":"value_bytes_max","limit":3,"actual":4,"errors":[{"pointer":"#/items/0"}]}"##,
     );
-    assert_eq!(answer.refuse(&command, exceeded.into()).respond("r1").body(), expected);
+    assert_eq!(answer.command_error(&command, exceeded.into()).respond("r1").body(), expected);
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_client_reads_back_what_the_server_refused_with() {
     ];
     for command in commands {
         for (error, ..) in errors() {
-            let sent = Answer::default().refuse(&command, error);
+            let sent = ResponseBuilder::default().command_error(&command, error);
             let response = sent.respond("request 7");
             let read = Problem::decode(Format::Json, response.body()).unwrap();
             assert_eq!(read.request_id(), Some("request 7"));

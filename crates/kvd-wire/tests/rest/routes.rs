@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use kvd_types::{Command, Delete, Limit};
 use kvd_wire::rest::path::{BadKey, decode};
-use kvd_wire::rest::request::{Operation, check_idle_body};
+use kvd_wire::rest::request::{Operation, check_unused_body};
 
 use crate::rest::support::{key, operation_name, refusal, run, status_and_code, with_request};
 
@@ -213,7 +213,7 @@ fn the_server_as_a_whole_says_which_methods_it_has() {
     with_request("OPTIONS *", &[], |request| {
         let request = request.unwrap();
         assert!(matches!(request.operation, Operation::Options));
-        let answer = request.answer.options();
+        let answer = request.response_builder.options();
         assert_eq!((answer.status().as_u16(), answer.body().len()), (200, 0));
         assert_eq!(answer.headers()["allow"], "GET, HEAD, PUT, POST, DELETE");
     });
@@ -288,13 +288,13 @@ fn a_body_where_none_belongs_is_refused() {
 
 #[test]
 fn a_deletion_may_bring_a_body_that_says_nothing() {
-    with_request("DELETE /v1/keys/a", &[("Content-Length", "2")], |request| assert!(request.unwrap().has_idle_body));
-    with_request("DELETE /v1/keys/a", &[("Content-Length", "0")], |request| assert!(!request.unwrap().has_idle_body));
+    with_request("DELETE /v1/keys/a", &[("Content-Length", "2")], |request| assert!(request.unwrap().has_unused_body));
+    with_request("DELETE /v1/keys/a", &[("Content-Length", "0")], |request| assert!(!request.unwrap().has_unused_body));
     for nothing in ["", "{}", " { }\r\n"] {
-        assert_eq!(check_idle_body(nothing.as_bytes()), Ok(()), "{nothing:?}");
+        assert_eq!(check_unused_body(nothing.as_bytes()), Ok(()), "{nothing:?}");
     }
     for something in ["[]", "null", "{\"a\":1}", "{}{}", "x"] {
-        let problem = check_idle_body(something.as_bytes()).unwrap_err();
+        let problem = check_unused_body(something.as_bytes()).unwrap_err();
         assert_eq!(status_and_code(&problem), (400, "unexpected-body"), "{something:?}");
     }
 }

@@ -5,13 +5,13 @@ use kvd_types::{Command, Epoch, Etag, Key, Limits, Now, Revision};
 use kvd_wire::rest::body::{Format, Message};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::{Operation, Request, parse};
-use kvd_wire::rest::response::{Answer, Store};
+use kvd_wire::rest::response::{ResponseBuilder, StoreContext};
 
 /// The store that answers here.
 pub(crate) const EPOCH: Epoch = Epoch(0xe1b2_c3d4);
 
 /// And how it stands when it answers.
-pub(crate) const STORE: Store = Store { epoch: EPOCH, now: Now::at(1_000_000) };
+pub(crate) const STORE: StoreContext = StoreContext { epoch: EPOCH, now: Now::at(1_000_000) };
 
 pub(crate) fn etag(revision: u64) -> Etag {
     Etag { epoch: EPOCH, revision: Revision(revision) }
@@ -97,22 +97,24 @@ pub(crate) fn operation_name(operation: &Operation<'_>) -> &'static str {
 }
 
 /// The command of a request without a body, and how it is to be answered.
-pub(crate) fn run(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, Answer) {
+pub(crate) fn run(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, ResponseBuilder) {
     with_request(line, lines, |request| {
-        let Request { operation, answer, .. } = request.unwrap_or_else(|problem| panic!("{line}: {problem:?}"));
+        let Request { operation, response_builder, .. } =
+            request.unwrap_or_else(|problem| panic!("{line}: {problem:?}"));
         match operation {
-            Operation::Run(command) => (command.into_owned(), answer),
+            Operation::Run(command) => (command.into_owned(), response_builder),
             other => panic!("{line} is {other:?}"),
         }
     })
 }
 
 /// The command in a batch body, and how it is to be answered.
-pub(crate) fn batch(line: &str, format: Format, body: &[u8]) -> Result<(Command<'static>, Answer), Problem> {
+pub(crate) fn batch(line: &str, format: Format, body: &[u8]) -> Result<(Command<'static>, ResponseBuilder), Problem> {
     with_request(line, &[("content-type", format.content_type())], |request| {
-        let Request { operation, mut answer, .. } = request.unwrap_or_else(|problem| panic!("{line}: {problem:?}"));
+        let Request { operation, mut response_builder, .. } =
+            request.unwrap_or_else(|problem| panic!("{line}: {problem:?}"));
         let Operation::Batch(batch) = operation else { panic!("{line} is no batch") };
-        Ok((batch.command(body, &mut answer)?.into_owned(), answer))
+        Ok((batch.command(body, &mut response_builder)?.into_owned(), response_builder))
     })
 }
 

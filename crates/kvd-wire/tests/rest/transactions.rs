@@ -10,7 +10,7 @@ use kvd_wire::rest::body::Format::{self, Cbor, Json};
 use kvd_wire::rest::body::{BeginAnswer, CommitAnswer, Message, OpResult, TransactionAnswer, encode_begin};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::{Operation, parse};
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 use kvd_wire::rest::transaction::{Mode, TransactionId};
 
 use crate::rest::support::{STORE, batch, etag, headers, key, refusal, run, status_and_code, with_request};
@@ -140,7 +140,7 @@ fn too_many_operations_are_refused_while_they_are_read() {
         let headers = headers(&[]);
         let mut request = parse(&http::Method::POST, &uri, &headers, &limits).unwrap();
         let Operation::Batch(batch) = request.operation else { panic!() };
-        batch.command(body, &mut request.answer).map(drop)
+        batch.command(body, &mut request.response_builder).map(drop)
     };
     let bodies: [&[u8]; 3] = [
         br#"{"ops":[{"op":"get","key":"a"},{"op":"get","key":"a"},{"op":"get","key":"a"},garbage"#,
@@ -276,16 +276,16 @@ fn a_refused_transaction_points_to_the_check_or_operation() {
         (too_long(Some(2)).into(), (413, "limit-exceeded"), ("#/else/0", None)),
     ];
     for (error, expected, (pointer, name)) in table {
-        let problem = answer.refuse(&command, error.clone());
+        let problem = answer.command_error(&command, error.clone());
         let [item] = problem.errors() else { panic!("{problem:?}") };
         let found = (item.pointer.as_deref(), item.key.clone());
         assert_eq!((status_and_code(&problem), found), (expected, (Some(pointer), name.map(key))), "{error:?}");
         assert!(problem.detail().contains(&error.to_string()), "{}", problem.detail());
     }
-    let problem = answer.refuse(&command, failed(1, condition(Some(etag(9)))));
+    let problem = answer.command_error(&command, failed(1, condition(Some(etag(9)))));
     assert_eq!((problem.errors()[0].have, &problem.errors()[0].detail), (Some(Some(etag(9))), &None));
     // What the transaction itself has set has no version yet.
-    let problem = answer.refuse(&command, failed(1, condition(Some(etag(0)))));
+    let problem = answer.command_error(&command, failed(1, condition(Some(etag(0)))));
     let item = &problem.errors()[0];
     assert_eq!((item.have, item.detail.as_deref()), (None, Some("it was set by this transaction")));
 }
@@ -312,7 +312,7 @@ fn an_open_transaction_is_begun_named_and_ended() {
         assert_eq!(status_and_code(&begin.mode(b"").unwrap_err()), (400, "malformed-body"));
         let id = ID.to_owned();
         let begun = BeginAnswer { id, mode: Mode::ReadOnly, revision: Revision(57), idle_timeout_ms: 30_000 };
-        let response = request.answer.begun(&begun);
+        let response = request.response_builder.begun(&begun);
         assert_eq!(
             (response.status().as_u16(), &response.headers()["location"]),
             (201, &format!("/v1/tx/{ID}").parse().unwrap())
@@ -325,14 +325,14 @@ fn an_open_transaction_is_begun_named_and_ended() {
     with_request(&format!("POST /v1/tx/{ID}/commit"), &[], |request| {
         let request = request.unwrap();
         assert!(matches!(request.operation, Operation::Commit(id) if id.to_string() == ID));
-        let response = request.answer.committed(Revision(60));
+        let response = request.response_builder.committed(Revision(60));
         assert_eq!(response.body(), r#"{"revision":60}"#);
         assert_eq!(CommitAnswer::decode(Json, response.body()), Ok(CommitAnswer { revision: Revision(60) }));
     });
     with_request(&format!("DELETE /v1/tx/{ID}"), &[], |request| {
         let request = request.unwrap();
         assert!(matches!(request.operation, Operation::RollBack(id) if id.to_string() == ID));
-        assert_eq!(request.answer.done().status().as_u16(), 204);
+        assert_eq!(request.response_builder.done().status().as_u16(), 204);
     });
     for name in ["", "7", "x", &ID[1..], &ID.to_uppercase(), &format!("{ID}0"), &format!("+{}", &ID[1..]), "a/b"] {
         let problem = refusal(&format!("DELETE /v1/tx/{name}"), &[]);
@@ -394,11 +394,15 @@ fn what_a_transaction_can_not_do_is_told_apart() {
     let what = Error::NotInTransaction { what: "no" };
     for line in ["GET /v1/keys", "GET /v1/keys?sort=key"] {
         let (command, answer) = run(line, &[]);
-        assert_eq!(status_and_code(&answer.refuse(&command, what.clone())), (422, "scan-in-transaction"), "{line}");
+        assert_eq!(
+            status_and_code(&answer.command_error(&command, what.clone())),
+            (422, "scan-in-transaction"),
+            "{line}"
+        );
     }
     let (command, answer) = run("DELETE /v1/keys/a", &[]);
-    assert_eq!(status_and_code(&answer.refuse(&command, what)), (422, "not-in-transaction"));
-    let problem = Answer::default().refuse_whole(Error::Conflict { keys: vec![key("a"), key(b"\xff")] });
+    assert_eq!(status_and_code(&answer.command_error(&command, what)), (422, "not-in-transaction"));
+    let problem = ResponseBuilder::default().request_error(Error::Conflict { keys: vec![key("a"), key(b"\xff")] });
     assert_eq!(status_and_code(&problem), (409, "conflict"));
     assert!(problem.is_retryable());
     let keys: Vec<_> = problem.errors().iter().filter_map(|error| error.key.clone()).collect();

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kvd_types::{ContentType, Effect, Key, Reason, Revision};
 use kvd_wire::rest::body::{Format, Message, WatchCommit, WatchEvent, WatchLagged};
 use kvd_wire::rest::request::Operation;
-use kvd_wire::rest::watch::{CommitText, Filter, Watch, head, write_lagged, write_place};
+use kvd_wire::rest::watch::{CommitEncoder, Filter, Watch, head, write_lagged, write_position};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -15,7 +15,7 @@ use crate::rest::support::{EPOCH, etag, key, refusal, status_and_code, with_requ
 fn watch(line: &str, lines: &[(&str, &str)]) -> Watch<'static> {
     with_request(line, lines, |request| {
         let request = request.unwrap_or_else(|problem| panic!("{line} {lines:?}: {problem:?}"));
-        assert_eq!(request.answer.is_head(), line.starts_with("HEAD"));
+        assert_eq!(request.response_builder.is_head(), line.starts_with("HEAD"));
         let Operation::Watch(watch) = request.operation else { panic!("{line} is no watch") };
         Watch { filter: watch.filter.into_owned(), ..watch }
     })
@@ -119,7 +119,7 @@ fn a_client_that_wants_something_else_than_events_is_told_so() {
 
 /// The text of a commit, made in as many steps as it takes. Returns also the longest step.
 fn text_of(revision: u64, effects: &[Effect<'_>], base64: bool) -> (String, usize) {
-    let mut text = CommitText::new(etag(revision), base64);
+    let mut text = CommitEncoder::new(etag(revision), base64);
     let (mut all, mut longest) = (Vec::new(), 0);
     for effect in effects {
         let mut is_written = false;
@@ -178,7 +178,7 @@ fn a_commit_is_one_event() {
     let cleared = "id: 58\nevent: commit\ndata: {\"revision\":58,\"events\":[{\"op\":\"clear\"}]}\n\n";
     assert_eq!(text_of(58, &[Effect::Clear(kvd_types::Database::ZERO)], false).0, cleared);
     assert_eq!(text_of(59, &[], false).0, "", "a commit with nothing to show is no event");
-    assert!(!CommitText::new(etag(1), false).has_begun());
+    assert!(!CommitEncoder::new(etag(1), false).has_begun());
 }
 
 fn put(value: Vec<u8>) -> Effect<'static> {
@@ -236,7 +236,7 @@ proptest! {
 #[test]
 fn a_place_is_an_id_without_data_and_the_end_of_a_slow_watch_an_event() {
     let mut text = Vec::new();
-    write_place("quiet", Revision(57), &mut text);
+    write_position("quiet", Revision(57), &mut text);
     write_lagged(WatchLagged { revision: Revision(57), oldest: Revision(90) }, &mut text);
     let expected = ": quiet\nid: 57\n\nevent: lagged\ndata: {\"revision\":57,\"oldest\":90}\n\n";
     assert_eq!(String::from_utf8(text).unwrap(), expected);

@@ -11,19 +11,19 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
 use kvd_cluster::Purpose;
-use kvd_files::Draft;
+use kvd_files::AtomicFile;
 use kvd_types::Partitions;
 use rustix::fs::{Gid, Uid, chown};
 use rustix::process::geteuid;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::config::{Config, ConfigError, no_member};
-use crate::daemon::{Home, PidFile};
-use crate::server::{found, found_partitions, links_with_secret, secret_file};
-use crate::service_group::{let_read, service_group};
+use crate::config::{Config, ConfigError, member_address_error};
+use crate::daemon::{Instance, PidFile};
+use crate::server::{found_partitions, init_cluster, links_with_secret, secret_file};
+use crate::service_group::{grant_read, service_group};
 use crate::tokens::new_secret;
-use crate::{note, say};
+use crate::{note, print_line};
 
 /// How long an address in `cluster.join` may take to accept a connection, and again to complete the handshake.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,15 +32,14 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// `address`.
 pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
     if config.durability.is_none() {
-        let why =
-            "a cluster member must persist its Raft votes and data on disk: remove --in-memory";
+        let why = "a cluster member must persist its Raft votes and data on disk: remove --in-memory";
         return Err(ConfigError::new(why).into());
     }
     // Validate the address now, because it cannot be changed later.
-    if let Some(why) = no_member(address) {
+    if let Some(why) = member_address_error(address) {
         return Err(ConfigError::new(why).into());
     }
-    let home = Home::create(&config.data_dir, "choose another directory with --data-dir")?;
+    let home = Instance::create(&config.data_dir, "choose another directory with --data-dir")?;
     let owner = fs::metadata(&config.data_dir).context("cannot read the data directory")?;
     let secret = &secret_file(config);
     let (is_own, is_root) = (owner.uid() == geteuid().as_raw(), geteuid().is_root());
@@ -57,16 +56,16 @@ pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions
     if make_secret(secret)? && is_root {
         // The server may run as a user other than root, and must be able to read the secret.
         match service_group().filter(|_| !secret.starts_with(&config.data_dir)) {
-            Some(group) => let_read(group, secret)?,
+            Some(group) => grant_read(group, secret)?,
             None => chown(secret, Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())))?,
         }
     }
     match partitions {
         Some(partitions) => found_partitions(config, address, partitions)?,
-        None => found(config, address)?,
+        None => init_cluster(config, address)?,
     }
     let split = partitions.map_or(String::new(), |partitions| format!(", with {} partitions", partitions.count()));
-    say(&format!("{} is now the first member of a cluster{split}", config.data_dir.display()))?;
+    print_line(&format!("{} is now the first member of a cluster{split}", config.data_dir.display()))?;
     note(&format!(
         "Start it with the same settings and flags as before. On each other machine, use the same settings, copy
 {} to the same path, and run:
@@ -126,7 +125,7 @@ fn make_secret(path: &Path) -> anyhow::Result<bool> {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error).with_context(context),
     }
-    let mut draft = Draft::with_mode(path, 0o600).with_context(context)?;
+    let mut draft = AtomicFile::with_mode(path, 0o600).with_context(context)?;
     writeln!(draft, "{}", new_secret()?).with_context(context)?;
     draft.keep_existing().with_context(context)?;
     Ok(true)

@@ -9,14 +9,14 @@ use anyhow::{Context, ensure};
 use rustix::fs::{Gid, Uid, chown};
 use rustix::process::geteuid;
 
-use crate::config::{Config, ConfigError, no_member};
-use crate::daemon::{Home, PidFile, quoted};
+use crate::config::{Config, ConfigError, member_address_error};
+use crate::daemon::{Instance, PidFile, quoted};
 use crate::server::{self, PARTITIONS_DIR, SECRET_FILE};
-use crate::{note, say};
+use crate::{note, print_line};
 
 /// Creates the data directory of the new cluster's first member, which listens at `address`. The data in `old` is kept.
 pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Result<ExitCode> {
-    if let Some(why) = no_member(address) {
+    if let Some(why) = member_address_error(address) {
         return Err(ConfigError::new(why).into());
     }
     ensure!(old.is_dir(), "{} is not a directory", old.display());
@@ -30,7 +30,7 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
     let is_inside = fs::canonicalize(old).is_ok_and(|old| config.data_dir.starts_with(old));
     ensure!(!is_inside, "the new data directory is inside {}: choose another directory with --data-dir", old.display());
     let owner = fs::metadata(old).context("cannot read the old data directory")?;
-    let home = Home::create(&config.data_dir, "choose another directory with --data-dir")?;
+    let home = Instance::create(&config.data_dir, "choose another directory with --data-dir")?;
     ensure!(
         !home.has_data(),
         "{} already contains data: move it and pass it as the old directory, or choose an empty directory with \
@@ -51,8 +51,8 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
     }
     let recovered = server::recover(config, old, address)?;
     let (term, entry, keys) = (recovered.term, recovered.entry, recovered.keys);
-    say(&format!("saved      {keys} keys, up to revision {}", recovered.revision))?;
-    say(&format!("log ends   entry {entry} of term {term}"))?;
+    print_line(&format!("saved      {keys} keys, up to revision {}", recovered.revision))?;
+    print_line(&format!("log ends   entry {entry} of term {term}"))?;
     note(&format!(
         "If several members survive, recover each one and pick the result with the highest term, then the highest entry.
 Start only that member, and join all other machines to it with empty data directories:

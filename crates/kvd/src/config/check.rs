@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::uri::Authority;
 use kvd_types::KEY_BYTES_CEILING;
-use kvd_wire::rest::origin::Access;
+use kvd_wire::rest::origin::HostAllowlist;
 
 use super::settings::{Fsync, MemoryPolicy, Settings};
 use super::{Address, ConfigError, Layers};
@@ -45,7 +45,7 @@ struct Problem {
     text: String,
 }
 
-/// Validates the settings and returns the first error. With `is_unfinished`, listen addresses are not checked.
+/// Validates the settings and returns the first error. With `skips_listen_checks`, listen addresses are not checked.
 pub(super) fn check(settings: &Settings, layers: &Layers, is_unfinished: bool) -> Result<(), ConfigError> {
     check_counts(settings)
         .and_then(|()| check_memory(settings))
@@ -151,7 +151,7 @@ fn check_sizes_fit(settings: &Settings, layers: &Layers) -> Result<(), Problem> 
 fn check_hosts(settings: &Settings) -> Result<(), Problem> {
     // Accept only a bare host, without a scheme, user or port.
     let is_host = |host: &&String| host.parse::<Authority>().is_ok_and(|authority| authority.host() == host.as_str());
-    match settings.http.allowed_hosts.iter().find(|host| !is_host(host) || Access::new([host]).is_err()) {
+    match settings.http.allowed_hosts.iter().find(|host| !is_host(host) || HostAllowlist::new([host]).is_err()) {
         Some(host) => Err(Problem {
             key: "http.allowed_hosts",
             text: format!(
@@ -163,7 +163,7 @@ fn check_hosts(settings: &Settings) -> Result<(), Problem> {
 }
 
 /// Returns an error message if other members could not connect to `address`.
-pub(crate) fn no_member(address: &str) -> Option<String> {
+pub(crate) fn member_address_error(address: &str) -> Option<String> {
     let authority = address.parse::<Authority>().ok();
     let is_one = authority.is_some_and(|authority| {
         let everywhere = authority.host().trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
@@ -177,7 +177,7 @@ pub(crate) fn no_member(address: &str) -> Option<String> {
 fn check_cluster(Settings { storage, cluster, .. }: &Settings) -> Result<(), Problem> {
     let own = cluster.address.iter().map(|address| ("cluster.address", address));
     let mut addresses = own.chain(cluster.join.iter().map(|address| ("cluster.join", address)));
-    if let Some((key, text)) = addresses.find_map(|(key, address)| Some((key, no_member(address)?))) {
+    if let Some((key, text)) = addresses.find_map(|(key, address)| Some((key, member_address_error(address)?))) {
         return Err(Problem { key, text });
     }
     // Requests wait 10 s for a leader, and an election can take 1.4 timeouts.
@@ -216,7 +216,7 @@ fn check_listen(settings: &Settings) -> Result<(), Problem> {
     let addresses = rest.iter().map(|address| ("server.listen", address));
     let addresses = addresses.chain(resp.iter().map(|address| ("resp.listen", address)));
     for (key, address) in addresses {
-        if let Some(text) = lacks(address, settings) {
+        if let Some(text) = missing_security(address, settings) {
             return Err(Problem { key, text: format!("{address} {text}") });
         }
     }
@@ -224,11 +224,13 @@ fn check_listen(settings: &Settings) -> Result<(), Problem> {
 }
 
 /// Returns an error message if serving `address` requires authentication or TLS settings that are missing.
-fn lacks(address: &Address, Settings { security, tls, .. }: &Settings) -> Option<&'static str> {
+fn missing_security(address: &Address, Settings { security, tls, .. }: &Settings) -> Option<&'static str> {
     let is_tls = matches!(address, Address::Tls(_));
     if is_tls && (tls.cert.is_none() || tls.key.is_none()) {
-        return Some("requires tls.cert and tls.key: `kvd cert new DIR --host NAME` creates them and prints the \
-             settings to add");
+        return Some(
+            "requires tls.cert and tls.key: `kvd cert new DIR --host NAME` creates them and prints the \
+             settings to add",
+        );
     }
     // Unix sockets are protected by their file mode. IPv4-mapped addresses are treated as IPv4.
     let is_public = address.tcp().is_some_and(|address| !address.ip().to_canonical().is_loopback());
@@ -267,8 +269,7 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
     };
     let is_ignored = cluster.address.is_some() && storage.fsync != Fsync::default();
     let ignored = is_ignored.then(|| {
-        let text =
-            "storage.fsync is ignored in a cluster: a write is acknowledged once a quorum has it on disk";
+        let text = "storage.fsync is ignored in a cluster: a write is acknowledged once a quorum has it on disk";
         text.to_owned()
     });
     public.filter_map(warning).chain(ignored).collect()

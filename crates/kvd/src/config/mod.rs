@@ -39,7 +39,7 @@ use toml::{Table, Value};
 pub(crate) use address::Address;
 pub(crate) use advertised::Advertised;
 pub(crate) use available_memory::AvailableMemory;
-pub(crate) use check::{MEMORY_BYTES_MIN, no_member};
+pub(crate) use check::{MEMORY_BYTES_MIN, member_address_error};
 pub(crate) use layer::{Layers, known_keys};
 pub(crate) use locate::in_memory_dir;
 pub(crate) use paths::{DataDir, data_dir};
@@ -119,7 +119,7 @@ impl Config {
     /// Copies into the reloaded configuration `next` the current listen addresses and any token or TLS settings that
     /// `next` lacks, because removing those requires a restart. Returns the names of the security settings that were
     /// kept.
-    pub(crate) fn keep_guards(&self, next: &mut Config) -> Vec<&'static str> {
+    pub(crate) fn retain_security_settings(&self, next: &mut Config) -> Vec<&'static str> {
         (next.listen, next.resp) = (self.listen.clone(), self.resp.clone());
         let guards = [
             ("security.tokens", &self.tokens, &mut next.tokens),
@@ -170,7 +170,7 @@ pub(crate) struct CommandLine<'a> {
     /// The base directory for relative paths. Empty means the current directory.
     pub(crate) dir: PathBuf,
     /// Whether to skip checking that listen addresses have the tokens and certificates they require.
-    pub(crate) is_unfinished: bool,
+    pub(crate) skips_listen_checks: bool,
 }
 
 /// A configuration together with the sources it was loaded from.
@@ -226,7 +226,7 @@ pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError
         layers.assign(name, value.clone(), (*flag).to_owned())?;
     }
     let mut settings = layers.resolve().map_err(|error| ConfigError::new(error.message()))?;
-    check::check(&settings, &layers, command_line.is_unfinished)?;
+    check::check(&settings, &layers, command_line.skips_listen_checks)?;
     let refuse = |key: &str, error| ConfigError::new(format!("{key} ({}): {error:#}", layers.origin(key)));
     let written = match settings.storage.dir {
         Some(dir) => dir,

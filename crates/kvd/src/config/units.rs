@@ -15,14 +15,14 @@ pub(super) mod size {
     use bytesize::ByteSize;
     use serde::{Deserializer, Serializer};
 
-    use super::Whole;
+    use super::IntegerVisitor;
 
     pub(crate) fn serialize<S: Serializer>(bytes: &usize, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_u64(*bytes as u64)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
-        deserializer.deserialize_any(Whole {
+        deserializer.deserialize_any(IntegerVisitor {
             expected: "a size: bytes, or a number with a unit such as \"64MiB\" or \"64MB\"",
             from_text: parse,
         })
@@ -35,7 +35,7 @@ pub(super) mod size {
 
 /// Deserializes a size, a percentage of the available memory such as `75%`, or `none`.
 pub(super) fn memory_limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<usize>, D::Error> {
-    let bytes = deserializer.deserialize_any(Whole {
+    let bytes = deserializer.deserialize_any(IntegerVisitor {
         expected: "a size: bytes, a number with a unit such as \"4GiB\", a percentage above 0 and up to 100 such as \"75%\", or \
                    \"none\"",
         from_text: |text| match text {
@@ -49,17 +49,17 @@ pub(super) fn memory_limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result
 
 /// Deserializes a non-negative integer.
 pub(super) fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
-    deserializer.deserialize_any(Whole { expected: "a whole number", from_text: |_| None })
+    deserializer.deserialize_any(IntegerVisitor { expected: "a whole number", from_text: |_| None })
 }
 
 /// A visitor that accepts a non-negative integer, or a string that `from_text` converts to an integer.
-struct Whole {
+struct IntegerVisitor {
     /// The description of valid values, for error messages.
     expected: &'static str,
     from_text: fn(&str) -> Option<usize>,
 }
 
-impl de::Visitor<'_> for Whole {
+impl de::Visitor<'_> for IntegerVisitor {
     type Value = usize;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -156,16 +156,16 @@ pub(super) mod events {
 /// A string or a list of strings.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected HOST:PORT, tls:HOST:PORT or unix:PATH, or a list of them")]
-enum Listed {
+enum OneOrMany {
     One(String),
     Many(Vec<String>),
 }
 
 /// Deserializes HOST:PORT, tls:HOST:PORT or unix:PATH, or a list of them. A host name expands to all its addresses.
 pub(super) fn addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Address>, D::Error> {
-    let texts = match Listed::deserialize(deserializer)? {
-        Listed::One(text) => vec![text],
-        Listed::Many(texts) => texts,
+    let texts = match OneOrMany::deserialize(deserializer)? {
+        OneOrMany::One(text) => vec![text],
+        OneOrMany::Many(texts) => texts,
     };
     let mut addresses = Vec::new();
     for text in texts {
@@ -176,9 +176,9 @@ pub(super) fn addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ve
 
 /// Deserializes HOST:PORT or tls:HOST:PORT, or a list of them, without resolving host names.
 pub(super) fn advertised<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Advertised>, D::Error> {
-    let texts = match Listed::deserialize(deserializer)? {
-        Listed::One(text) => vec![text],
-        Listed::Many(texts) => texts,
+    let texts = match OneOrMany::deserialize(deserializer)? {
+        OneOrMany::One(text) => vec![text],
+        OneOrMany::Many(texts) => texts,
     };
     texts.into_iter().map(|text| Advertised::try_from(text).map_err(de::Error::custom)).collect()
 }
@@ -187,7 +187,7 @@ pub(super) fn advertised<'de, D: Deserializer<'de>>(deserializer: D) -> Result<V
 pub(super) mod addresses_or_off {
     use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-    use super::{Address, Listed};
+    use super::{Address, OneOrMany};
 
     const OFF: &str = "off";
 
@@ -200,10 +200,10 @@ pub(super) mod addresses_or_off {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Address>, D::Error> {
-        let texts = match Listed::deserialize(deserializer)? {
-            Listed::One(text) if text == OFF => Vec::new(),
-            Listed::One(text) => vec![text],
-            Listed::Many(texts) => texts,
+        let texts = match OneOrMany::deserialize(deserializer)? {
+            OneOrMany::One(text) if text == OFF => Vec::new(),
+            OneOrMany::One(text) => vec![text],
+            OneOrMany::Many(texts) => texts,
         };
         let addresses = texts.iter().map(|text| super::resolve::<de::value::Error>(text));
         let addresses: Result<Vec<_>, _> = addresses.collect();

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::ConfigError;
 
 /// The environment variables, other than kvd's own, that affect default paths.
-const PLACES: [&str; 4] = ["HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"];
+const PATH_VARIABLES: [&str; 4] = ["HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"];
 
 /// All inputs to a server's configuration, except the contents of the file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -29,14 +29,14 @@ impl Launch {
         Ok(Launch {
             args: env::args_os().skip(skipped).collect(),
             dir: env::current_dir().context("cannot determine the current directory")?.into(),
-            variables: env::vars_os().filter(|(name, _)| matters(name)).collect(),
+            variables: env::vars_os().filter(|(name, _)| affects_config(name)).collect(),
         })
     }
 
     /// Builds a `kvd` command with the recorded flags, environment and working directory.
     pub(super) fn command(&self, command: [&str; 2]) -> anyhow::Result<Command> {
         let mut process = Command::new(env::current_exe().context("cannot find the kvd executable")?);
-        for (name, _) in env::vars_os().filter(|(name, _)| matters(name)) {
+        for (name, _) in env::vars_os().filter(|(name, _)| affects_config(name)) {
             process.env_remove(name);
         }
         process
@@ -59,7 +59,7 @@ impl Launch {
 }
 
 /// Returns whether an environment variable affects the configuration.
-fn matters(name: &OsStr) -> bool {
+fn affects_config(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
-    name == "KVD_CONFIG" || name.starts_with("KVD_") && name.contains("__") || PLACES.contains(&&*name)
+    name == "KVD_CONFIG" || name.starts_with("KVD_") && name.contains("__") || PATH_VARIABLES.contains(&&*name)
 }

@@ -7,33 +7,33 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde::Deserialize;
 
-use super::ask::ask;
-use super::{Home, Ready, Sources, Which, pidfile};
+use super::admin_client::send_request;
+use super::{Instance, Ready, ServerSelector, Sources, pidfile};
 use crate::config::Config;
 
 /// The persistence policy name that cluster members report.
 pub(crate) const CLUSTER: &str = "cluster";
 
 /// A handle to a running local server.
-pub(crate) struct Running {
-    home: Home,
+pub(crate) struct RunningServer {
+    home: Instance,
     ready: Ready,
 }
 
 /// The part of an error response that is shown to the user.
 #[derive(Deserialize)]
-struct Refusal {
+struct ErrorBody {
     detail: String,
 }
 
-impl Running {
+impl RunningServer {
     /// Returns the selected server, if it is running and ready.
-    pub(crate) fn find(config: &Config, which: &Which) -> anyhow::Result<Option<Running>> {
+    pub(crate) fn find(config: &Config, which: &ServerSelector) -> anyhow::Result<Option<RunningServer>> {
         for home in which.find(config)? {
             if pidfile::holder(&home)?.is_some()
                 && let Some(ready) = Ready::read(&home)?
             {
-                return Ok(Some(Running { home, ready }));
+                return Ok(Some(RunningServer { home, ready }));
             }
         }
         Ok(None)
@@ -54,16 +54,16 @@ impl Running {
 
     /// Sends a request and returns the response body. An error response is returned as an error with the server's
     /// message.
-    pub(crate) fn ask(&self, method: Method, path: &str, body: String) -> anyhow::Result<Bytes> {
-        let answer = ask(&self.home, &self.ready, method, path, body.into())?;
+    pub(crate) fn request(&self, method: Method, path: &str, body: String) -> anyhow::Result<Bytes> {
+        let answer = send_request(&self.home, &self.ready, method, path, body.into())?;
         if answer.status().is_success() {
             return Ok(answer.into_body());
         }
         if answer.status() == StatusCode::NOT_FOUND {
             bail!("the server is running an older version: run `kvd restart` and try again");
         }
-        match serde_json::from_slice::<Refusal>(answer.body()) {
-            Ok(Refusal { detail }) => bail!("{detail}"),
+        match serde_json::from_slice::<ErrorBody>(answer.body()) {
+            Ok(ErrorBody { detail }) => bail!("{detail}"),
             Err(_) => bail!("the server returned {} without an error message", answer.status()),
         }
     }

@@ -11,8 +11,8 @@
 //!
 //! A server prints one startup line when it is ready, so the process that starts it need not poll or guess ports.
 
-mod ask;
-mod home;
+mod admin_client;
+mod instance;
 mod launch;
 mod member;
 mod pidfile;
@@ -20,22 +20,22 @@ mod ready;
 mod reload;
 mod restart;
 mod running;
+mod selector;
 mod sources;
 mod start;
 mod status;
 mod stop;
-mod which;
 
-pub(crate) use home::{ANOTHER_DIR, Home, open_log, quoted};
+pub(crate) use instance::{ANOTHER_DIR, Instance, open_log, quoted};
 pub(crate) use launch::Launch;
-pub(crate) use member::{CLUSTER, Running};
+pub(crate) use member::{CLUSTER, RunningServer};
 pub(crate) use pidfile::PidFile;
 pub(crate) use ready::Ready;
 pub(crate) use reload::{reload, reload_running};
 pub(crate) use restart::restart;
-pub(crate) use running::in_the_way;
+pub(crate) use running::address_conflict_hint;
+pub(crate) use selector::ServerSelector;
 pub(crate) use sources::Sources;
 pub(crate) use start::start;
 pub(crate) use status::status;
 pub(crate) use stop::stop;
-pub(crate) use which::Which;

@@ -16,7 +16,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use rustix::process::{Flock, FlockType, Pid, fcntl_getlk, geteuid};
 
-use super::{ANOTHER_DIR, Home, running};
+use super::{ANOTHER_DIR, Instance, running};
 
 /// An exclusive lock on a data directory, released on drop or process exit.
 ///
@@ -28,20 +28,20 @@ pub(crate) struct PidFile {
     path: PathBuf,
     ready_path: PathBuf,
     /// The ready file left by a killed server, which `kvd restart` needs. It is restored if this start fails.
-    left: Option<Vec<u8>>,
+    previous_ready: Option<Vec<u8>>,
 }
 
 impl PidFile {
     /// Locks the pid file and writes the process ID. Fails if another server holds the lock.
-    pub(crate) fn acquire(home: &Home) -> anyhow::Result<Self> {
+    pub(crate) fn acquire(home: &Instance) -> anyhow::Result<Self> {
         match lock(home)? {
             Ok(file) => PidFile::write(home, file),
-            Err(pid) => bail!(home.running(pid)),
+            Err(pid) => bail!(home.running_message(pid)),
         }
     }
 
     /// Locks the first unused pid file from `first` on, for a server that can share its directory.
-    pub(crate) fn acquire_free(first: Home) -> anyhow::Result<(Home, Self)> {
+    pub(crate) fn acquire_free(first: Instance) -> anyhow::Result<(Instance, Self)> {
         let mut home = first;
         loop {
             match lock(&home)? {
@@ -57,7 +57,7 @@ impl PidFile {
         self.path.exists() && !is_at(&self.file, &self.path).unwrap_or(false)
     }
 
-    fn write(home: &Home, mut file: File) -> anyhow::Result<Self> {
+    fn write(home: &Instance, mut file: File) -> anyhow::Result<Self> {
         let path = home.pid_file();
         let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         match written {
@@ -68,10 +68,10 @@ impl PidFile {
             written => written.with_context(|| format!("cannot write {}", path.display()))?,
         }
         let ready_path = home.ready_file();
-        let left = fs::read(&ready_path).ok();
+        let previous_ready = fs::read(&ready_path).ok();
         // Remove the stale ready file, which lists the previous server's addresses.
         remove_if_present(&ready_path)?;
-        Ok(PidFile { file, path, ready_path, left })
+        Ok(PidFile { file, path, ready_path, previous_ready })
     }
 }
 
@@ -80,11 +80,10 @@ impl Drop for PidFile {
         if self.is_replaced() {
             return;
         }
-        let ended = match &self.left {
+        let ended = match &self.previous_ready {
             // This server never became ready, so restore the previous ready file for the next `kvd restart`.
-            Some(left) if !self.ready_path.exists() => {
-                fs::write(&self.ready_path, left).with_context(|| format!("cannot write {}", self.ready_path.display()))
-            }
+            Some(previous_ready) if !self.ready_path.exists() => fs::write(&self.ready_path, previous_ready)
+                .with_context(|| format!("cannot write {}", self.ready_path.display())),
             _ => remove_if_present(&self.ready_path),
         };
         for error in [ended, remove_if_present(&self.path)].into_iter().filter_map(Result::err) {
@@ -94,14 +93,14 @@ impl Drop for PidFile {
 }
 
 /// Returns the process that holds the instance's lock, if any.
-pub(super) fn holder(home: &Home) -> anyhow::Result<Option<Pid>> {
+pub(super) fn holder(home: &Instance) -> anyhow::Result<Option<Pid>> {
     let path = home.pid_file();
     let named = match File::open(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         opened => opened.map_err(Into::into).and_then(|file| owner(&file)),
     };
-    let named = named.with_context(|| format!("cannot read the pid file {}", whose(&path)))?;
-    Ok(named.or_else(|| running::without_name(home)))
+    let named = named.with_context(|| format!("cannot read the pid file {}", describe_path(&path)))?;
+    Ok(named.or_else(|| running::deleted_pid_file_holder(home)))
 }
 
 /// Returns the process that has `file` locked, if any.
@@ -114,15 +113,15 @@ pub(super) fn owner(file: &File) -> anyhow::Result<Option<Pid>> {
 }
 
 /// Returns whether a process is exiting. The kernel frees a killed process's memory before it releases its locks.
-pub(super) fn is_ending(pid: Pid) -> bool {
+pub(super) fn is_exiting(pid: Pid) -> bool {
     // The command line reads as empty once the process has released its address space.
     fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|line| line.is_empty())
 }
 
 /// Locks the pid file. The inner error is the process that already holds the lock.
-fn lock(home: &Home) -> anyhow::Result<Result<File, Pid>> {
+fn lock(home: &Instance) -> anyhow::Result<Result<File, Pid>> {
     let path = home.pid_file();
-    let context = || format!("cannot use the pid file {}", whose(&path));
+    let context = || format!("cannot use the pid file {}", describe_path(&path));
     loop {
         // Check before creating the file: a new file's lock would not exclude a server whose pid file was deleted.
         if let Some(pid) = holder(home)? {
@@ -144,7 +143,7 @@ fn lock(home: &Home) -> anyhow::Result<Result<File, Pid>> {
 }
 
 /// Formats a path for an error message, with a hint if another user owns the file.
-fn whose(path: &Path) -> String {
+fn describe_path(path: &Path) -> String {
     // If the directory is inaccessible, its owner is still visible.
     match fs::metadata(path).or_else(|_| fs::metadata(path.parent().unwrap_or(path))) {
         Ok(file) if file.uid() != geteuid().as_raw() => {
@@ -184,7 +183,7 @@ mod tests {
     #[test]
     fn failed_start_restores_the_previous_ready_file() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::new(dir.path());
+        let home = Instance::new(dir.path());
         fs::write(home.ready_file(), "{}").unwrap();
         fs::write(home.pid_file(), "4194304, a longer number than ours\n").unwrap();
         let pid_file = PidFile::acquire(&home).unwrap();
@@ -208,13 +207,13 @@ mod tests {
         // Wait for the echo, because the child may have no command line before that.
         child.stdin.as_mut().unwrap().write_all(b"x").unwrap();
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-        assert!(!is_ending(pid));
+        assert!(!is_exiting(pid));
         child.kill().unwrap();
         // Wait for the child to exit, but leave it a zombie.
         waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
-        assert!(is_ending(pid));
+        assert!(is_exiting(pid));
         child.wait().unwrap();
-        assert!(!is_ending(pid));
+        assert!(!is_exiting(pid));
     }
 
     #[test]

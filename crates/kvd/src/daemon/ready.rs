@@ -11,8 +11,8 @@ use anyhow::Context;
 use kvd_files::sync_dir;
 use serde::{Deserialize, Serialize};
 
-use super::ask::reachable;
-use super::{Home, Launch, Sources, quoted};
+use super::admin_client::reachable;
+use super::{Instance, Launch, Sources, quoted};
 use crate::config::Address;
 use crate::server::Started;
 
@@ -51,7 +51,7 @@ pub(crate) struct Ready {
 
 impl Ready {
     /// Describes the current process, which has just become ready.
-    pub(crate) fn new(started: &Started, home: &Home, log: Option<&Path>) -> Self {
+    pub(crate) fn new(started: &Started, home: &Instance, log: Option<&Path>) -> Self {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ready {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -61,7 +61,7 @@ impl Ready {
             data_dir: home.dir().display().to_string(),
             policy: started.policy.to_owned(),
             keys: started.keys,
-            mended: started.mended.clone(),
+            mended: started.warnings.clone(),
             log: log.map(|log| log.display().to_string()),
             ready_at_ms: now.as_millis() as u64,
             launch: None,
@@ -110,7 +110,7 @@ impl Ready {
     }
 
     /// Atomically writes the ready file that [`Ready::read`] reads.
-    pub(crate) fn write(&self, home: &Home) -> anyhow::Result<()> {
+    pub(crate) fn write(&self, home: &Instance) -> anyhow::Result<()> {
         let path = home.ready_file();
         let written = path.with_extension("ready.new");
         let json = serde_json::to_string(self)?;
@@ -123,7 +123,7 @@ impl Ready {
     }
 
     /// Reads the ready file. Returns `None` if it does not exist, as before the server is ready.
-    pub(crate) fn read(home: &Home) -> anyhow::Result<Option<Ready>> {
+    pub(crate) fn read(home: &Instance) -> anyhow::Result<Option<Ready>> {
         let path = home.ready_file();
         let context = || format!("cannot read {}", path.display());
         match fs::read(&path) {

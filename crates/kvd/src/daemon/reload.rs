@@ -10,55 +10,63 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde::Deserialize;
 
-use super::ask::ask;
-use super::running::everywhere;
-use super::{Home, Ready, Which, pidfile};
+use super::admin_client::send_request;
+use super::running::ready_servers;
+use super::{Instance, Ready, ServerSelector, pidfile};
 use crate::config::{Address, Config, ConfigError};
-use crate::say;
+use crate::print_line;
 
 /// The relevant fields of a reload response.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Answer {
+struct ReloadResponse {
     needs_restart: Vec<String>,
     /// The message of an error response.
     detail: String,
 }
 
 /// Reloads the selected server, and returns once all reloadable settings are in effect.
-pub(crate) fn reload(config: &Config, which: &Which, pid: Option<u32>) -> anyhow::Result<ExitCode> {
+pub(crate) fn reload(config: &Config, which: &ServerSelector, pid: Option<u32>) -> anyhow::Result<ExitCode> {
     let home = match pid {
         // Search all processes, because the configuration file may now name a different data directory.
         Some(pid) => {
-            let found = everywhere().find(|(_, ready)| ready.pid == pid);
-            found.with_context(|| format!("process {pid} is not a ready kvd server owned by this user; nothing was \
-                 done"))?.0
+            let found = ready_servers().find(|(_, ready)| ready.pid == pid);
+            found
+                .with_context(|| {
+                    format!(
+                        "process {pid} is not a ready kvd server owned by this user; nothing was \
+                 done"
+                    )
+                })?
+                .0
         }
         None => match which.find_one(config)? {
             Some(home) => home,
             None => bail!("{}", which.not_found(config)?),
         },
     };
-    let waiting = ask_to_reload(&home)?;
+    let waiting = request_reload(&home)?;
     check_certificate(&home, &waiting)?;
     match waiting {
-        waiting if waiting.is_empty() => say("the configuration was reloaded, and all settings are in effect")?,
+        waiting if waiting.is_empty() => print_line("the configuration was reloaded, and all settings are in effect")?,
         waiting => {
             let (waiting, flags) = (waiting.join(", "), home.flags());
-            say(&format!("the configuration was reloaded; these settings need a restart (`kvd restart {flags}`): \
-                 {waiting}"))?;
+            print_line(&format!(
+                "the configuration was reloaded; these settings need a restart (`kvd restart {flags}`): \
+                 {waiting}"
+            ))?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Fails if the server still uses an expired certificate. The server allows such a reload, so that tokens can be revoked.
-fn check_certificate(home: &Home, needs_restart: &[String]) -> anyhow::Result<()> {
+fn check_certificate(home: &Instance, needs_restart: &[String]) -> anyhow::Result<()> {
     let Some(ready) = Ready::read(home)? else { return Ok(()) };
     if !ready.listen.iter().chain(&ready.resp).any(|address| matches!(address, Address::Tls(_))) {
         return Ok(());
     }
-    let response = ask(home, &ready, Method::GET, "/v1/stats", Bytes::new())?;
+    let response = send_request(home, &ready, Method::GET, "/v1/stats", Bytes::new())?;
     let stats: serde_json::Value =
         serde_json::from_slice(response.body()).context("cannot read the server's statistics")?;
     let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
@@ -78,11 +86,11 @@ fn check_certificate(home: &Home, needs_restart: &[String]) -> anyhow::Result<()
 
 /// Reloads the selected servers after a change of the token file `tokens`. If none of them runs but other servers use that file,
 /// returns a message with the commands that reload those.
-pub(crate) fn reload_running(config: &Config, which: &Which, tokens: &Path) -> anyhow::Result<Option<String>> {
+pub(crate) fn reload_running(config: &Config, which: &ServerSelector, tokens: &Path) -> anyhow::Result<Option<String>> {
     let mut is_told = false;
     for home in which.find(config)? {
         if pidfile::holder(&home)?.is_some() {
-            ask_to_reload(&home)?;
+            request_reload(&home)?;
             is_told = true;
         }
     }
@@ -97,7 +105,7 @@ pub(crate) fn reload_running(config: &Config, which: &Which, tokens: &Path) -> a
             .as_ref()
             .is_none_or(|sources| sources.tokens_file().is_some_and(|file| real(&file) == real(tokens)))
     };
-    let others = everywhere().filter(|(_, ready)| may_use(ready));
+    let others = ready_servers().filter(|(_, ready)| may_use(ready));
     let commands: String = others.map(|(home, _)| format!("\n  kvd reload {}", home.flags())).collect();
     let (dir, tokens) = (config.data_dir.display(), tokens.display());
     Ok((!commands.is_empty())
@@ -105,17 +113,17 @@ pub(crate) fn reload_running(config: &Config, which: &Which, tokens: &Path) -> a
 }
 
 /// Sends the reload request, and returns the changed settings that need a restart.
-fn ask_to_reload(home: &Home) -> anyhow::Result<Vec<String>> {
-    let Some(pid) = pidfile::holder(home)? else { bail!("{}", home.not_running()) };
+fn request_reload(home: &Instance) -> anyhow::Result<Vec<String>> {
+    let Some(pid) = pidfile::holder(home)? else { bail!("{}", home.not_running_message()) };
     let Some(ready) = Ready::read(home)? else {
-        bail!("{}\nnothing was done", home.running(pid));
+        bail!("{}\nnothing was done", home.running_message(pid));
     };
-    let answer = ask(home, &ready, Method::POST, "/v1/admin/reload", Bytes::new())?;
+    let answer = send_request(home, &ready, Method::POST, "/v1/admin/reload", Bytes::new())?;
     let status = answer.status();
     if status == StatusCode::NO_CONTENT {
         return Ok(Vec::new());
     }
-    let answer: Answer = serde_json::from_slice(answer.body())
+    let answer: ReloadResponse = serde_json::from_slice(answer.body())
         .with_context(|| format!("the server returned {status} without an error message"))?;
     match status {
         StatusCode::OK => Ok(answer.needs_restart),

@@ -7,32 +7,32 @@ use anyhow::{Context, bail};
 use kvd_journal::{Disk, RealDisk};
 
 use super::start::{launch, running};
-use super::stop::{check_saved, end};
-use super::{ANOTHER_DIR, Home, Ready, Which, quoted};
+use super::stop::{check_saved, terminate};
+use super::{ANOTHER_DIR, Instance, Ready, ServerSelector, quoted};
 use crate::config::Config;
-use crate::flags::Ending;
-use crate::say;
+use crate::flags::StopArgs;
+use crate::print_line;
 
 /// The free disk space required for a restart. It covers the pid file, a log line and the start of a journal segment.
-const ROOM_BYTES: u64 = 1 << 20;
+const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// Restarts the selected server, and returns once the new process is ready.
-pub(crate) fn restart(config: &Config, which: &Which, ending: &Ending) -> anyhow::Result<ExitCode> {
+pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs) -> anyhow::Result<ExitCode> {
     let Some(home) = which.find_to_restart(config)? else { bail!("{}\nnothing was done", which.not_found(config)?) };
     let dir = quoted(home.dir());
     let Some(pid) = running(&home)? else {
         // A killed server leaves its launch parameters in the ready file.
-        let Some(how) = home.killed() else {
-            bail!("{}\nnothing was done; start a server with `kvd start --data-dir {dir}`", home.not_running());
+        let Some(how) = home.recorded_launch() else {
+            bail!("{}\nnothing was done; start a server with `kvd start --data-dir {dir}`", home.not_running_message());
         };
         how.check()?;
-        say("kvd was not running: starting it with its previous settings")?;
+        print_line("kvd was not running: starting it with its previous settings")?;
         return launch(home, &how);
     };
     let Some(ready) = Ready::read(&home)? else {
-        bail!("{}\nnothing was done", home.running(pid));
+        bail!("{}\nnothing was done", home.running_message(pid));
     };
-    if !home.is_of(&ready) {
+    if !home.has_same_dir(&ready) {
         bail!(
             "kvd was started with the data directory {}, and a restart would use that path again; nothing was done. \
              To use the new location, run `kvd stop --data-dir {dir}`, then `kvd start --data-dir {dir}` with its \
@@ -47,18 +47,16 @@ pub(crate) fn restart(config: &Config, which: &Which, ending: &Ending) -> anyhow
              `systemctl restart kvd`; nothing was done"
         );
     };
-    how.check().with_context(|| {
-        format!("kvd was not restarted (pid {pid}) because the configuration is invalid")
-    })?;
+    how.check().with_context(|| format!("kvd was not restarted (pid {pid}) because the configuration is invalid"))?;
     // A failed disk is often read-only. A new server could not start on it, while the running one can still serve
     // reads.
-    Home::create(home.dir(), ANOTHER_DIR).with_context(|| format!("kvd was not restarted (pid {pid})"))?;
+    Instance::create(home.dir(), ANOTHER_DIR).with_context(|| format!("kvd was not restarted (pid {pid})"))?;
     if !ending.force {
         // Check for data loss first, because the next error suggests --force.
         check_saved(&home, process)?;
         // Check the disk directly: the running server may have space left in its journal even if a new journal would
         // not fit.
-        if RealDisk::open(home.dir())?.free_bytes() < ROOM_BYTES {
+        if RealDisk::open(home.dir())?.free_bytes() < FREE_BYTES_MIN {
             bail!(
                 "kvd was not restarted (pid {pid}) because the disk is full, and a new server may be unable to \
                  write. Free 1 MiB on the disk of {dir} without deleting kvd's files, then try again, or use \
@@ -66,6 +64,6 @@ pub(crate) fn restart(config: &Config, which: &Which, ending: &Ending) -> anyhow
             );
         }
     }
-    end(&home, config, ending)?;
+    terminate(&home, config, ending)?;
     launch(home, &how)
 }

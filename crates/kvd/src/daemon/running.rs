@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::Pid;
 
-use super::home::DELETED;
-use super::{Home, Ready, pidfile};
+use super::instance::DELETED;
+use super::{Instance, Ready, pidfile};
 use crate::config::Address;
 
 /// Returns the server that still holds this instance's pid file after the file or its directory was deleted.
-pub(super) fn without_name(home: &Home) -> Option<Pid> {
+pub(super) fn deleted_pid_file_holder(home: &Instance) -> Option<Pid> {
     // Build the canonical path that /proc shows, even if the directory no longer exists.
     let there = home.dir().ancestors().find(|dir| dir.exists())?;
     let dir = fs::canonicalize(there).ok()?.join(home.dir().strip_prefix(there).ok()?);
@@ -22,7 +22,7 @@ pub(super) fn without_name(home: &Home) -> Option<Pid> {
     // overlay file systems can report several devices.
     let namespace = |process: &Path| fs::read_link(process.join("ns/mnt")).ok();
     let (here, device) = (namespace(Path::new("/proc/self")), fs::metadata(there).ok()?.dev());
-    let is_same = |open: &Open| {
+    let is_same = |open: &OpenPidFile| {
         namespace(&open.process) == here || fs::metadata(&open.link).is_ok_and(|file| file.dev() == device)
     };
     open_pid_files()
@@ -31,24 +31,26 @@ pub(super) fn without_name(home: &Home) -> Option<Pid> {
 }
 
 /// Names the kvd that listens on an address which this process found in use, and the command that stops it.
-pub(crate) fn in_the_way(address: &Address) -> Option<String> {
+pub(crate) fn address_conflict_hint(address: &Address) -> Option<String> {
     // In another container the same address is another socket.
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
     let is_same = |other: &Address| other == address || other.tcp().is_some_and(|other| Some(other) == address.tcp());
-    let (home, Ready { pid, .. }) = everywhere().find(|(_, Ready { pid, listen, resp, .. })| {
+    let (home, Ready { pid, .. }) = ready_servers().find(|(_, Ready { pid, listen, resp, .. })| {
         listen.iter().chain(resp).any(is_same)
             && *pid != std::process::id()
             && network(&pid.to_string()) == network("self")
     })?;
     let (shown, flags) = (home.dir().display(), home.flags());
-    Some(format!("{address} is in use by the kvd with the data directory {shown} (pid {pid}): stop it with `kvd \
-         stop {flags}`"))
+    Some(format!(
+        "{address} is in use by the kvd with the data directory {shown} (pid {pid}): stop it with `kvd \
+         stop {flags}`"
+    ))
 }
 
 /// Returns all visible servers that are ready, in any data directory.
-pub(super) fn everywhere() -> impl Iterator<Item = (Home, Ready)> {
+pub(super) fn ready_servers() -> impl Iterator<Item = (Instance, Ready)> {
     open_pid_files().filter_map(|open| {
-        let home = Home::of_pid_file(&open.path)?;
+        let home = Instance::of_pid_file(&open.path)?;
         let ready = Ready::read(&home).ok()??;
         // If the process IDs differ, the ready file was left by a killed server.
         open.process.ends_with(ready.pid.to_string()).then_some((home, ready))
@@ -56,7 +58,7 @@ pub(super) fn everywhere() -> impl Iterator<Item = (Home, Ready)> {
 }
 
 /// A pid file that some process has open.
-struct Open {
+struct OpenPidFile {
     /// The process's directory in /proc.
     process: PathBuf,
     /// The /proc descriptor link, which opens the file even if it was renamed or deleted.
@@ -66,13 +68,13 @@ struct Open {
 }
 
 /// Lists all open pid files, skipping processes that are inaccessible or exit during the scan.
-fn open_pid_files() -> impl Iterator<Item = Open> {
+fn open_pid_files() -> impl Iterator<Item = OpenPidFile> {
     let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     entries("/proc".into()).flat_map(move |process| {
         entries(process.join("fd")).filter_map(move |link| {
             let path = fs::read_link(&link).ok()?;
-            Home::of_pid_file(&path)?;
-            Some(Open { process: process.clone(), link, path })
+            Instance::of_pid_file(&path)?;
+            Some(OpenPidFile { process: process.clone(), link, path })
         })
     })
 }

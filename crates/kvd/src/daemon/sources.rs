@@ -41,7 +41,8 @@ impl Sources {
     /// Returns the token file that the server uses after a reload.
     pub(crate) fn tokens_file(&self) -> Option<PathBuf> {
         let file = self.config_file().filter(|_| !self.is_tokens_file_fixed);
-        let line = CommandLine { file, dir: self.dir.clone().into(), is_unfinished: true, ..CommandLine::default() };
+        let line =
+            CommandLine { file, dir: self.dir.clone().into(), skips_listen_checks: true, ..CommandLine::default() };
         // The server keeps its token file if the configuration has become invalid, or no longer names one.
         let current = file.and_then(|_| config::load(&line).ok()?.config.tokens);
         current.or_else(|| self.tokens_file.clone().map(Into::into))

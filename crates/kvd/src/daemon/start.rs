@@ -10,16 +10,16 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
-use super::stop::has_ended;
-use super::{ANOTHER_DIR, Home, Launch, open_log, pidfile, quoted};
+use super::stop::wait_for_exit;
+use super::{ANOTHER_DIR, Instance, Launch, open_log, pidfile, quoted};
 use crate::config::Loaded;
-use crate::{note, progress, say, tuning};
+use crate::{note, print_line, progress, tuning};
 
 /// The maximum number of log bytes shown after a failed start.
 const TAIL_BYTES_MAX: u64 = 8 << 10;
 
 /// How long to wait for a killed server to exit. The kernel frees a few GB of memory per second.
-const ENDING_MAX: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a server with this configuration and returns when it is ready.
 pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
@@ -27,7 +27,7 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     let is_anywhere =
         loaded.config.durability.is_some() && loaded.layers.settings().all(|(name, _)| name != "storage.dir");
     // Starting an empty store at the usual address, when the user meant ./data, would look like total data loss.
-    if is_anywhere && !Home::new(dir).has_data() && Home::new(Path::new("data")).has_data() {
+    if is_anywhere && !Instance::new(dir).has_data() && Instance::new(Path::new("data")).has_data() {
         bail!(
             "there is a store in ./data, but none in {}: add --data-dir ./data to use the existing store, or \
              --data-dir {} to create a new one",
@@ -35,12 +35,12 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
             quoted(dir)
         );
     }
-    let home = Home::create(dir, ANOTHER_DIR)?;
+    let home = Instance::create(dir, ANOTHER_DIR)?;
     // In-memory servers can share a directory.
     if let Some(pid) = running(&home)?.filter(|_| loaded.config.durability.is_some()) {
-        bail!(home.running(pid));
+        bail!(home.running_message(pid));
     }
-    let home = if loaded.config.durability.is_some() { home } else { home.beside_store() };
+    let home = if loaded.config.durability.is_some() { home } else { home.skip_persistent() };
     // Skip `kvd start`. The remaining flags are also valid for `serve`.
     let status = launch(home, &Launch::of_this_process(2)?)?;
     for warning in crate::server::certificate_warnings(&loaded.config) {
@@ -53,17 +53,17 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns the running server of this instance, if any. First waits for a killed server to finish exiting.
-pub(super) fn running(home: &Home) -> anyhow::Result<Option<Pid>> {
-    if let Some(pid) = pidfile::holder(home)?.filter(|pid| pidfile::is_ending(*pid))
+pub(super) fn running(home: &Instance) -> anyhow::Result<Option<Pid>> {
+    if let Some(pid) = pidfile::holder(home)?.filter(|pid| pidfile::is_exiting(*pid))
         && let Ok(process) = pidfd_open(pid, PidfdFlags::empty())
     {
-        has_ended(&process, ENDING_MAX)?;
+        wait_for_exit(&process, EXIT_TIMEOUT)?;
     }
     pidfile::holder(home)
 }
 
 /// Starts a server as described by `how`, and waits until it is ready. It uses `home`, or the next free instance.
-pub(super) fn launch(mut home: Home, how: &Launch) -> anyhow::Result<ExitCode> {
+pub(super) fn launch(mut home: Instance, how: &Launch) -> anyhow::Result<ExitCode> {
     while running(&home)?.is_some() {
         home = home.next();
     }
@@ -79,7 +79,7 @@ pub(super) fn launch(mut home: Home, how: &Launch) -> anyhow::Result<ExitCode> {
     let stdout = child.stdout.take().expect("stdout is piped");
     let line = startup_line(BufReader::new(stdout)).context("cannot read the new server's output")?;
     if line.ends_with('\n') {
-        say(line.trim_end())?;
+        print_line(line.trim_end())?;
         return Ok(ExitCode::SUCCESS);
     }
     let status = child.wait()?;

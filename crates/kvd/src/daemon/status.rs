@@ -8,50 +8,50 @@ use http::{Method, StatusCode};
 use kvd_wire::rest::body::{Format, Message};
 use kvd_wire::rest::problem::Problem;
 
-use super::ask::ask;
-use super::{Home, Ready, Which, pidfile};
+use super::admin_client::send_request;
+use super::{Instance, Ready, ServerSelector, pidfile};
 use crate::config::Config;
-use crate::say;
+use crate::print_line;
 
 const EXIT_READY: u8 = 0;
 const EXIT_NOT_RUNNING: u8 = 3;
 const EXIT_NOT_READY: u8 = 4;
 
 /// Prints the status of the selected servers, and returns it as an exit code for scripts.
-pub(crate) fn status(config: &Config, which: &Which) -> anyhow::Result<ExitCode> {
+pub(crate) fn status(config: &Config, which: &ServerSelector) -> anyhow::Result<ExitCode> {
     let found = which.find(config)?;
     if found.is_empty() {
-        say(&which.not_found(config)?)?;
+        print_line(&which.not_found(config)?)?;
         return Ok(ExitCode::from(EXIT_NOT_RUNNING));
     }
     // Report every matching server, and exit with the worst status.
-    let states: anyhow::Result<Vec<u8>> = found.iter().map(tell).collect();
+    let states: anyhow::Result<Vec<u8>> = found.iter().map(print_status).collect();
     Ok(ExitCode::from(states?.into_iter().max().unwrap_or_default()))
 }
 
 /// Prints the status of one server and returns its exit status.
-fn tell(home: &Home) -> anyhow::Result<u8> {
+fn print_status(home: &Instance) -> anyhow::Result<u8> {
     let Some(pid) = pidfile::holder(home)? else {
-        say(&home.not_running())?;
+        print_line(&home.not_running_message())?;
         return Ok(EXIT_NOT_RUNNING);
     };
     let Some(ready) = Ready::read(home)? else {
-        say(&home.running(pid))?;
+        print_line(&home.running_message(pid))?;
         return Ok(EXIT_NOT_READY);
     };
-    let complaint = complaint(home, &ready);
+    let complaint = readiness_problem(home, &ready);
     match &complaint {
-        Ok(None) => say("kvd is ready")?,
-        Ok(Some(problem)) => say(&format!("kvd is not ready: {}", problem.detail()))?,
-        Err(error) => say(&format!("kvd is not ready: {error:#}"))?,
+        Ok(None) => print_line("kvd is ready")?,
+        Ok(Some(problem)) => print_line(&format!("kvd is not ready: {}", problem.detail()))?,
+        Err(error) => print_line(&format!("kvd is not ready: {error:#}"))?,
     }
     describe(&ready)?;
     Ok(if matches!(complaint, Ok(None)) { EXIT_READY } else { EXIT_NOT_READY })
 }
 
 /// Queries `/readyz` and returns the reason the server is not ready, if any.
-pub(super) fn complaint(home: &Home, ready: &Ready) -> anyhow::Result<Option<Problem>> {
-    let answer = ask(home, ready, Method::GET, "/readyz", Bytes::new())?;
+pub(super) fn readiness_problem(home: &Instance, ready: &Ready) -> anyhow::Result<Option<Problem>> {
+    let answer = send_request(home, ready, Method::GET, "/readyz", Bytes::new())?;
     if answer.status() == StatusCode::OK {
         return Ok(None);
     }
@@ -60,13 +60,13 @@ pub(super) fn complaint(home: &Home, ready: &Ready) -> anyhow::Result<Option<Pro
 }
 
 fn describe(ready: &Ready) -> anyhow::Result<()> {
-    let uptime = ready
-        .age()
-        .map_or("unknown, the system clock moved backward".to_owned(), |age| humantime::format_duration(age).to_string());
-    say(&format!("  url             {}", ready.urls()))?;
-    say(&format!("  pid             {}", ready.pid))?;
-    say(&format!("  uptime          {uptime}"))?;
-    say(&format!("  data directory  {}", ready.data_dir))?;
-    say(&format!("  policy          {}", ready.policy))?;
-    say(&format!("  log             {}", ready.log.as_deref().unwrap_or("standard error of the process")))
+    let uptime = ready.age().map_or("unknown, the system clock moved backward".to_owned(), |age| {
+        humantime::format_duration(age).to_string()
+    });
+    print_line(&format!("  url             {}", ready.urls()))?;
+    print_line(&format!("  pid             {}", ready.pid))?;
+    print_line(&format!("  uptime          {uptime}"))?;
+    print_line(&format!("  data directory  {}", ready.data_dir))?;
+    print_line(&format!("  policy          {}", ready.policy))?;
+    print_line(&format!("  log             {}", ready.log.as_deref().unwrap_or("standard error of the process")))
 }

@@ -10,36 +10,36 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use super::status::complaint;
-use super::{Home, Ready, Which, pidfile};
+use super::status::readiness_problem;
+use super::{Instance, Ready, ServerSelector, pidfile};
 use crate::config::Config;
-use crate::flags::Ending;
-use crate::say;
+use crate::flags::StopArgs;
+use crate::print_line;
 
 /// The extra time to wait for a server to exit, beyond `server.stop_timeout`.
 const MARGIN: Duration = Duration::from_secs(5);
 
 /// Stops the selected server. Succeeds if it is not running.
-pub(crate) fn stop(config: &Config, which: &Which, ending: &Ending) -> anyhow::Result<ExitCode> {
+pub(crate) fn stop(config: &Config, which: &ServerSelector, ending: &StopArgs) -> anyhow::Result<ExitCode> {
     let found = which.find_one(config)?;
     let holder = found.as_ref().map(pidfile::holder).transpose()?.flatten();
     if holder.is_none() {
         which.check_unused(config)?;
     }
     match found {
-        Some(home) => end(&home, config, ending),
+        Some(home) => terminate(&home, config, ending),
         None => {
-            say(&which.not_found(config)?)?;
+            print_line(&which.not_found(config)?)?;
             Ok(ExitCode::SUCCESS)
         }
     }
 }
 
 /// Sends SIGTERM and waits for the process to exit.
-pub(super) fn end(home: &Home, config: &Config, ending: &Ending) -> anyhow::Result<ExitCode> {
+pub(super) fn terminate(home: &Instance, config: &Config, ending: &StopArgs) -> anyhow::Result<ExitCode> {
     let timeout = ending.timeout.unwrap_or(config.stop_timeout + MARGIN);
     let not_running = || {
-        say(&home.not_running())?;
+        print_line(&home.not_running_message())?;
         Ok(ExitCode::SUCCESS)
     };
     let Some(pid) = pidfile::holder(home)? else { return not_running() };
@@ -62,7 +62,7 @@ pub(super) fn end(home: &Home, config: &Config, ending: &Ending) -> anyhow::Resu
         }
         sent => sent.with_context(|| format!("cannot signal process {number}"))?,
     }
-    if !has_ended(&process, timeout)? {
+    if !wait_for_exit(&process, timeout)? {
         bail!(
             "process {number} did not exit within {}: it is shutting down and finishing in-flight requests. Repeat \
              the command to stop it without waiting for them. If it hangs and its log shows no snapshot in \
@@ -70,12 +70,12 @@ pub(super) fn end(home: &Home, config: &Config, ending: &Ending) -> anyhow::Resu
             humantime::format_duration(timeout)
         );
     }
-    say(&format!("kvd has stopped (pid {number})"))?;
+    print_line(&format!("kvd has stopped (pid {number})"))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Waits up to `timeout` for the process to exit, and returns whether it did.
-pub(super) fn has_ended(process: &OwnedFd, timeout: Duration) -> anyhow::Result<bool> {
+pub(super) fn wait_for_exit(process: &OwnedFd, timeout: Duration) -> anyhow::Result<bool> {
     // A pidfd becomes readable when its process exits.
     let mut ended = [PollFd::new(process, PollFlags::IN)];
     let limit = Timespec::try_from(timeout).context("the timeout is too long")?;
@@ -84,10 +84,10 @@ pub(super) fn has_ended(process: &OwnedFd, timeout: Duration) -> anyhow::Result<
 
 /// Fails if a clean shutdown would lose data that exists only in the server's memory. The error explains how to save
 /// the data.
-pub(super) fn check_saved(home: &Home, pid: Pid) -> anyhow::Result<()> {
-    let (number, export) = (pid.as_raw_nonzero(), home.export());
+pub(super) fn check_saved(home: &Instance, pid: Pid) -> anyhow::Result<()> {
+    let (number, export) = (pid.as_raw_nonzero(), home.export_hint());
     if home.is_emptied() {
-        bail!("{}\nnothing was done", home.running(pid));
+        bail!("{}\nnothing was done", home.running_message(pid));
     }
     if let Some(file) = home.lost_file() {
         bail!(
@@ -107,7 +107,7 @@ pub(super) fn check_saved(home: &Home, pid: Pid) -> anyhow::Result<()> {
 }
 
 /// Returns whether the server reports a journal failure.
-fn has_failed_disk(home: &Home) -> anyhow::Result<bool> {
+fn has_failed_disk(home: &Instance) -> anyhow::Result<bool> {
     let Some(ready) = Ready::read(home)? else { return Ok(false) };
-    Ok(complaint(home, &ready)?.is_some_and(|problem| problem.code() == "journal-failed"))
+    Ok(readiness_problem(home, &ready)?.is_some_and(|problem| problem.code() == "journal-failed"))
 }

@@ -77,5 +77,9 @@ pub(crate) struct PartitionsArg {
 }
 
 fn partitions(count: &str) -> Result<Partitions, String> {
-    count.parse().ok().and_then(Partitions::new).ok_or_else(|| format!("expected a number from 2 to {}", Partitions::MAX))
+    count
+        .parse()
+        .ok()
+        .and_then(Partitions::new)
+        .ok_or_else(|| format!("expected a number from 2 to {}", Partitions::MAX))
 }

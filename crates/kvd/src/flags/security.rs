@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use kvd_types::Database;
 
-use super::{WhichArgs, duration};
+use super::{SelectorArgs, duration};
 
 #[derive(Subcommand)]
 pub(crate) enum TokenCommand {
@@ -26,13 +26,13 @@ Examples:
         #[command(flatten)]
         new: NewToken,
         #[command(flatten)]
-        which: WhichArgs,
+        which: SelectorArgs,
     },
     /// List the tokens and their permissions
     #[command(after_help = "\
 Examples:
   kvd token list")]
-    List(WhichArgs),
+    List(SelectorArgs),
     /// Export the tokens in the format of tokens.toml, for a backup
     ///
     /// In a cluster, a member's own tokens.toml misses the changes that were made on other members. This command exports the
@@ -46,7 +46,7 @@ Examples:
         #[arg(short, long)]
         file: Option<PathBuf>,
         #[command(flatten)]
-        which: WhichArgs,
+        which: SelectorArgs,
     },
     /// Revoke a token
     ///
@@ -58,7 +58,7 @@ Examples:
         /// The name of the token
         name: String,
         #[command(flatten)]
-        which: WhichArgs,
+        which: SelectorArgs,
     },
 }
 
@@ -120,7 +120,7 @@ pub(crate) struct NewToken {
 
 impl TokenCommand {
     /// Returns the flags that select the server.
-    pub(crate) fn which(&self) -> &WhichArgs {
+    pub(crate) fn which(&self) -> &SelectorArgs {
         match self {
             TokenCommand::Create { which, .. }
             | TokenCommand::List(which)

@@ -11,13 +11,13 @@ use kvd_cluster::{CheckedMember, Halt, SalvagedMember, Tokens};
 use kvd_journal::{Disk, RealDisk};
 use kvd_types::Epoch;
 
-use super::{Found, say_end, say_snapshots_damaged};
+use super::{CountingLoader, print_damaged_snapshots, print_log_end};
 use crate::damage::explain;
 use crate::server::{PARTITIONS_DIR, replica_epoch, replica_is_whole};
-use crate::{report, say};
+use crate::{print_line, report};
 
-fn check_one(dir: &Path) -> anyhow::Result<(CheckedMember, Found)> {
-    let mut found = Found::default();
+fn check_one(dir: &Path) -> anyhow::Result<(CheckedMember, CountingLoader)> {
+    let mut found = CountingLoader::default();
     let checked =
         kvd_cluster::check(Arc::new(RealDisk::open(dir)?), &mut found).map_err(|error| explain(error, dir))?;
     if let Some(halt @ Halt::Diverged(_)) = &checked.halt {
@@ -29,14 +29,17 @@ fn check_one(dir: &Path) -> anyhow::Result<(CheckedMember, Found)> {
 /// Checks a member's directory, and all replicas in it.
 pub(super) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
     let (CheckedMember { files, id, revision, partitions, .. }, found) = check_one(dir)?;
-    say(&format!("epoch      {}", files.epoch))?;
-    say(&format!("member     {id} of a cluster"))?;
-    say(&format!("snapshot   entry {}, {} keys", files.report.snapshot.unwrap_or_default(), found.keys))?;
-    say_snapshots_damaged(&files)?;
+    print_line(&format!("epoch      {}", files.epoch))?;
+    print_line(&format!("member     {id} of a cluster"))?;
+    print_line(&format!("snapshot   entry {}, {} keys", files.report.snapshot.unwrap_or_default(), found.keys))?;
+    print_damaged_snapshots(&files)?;
     let log = &files.report;
-    say(&format!("log        {} segments, {} bytes, up to entry {}", log.segments, log.journal_bytes, log.last))?;
-    say(&format!("revision   {revision}"))?;
-    say_end(log)?;
+    print_line(&format!(
+        "log        {} segments, {} bytes, up to entry {}",
+        log.segments, log.journal_bytes, log.last
+    ))?;
+    print_line(&format!("revision   {revision}"))?;
+    print_log_end(log)?;
     let mut damaged = 0;
     for number in 0..u16::try_from(partitions.unwrap_or(0)).context("the store has too many partitions")? {
         let path = dir.join(PARTITIONS_DIR).join(number.to_string());
@@ -45,38 +48,48 @@ pub(super) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
         }
         match check_replica(&path, replica_epoch(files.epoch, number)) {
             Ok((state, checked)) => {
-                say(&format!("partition  {number}: {state}"))?;
-                checked.iter().try_for_each(|checked| say_snapshots_damaged(&checked.files))?;
+                print_line(&format!("partition  {number}: {state}"))?;
+                checked.iter().try_for_each(|checked| print_damaged_snapshots(&checked.files))?;
             }
             Err(error) => {
-                say(&format!("partition  {number}: cannot start"))?;
+                print_line(&format!("partition  {number}: cannot start"))?;
                 report(&error.context(format!("partition {number}")));
                 damaged += 1;
             }
         }
     }
     ensure!(damaged == 0, "{damaged} of the node's replicas cannot start");
-    say("ok")?;
+    print_line("ok")?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn check_replica(path: &Path, epoch: Epoch) -> anyhow::Result<(String, Option<CheckedMember>)> {
     if !replica_is_whole(path).with_context(|| format!("cannot read {}", path.display()))? {
-        return Ok(("no snapshot; the next start deletes this replica and copies it from another node".to_owned(), None));
+        return Ok((
+            "no snapshot; the next start deletes this replica and copies it from another node".to_owned(),
+            None,
+        ));
     }
     let (checked, _) = check_one(path)?;
     if checked.files.epoch != epoch {
         bail!("{} belongs to another partition or store: move it out of the data directory", path.display());
     }
     let cut = checked.files.report.cut.as_ref();
-    let cut = cut.map_or(String::new(), |cut| format!("; the next start truncates {} incomplete bytes from its log", cut.bytes));
+    let cut = cut
+        .map_or(String::new(), |cut| format!("; the next start truncates {} incomplete bytes from its log", cut.bytes));
     Ok((format!("ok, revision {}{cut}", checked.revision), Some(checked)))
 }
 
 /// Saves a member's keys as a standalone store.
 pub(super) fn salvage(from: &dyn Disk, to: &Arc<dyn Disk>, entropy: u64) -> anyhow::Result<SalvagedMember> {
-    let random = || getrandom::u64().map_err(|error| anyhow!("cannot get random numbers from the operating system: \
-         {error}"));
+    let random = || {
+        getrandom::u64().map_err(|error| {
+            anyhow!(
+                "cannot get random numbers from the operating system: \
+         {error}"
+            )
+        })
+    };
     let (epoch, hash_key) = (Epoch(random()? as u32), [random()?, random()?]);
     let config = kvd_engine::Config { epoch, hash_key, ..kvd_engine::Config::default() };
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
@@ -84,14 +97,14 @@ pub(super) fn salvage(from: &dyn Disk, to: &Arc<dyn Disk>, entropy: u64) -> anyh
 }
 
 /// Reports how the saved store differs from the member.
-pub(super) fn say_differences(keys: u64, tokens: &Tokens) -> anyhow::Result<()> {
-    say(&format!("store      {keys} keys in a standalone store with new ETags and without older versions"))?;
+pub(super) fn print_differences(keys: u64, tokens: &Tokens) -> anyhow::Result<()> {
+    print_line(&format!("store      {keys} keys in a standalone store with new ETags and without older versions"))?;
     let revoked: Vec<&str> = tokens.iter().filter(|(_, token)| token.is_none()).map(|(name, _)| &**name).collect();
     if !revoked.is_empty() {
-        say(&format!(
+        print_line(&format!(
             "tokens     revoked in the cluster; revoke them here if they still work: {}",
             revoked.join(", ")
         ))?;
     }
-    say("cluster    it cannot rejoin the old cluster; `kvd cluster init` makes it the first member of a new one")
+    print_line("cluster    it cannot rejoin the old cluster; `kvd cluster init` makes it the first member of a new one")
 }

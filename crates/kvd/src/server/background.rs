@@ -11,7 +11,7 @@ use kvd_engine::Engine;
 use tracing::{info, warn};
 
 use super::clock::{Clock, STEP_MS, roughly};
-use super::shared::Shared;
+use super::state::ServerState;
 
 /// The interval between maintenance passes.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -20,7 +20,7 @@ const PERIOD: Duration = Duration::from_millis(100);
 const TICK: Duration = Duration::from_millis(STEP_MS);
 
 /// The smallest system clock jump that is logged.
-const TOLD_MS: u64 = 1_000;
+const CLOCK_JUMP_LOG_MS: u64 = 1_000;
 
 /// The number of index segments swept between two clock updates. This takes about 100 ms when many keys expire
 /// together.
@@ -38,15 +38,15 @@ pub(super) struct Background {
 }
 
 impl Background {
-    pub(super) fn start(shared: &Arc<Shared>) -> anyhow::Result<Background> {
+    pub(super) fn start(shared: &Arc<ServerState>) -> anyhow::Result<Background> {
         let is_ending = Arc::new(AtomicBool::new(false));
         let (beside, ending) = (Arc::clone(shared), Arc::clone(&is_ending));
         // Update the clock before the first request, because TTLs count from the store's current time.
-        shared.inside.opened().tick();
+        shared.resources.opened().tick();
         let work = move || {
-            let (engine, clock) = (&beside.inside.opened().engine, &beside.inside.opened().clock);
-            clock.is_told_here();
-            let mut clock_set = ClockSet::default();
+            let (engine, clock) = (&beside.resources.opened().engine, &beside.resources.opened().clock);
+            clock.register_ticker();
+            let mut clock_set = ClockJumpLog::default();
             let mut worker = engine.worker();
             let (mut rekeyed, mut forgot) = (0, Instant::now());
             loop {
@@ -63,9 +63,9 @@ impl Background {
                     }
                 }
                 beside.set_expiry_lag_ms(lag_ms);
-                clock_set.tell(&beside);
+                clock_set.log_jump(&beside);
                 let now = Instant::now();
-                beside.inside.transactions.sweep(now);
+                beside.resources.transactions.sweep(now);
                 if now.duration_since(forgot) >= LIST_IDLE {
                     engine.forget_idle_lists();
                     forgot = now;
@@ -89,7 +89,7 @@ impl Background {
     }
 
     /// Stops the thread and waits for it to exit.
-    pub(super) fn end(self) -> anyhow::Result<()> {
+    pub(super) fn stop(self) -> anyhow::Result<()> {
         self.is_ending.store(true, Ordering::Release); // pairs with the load in `pause`
         self.thread.thread().unpark();
         self.thread.join().map_err(|_| anyhow!("the background thread panicked"))
@@ -100,7 +100,7 @@ impl Background {
 fn pause(engine: &Engine, clock: &Clock, is_ending: &AtomicBool, wait: Duration) -> bool {
     let until = Instant::now() + wait;
     loop {
-        // Acquire: pairs with the store in `end`.
+        // Acquire: pairs with the store in `stop`.
         if is_ending.load(Ordering::Acquire) {
             return false;
         }
@@ -116,23 +116,25 @@ fn pause(engine: &Engine, clock: &Clock, is_ending: &AtomicBool, wait: Duration)
 
 /// The system clock's offset from elapsed time when a jump was last logged, in milliseconds.
 #[derive(Default)]
-struct ClockSet(i64);
+struct ClockJumpLog(i64);
 
-impl ClockSet {
-    fn tell(&mut self, shared: &Shared) {
-        let engine = &shared.inside.opened().engine;
+impl ClockJumpLog {
+    fn log_jump(&mut self, shared: &ServerState) {
+        let engine = &shared.resources.opened().engine;
         let offset_ms = engine.now().offset_ms;
         let by_ms = offset_ms.abs_diff(self.0);
-        if by_ms < TOLD_MS {
+        if by_ms < CLOCK_JUMP_LOG_MS {
             return;
         }
         let direction = if offset_ms > self.0 { "ahead" } else { "back" };
         self.0 = offset_ms;
         let by = roughly(by_ms);
-        info!("the system clock was set {direction} by {by}: relative TTLs are unaffected, and absolute expiry \
-             times follow the new time");
+        info!(
+            "the system clock was set {direction} by {by}: relative TTLs are unaffected, and absolute expiry \
+             times follow the new time"
+        );
         if engine.has_outdated_times() {
-            shared.inside.snapshots.ask();
+            shared.resources.snapshots.request();
         }
     }
 }

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use kvd_engine::{Awaited, Waiter};
-use kvd_wire::resp::error::Refusal;
+use kvd_wire::resp::error::RespError;
 use kvd_wire::rest::problem::Problem;
 use tracing::error;
 
@@ -18,8 +18,8 @@ impl From<Failed> for Problem {
     }
 }
 
-impl From<Failed> for Refusal {
-    fn from(_: Failed) -> Refusal {
+impl From<Failed> for RespError {
+    fn from(_: Failed) -> RespError {
         "ERR internal error; see the server log for details".into()
     }
 }
@@ -30,7 +30,7 @@ tokio::task_local! {
 
 /// Holds `guard` until `future` and all blocking tasks that it started have finished. Blocking tasks keep running if
 /// the future is dropped.
-pub(super) fn keeping<F: Future>(
+pub(super) fn with_guard<F: Future>(
     guard: Option<Arc<dyn Any + Send + Sync>>,
     future: F,
 ) -> impl Future<Output = F::Output> {

@@ -39,7 +39,7 @@ const ALLOWANCES_SHARE: usize = 64;
 
 /// The maximum size of an import item without its value. Most of it is the key, because JSON may escape each byte as
 /// six.
-const BESIDE_VALUE_BYTES_MAX: usize = 6 * KEY_BYTES_CEILING + 4096;
+const ITEM_OVERHEAD_BYTES_MAX: usize = 6 * KEY_BYTES_CEILING + 4096;
 
 /// A reservation from the budget, released on drop.
 pub(super) struct Reserved<'a> {
@@ -86,7 +86,7 @@ impl Budget {
     /// Returns the maximum size of an import item. Base64 makes a value one third larger in the file than in memory.
     pub(super) fn item_bytes_max(&self) -> usize {
         let bytes_max = self.bytes_max();
-        bytes_max.saturating_add(bytes_max / 3).saturating_add(BESIDE_VALUE_BYTES_MAX)
+        bytes_max.saturating_add(bytes_max / 3).saturating_add(ITEM_OVERHEAD_BYTES_MAX)
     }
 
     pub(super) fn reserve(&self) -> Reserved<'_> {
@@ -97,22 +97,22 @@ impl Budget {
 impl Reserved<'_> {
     /// Reserves `bytes` more, or fails with a retryable 503 if the budget is exhausted.
     fn grow(&mut self, bytes: usize) -> Result<(), Problem> {
-        if self.allowed.is_some() || self.hold(self.bytes + bytes) { Ok(()) } else { Err(Problem::busy()) }
+        if self.allowed.is_some() || self.resize(self.bytes + bytes) { Ok(()) } else { Err(Problem::busy()) }
     }
 
     /// Resizes the reservation to `bytes`. Returns `false` if the budget has too little left.
-    pub(super) fn hold(&mut self, bytes: usize) -> bool {
-        self.hold_up_to(bytes, self.budget.bytes_max())
+    pub(super) fn resize(&mut self, bytes: usize) -> bool {
+        self.resize_up_to(bytes, self.budget.bytes_max())
     }
 
     /// Resizes the reservation for an import item. If this is the only reservation, it may exceed the budget, up to the
     /// maximum item size.
-    pub(super) fn hold_item(&mut self, bytes: usize) -> bool {
-        self.hold_up_to(bytes, self.budget.item_bytes_max())
+    pub(super) fn resize_for_item(&mut self, bytes: usize) -> bool {
+        self.resize_up_to(bytes, self.budget.item_bytes_max())
     }
 
     /// Resizes the reservation. `alone_max` is the limit that applies if there is no other reservation.
-    fn hold_up_to(&mut self, bytes: usize, alone_max: usize) -> bool {
+    fn resize_up_to(&mut self, bytes: usize, alone_max: usize) -> bool {
         if bytes == self.bytes {
             // Usually both sizes are zero. Skip the write to the shared counter.
             return true;
@@ -145,7 +145,7 @@ impl Drop for Reserved<'_> {
         if let Some((allowance, bytes)) = self.allowed {
             allowance.0.set(allowance.0.get() - bytes);
         }
-        self.hold(0);
+        self.resize(0);
     }
 }
 
@@ -227,7 +227,7 @@ pub(super) async fn discard(mut body: Incoming, limits: Limits) {
 }
 
 /// A response body that is sent in chunks, so that one large response does not stall other connections.
-pub(super) struct Pieces {
+pub(super) struct ChunkedBody {
     rest: Bytes,
 }
 
@@ -278,25 +278,25 @@ pub(super) fn counted(memory: impl AsRef<[u8]> + Send + 'static, buffers: &Buffe
 }
 
 /// The maximum chunk size. It is about the size of a socket buffer, so a larger chunk would have to wait anyway.
-const PIECE_BYTES_MAX: usize = 256 << 10;
+const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// Smaller responses are not counted, to avoid a write to a counter that all workers share.
 pub(super) const COUNTED_BYTES_MIN: usize = 16 << 10;
 
-impl Pieces {
-    pub(super) fn new(whole: Bytes, buffers: &Buffers) -> Pieces {
+impl ChunkedBody {
+    pub(super) fn new(whole: Bytes, buffers: &Buffers) -> ChunkedBody {
         // A value that is shared with the store is already counted there.
         let is_counted = whole.len() >= COUNTED_BYTES_MIN && whole.is_unique();
-        Pieces { rest: if is_counted { counted(whole, buffers) } else { whole } }
+        ChunkedBody { rest: if is_counted { counted(whole, buffers) } else { whole } }
     }
 }
 
-impl Body for Pieces {
+impl Body for ChunkedBody {
     type Data = Bytes;
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let length = self.rest.len().min(PIECE_BYTES_MAX);
+        let length = self.rest.len().min(CHUNK_BYTES_MAX);
         Poll::Ready((length > 0).then(|| Ok(Frame::data(self.rest.split_to(length)))))
     }
 
@@ -325,8 +325,8 @@ mod tests {
         assert!(budget.allow(&allowance, ALLOWANCE_BYTES as u64).is_some());
 
         let (mut one, mut other) = (budget.reserve(), budget.reserve());
-        assert!(one.hold(bytes_max - 2 * ALLOWANCE_BYTES) && !other.hold(1));
-        assert!(one.hold(bytes_max), "a single body may use the entire budget");
+        assert!(one.resize(bytes_max - 2 * ALLOWANCE_BYTES) && !other.resize(1));
+        assert!(one.resize(bytes_max), "a single body may use the entire budget");
         budget.set_bytes_max(bytes_max - 1);
         assert!(budget.allow(&allowance, 1).is_none(), "a small budget has no per-worker allowances");
     }

@@ -11,7 +11,7 @@ use kvd_types::Now;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Two clock readings within this interval count as simultaneous.
-const MOMENT: Duration = Duration::from_micros(500);
+const SIMULTANEOUS_WITHIN: Duration = Duration::from_micros(500);
 
 /// The maximum number of attempts to read both clocks simultaneously. A busy machine may preempt any attempt.
 const TRIES: usize = 5;
@@ -20,12 +20,12 @@ const TRIES: usize = 5;
 pub(super) const STEP_MS: u64 = 4;
 
 /// The smallest clock difference that is logged.
-pub(super) const APART_MS: u64 = 60_000;
+pub(super) const SKEW_WARNING_MS: u64 = 60_000;
 
 /// Tracks elapsed time and the system clock from a common starting point.
 pub(super) struct Clock {
     /// The system time at the starting point, in milliseconds since 1970.
-    begin_ms: u64,
+    start_ms: u64,
     begun: Duration,
     /// Set once a command uses a TTL. From then on the store's time is updated frequently.
     is_needed: AtomicBool,
@@ -37,8 +37,8 @@ pub(super) struct Clock {
 
 impl Clock {
     pub(super) fn start() -> Clock {
-        let (begun, begin_ms) = both();
-        Clock { begin_ms, begun, is_needed: AtomicBool::new(false), ticker: OnceLock::new(), is_shared: false }
+        let (begun, start_ms) = read_both_clocks();
+        Clock { start_ms, begun, is_needed: AtomicBool::new(false), ticker: OnceLock::new(), is_shared: false }
     }
 
     /// Converts this into a cluster member's clock, which measures time but does not update the store.
@@ -51,8 +51,8 @@ impl Clock {
     }
 
     /// Returns the system time at startup, in milliseconds since 1970.
-    pub(super) fn begin_ms(&self) -> u64 {
-        self.begin_ms
+    pub(super) fn start_ms(&self) -> u64 {
+        self.start_ms
     }
 
     /// Returns the system time at startup plus the monotonic time since then, in milliseconds.
@@ -68,7 +68,7 @@ impl Clock {
     }
 
     /// Updates the store's time before a command that uses a TTL, and turns on frequent updates.
-    pub(super) fn tick_for(&self, engine: &Engine) {
+    pub(super) fn tick_for_ttl(&self, engine: &Engine) {
         self.tick(engine);
         // AcqRel: pairs with the load in `is_needed`, so the woken thread sees the flag. Loading first avoids a write
         // to a shared cache line.
@@ -82,16 +82,16 @@ impl Clock {
 
     /// Returns whether any command has used a TTL.
     pub(super) fn is_needed(&self) -> bool {
-        self.is_needed.load(Ordering::Acquire) // pairs with the swap in `tick_for`
+        self.is_needed.load(Ordering::Acquire) // pairs with the swap in `tick_for_ttl`
     }
 
     /// Registers the current thread as the one that updates the store's time.
-    pub(super) fn is_told_here(&self) {
+    pub(super) fn register_ticker(&self) {
         self.ticker.get_or_init(std::thread::current);
     }
 
     fn now(&self) -> Now {
-        let (boot_time, wall_ms) = both();
+        let (boot_time, wall_ms) = read_both_clocks();
         let elapsed_ms = self.elapsed_ms_at(boot_time);
         let offset_ms = i64::try_from(i128::from(wall_ms) - i128::from(elapsed_ms)).unwrap_or(i64::MAX);
         Now { elapsed_ms, offset_ms }
@@ -99,12 +99,12 @@ impl Clock {
 
     fn elapsed_ms_at(&self, boot_time: Duration) -> u64 {
         let elapsed = boot_time.saturating_sub(self.begun).as_millis();
-        self.begin_ms.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
+        self.start_ms.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
     }
 }
 
 /// Reads both clocks as close together as possible. Returns the time since boot and the system time in milliseconds.
-fn both() -> (Duration, u64) {
+fn read_both_clocks() -> (Duration, u64) {
     let mut best = (Duration::MAX, (Duration::ZERO, 0));
     for _ in 0..TRIES {
         let read = (boot_time(), wall_ms());
@@ -112,7 +112,7 @@ fn both() -> (Duration, u64) {
         if took < best.0 {
             best = (took, read);
         }
-        if took < MOMENT {
+        if took < SIMULTANEOUS_WITHIN {
             break;
         }
     }

@@ -12,7 +12,7 @@ pub(super) struct Current<T> {
 }
 
 /// One thread's cached copy of the value.
-pub(super) struct Held<T> {
+pub(super) struct Cached<T> {
     value: RefCell<Arc<T>>,
     /// The cached value is at least as new as this version.
     changes: Cell<u64>,
@@ -40,15 +40,15 @@ impl<T> Current<T> {
     }
 
     /// Creates a cache for one thread.
-    pub(super) fn hold(&self) -> Held<T> {
+    pub(super) fn cache(&self) -> Cached<T> {
         // Load the version before the value. If an update comes in between, the next `read` merely refreshes the cache
         // again.
         let changes = Cell::new(self.changes.load(Ordering::Acquire)); // pairs with `set`
-        Held { value: RefCell::new(Arc::clone(&self.lock())), changes }
+        Cached { value: RefCell::new(Arc::clone(&self.lock())), changes }
     }
 
     /// Calls `see` with the latest value and its version.
-    pub(super) fn read<R>(&self, held: &Held<T>, see: impl FnOnce(&T, u64) -> R) -> R {
+    pub(super) fn read<R>(&self, held: &Cached<T>, see: impl FnOnce(&T, u64) -> R) -> R {
         // Acquire: pairs with the addition in `set`.
         let changes = self.changes.load(Ordering::Acquire);
         if held.changes.replace(changes) != changes {

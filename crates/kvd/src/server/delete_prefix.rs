@@ -4,7 +4,7 @@
 use kvd_engine::{Engine, Position, Worker};
 use kvd_types::{Command, Delete, Error, Key, List, ListValues, Reply, Revision};
 use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 
 /// The number of keys per commit, small enough not to delay other clients.
 const BATCH_KEYS: usize = 1_000;
@@ -23,23 +23,23 @@ pub(super) struct Deletion {
 
 /// Deletes all keys that start with `prefix`, stopping at the first error. This is slow, so call it on a blocking
 /// thread.
-pub(super) fn delete_prefix(engine: &Engine, prefix: &Key<'_>, answer: &Answer) -> Deletion {
+pub(super) fn delete_prefix(engine: &Engine, prefix: &Key<'_>, answer: &ResponseBuilder) -> Deletion {
     let mut worker = engine.worker();
     let mut done = Deletion::default();
     loop {
-        match walk(engine, &mut worker, prefix, &mut done) {
+        match scan_and_delete(engine, &mut worker, prefix, &mut done) {
             Ok(()) => return done,
             // The index was reordered. Restart the scan to find the remaining keys.
             Err(Error::StaleCursor) => {}
             Err(error) => {
-                done.failure = Some(answer.refuse_whole(error).after(&format!("{} keys were deleted", done.deleted)));
+                done.failure = Some(answer.request_error(error).after(&format!("{} keys were deleted", done.deleted)));
                 return done;
             }
         }
     }
 }
 
-fn walk(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, done: &mut Deletion) -> Result<(), Error> {
+fn scan_and_delete(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, done: &mut Deletion) -> Result<(), Error> {
     let mut cursor = None;
     loop {
         let list = List { prefix: prefix.borrow(), limit: BATCH_KEYS, cursor, values: ListValues::None };
@@ -50,7 +50,7 @@ fn walk(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, done: &mut Delet
         done.revision = done.revision.max(page.revision);
         let deletes: Vec<Delete<'_>> = page.items.into_iter().map(|item| Delete::new(item.key)).collect();
         if !deletes.is_empty() {
-            match engine.execute_own(worker, &Command::MultiDelete { deletes, require_all: false })? {
+            match engine.execute_internal(worker, &Command::MultiDelete { deletes, require_all: false })? {
                 Reply::MultiDeleted { revision, deleted, .. } => {
                     done.deleted += deleted as u64;
                     done.revision = revision;

@@ -6,7 +6,7 @@ use anyhow::{anyhow, bail};
 use kvd_cluster::Halt;
 use tracing::warn;
 
-use super::shared::Shared;
+use super::state::ServerState;
 use super::{End, rejoin};
 use crate::config::Config;
 use crate::daemon::quoted;
@@ -24,7 +24,7 @@ pub(super) enum Departure {
 
 impl Departure {
     /// Waits for the next departure. A standalone server has none.
-    pub(super) async fn of(shared: &Shared) -> Departure {
+    pub(super) async fn of(shared: &ServerState) -> Departure {
         let Some(member) = shared.member() else { return pending().await };
         tokio::select! {
             biased;
@@ -35,7 +35,7 @@ impl Departure {
     }
 
     /// Decides whether the server exits or restarts, and prepares the restart. Fails if an operator must intervene.
-    pub(super) fn prepare(self, config: &Config, shared: &Shared) -> anyhow::Result<End> {
+    pub(super) fn prepare(self, config: &Config, shared: &ServerState) -> anyhow::Result<End> {
         match self {
             Departure::Removed => {
                 warn!("{REMOVED}");

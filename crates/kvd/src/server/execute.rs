@@ -20,19 +20,19 @@ use kvd_wire::rest::database::check_within;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::request::{Batch, Begin};
-use kvd_wire::rest::response::{Answer, Store};
+use kvd_wire::rest::response::{ResponseBuilder, StoreContext};
 use kvd_wire::rest::transaction::TransactionId;
 
 use self::replies::returned_bytes;
 pub(super) use self::replies::{batch_bytes, is_read, stored_bytes};
+use super::authorize::{Permission, Principal};
 use super::blocking::{self, Failed};
 use super::delete_prefix::delete_prefix;
-use super::door::{Principal, Request};
 use super::outbound::{self, Claims, encoded_bytes};
 use super::partitions::Router;
-use super::shared::Shared;
-use super::transactions::{Committing, Name, remembered_bytes};
-use super::visibility_wait::Answers;
+use super::state::ServerState;
+use super::transactions::{Committing, TransactionKey, remembered_bytes};
+use super::visibility_wait::VisibilityWaiters;
 
 /// The size from which a batch is parsed or encoded on a blocking thread. Parsing this much takes about a millisecond,
 /// which would stall the worker's other connections.
@@ -45,10 +45,10 @@ const _: () = assert!(LARGE_BYTES <= SHARED_BYTES && LARGE_BYTES <= COPIED_BYTES
 /// Runs commands for one worker.
 pub(super) struct Executor {
     index: usize,
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     /// Created on the first command.
     worker: RefCell<Option<Worker>>,
-    answers: Answers,
+    answers: VisibilityWaiters,
     /// The read index state that linearizable reads wait on. Only used in a cluster.
     reads: OnceCell<kvd_cluster::Reads>,
     router: Rc<Router>,
@@ -56,7 +56,7 @@ pub(super) struct Executor {
 
 /// The reason why a response cannot be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Withheld {
+pub(super) enum BarrierError {
     /// The commit may or may not become visible.
     OutcomeUnknown,
     /// This member cannot confirm that its data is current.
@@ -64,9 +64,9 @@ pub(super) enum Withheld {
 }
 
 impl Executor {
-    pub(super) fn new(index: usize, shared: &Arc<Shared>, router: Rc<Router>) -> Executor {
+    pub(super) fn new(index: usize, shared: &Arc<ServerState>, router: Rc<Router>) -> Executor {
         let (shared, worker) = (Arc::clone(shared), RefCell::new(None));
-        Executor { index, shared, worker, answers: Answers::default(), reads: OnceCell::new(), router }
+        Executor { index, shared, worker, answers: VisibilityWaiters::default(), reads: OnceCell::new(), router }
     }
 
     /// Returns this worker's router for partitioned stores.
@@ -83,23 +83,24 @@ impl Executor {
         &self,
         principal: &Principal,
         command: Command<'_>,
-        answer: Answer,
+        answer: ResponseBuilder,
         transaction: Option<TransactionId>,
     ) -> Result<Response<Bytes>, Problem> {
         if matches!(command, Command::ListSorted(_)) {
             // A sorted listing scans every key, so it runs on a blocking thread.
             let reads = answer.reads(self.shared.reads);
             let (command, principal) = (command.into_owned(), principal.clone());
-            let run =
-                move |shared: &Shared, thread| run_here(shared, &principal, thread, transaction, &command, &answer, 0);
-            return self.run_elsewhere(reads, run).await;
+            let run = move |shared: &ServerState, thread| {
+                run_here(shared, &principal, thread, transaction, &command, &answer, 0)
+            };
+            return self.run_blocking(reads, run).await;
         }
         let reads = answer.reads(self.shared.reads);
-        self.has(reads).await?;
-        if self.lacks_time() && goes_by_time(&command, self.shared.default_ttl_ms.is_some()) {
-            self.has_time().await;
+        self.wait_for_revision(reads).await?;
+        if self.is_clock_paused() && uses_ttl(&command, self.shared.default_ttl_ms.is_some()) {
+            self.wait_for_clock().await;
         }
-        let since = self.reign();
+        let since = self.leadership();
         let engine = enter(&self.shared, principal, &command, &answer)?;
         // A replica holds the request's locks, so it must reserve memory for the response before the write instead of
         // waiting afterwards.
@@ -109,14 +110,14 @@ impl Executor {
                 return Err(Problem::busy());
             }
         }
-        let name = transaction.map(|id| Name { id, owner: principal.owner() });
+        let name = transaction.map(|id| TransactionKey { id, owner: principal.owner() });
         let (result, position) = self.with_worker(engine, |worker| {
-            let result = carry_out(engine, &self.shared, worker, name, &command, &answer);
+            let result = execute(engine, &self.shared, worker, name, &command, &answer);
             (result, worker.position())
         });
         let result = result?;
-        self.reach(position, reads, since).await?;
-        let reply = result.map_err(|error| answer.refuse(&command, error))?;
+        self.wait_visible(position, reads, since).await?;
+        let reply = result.map_err(|error| answer.command_error(&command, error))?;
         let store = store(engine, &self.shared, &command);
         let bytes = batch_bytes(&reply);
         if bytes < LONG_WORK_BYTES {
@@ -142,16 +143,16 @@ impl Executor {
         principal: &Principal,
         batch: Batch,
         body: Bytes,
-        mut answer: Answer,
+        mut answer: ResponseBuilder,
         transaction: Option<TransactionId>,
     ) -> Result<Response<Bytes>, Problem> {
         if body.len() < LONG_WORK_BYTES {
             let command = read_batch(&batch, &body, &mut answer, transaction)?;
             return self.run(principal, command, answer, transaction).await;
         }
-        self.has_time().await;
+        self.wait_for_clock().await;
         let (principal, reads) = (principal.clone(), answer.reads(self.shared.reads));
-        self.run_elsewhere(reads, move |shared, thread| {
+        self.run_blocking(reads, move |shared, thread| {
             let command = read_batch(&batch, &body, &mut answer, transaction)?;
             run_here(shared, &principal, thread, transaction, &command, &answer, body.len())
         })
@@ -164,15 +165,15 @@ impl Executor {
         &self,
         principal: &Principal,
         prefix: Key<'_>,
-        answer: Answer,
+        answer: ResponseBuilder,
     ) -> Result<Response<Bytes>, Problem> {
-        let since = self.reign();
-        let inside = self.shared.enter(principal, &Request::DeletePrefix(&prefix))?;
+        let since = self.leadership();
+        let inside = self.shared.authorize(principal, &Permission::DeletePrefix(&prefix))?;
         let engine = inside.engine()?;
         let (on_thread, prefix, refusing) = (engine.clone(), prefix.into_owned(), answer.clone());
         // Like every write, the deletion continues if the client disconnects.
         let deletion = blocking::run(move |_| delete_prefix(&on_thread, &prefix, &refusing)).await?;
-        self.reach(deletion.position, Reads::Linearizable, since).await?;
+        self.wait_visible(deletion.position, Reads::Linearizable, since).await?;
         match deletion.failure {
             Some(problem) => Err(problem),
             None => Ok(answer.deleted_all(deletion.revision, deletion.deleted)),
@@ -185,18 +186,18 @@ impl Executor {
         principal: &Principal,
         begin: Begin,
         body: Bytes,
-        answer: Answer,
+        answer: ResponseBuilder,
     ) -> Result<Response<Bytes>, Problem> {
-        let since = self.reign();
-        let inside = self.shared.enter(principal, &Request::Transaction)?;
+        let since = self.leadership();
+        let inside = self.shared.authorize(principal, &Permission::Transaction)?;
         let engine = inside.engine()?;
         let (database, is_short) = (begin.database, body.len() < LONG_WORK_BYTES);
         let mode = if is_short { begin.mode(&body) } else { blocking::run(move |_| begin.mode(&body)).await? }?;
         let begun = inside.transactions.begin(engine, mode, database, principal.owner());
-        let begun = begun.map_err(|error| answer.refuse_whole(error))?;
+        let begun = begun.map_err(|error| answer.request_error(error))?;
         // The transaction reads the newest commits, which a power failure could still undo. Wait until they are
         // visible.
-        self.reach(begun.position, Reads::Linearizable, since).await?;
+        self.wait_visible(begun.position, Reads::Linearizable, since).await?;
         let idle_timeout_ms = self.shared.limits.transaction_idle_timeout.as_millis() as u64;
         Ok(answer.begun(&BeginAnswer {
             id: begun.name.id.to_string(),
@@ -212,15 +213,15 @@ impl Executor {
         &self,
         principal: &Principal,
         id: TransactionId,
-        answer: Answer,
+        answer: ResponseBuilder,
     ) -> Result<Response<Bytes>, Problem> {
-        self.has_time().await;
-        let since = self.reign();
-        let inside = self.shared.enter(principal, &Request::Transaction)?;
+        self.wait_for_clock().await;
+        let since = self.leadership();
+        let inside = self.shared.authorize(principal, &Permission::Transaction)?;
         let engine = inside.engine()?;
         // TTLs set in the transaction count from the commit.
-        inside.opened().clock.tick_for(engine);
-        let outcome = match inside.transactions.commit(Name { id, owner: principal.owner() })? {
+        inside.opened().clock.tick_for_ttl(engine);
+        let outcome = match inside.transactions.commit(TransactionKey { id, owner: principal.owner() })? {
             Committing::Ended(outcome) => outcome,
             Committing::Leased(lease) if lease.bytes() < LONG_WORK_BYTES => {
                 self.with_worker(engine, |worker| lease.commit(engine, worker))
@@ -230,10 +231,10 @@ impl Executor {
                 blocking::run(move |_| lease.commit(&on_thread, &mut on_thread.worker())).await?
             }
         };
-        self.reach(outcome.position, Reads::Linearizable, since).await?;
+        self.wait_visible(outcome.position, Reads::Linearizable, since).await?;
         match &outcome.result {
             Ok(revision) => Ok(answer.committed(*revision)),
-            Err(error) => Err(answer.refuse_whole(error.clone())),
+            Err(error) => Err(answer.request_error(error.clone())),
         }
     }
 
@@ -241,23 +242,23 @@ impl Executor {
         &self,
         principal: &Principal,
         id: TransactionId,
-        answer: &Answer,
+        answer: &ResponseBuilder,
     ) -> Result<Response<Bytes>, Problem> {
-        let inside = self.shared.enter(principal, &Request::Transaction)?;
-        inside.transactions.roll_back(Name { id, owner: principal.owner() })?;
+        let inside = self.shared.authorize(principal, &Permission::Transaction)?;
+        inside.transactions.roll_back(TransactionKey { id, owner: principal.owner() })?;
         Ok(answer.done())
     }
 
     /// Runs an entire request on a blocking thread.
-    async fn run_elsewhere(
+    async fn run_blocking(
         &self,
         reads: Reads,
-        work: impl FnOnce(&Shared, OnThread) -> Result<Done, Problem> + Send + 'static,
+        work: impl FnOnce(&ServerState, OnThread) -> Result<Done, Problem> + Send + 'static,
     ) -> Result<Response<Bytes>, Problem> {
-        self.has(reads).await?;
-        let (shared, since, claims) = (Arc::clone(&self.shared), self.reign(), Claims::current());
+        self.wait_for_revision(reads).await?;
+        let (shared, since, claims) = (Arc::clone(&self.shared), self.leadership(), Claims::current());
         let Done { answer, position } = blocking::run(move |awaited| work(&shared, (awaited, claims))).await??;
-        self.reach(position, reads, since).await?;
+        self.wait_visible(position, reads, since).await?;
         answer
     }
 
@@ -272,8 +273,8 @@ impl Executor {
         mut answer: impl FnMut(Result<Reply, Error>, Position),
     ) {
         let has_default = self.shared.default_ttl_ms.is_some();
-        if commands.iter().any(|command| goes_by_time(command, has_default)) {
-            self.shared.inside.opened().clock.tick_for(engine);
+        if commands.iter().any(|command| uses_ttl(command, has_default)) {
+            self.shared.resources.opened().clock.tick_for_ttl(engine);
         }
         self.with_worker(engine, |worker| {
             engine.execute_batch(worker, commands, unanswered, |_, result, position| answer(result, position));
@@ -298,8 +299,8 @@ impl Executor {
         command: Command<'static>,
         unanswered: Position,
     ) -> Result<(Result<Reply, Error>, Position), Failed> {
-        if goes_by_time(&command, self.shared.default_ttl_ms.is_some()) {
-            self.shared.inside.opened().clock.tick_for(engine);
+        if uses_ttl(&command, self.shared.default_ttl_ms.is_some()) {
+            self.shared.resources.opened().clock.tick_for_ttl(engine);
         }
         let engine = engine.clone();
         let answered = blocking::run(move |_| {
@@ -322,43 +323,44 @@ impl Executor {
 
     /// Returns whether the store is loaded and this server is standalone or the leader.
     #[inline]
-    pub(super) fn decides(&self) -> bool {
-        self.shared.inside.loaded().is_some_and(|engine| !engine.follows())
+    pub(super) fn is_leader_or_standalone(&self) -> bool {
+        self.shared.resources.loaded().is_some_and(|engine| !engine.is_follower())
     }
 
     /// Returns whether this server can serve plain GETs from its own store. A follower can if local reads are enabled.
     /// A partitioned node cannot, because its own store has no keys.
     #[inline]
-    pub(super) fn answers_gets(&self) -> bool {
+    pub(super) fn serves_gets(&self) -> bool {
         // The order matters: `node()` is only set once the store is loaded.
-        (self.decides() || self.shared.reads.is_local() && self.is_loaded()) && self.shared.node().is_none()
+        (self.is_leader_or_standalone() || self.shared.reads.is_local() && self.is_loaded())
+            && self.shared.node().is_none()
     }
 
     #[inline]
     pub(super) fn is_loaded(&self) -> bool {
-        self.shared.inside.loaded().is_some()
+        self.shared.resources.loaded().is_some()
     }
 
     /// Returns the maximum memory that a single write may use, in bytes.
     pub(super) fn write_bytes_max(&self) -> u64 {
-        self.shared.inside.loaded().map_or(u64::MAX, Engine::write_bytes_max)
+        self.shared.resources.loaded().map_or(u64::MAX, Engine::write_bytes_max)
     }
 
     /// Returns the store's current time, for responses that include expiry times.
     pub(super) fn now(&self) -> Now {
-        self.shared.inside.opened().now()
+        self.shared.resources.opened().now()
     }
 
     /// Returns whether a response that reflects `position` can be sent without waiting.
     #[inline]
-    pub(super) fn may_leave(&self, position: Position) -> bool {
+    pub(super) fn can_respond(&self, position: Position) -> bool {
         self.is_visible(position) && self.shared.member().is_none()
     }
 
     /// Returns whether `position` is visible to readers.
     #[inline]
     pub(super) fn is_visible(&self, position: Position) -> bool {
-        self.shared.inside.loaded().is_some_and(|engine| engine.shows(position))
+        self.shared.resources.loaded().is_some_and(|engine| engine.is_visible(position))
     }
 }
 
@@ -367,19 +369,19 @@ impl Executor {
 fn read_batch<'b>(
     batch: &Batch,
     body: &'b Bytes,
-    answer: &mut Answer,
+    answer: &mut ResponseBuilder,
     transaction: Option<TransactionId>,
 ) -> Result<Command<'b>, Problem> {
     if transaction.is_some() { batch.command(body, answer) } else { batch.command_in(body, answer) }
 }
 
 fn enter<'s>(
-    shared: &'s Shared,
+    shared: &'s ServerState,
     principal: &Principal,
     command: &Command<'_>,
-    answer: &Answer,
+    answer: &ResponseBuilder,
 ) -> Result<&'s Engine, Problem> {
-    match shared.enter(principal, &Request::Run(slice::from_ref(command))) {
+    match shared.authorize(principal, &Permission::Run(slice::from_ref(command))) {
         Ok(inside) => inside.engine(),
         Err(denied) => Err(answer.forbid(command, denied.part(), denied.detail())),
     }
@@ -397,26 +399,26 @@ struct Done {
 /// Executes a command with a new engine worker and builds the response. `request_bytes` is the request's share of the
 /// body budget.
 fn run_here(
-    shared: &Shared,
+    shared: &ServerState,
     principal: &Principal,
     (awaited, claims): OnThread,
     transaction: Option<TransactionId>,
     command: &Command<'_>,
-    answer: &Answer,
+    answer: &ResponseBuilder,
     request_bytes: usize,
 ) -> Result<Done, Problem> {
     let engine = enter(shared, principal, command, answer)?;
-    let transaction = transaction.map(|id| Name { id, owner: principal.owner() });
+    let transaction = transaction.map(|id| TransactionKey { id, owner: principal.owner() });
     let mut worker = engine.worker();
     worker.set_request_bytes(request_bytes);
-    worker.walk_while(awaited);
+    worker.scan_while(awaited);
     if let Some(claims) = claims.as_ref().filter(|_| transaction.is_none() && !is_read(command))
         && !claims.admit(encoded_bytes(returned_bytes(engine, &mut worker, command)))
     {
         return Err(Problem::busy());
     }
-    let result = carry_out(engine, shared, &mut worker, transaction, command, answer)?;
-    let result = result.map_err(|error| answer.refuse(command, error));
+    let result = execute(engine, shared, &mut worker, transaction, command, answer)?;
+    let result = result.map_err(|error| answer.command_error(command, error));
     let bytes = encoded_bytes(result.as_ref().map_or(0, batch_bytes));
     if is_read(command) && claims.is_some_and(|claims| !claims.claim(bytes)) {
         return Err(Problem::busy());
@@ -426,28 +428,28 @@ fn run_here(
 }
 
 /// Executes a command, directly or in an open transaction. The inner error comes from the store.
-fn carry_out(
+fn execute(
     engine: &Engine,
-    shared: &Shared,
+    shared: &ServerState,
     worker: &mut Worker,
-    transaction: Option<Name>,
+    transaction: Option<TransactionKey>,
     command: &Command<'_>,
-    answer: &Answer,
+    answer: &ResponseBuilder,
 ) -> Result<Result<Reply, Error>, Problem> {
     // The parser has limited each array of the body, but not their sum, and the engine has the higher limits of RESP.
     if matches!(command, Command::Transaction(_))
         && let Err(over) = shared.limits.check(command)
     {
-        worker.count_refused(command);
-        return Err(answer.refuse(command, over.into()));
+        worker.count_rejected(command);
+        return Err(answer.command_error(command, over.into()));
     }
-    if goes_by_time(command, shared.default_ttl_ms.is_some()) {
-        shared.inside.opened().clock.tick_for(engine);
+    if uses_ttl(command, shared.default_ttl_ms.is_some()) {
+        shared.resources.opened().clock.tick_for_ttl(engine);
     }
     match transaction {
         None => Ok(engine.execute(worker, command)),
         Some(name) => {
-            let mut lease = shared.inside.transactions.lease(name, remembered_bytes(command))?;
+            let mut lease = shared.resources.transactions.lease(name, remembered_bytes(command))?;
             if let Some(database) = lease.database() {
                 check_within(database, command)?;
             }
@@ -460,7 +462,7 @@ fn carry_out(
 ///
 /// The store's time advances in steps, so it must be updated before such a command. Otherwise a TTL would be shortened,
 /// and a time that has just passed would appear to be in the future.
-pub(super) fn goes_by_time(command: &Command<'_>, has_default: bool) -> bool {
+pub(super) fn uses_ttl(command: &Command<'_>, has_default: bool) -> bool {
     let counts = |ttl: &Ttl| matches!(ttl, Ttl::Ms(_) | Ttl::At(_)) || has_default && *ttl == Ttl::Default;
     match command {
         Command::Set(set) => counts(&set.ttl),
@@ -469,15 +471,15 @@ pub(super) fn goes_by_time(command: &Command<'_>, has_default: bool) -> bool {
         Command::Modify(_) => has_default,
         Command::Transaction(transaction) => {
             let mut all = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());
-            all.any(|command| goes_by_time(command, has_default))
+            all.any(|command| uses_ttl(command, has_default))
         }
         _ => false,
     }
 }
 
-fn store(engine: &Engine, shared: &Shared, command: &Command<'_>) -> Store {
+fn store(engine: &Engine, shared: &ServerState, command: &Command<'_>) -> StoreContext {
     // Report a TTL that was just set exactly as given, without subtracting the time since the write.
-    let is_given = goes_by_time(command, shared.default_ttl_ms.is_some());
-    let now = if is_given { engine.now() } else { shared.inside.opened().now() };
-    Store { epoch: engine.epoch(), now }
+    let is_given = uses_ttl(command, shared.default_ttl_ms.is_some());
+    let now = if is_given { engine.now() } else { shared.resources.opened().now() };
+    StoreContext { epoch: engine.epoch(), now }
 }

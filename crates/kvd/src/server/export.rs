@@ -11,19 +11,19 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use kvd_engine::{Awaited, Buffers, Engine, SHARED_BYTES, View, Waiter, Worker};
 use kvd_types::{Command, Cursor, Database, Error, KEY_BYTES_CEILING, Key, List, ListValues, Page, PageItem, Reply};
-use kvd_wire::rest::export::{Export, ExportText};
+use kvd_wire::rest::export::{Export, ExportEncoder};
 use kvd_wire::rest::problem::Problem;
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 use tokio::time::{Interval, interval};
 use tracing::warn;
 
+use super::authorize::{Permission, Principal};
 use super::body::{Counted, counted};
-use super::door::{Principal, Request};
-use super::shared::Shared;
-use super::timeouts::{LOOK_PERIOD, Streaming};
+use super::state::ServerState;
+use super::timeouts::{DISCONNECT_CHECK_PERIOD, Streaming};
 
 /// The target size of a chunk. A single large value may exceed it.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// The page size when scanning keys without their values.
 const PAGE_ITEMS: usize = 1_000;
@@ -50,7 +50,7 @@ const SORTED_BYTES_FLOOR: usize = 2 * (KEY_BYTES_CEILING + KEY_OVERHEAD_BYTES);
 
 /// The number of bytes held back while the next chunk is built. They are sent one at a time to detect a disconnected
 /// client, which only a write reveals.
-const LOOK_BYTES: usize = 64;
+const PROBE_BYTES: usize = 64;
 
 /// The maximum frame size, about the size of a socket buffer.
 const FRAME_BYTES_MAX: usize = 256 << 10;
@@ -61,7 +61,7 @@ pub(super) struct Exporter {
     /// Its prefix names the database that is currently being read.
     export: Export<'static>,
     /// `None` before the first chunk.
-    text: Option<ExportText>,
+    text: Option<ExportEncoder>,
     source: Source,
     /// The size of the sort buffer.
     sorted_bytes: usize,
@@ -85,18 +85,22 @@ enum Next {
 /// A key and its encoded export record.
 pub(super) type Keyed = (Key<'static>, Vec<u8>);
 
-pub(super) struct Piece {
+pub(super) struct Chunk {
     text: Vec<u8>,
     /// The state for the next chunk, or `None` after the last chunk.
     rest: Option<Exporter>,
 }
 
 /// Checks that the client may read every exported database, and returns the engine.
-pub(super) fn enter<'s>(shared: &'s Shared, principal: &Principal, export: &Export<'_>) -> Result<&'s Engine, Problem> {
+pub(super) fn enter<'s>(
+    shared: &'s ServerState,
+    principal: &Principal,
+    export: &Export<'_>,
+) -> Result<&'s Engine, Problem> {
     for other in export.databases().iter().filter(|database| *database != export.prefix.database()) {
-        shared.enter(principal, &Request::Export(&export.prefix.borrow().in_database(other)))?;
+        shared.authorize(principal, &Permission::Export(&export.prefix.borrow().in_database(other)))?;
     }
-    shared.enter(principal, &Request::Export(&export.prefix))?.engine()
+    shared.authorize(principal, &Permission::Export(&export.prefix))?.engine()
 }
 
 impl Source {
@@ -123,21 +127,21 @@ impl Exporter {
     /// Builds the next chunk. This is slow, so call it on a blocking thread.
     ///
     /// Fails if the exported revision was discarded, the index was reordered, or the caller stopped waiting.
-    pub(super) fn piece(mut self, awaited: &Awaited) -> Result<Piece, Error> {
+    pub(super) fn next_chunk(mut self, awaited: &Awaited) -> Result<Chunk, Error> {
         let mut worker = self.engine.worker();
         let mut to = Vec::new();
-        let begin = |to: &mut Vec<u8>| ExportText::begin(&self.export, self.view.revision(), to);
+        let begin = |to: &mut Vec<u8>| ExportEncoder::begin(&self.export, self.view.revision(), to);
         let mut text = self.text.take().unwrap_or_else(|| begin(&mut to));
-        while to.len() < PIECE_BYTES {
+        while to.len() < CHUNK_BYTES {
             let Some(item) = self.next(&mut worker, awaited)? else {
                 text.end(&mut to);
-                return Ok(Piece { text: to, rest: None });
+                return Ok(Chunk { text: to, rest: None });
             };
             text.item(item, self.engine.now(), &mut to);
         }
         self.text = Some(text);
         self.held.set(self.held_bytes());
-        Ok(Piece { text: to, rest: Some(self) })
+        Ok(Chunk { text: to, rest: Some(self) })
     }
 
     /// Returns about `bytes_max` bytes of records with their keys, and whether they are the last. A node uses this to
@@ -146,7 +150,7 @@ impl Exporter {
         let (mut worker, mut records, mut bytes) = (self.engine.worker(), Vec::new(), 0);
         while bytes < bytes_max {
             let Some(item) = self.next(&mut worker, awaited)? else { return Ok((records, true)) };
-            let (key, record) = (item.key.clone(), ExportText::record(self.export.format, item, self.engine.now()));
+            let (key, record) = (item.key.clone(), ExportEncoder::record(self.export.format, item, self.engine.now()));
             bytes += bytes_of(&key) + record.len();
             records.push((key, record));
         }
@@ -281,13 +285,13 @@ fn item_bytes(item: &PageItem) -> usize {
 }
 
 /// The response body of an export.
-pub(super) struct Exported {
+pub(super) struct ExportBody {
     /// The unsent part of the current chunk.
     text: Bytes,
     next: Work,
     buffers: Buffers,
     /// The timer for checking whether the client is still connected.
-    looks: Interval,
+    probes: Interval,
     /// Prevents the connection from being closed as idle.
     _streaming: Streaming,
 }
@@ -296,45 +300,46 @@ enum Work {
     /// The next chunk is started once the current one has been sent.
     Waiting(Box<Exporter>),
     /// A chunk is being built. Dropping the waiter cancels it.
-    UnderWay(JoinHandle<Result<Piece, Error>>, Waiter),
+    Running(JoinHandle<Result<Chunk, Error>>, Waiter),
     Over,
 }
 
 /// The reason why an export ends before its final record. The connection is aborted so that the export does not look
 /// complete.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BrokenOff {
+pub(super) enum ExportAborted {
     #[error("an export was aborted: {0}")]
     Refused(#[from] Error),
     #[error("an export failed: {0}")]
     Failed(#[from] JoinError),
 }
 
-impl Exported {
-    pub(super) fn new(first: Piece, buffers: &Buffers, streaming: Streaming) -> Exported {
+impl ExportBody {
+    pub(super) fn new(first: Chunk, buffers: &Buffers, streaming: Streaming) -> ExportBody {
         let (text, next, buffers) = (Bytes::new(), Work::Over, buffers.clone());
-        let mut exported = Exported { text, next, buffers, looks: interval(LOOK_PERIOD), _streaming: streaming };
+        let mut exported =
+            ExportBody { text, next, buffers, probes: interval(DISCONNECT_CHECK_PERIOD), _streaming: streaming };
         exported.take(first);
         exported
     }
 
-    fn take(&mut self, Piece { text, rest }: Piece) {
+    fn take(&mut self, Chunk { text, rest }: Chunk) {
         self.text = counted(text, &self.buffers);
         self.next = rest.map_or(Work::Over, |rest| Work::Waiting(Box::new(rest)));
     }
 }
 
-impl Body for Exported {
+impl Body for ExportBody {
     type Data = Bytes;
-    type Error = BrokenOff;
+    type Error = ExportAborted;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BrokenOff>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, ExportAborted>>> {
         let this = &mut *self;
         loop {
-            let held_back = if matches!(this.next, Work::Over) { 0 } else { LOOK_BYTES };
+            let held_back = if matches!(this.next, Work::Over) { 0 } else { PROBE_BYTES };
             let length = this.text.len().saturating_sub(held_back).min(FRAME_BYTES_MAX);
             if length > 0 {
                 return Poll::Ready(Some(Ok(Frame::data(this.text.split_to(length)))));
@@ -344,18 +349,18 @@ impl Body for Exported {
                 Work::Waiting(exporter) => {
                     let waiter = Waiter::default();
                     let awaited = waiter.awaited();
-                    this.next = Work::UnderWay(spawn_blocking(move || exporter.piece(&awaited)), waiter);
-                    this.looks.reset();
+                    this.next = Work::Running(spawn_blocking(move || exporter.next_chunk(&awaited)), waiter);
+                    this.probes.reset();
                 }
-                Work::UnderWay(mut work, waiter) => match Pin::new(&mut work).poll(context) {
+                Work::Running(mut work, waiter) => match Pin::new(&mut work).poll(context) {
                     Poll::Pending => {
-                        this.next = Work::UnderWay(work, waiter);
-                        if this.text.is_empty() || this.looks.poll_tick(context).is_pending() {
+                        this.next = Work::Running(work, waiter);
+                        if this.text.is_empty() || this.probes.poll_tick(context).is_pending() {
                             return Poll::Pending;
                         }
                         return Poll::Ready(Some(Ok(Frame::data(this.text.split_to(1)))));
                     }
-                    Poll::Ready(outcome) => match outcome.map_err(BrokenOff::from).and_then(|piece| Ok(piece?)) {
+                    Poll::Ready(outcome) => match outcome.map_err(ExportAborted::from).and_then(|piece| Ok(piece?)) {
                         Ok(piece) => {
                             let rest = std::mem::take(&mut this.text);
                             this.take(piece);
@@ -396,11 +401,11 @@ mod tests {
         };
         let waiter = Waiter::default();
         let awaited = waiter.awaited();
-        let piece = begin(true).piece(&awaited).unwrap();
+        let piece = begin(true).next_chunk(&awaited).unwrap();
         assert!(buffers.bytes() > 1 << 20, "sorted keys are retained and counted between chunks");
         drop((piece, waiter));
         for sorted in [false, true] {
-            assert_eq!(begin(sorted).piece(&awaited).map(|_| ()), Err(Error::Abandoned), "sorted: {sorted}");
+            assert_eq!(begin(sorted).next_chunk(&awaited).map(|_| ()), Err(Error::Abandoned), "sorted: {sorted}");
             assert_eq!(buffers.bytes(), 0);
         }
     }

@@ -10,8 +10,8 @@ use anyhow::{Context, anyhow};
 use kvd_engine::Flushed;
 use tracing::{error, info, warn};
 
-use super::group_commit::{GATHER, GroupCommit};
-use super::shared::Shared;
+use super::group_commit::{DELAY_MAX, GroupCommit};
+use super::state::ServerState;
 use super::store::Opened;
 use crate::config::{Durability, Fsync};
 
@@ -20,22 +20,22 @@ const IDLE: Duration = Duration::from_secs(1);
 
 /// A handle to the flusher thread, which runs until it is stopped or the journal fails.
 pub(super) struct Flusher {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     /// Dropping this stops the thread.
     running: Sender<()>,
     thread: JoinHandle<()>,
 }
 
 impl Flusher {
-    pub(super) fn start(shared: &Arc<Shared>, durability: Durability) -> anyhow::Result<Flusher> {
+    pub(super) fn start(shared: &Arc<ServerState>, durability: Durability) -> anyhow::Result<Flusher> {
         let (running, told_to_end) = channel::<()>();
-        let idle = if durability.fsync == Fsync::Interval { durability.interval.clamp(GATHER, IDLE) } else { IDLE };
+        let idle = if durability.fsync == Fsync::Interval { durability.interval.clamp(DELAY_MAX, IDLE) } else { IDLE };
         // If responses do not wait for fsync, let commits accumulate between flushes instead of waking the thread for
         // each one.
-        let gather = if durability.fsync == Fsync::Always { Duration::ZERO } else { GATHER };
+        let gather = if durability.fsync == Fsync::Always { Duration::ZERO } else { DELAY_MAX };
         let beside = Arc::clone(shared);
         let work = move || {
-            let (engine, clock) = (&beside.inside.opened().engine, &beside.inside.opened().clock);
+            let (engine, clock) = (&beside.resources.opened().engine, &beside.resources.opened().clock);
             let mut was_full = false;
             let (mut last, mut group) = (Flushed::default(), GroupCommit::default());
             loop {
@@ -80,9 +80,9 @@ impl Flusher {
     }
 
     /// Stops the thread, syncs all commits to disk and closes the journal. Fails if the journal has failed.
-    pub(super) fn end(self) -> anyhow::Result<()> {
+    pub(super) fn stop(self) -> anyhow::Result<()> {
         drop(self.running);
-        let Opened { engine, clock, .. } = self.shared.inside.opened();
+        let Opened { engine, clock, .. } = self.shared.resources.opened();
         engine.wake_flusher();
         self.thread.join().map_err(|_| anyhow!("the flusher thread panicked"))?;
         clock.tick(engine);

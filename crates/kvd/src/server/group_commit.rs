@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 /// The maximum delay of an fsync.
-pub(super) const GATHER: Duration = Duration::from_millis(5);
+pub(super) const DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// Predicts the next flush from the previous one.
 #[derive(Debug, Default)]
@@ -14,7 +14,7 @@ pub(super) struct GroupCommit {
     commits: usize,
     took: Duration,
     /// The maximum wait before the next flush. It doubles if the expected commits arrived, and halves otherwise.
-    patience: Duration,
+    delay: Duration,
 }
 
 impl GroupCommit {
@@ -29,13 +29,13 @@ impl GroupCommit {
         if self.commits <= 1 {
             return None;
         }
-        self.patience = self.patience.clamp(self.took / 8, self.took * 2).min(GATHER);
-        Some((self.commits - self.commits / 8, self.patience))
+        self.delay = self.delay.clamp(self.took / 8, self.took * 2).min(DELAY_MAX);
+        Some((self.commits - self.commits / 8, self.delay))
     }
 
     /// Records whether the expected commits arrived in time.
     pub(super) fn waited(&mut self, are_there: bool) {
-        self.patience = if are_there { self.patience * 2 } else { self.patience / 2 };
+        self.delay = if are_there { self.delay * 2 } else { self.delay / 2 };
     }
 }
 
@@ -63,7 +63,7 @@ mod tests {
         let micros = |waits: Vec<Duration>| waits.iter().map(Duration::as_micros).collect::<Vec<_>>();
         assert_eq!(micros(waits(64, SYNC, true)), [100, 200, 400, 800, 1_600, 1_600], "at most twice the fsync time");
         assert_eq!(micros(waits(64, SYNC, false)), [100; 6], "at least an eighth of the fsync time");
-        assert_eq!(waits(64, 100 * SYNC, true), [GATHER; 6], "the delay is capped on a slow disk");
+        assert_eq!(waits(64, 100 * SYNC, true), [DELAY_MAX; 6], "the delay is capped on a slow disk");
         assert!(waits(1, SYNC, true).is_empty(), "a single client is never delayed");
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kvd_cluster::{Alarm, Health, HealthUnknown};
 use kvd_wire::rest::body::{HealthAlarm, HealthAnswer};
 
-use super::shared::Shared;
+use super::state::ServerState;
 
 const NO_LEADER: &str = "No leader is reachable from the member that responded. Either that member is cut off, or no quorum is \
                          running. Start the stopped members, and check the network between the members.";
@@ -16,7 +16,7 @@ const OLD_VERSION: &str =
 const DEGRADED: &str = "Not every voter is up to date. If this lasts, check the logs of the members.";
 
 /// Returns the health of the whole store. On a follower this costs one request to the leader.
-pub(super) async fn of_store(shared: &Shared) -> HealthAnswer {
+pub(super) async fn of_store(shared: &ServerState) -> HealthAnswer {
     let Some(member) = shared.member() else { return HealthAnswer::new(1, 0, Vec::new()) };
     let cluster = Arc::clone(member.cluster());
     // Connections between members belong to the cluster's runtime. The task is only cancelled when that runtime shuts down.

@@ -10,17 +10,17 @@ use hyper::body::Incoming;
 use kvd_engine::{Engine, Position, Worker};
 use kvd_types::{Command, Database, Error, OnFailure, Reply, Set, Transaction, Ttl};
 use kvd_wire::rest::body::ImportAnswer;
-use kvd_wire::rest::import::{Import, ImportReader, Read};
+use kvd_wire::rest::import::{Import, ImportChunk, ImportReader};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 use tokio::time::timeout;
 
+use super::authorize::{Permission, Principal};
 use super::blocking;
 use super::body::Reserved;
-use super::door::{Principal, Request};
 use super::execute::Executor;
-use super::shared::Shared;
+use super::state::ServerState;
 
 /// The number of bytes buffered before parsing. A longer item is buffered until it is complete.
 const PIECE_BYTES: usize = 1 << 20;
@@ -40,9 +40,9 @@ struct Large {
 
 struct Importer {
     engine: Engine,
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     principal: Principal,
-    answer: Answer,
+    answer: ResponseBuilder,
     reader: ImportReader,
     /// Items that are stored once their input buffer has been freed.
     large: Option<Large>,
@@ -54,16 +54,16 @@ struct Importer {
 /// Imports `body` into `target`, or each item into the database that it names if there is no target. After a failure,
 /// the error says how many items were imported.
 pub(super) async fn import(
-    shared: &Arc<Shared>,
+    shared: &Arc<ServerState>,
     executor: &Executor,
     principal: &Principal,
     import: Import,
     target: Option<Database>,
-    answer: &Answer,
+    answer: &ResponseBuilder,
     body: &mut Incoming,
 ) -> Result<Response<Bytes>, Problem> {
-    let since = executor.reign();
-    let engine = shared.enter(principal, &Request::Import)?.engine()?;
+    let since = executor.leadership();
+    let engine = shared.authorize(principal, &Permission::Import)?.engine()?;
     let reader = ImportReader::new(import).with_target(target);
     let (done, position) = (ImportAnswer { revision: engine.revision(), ..ImportAnswer::default() }, Position::NONE);
     let (on_thread, answering) = (engine.clone(), answer.clone());
@@ -81,41 +81,45 @@ pub(super) async fn import(
     let outcome = read_all(shared, body, &mut importer).await;
     // The importer is lost if its thread panicked, and then the progress is unknown.
     let Some(Importer { done, position, reader, .. }) = importer else { return Err(Problem::internal()) };
-    executor.reach(position, Reads::Linearizable, since).await?;
+    executor.wait_visible(position, Reads::Linearizable, since).await?;
     match outcome {
         Ok(()) => Ok(answer.imported(&ImportAnswer { skipped: done.items - done.created - done.replaced, ..done })),
-        Err(problem) if reader.can_go_on() => Err(problem.after_items(done.items)),
+        Err(problem) if reader.can_resume() => Err(problem.after_items(done.items)),
         Err(problem) => Err(problem),
     }
 }
 
 /// A destination for imported items.
-pub(super) trait Setter {
+pub(super) trait ImportSink {
     /// Stores all complete items and removes them from `read`. `is_end` means that no more input follows.
-    async fn work_on(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem>;
+    async fn consume(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem>;
 }
 
 /// Feeds the body to `setter` until it ends or an error occurs.
-pub(super) async fn read_all(shared: &Shared, body: &mut Incoming, setter: &mut impl Setter) -> Result<(), Problem> {
+pub(super) async fn read_all(
+    shared: &ServerState,
+    body: &mut Incoming,
+    setter: &mut impl ImportSink,
+) -> Result<(), Problem> {
     let mut read = Pending { bytes: Vec::new(), reserved: shared.inbound.reserve() };
     let mut enough = PIECE_BYTES;
     loop {
         let frame = timeout(shared.limits.body_idle_timeout, body.frame()).await;
         let Some(frame) = frame.map_err(|_| Problem::request_timeout())? else {
-            return setter.work_on(&mut read, true).await;
+            return setter.consume(&mut read, true).await;
         };
         // Ignore HTTP trailers.
         let Ok(data) = frame.map_err(|_| Problem::incomplete_body())?.into_data() else { continue };
         if !read.take(&data) {
             // Store the complete items to free memory.
-            setter.work_on(&mut read, false).await?;
+            setter.consume(&mut read, false).await?;
             if !read.take(&data) {
                 let (needed, max) = (read.bytes.len() + data.len(), shared.inbound.item_bytes_max());
                 return Err(if needed > max { Problem::item_without_room(max) } else { Problem::busy() });
             }
         }
         if read.bytes.len() >= enough {
-            setter.work_on(&mut read, false).await?;
+            setter.consume(&mut read, false).await?;
             // Double the threshold, so that a long item is not parsed again for every packet.
             enough = PIECE_BYTES.max(2 * read.bytes.len());
         }
@@ -131,7 +135,7 @@ pub(super) struct Pending<'a> {
 impl Pending<'_> {
     /// Appends `data`, or returns `false` if the memory budget does not allow it.
     fn take(&mut self, data: &[u8]) -> bool {
-        let has_room = self.reserved.hold_item(self.bytes.len() + data.len());
+        let has_room = self.reserved.resize_for_item(self.bytes.len() + data.len());
         if has_room {
             self.bytes.extend_from_slice(data);
         }
@@ -139,12 +143,12 @@ impl Pending<'_> {
     }
 }
 
-impl Setter for Option<Importer> {
-    async fn work_on(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem> {
+impl ImportSink for Option<Importer> {
+    async fn consume(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem> {
         loop {
             let Some(mut on_thread) = self.take() else { return Err(Problem::internal()) };
             if let Some(member) = on_thread.shared.member() {
-                member.cluster().gets_time().await;
+                member.cluster().wait_time_grant().await;
             }
             let bytes = std::mem::take(&mut read.bytes);
             let (back, bytes, behind) = blocking::run(move |_| {
@@ -160,7 +164,7 @@ impl Setter for Option<Importer> {
             }
             // Release the reservation, because the store accounts for the value from here on.
             read.bytes.shrink_to_fit();
-            read.reserved.hold(read.bytes.len());
+            read.reserved.resize(read.bytes.len());
         }
     }
 }
@@ -172,18 +176,19 @@ impl Importer {
         let mut worker = self.engine.worker();
         worker.set_request_bytes(bytes.len());
         if let Some(Large { sets, refusal }) = self.large.take() {
-            self.set_all(&mut worker, sets, refusal)?;
+            self.set_all(&mut worker, sets, decode_error)?;
         }
         let mut behind = 0;
         loop {
-            let Read { bytes: read, sets, refusal } = self.reader.read(&bytes[behind..], is_end, COMMIT_ITEMS);
+            let ImportChunk { bytes: read, sets, decode_error } =
+                self.reader.read(&bytes[behind..], is_end, COMMIT_ITEMS);
             behind += read;
             if read >= LARGE_BYTES {
                 let sets = sets.into_iter().map(Set::into_owned).collect();
                 self.large = Some(Large { sets, refusal });
                 return Ok(behind);
             }
-            self.set_all(&mut worker, sets, refusal)?;
+            self.set_all(&mut worker, sets, decode_error)?;
             if read == 0 {
                 return Ok(behind);
             }
@@ -191,29 +196,34 @@ impl Importer {
     }
 
     /// Commits `sets`, then returns the parse error that followed them, if any.
-    fn set_all(&mut self, worker: &mut Worker, sets: Vec<Set<'_>>, refusal: Option<Problem>) -> Result<(), Problem> {
+    fn set_all(
+        &mut self,
+        worker: &mut Worker,
+        sets: Vec<Set<'_>>,
+        decode_error: Option<Problem>,
+    ) -> Result<(), Problem> {
         self.set(worker, sets)?;
         self.done.items = self.reader.items();
-        refusal.map_or(Ok(()), Err)
+        decode_error.map_or(Ok(()), Err)
     }
 
     fn set(&mut self, worker: &mut Worker, sets: Vec<Set<'_>>) -> Result<(), Problem> {
-        let commands = alive(&self.shared, sets);
+        let commands = unexpired_commands(&self.shared, sets);
         if commands.is_empty() {
             return Ok(());
         }
         // The client's token may have changed since the upload began.
-        self.principal = self.shared.renewed(&self.principal)?;
-        self.shared.enter(&self.principal, &Request::Run(&commands))?;
+        self.principal = self.shared.refresh_principal(&self.principal)?;
+        self.shared.authorize(&self.principal, &Permission::Run(&commands))?;
         let outcome = commit(&self.engine, worker, commands, &mut self.done);
         self.position = self.position.and(worker.position());
-        outcome.map_err(|error| self.answer.refuse_whole(error))
+        outcome.map_err(|error| self.answer.request_error(error))
     }
 }
 
 /// Converts sets into commands, dropping items that have expired since the export.
-pub(super) fn alive<'s>(shared: &Shared, sets: Vec<Set<'s>>) -> Vec<Command<'s>> {
-    let opened = shared.inside.opened();
+pub(super) fn unexpired_commands<'s>(shared: &ServerState, sets: Vec<Set<'s>>) -> Vec<Command<'s>> {
+    let opened = shared.resources.opened();
     // Update the clock first, because a store without TTLs updates it rarely.
     opened.tick();
     let wall_ms = opened.engine.now().wall_ms();
@@ -231,7 +241,7 @@ pub(super) fn commit(
     // Use a transaction because a multi-set rejects duplicate keys. In an import, the last occurrence of a key wins.
     let on_failure = OnFailure::Continue;
     let command = Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise: None, on_failure });
-    let Reply::Transaction { revision, replies, .. } = engine.execute_own(worker, &command)? else {
+    let Reply::Transaction { revision, replies, .. } = engine.execute_internal(worker, &command)? else {
         unreachable!("unexpected reply to a transaction");
     };
     done.revision = revision;

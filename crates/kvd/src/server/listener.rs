@@ -37,7 +37,7 @@ const OUT_OF_FILES_PAUSE: Duration = Duration::from_millis(100);
 const PRIVATE_MODE: u32 = 0o600;
 
 /// The minimum interval between log lines about accept failures.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Names the address in the error of a failed bind.
 #[derive(Debug, thiserror::Error)]
@@ -133,11 +133,11 @@ impl Listeners {
             self.0.rotate_left(index + 1);
             match accepted {
                 Ok(socket) => {
-                    if let Err(error) = workers.hand_over(Incoming { socket, protocol, permit }) {
+                    if let Err(error) = workers.assign(Incoming { socket, protocol, permit }) {
                         return error;
                     }
                 }
-                Err(error) if is_of_the_connection(&error) => {}
+                Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     if let Some(times) = failures.add(Instant::now()) {
                         warn!(%error, times, "cannot accept connections: new clients must wait, and open \
@@ -153,20 +153,20 @@ impl Listeners {
 /// Rate-limits the logging of accept failures, which repeat until file descriptors become available.
 #[derive(Default)]
 struct Failures {
-    untold: u64,
-    told: Option<Instant>,
+    unlogged: u64,
+    logged_at: Option<Instant>,
 }
 
 impl Failures {
     /// Records a failure and returns the number to log now, if any. The first is logged immediately, and later ones are
     /// summed once a minute.
     fn add(&mut self, now: Instant) -> Option<u64> {
-        self.untold += 1;
-        if self.told.is_some_and(|told| now.duration_since(told) < TOLD_EVERY) {
+        self.unlogged += 1;
+        if self.logged_at.is_some_and(|told| now.duration_since(told) < LOG_INTERVAL) {
             return None;
         }
-        self.told = Some(now);
-        Some(std::mem::take(&mut self.untold))
+        self.logged_at = Some(now);
+        Some(std::mem::take(&mut self.unlogged))
     }
 }
 
@@ -226,7 +226,7 @@ fn bind_tcp(address: SocketAddr, protocol: Protocol) -> anyhow::Result<TcpListen
 }
 
 /// Returns whether an accept error affects only that one connection.
-fn is_of_the_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::ConnectionAborted
@@ -249,6 +249,6 @@ mod tests {
             .collect();
         assert_eq!(lines, [(0, 1), (60, 600), (120, 600), (180, 600)]);
         // After an hour without failures, the next one is logged immediately.
-        assert_eq!(failures.add(begin + 60 * TOLD_EVERY), Some(50));
+        assert_eq!(failures.add(begin + 60 * LOG_INTERVAL), Some(50));
     }
 }

@@ -11,7 +11,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
-use kvd_cluster::{Cluster, Leader, Lines, Links, OnTokens, Outgoing, Peer, Purpose, Refused, Settings, Tokens};
+use kvd_cluster::{
+    Cluster, ClusterError, Leader, Links, OnTokens, Outgoing, Peer, PeerPool, Purpose, Settings, Tokens,
+};
 use kvd_journal::Disk;
 use kvd_types::Revision;
 use kvd_wire::rest::body::{ClusterAnswer, ClusterMember};
@@ -65,7 +67,7 @@ pub(super) struct Member {
 pub(super) struct NoLeader;
 
 /// Where a request is executed: on this member or on another one.
-pub(super) enum Way {
+pub(super) enum Route {
     Here,
     There(Peer),
 }
@@ -102,7 +104,7 @@ impl Member {
         on_tokens: OnTokens,
     ) -> anyhow::Result<Member> {
         let links = links.of(member.engine.epoch());
-        let carrier = Arc::new(Lines::new(links.clone(), None));
+        let carrier = Arc::new(PeerPool::new(links.clone(), None));
         let cluster =
             runtime.block_on(Cluster::start(member, disk, carrier, settings(config, NEWEST_BYTES), on_tokens))?;
         cluster.set_shared_settings(config.shared_settings.clone());
@@ -112,7 +114,7 @@ impl Member {
 
     /// Wraps a cluster member that is already running on the given runtime.
     pub(super) fn new(cluster: Arc<Cluster>, links: Links, handle: Handle) -> Member {
-        let (leader, is_stopping) = (cluster.leaders(), watch::Sender::new(false));
+        let (leader, is_stopping) = (cluster.watch_leader(), watch::Sender::new(false));
         Member { cluster, links, leader, is_stopping, runtime: Mutex::new(None), handle }
     }
 
@@ -145,17 +147,17 @@ impl Member {
     }
 
     /// Joins as a voter with this address, unless this member is one already. Fails if no leader can be reached.
-    pub(super) async fn enter(&self, address: &str, members: &[String]) -> io::Result<()> {
+    pub(super) async fn join_as_voter(&self, address: &str, members: &[String]) -> io::Result<()> {
         let (cluster, members) = (Arc::clone(&self.cluster), members.to_vec());
         let peer = Peer { address: address.to_owned() };
-        let entered = self.handle.spawn(async move { cluster.enter(peer, &members).await });
+        let entered = self.handle.spawn(async move { cluster.join_as_voter(peer, &members).await });
         entered.await.map_err(io::Error::other)?
     }
 
     /// Waits until the cluster counts this member, for at most two election timeouts, because the other members may be
     /// down.
-    pub(super) async fn is_counted(&self) {
-        let _ = tokio::time::timeout(2 * self.cluster.election_timeout(), self.cluster.is_counted()).await;
+    pub(super) async fn wait_until_counted(&self) {
+        let _ = tokio::time::timeout(2 * self.cluster.election_timeout(), self.cluster.wait_active()).await;
     }
 
     /// Returns the current leader.
@@ -165,12 +167,12 @@ impl Member {
 
     /// Returns where a request must be executed, waiting up to `LEADER_TIMEOUT` for a leader. A forwarded request is
     /// never forwarded again.
-    pub(super) async fn way(&self, is_forwarded: bool) -> Result<Way, NoLeader> {
+    pub(super) async fn route(&self, is_forwarded: bool) -> Result<Route, NoLeader> {
         let mut leader = self.leader.clone();
         let is_known = |leader: &Leader| match leader {
             Leader::Unknown => false,
-            Leader::Here => true,
-            Leader::There(_) => !is_forwarded,
+            Leader::Local => true,
+            Leader::Remote(_) => !is_forwarded,
         };
         let known = tokio::select! {
             biased;
@@ -180,8 +182,8 @@ impl Member {
         };
         match known {
             Ok(Ok(leader)) => match &*leader {
-                Leader::Here => Ok(Way::Here),
-                Leader::There(peer) => Ok(Way::There(peer.clone())),
+                Leader::Local => Ok(Route::Here),
+                Leader::Remote(peer) => Ok(Route::There(peer.clone())),
                 Leader::Unknown => Err(NoLeader),
             },
             _ => Err(NoLeader),
@@ -189,10 +191,10 @@ impl Member {
     }
 
     /// Waits until `peer` is no longer the leader. With `None`, waits until this member is no longer the leader.
-    pub(super) async fn is_over(&self, peer: Option<&Peer>) {
+    pub(super) async fn wait_leader_change(&self, peer: Option<&Peer>) {
         let is_over = |leader: &Leader| match (leader, peer) {
-            (Leader::There(now), Some(peer)) => now != peer,
-            (Leader::Here, None) => false,
+            (Leader::Remote(now), Some(peer)) => now != peer,
+            (Leader::Local, None) => false,
             _ => true,
         };
         if self.leader.clone().wait_for(is_over).await.is_err() {
@@ -203,14 +205,14 @@ impl Member {
 
     /// Waits until `peer` is no longer the leader, and then one election timeout for responses that are still in
     /// flight.
-    pub(super) async fn is_long_over(&self, peer: &Peer) {
-        self.is_over(Some(peer)).await;
+    pub(super) async fn wait_leader_change_with_grace(&self, peer: &Peer) {
+        self.wait_leader_change(Some(peer)).await;
         tokio::time::sleep(self.cluster.election_timeout()).await;
     }
 
     /// Returns the read barrier for the calling worker.
     pub(super) fn reads_of(&self, worker: usize) -> kvd_cluster::Reads {
-        self.cluster.reads_of(worker + 1)
+        self.cluster.reads_for_thread(worker + 1)
     }
 
     /// Confirms that the reads made during leadership `since` were current. `own` is the worker's read barrier. Fails
@@ -228,20 +230,20 @@ impl Member {
             Reads::Local(_) => Ok(()),
         };
         // If leadership was lost and regained, another leader may have changed the data in between.
-        let is_of_reign = || reads.is_local() || since.is_some() && since == self.reign();
+        let is_of_reign = || reads.is_local() || since.is_some() && since == self.leadership();
         if confirmed.is_ok() && is_of_reign() { Ok(()) } else { Err(NoLeader) }
     }
 
     /// Waits until this follower has applied every acknowledged write (Raft read index). Returns `false` if only the
     /// leader can serve the read. Fails if no leader is found in time.
-    pub(super) async fn catches_up(&self, own: &kvd_cluster::Reads) -> Result<bool, NoLeader> {
+    pub(super) async fn wait_read_index(&self, own: &kvd_cluster::Reads) -> Result<bool, NoLeader> {
         let catching_up = async {
             loop {
-                let Way::There(leader) = self.way(false).await? else { return Ok(false) };
+                let Route::There(leader) = self.route(false).await? else { return Ok(false) };
                 match own.catch_up().await {
                     Ok(()) => return Ok(true),
-                    Err(Refused::Members(_)) => return Ok(false),
-                    Err(_) => self.is_over_soon(&leader).await,
+                    Err(ClusterError::Members(_)) => return Ok(false),
+                    Err(_) => self.wait_leader_change_briefly(&leader).await,
                 }
             }
         };
@@ -249,13 +251,13 @@ impl Member {
     }
 
     /// Waits until `revision` is visible on this member. Returns `false` on timeout.
-    pub(super) async fn shows(&self, revision: Revision) -> bool {
-        tokio::time::timeout(LEADER_TIMEOUT, self.cluster.shows(revision)).await.is_ok()
+    pub(super) async fn wait_for_revision(&self, revision: Revision) -> bool {
+        tokio::time::timeout(LEADER_TIMEOUT, self.cluster.wait_visible(revision)).await.is_ok()
     }
 
     /// Returns the current leadership ID, or `None` on a follower.
-    pub(super) fn reign(&self) -> Option<u64> {
-        self.cluster.reign()
+    pub(super) fn leadership(&self) -> Option<u64> {
+        self.cluster.leadership_id()
     }
 
     /// Ends the watches that are proxied to another member, at shutdown.
@@ -278,15 +280,15 @@ impl Member {
     ) -> Result<Option<(Peer, Outgoing)>, NoLeader> {
         let connecting = async {
             loop {
-                let Way::There(peer) = self.way(is_forwarded).await? else { return Ok(None) };
+                let Route::There(peer) = self.route(is_forwarded).await? else { return Ok(None) };
                 tokio::select! {
                     connected = self.links.connect(&peer.address, purpose) => match connected {
                         Ok(stream) => return Ok(Some((peer, stream))),
                         Err(error) => debug!(%error, "cannot connect to the leader"),
                     },
-                    () = self.is_over(Some(&peer)) => {}
+                    () = self.wait_leader_change(Some(&peer)) => {}
                 }
-                self.is_over_soon(&peer).await;
+                self.wait_leader_change_briefly(&peer).await;
             }
         };
         tokio::time::timeout(LEADER_TIMEOUT, connecting).await.unwrap_or(Err(NoLeader))
@@ -303,18 +305,18 @@ impl Member {
     }
 
     /// Waits until this member has been the leader and has lost leadership.
-    pub(super) async fn is_deposed(&self) {
+    pub(super) async fn wait_leadership_lost(&self) {
         // This fails only if the member has stopped, and then the server is about to stop too.
-        if self.leader.clone().wait_for(|leader| *leader == Leader::Here).await.is_err() {
+        if self.leader.clone().wait_for(|leader| *leader == Leader::Local).await.is_err() {
             pending().await
         }
-        self.is_over(None).await;
+        self.wait_leader_change(None).await;
     }
 
     /// Waits briefly for a leader other than `peer`. The wait is short because `peer` may remain the leader and become
     /// reachable again.
-    pub(super) async fn is_over_soon(&self, peer: &Peer) {
-        let _ = tokio::time::timeout(PAUSE, self.is_over(Some(peer))).await;
+    pub(super) async fn wait_leader_change_briefly(&self, peer: &Peer) {
+        let _ = tokio::time::timeout(PAUSE, self.wait_leader_change(Some(peer))).await;
     }
 
     /// Returns the connector that authenticates other members.
@@ -323,13 +325,13 @@ impl Member {
     }
 
     /// Transfers leadership if this member is the leader, so that clients do not have to wait for an election timeout.
-    pub(super) async fn hand_over(&self) {
+    pub(super) async fn transfer_leadership(&self) {
         let cluster = Arc::clone(&self.cluster);
-        let handed_over = self.handle.spawn(async move { cluster.hand_over().await });
+        let handed_over = self.handle.spawn(async move { cluster.transfer_leadership().await });
         if matches!(handed_over.await, Ok(true)) {
             // If the transfer does not complete, the other members hold a normal election.
             let mut leader = self.leader.clone();
-            let has_successor = leader.wait_for(|leader| matches!(leader, Leader::There(_)));
+            let has_successor = leader.wait_for(|leader| matches!(leader, Leader::Remote(_)));
             let _ = tokio::time::timeout(self.cluster.election_timeout(), has_successor).await;
         }
     }
@@ -342,20 +344,20 @@ impl Member {
         let changing = async move { tokio::time::timeout(TOKENS_TIMEOUT, cluster.change_tokens(tokens)).await };
         match self.handle.spawn(changing).await {
             Ok(Ok(Ok(()))) => Ok(()),
-            Ok(Ok(Err(Refused::NotLeading | Refused::NoMajority))) => Err(Problem::no_leader()),
-            Ok(Ok(Err(refused @ Refused::Members(_)))) => Err(Problem::members_unchanged(refused.to_string())),
+            Ok(Ok(Err(ClusterError::NotLeader | ClusterError::NoQuorum))) => Err(Problem::no_leader()),
+            Ok(Ok(Err(refused @ ClusterError::Members(_)))) => Err(Problem::members_unchanged(refused.to_string())),
             _ => Err(Problem::outcome_unknown()),
         }
     }
 
     /// Waits until a snapshot from the leader has replaced the store, which must then be reopened.
-    pub(super) async fn is_replaced(&self) {
+    pub(super) async fn wait_store_replaced(&self) {
         self.cluster.is_replaced().await;
     }
 
     /// Notifies Raft of a new snapshot, so that it can purge the log.
     pub(super) fn snapshot_made(&self) {
-        self.handle.block_on(self.cluster.snapshot_made());
+        self.handle.block_on(self.cluster.on_snapshot_taken());
     }
 
     /// Returns this member's view of the cluster membership.
@@ -365,24 +367,24 @@ impl Member {
         let members = self.cluster.members().into_iter().map(|member| ClusterMember {
             id: member.id,
             address: member.address,
-            role: if member.leads && has_leader {
+            role: if member.is_leader && has_leader {
                 "leader".into()
-            } else if member.votes {
+            } else if member.is_voter {
                 "follower".into()
             } else {
                 "joining".into()
             },
             behind: member.behind,
-            heard_ms: member.heard.map(|heard| heard.as_millis() as u64),
+            heard_ms: member.last_contact.map(|heard| heard.as_millis() as u64),
             clock_ahead_ms: member.clock_ahead_ms,
         });
         ClusterAnswer { member: Some(self.cluster.id()), members: members.collect(), term: self.cluster.term() }
     }
 
     /// Shuts the member down gracefully. This blocks, so do not call it on a worker thread.
-    pub(super) fn end(&self) {
+    pub(super) fn shutdown(&self) {
         let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner).take();
-        self.handle.block_on(self.cluster.end());
+        self.handle.block_on(self.cluster.shutdown());
         if let Some(runtime) = runtime {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use kvd_cluster::{Lines, OnTokens, Peer, Recovered};
+use kvd_cluster::{OnTokens, Peer, PeerPool, Recovered};
 use kvd_engine::{Buffers, Engine, Loading};
 use kvd_journal::{Disk, Error, Options, RealDisk};
 use tracing::info;
@@ -44,12 +44,12 @@ pub(super) fn refuse_wiped_member(config: &Config) -> anyhow::Result<()> {
 
 /// Converts a stopped standalone server's store into the first member of a cluster, with the cluster address `address`.
 /// Fails if the data is unusable or already belongs to a member.
-pub(crate) fn found(config: &Config, address: &str) -> anyhow::Result<()> {
+pub(crate) fn init_cluster(config: &Config, address: &str) -> anyhow::Result<()> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
     let engine = engine_config(config, &Buffers::default())?;
     let durability = config.durability.context("a cluster member requires on-disk storage")?;
     let (options, peer) = (options(&engine, durability)?, Peer { address: address.to_owned() });
-    match kvd_cluster::found(&disk, engine, options, peer, member::wall_ms()) {
+    match kvd_cluster::bootstrap(&disk, engine, options, peer, member::wall_ms()) {
         Err(Error::Replicated { location }) => {
             bail!("{location} already belongs to a cluster member: start it with `kvd start`")
         }
@@ -70,7 +70,7 @@ pub(crate) fn recover(config: &Config, from: &Path, address: &str) -> anyhow::Re
 }
 
 /// The parameters for opening a member's store.
-pub(super) struct Beginning<'c> {
+pub(super) struct MemberOpener<'c> {
     pub(super) config: &'c Config,
     pub(super) engine: kvd_engine::Config,
     pub(super) disk: Arc<dyn Disk>,
@@ -81,21 +81,26 @@ pub(super) struct Beginning<'c> {
 }
 
 /// An opened store and its running cluster member.
-pub(super) struct Begun {
+pub(super) struct OpenedMember {
     engine: Engine,
     member: Member,
     node: Option<Arc<Node>>,
 }
 
-impl Beginning<'_> {
+impl MemberOpener<'_> {
     /// Opens the store, joining the cluster first if needed. `joins` means that the directory has no data, except for
     /// leftovers of an interrupted start.
-    pub(super) fn member(self, now_ms: u64, joins: bool, tell: &(dyn Fn(Loading) + Sync)) -> anyhow::Result<Begun> {
-        let Beginning { config, engine, disk, options, on_tokens, show } = self;
+    pub(super) fn member(
+        self,
+        now_ms: u64,
+        joins: bool,
+        tell: &(dyn Fn(Loading) + Sync),
+    ) -> anyhow::Result<OpenedMember> {
+        let MemberOpener { config, engine, disk, options, on_tokens, show } = self;
         let (links, runtime) = (member::links(config)?, member::runtime()?);
         let join = || {
             runtime.block_on(network_wait::before_joining(config, show))?;
-            let (carrier, members) = (Arc::new(Lines::new(links.clone(), None)), &config.cluster.join);
+            let (carrier, members) = (Arc::new(PeerPool::new(links.clone(), None)), &config.cluster.join);
             info!(?members, "joining the cluster");
             let joined =
                 runtime.block_on(kvd_cluster::join(carrier, members, &disk, options, member::wall_ms(), || {}));
@@ -113,9 +118,9 @@ impl Beginning<'_> {
         let engine = opened.engine.clone();
         let member = Member::start(opened, disk, links, config, runtime, on_tokens)?;
         match Node::new(config, &member) {
-            Ok(node) => Ok(Begun { engine, member, node }),
+            Ok(node) => Ok(OpenedMember { engine, member, node }),
             Err(error) => {
-                member.end();
+                member.shutdown();
                 Err(error)
             }
         }
@@ -127,17 +132,17 @@ fn has_snapshot(disk: &dyn Disk) -> anyhow::Result<bool> {
     Ok(names.iter().any(|name| name.ends_with(".snapshot")))
 }
 
-impl Begun {
+impl OpenedMember {
     /// Converts this into the form that standalone servers also use.
     pub(super) fn opened(self, clock: Clock, config: &Config) -> Opened {
         let is_ignored = config.durability.is_some_and(|durability| durability.fsync != Fsync::default());
         let ignored = "storage.fsync is ignored, because it only applies to a standalone server";
-        let mended = if is_ignored { vec![ignored.to_owned()] } else { Vec::new() };
-        let Begun { engine, member, node } = self;
+        let warnings = if is_ignored { vec![ignored.to_owned()] } else { Vec::new() };
+        let OpenedMember { engine, member, node } = self;
         let totals = engine.stats().totals;
         let loaded = Loaded { keys: totals.keys, bytes: totals.key_bytes + totals.value_bytes };
         let (keys, bytes, revision) = (loaded.keys, loaded.bytes, engine.revision().0);
         info!(keys, bytes, revision, "loaded the latest snapshot; applying the log next");
-        Opened { engine, clock: clock.shared(), member: Some(member), node, written_ms: 0, loaded, mended }
+        Opened { engine, clock: clock.shared(), member: Some(member), node, written_ms: 0, loaded, warnings }
     }
 }

@@ -1,55 +1,55 @@
 //! The running server: the store, one worker thread per core, the listeners, and graceful shutdown. The caller loads
 //! the configuration and handles daemonization.
 
+mod authenticate;
+mod authorize;
 mod background;
 mod blocking;
 mod body;
-mod caller;
 mod certificate;
 mod clock;
 mod cluster_secret;
+mod connection_info;
 mod current;
 mod delete_prefix;
 mod departure;
-mod door;
 mod execute;
 mod export;
 mod failures;
 mod flusher;
-mod gate;
 mod group_commit;
 mod health;
+mod http_client;
 mod import;
-mod inside;
 mod listener;
 mod member;
 mod member_store;
 mod memory_settings;
 mod network_wait;
 mod outbound;
-mod pace;
 mod partitions;
 mod peers;
 mod rejoin;
 mod relay;
 mod reloading;
+mod resources;
 mod resp;
 mod rest;
-mod shared;
 mod shutdown;
 mod snapshots;
+mod state;
 mod status;
 mod stopping;
 mod store;
 mod stream;
 mod threads;
+mod throttle;
 mod timeouts;
 mod tls;
 mod tokens;
 mod transactions;
 mod unix_socket;
 mod visibility_wait;
-mod visitor;
 mod watch;
 mod watch_guard;
 mod worker;
@@ -66,23 +66,25 @@ use futures_util::future::select_all;
 use kvd_cluster::Tokens as Agreed;
 use tracing::{info, warn};
 
+pub(crate) use self::authorize::AUDIT;
 pub(crate) use self::cluster_secret::links_with_secret;
-pub(crate) use self::door::AUDIT;
 pub(crate) use self::listener::{BACKLOG, CannotListen};
 pub(crate) use self::member::SECRET_FILE;
-pub(crate) use self::member_store::{found, recover, secret_file};
-pub(crate) use self::partitions::{PARTITIONS_DIR, found as found_partitions, replica_epoch, replica_is_whole};
+pub(crate) use self::member_store::{init_cluster, recover, secret_file};
+pub(crate) use self::partitions::{
+    PARTITIONS_DIR, init_first_node as found_partitions, replica_epoch, replica_is_whole,
+};
 
+use self::authenticate::Authenticator;
 use self::departure::{Departure, REMOVED};
-use self::gate::Gate;
 use self::listener::Listeners;
-use self::shared::Shared;
 use self::shutdown::Signals;
+use self::state::ServerState;
 use self::threads::Threads;
 use self::tls::Tls;
 use self::worker::{Protocol, Workers};
 use crate::config::{Address, Config};
-use crate::daemon::Home;
+use crate::daemon::Instance;
 use crate::notify;
 use crate::reload::Reload;
 
@@ -103,7 +105,7 @@ pub(crate) struct Started {
     /// The number of keys loaded.
     pub(crate) keys: u64,
     /// Warnings from loading, such as damage that recovery repaired.
-    pub(crate) mended: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The action that the caller must take after the server has stopped.
@@ -149,7 +151,7 @@ fn serve(
     // Huge pages must be disabled before the first thread starts. A joining server only learns later whether it is a
     // node, so assume that it is.
     let may_be_node = config.data_dir.join(PARTITIONS_DIR).exists()
-        || !config.cluster.join.is_empty() && !Home::new(&config.data_dir).has_data();
+        || !config.cluster.join.is_empty() && !Instance::new(&config.data_dir).has_data();
     if may_be_node {
         partitions::avoid_huge_pages(true);
     }
@@ -168,7 +170,7 @@ fn serve(
         let private = Listeners::bind_private(private).await;
         let (listen, resp) = (listeners.addresses(Protocol::Rest)?, listeners.addresses(Protocol::Resp)?);
         let (askers, asking) = tokio::sync::mpsc::unbounded_channel();
-        let shared = Arc::new(Shared::new(config, &listen, &resp, askers)?);
+        let shared = Arc::new(ServerState::new(config, &listen, &resp, askers)?);
         let workers = Workers::start(config.workers, &shared)?;
         // The private socket has its own limit, so that clients cannot lock the owner out.
         let accepting = [
@@ -184,36 +186,36 @@ fn serve(
                 let (config, shared, show) = (config.clone(), Arc::clone(&shared), Arc::clone(&show));
                 move || store::open(&config, &shared, &*show)
             })? => opened??,
-            reason = told_to_stop(&mut signals, &shared) => {
+            reason = stop_requested(&mut signals, &shared) => {
                 info!(reason, "stopped while loading: nothing was changed");
                 return Ok(End::Stopped);
             }
             (error, ..) = &mut accepting => return Err(error),
         };
-        let (keys, mended) = (opened.loaded.keys, opened.mended.clone());
+        let (keys, warnings) = (opened.loaded.keys, opened.warnings.clone());
         if may_be_node != opened.node.is_some() {
             partitions::avoid_huge_pages(opened.node.is_some());
         }
-        shared.inside.set_opened(opened);
+        shared.resources.set_opened(opened);
         // The cluster may have overridden the configured values while the store was loading.
         shared.change_memory(|_| {});
         let threads = Threads::start(&shared, config.durability)?;
         let peers = tokio::select! {
             peers = network_wait::bind_peers(config, &shared, &*show) => peers,
-            reason = told_to_stop(&mut signals, &shared) => {
+            reason = stop_requested(&mut signals, &shared) => {
                 info!(reason, "stopped before listening for other members");
-                return threads.end(&shared, Ok(())).map(|()| End::Stopped);
+                return threads.stop(&shared, Ok(())).map(|()| End::Stopped);
             }
             (error, ..) = &mut accepting => Err(error),
         };
         let peers = match peers {
             Ok(peers) => peers,
-            Err(error) => return threads.end(&shared, Err(error)).map(|()| End::Stopped),
+            Err(error) => return threads.stop(&shared, Err(error)).map(|()| End::Stopped),
         };
         let mut meeting = peers.accept(&workers, connections_max(config)).boxed_local();
         let entered = tokio::select! {
-            entered = enter(config, &shared, show) => entered,
-            reason = told_to_stop(&mut signals, &shared) => Err(anyhow!("stopped before joining the cluster \
+            entered = enter_cluster(config, &shared, show) => entered,
+            reason = stop_requested(&mut signals, &shared) => Err(anyhow!("stopped before joining the cluster \
                  ({reason})")),
             error = &mut meeting => Err(error),
             (error, ..) = &mut accepting => Err(error),
@@ -227,12 +229,12 @@ fn serve(
         // Count again, because a member has received more data from the leader since loading.
         let keys = match shared.node() {
             Some(node) => node.stats(&shared).keys,
-            None => shared.member().map_or(keys, |_| shared.inside.opened().engine.stats().totals.keys),
+            None => shared.member().map_or(keys, |_| shared.resources.opened().engine.stats().totals.keys),
         };
-        ready(&Started { listen, resp, policy: shared.policy(), keys, mended });
+        ready(&Started { listen, resp, policy: shared.policy(), keys, warnings });
         let stop_timeout = Cell::new(config.stop_timeout);
         let next = tokio::select! {
-            reason = told_to_stop(&mut signals, &shared) => {
+            reason = stop_requested(&mut signals, &shared) => {
                 info!(reason, "stopping: refusing new connections and finishing requests in flight");
                 Ok(End::Stopped)
             }
@@ -247,19 +249,19 @@ fn serve(
         }
         // The next leader may need a new connection to ask for this member's vote.
         tokio::select! {
-            () = hand_over(&shared) => {}
+            () = transfer_leadership(&shared) => {}
             error = meeting => warn!("{error:#}"),
         }
         stop(next, workers, threads, stop_timeout.get(), &shared, &mut signals).await
     })
 }
 
-async fn hand_over(shared: &Shared) {
+async fn transfer_leadership(shared: &ServerState) {
     if let Some(node) = shared.node() {
-        node.hand_over().await;
+        node.transfer_leadership().await;
     }
     if let Some(member) = shared.member() {
-        member.hand_over().await;
+        member.transfer_leadership().await;
     }
 }
 
@@ -269,7 +271,7 @@ async fn stop(
     workers: Workers,
     threads: Threads,
     timeout: Duration,
-    shared: &Shared,
+    shared: &ServerState,
     signals: &mut Signals,
 ) -> anyhow::Result<End> {
     let drained = drain(workers, timeout, shared, signals).await;
@@ -283,14 +285,14 @@ async fn stop(
         }
     };
     // Acknowledged writes reach the disk in any case.
-    threads.end(shared, served).map(|()| end)
+    threads.stop(shared, served).map(|()| end)
 }
 
 /// Completes startup in a cluster. A node opens its replicas, a joining member becomes a voter, and every member waits
 /// for contact with the others. Returns the event that interrupted this, if any.
-async fn enter(
+async fn enter_cluster(
     config: &Config,
-    shared: &Arc<Shared>,
+    shared: &Arc<ServerState>,
     show: Arc<dyn Fn(&str) + Send + Sync>,
 ) -> anyhow::Result<Option<Departure>> {
     match shared.node() {
@@ -304,11 +306,11 @@ async fn enter(
     let Some(member) = shared.member() else { return Ok(None) };
     let entering = async {
         if !config.cluster.join.is_empty() {
-            let entered = member.enter(&member.address(config)?, &config.cluster.join).await;
+            let entered = member.join_as_voter(&member.address(config)?, &config.cluster.join).await;
             entered.context("this server has the cluster's data, but is not a member yet")?;
             rejoin::finish(config)?;
         }
-        member.is_counted().await;
+        member.wait_until_counted().await;
         if let Some(node) = shared.node() {
             node.become_ready().await;
         }
@@ -327,7 +329,7 @@ async fn enter(
 /// Checks that the configured token file and TLS certificate are usable.
 pub(crate) fn check_files(config: &Config) -> anyhow::Result<()> {
     let tls = Tls::new(config)?;
-    Gate::new(&[], tls.as_ref(), config, &Agreed::default()).map(drop)
+    Authenticator::new(&[], tls.as_ref(), config, &Agreed::default()).map(drop)
 }
 
 /// Returns the warnings about its certificate that a server with this configuration logs when it starts.
@@ -337,21 +339,21 @@ pub(crate) fn certificate_warnings(config: &Config) -> Vec<String> {
 }
 
 /// Waits for a stop signal or a SHUTDOWN command, and returns its name.
-async fn told_to_stop(signals: &mut Signals, shared: &Shared) -> &'static str {
+async fn stop_requested(signals: &mut Signals, shared: &ServerState) -> &'static str {
     tokio::select! {
         reason = signals.stop() => reason,
-        () = shared.inside.stop_is_asked() => "SHUTDOWN",
+        () = shared.resources.stop_requested() => "SHUTDOWN",
     }
 }
 
 /// Waits for requests in flight to finish. A second stop signal ends the wait.
-async fn drain(workers: Workers, timeout: Duration, shared: &Shared, signals: &mut Signals) -> anyhow::Result<()> {
+async fn drain(workers: Workers, timeout: Duration, shared: &ServerState, signals: &mut Signals) -> anyhow::Result<()> {
     shared.set_stopping();
-    shared.inside.opened().engine.end_watches();
+    shared.resources.opened().engine.end_watches();
     if let Some(member) = shared.member() {
         member.end_watches();
     }
-    shared.inside.snapshots.end_waiting();
+    shared.resources.snapshots.end_waiting();
     tokio::select! {
         drained = workers.drain(timeout) => drained,
         reason = signals.stop() => bail!("received a second stop signal ({reason}): aborted the requests in flight"),

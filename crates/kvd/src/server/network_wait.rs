@@ -10,7 +10,7 @@ use tracing::{info, warn};
 use super::listener::{Listeners, Unresolved};
 use super::member::own_address;
 use super::member_store::secret_file;
-use super::shared::Shared;
+use super::state::ServerState;
 use crate::config::Config;
 
 /// The time between two attempts.
@@ -26,17 +26,21 @@ pub(super) async fn bind_clients(config: &Config, show: &dyn Fn(&str)) -> anyhow
 }
 
 /// Listens for other members, if the server is a member.
-pub(super) async fn bind_peers(config: &Config, shared: &Shared, show: &dyn Fn(&str)) -> anyhow::Result<Listeners> {
+pub(super) async fn bind_peers(
+    config: &Config,
+    shared: &ServerState,
+    show: &dyn Fn(&str),
+) -> anyhow::Result<Listeners> {
     let Some(member) = shared.member() else { return Ok(Listeners::nowhere()) };
     let show = |waiting: &str| {
         show(waiting);
-        shared.inside.set_progress(waiting.to_owned());
+        shared.resources.set_progress(waiting.to_owned());
     };
     let attempt = async || {
         let bound = Listeners::bind_peers(&member.address(config)?).await;
         if bound.is_err() {
             // Outgoing connections are enough to win an election, but followers could not forward requests to this member.
-            member.hand_over().await;
+            member.transfer_leadership().await;
         }
         bound
     };

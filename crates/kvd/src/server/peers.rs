@@ -12,10 +12,10 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::caller::Caller;
+use super::connection_info::ConnectionInfo;
 use super::partitions::Sessions;
 use super::rest;
-use super::shared::Shared;
+use super::state::ServerState;
 use super::stream::{Accepted, Stream};
 use super::timeouts::ConnectionTimer;
 
@@ -25,7 +25,7 @@ const SILENCE: Duration = Duration::from_secs(30);
 /// Serves a member's connection until either side closes it or the server stops. Fails if the peer cannot authenticate
 /// as a member.
 pub(super) async fn serve(
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     sessions: Rc<Sessions>,
     socket: Accepted,
     timer: Rc<ConnectionTimer>,
@@ -36,7 +36,7 @@ pub(super) async fn serve(
     SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE).with_interval(SILENCE))?;
     let (purpose, incoming) = member.links().accept(TcpStream::from_std(socket)?).await?;
     if let Purpose::Members | Purpose::Replicas(_) = purpose {
-        timer.is_known();
+        timer.set_authenticated();
         // Exempt the connection from the idle timeout.
         timer.request_begins();
         // Dropping the set aborts the task.
@@ -55,16 +55,16 @@ pub(super) async fn serve(
         Purpose::Members | Purpose::Replicas(_) => unreachable!("served above"),
         Purpose::Calls if shared.node().is_none() => Ok(()),
         Purpose::Calls => {
-            timer.is_known();
+            timer.set_authenticated();
             timer.request_begins();
             Ok(sessions.executor.router().serve(stream, stopping.wait_for(|is_stopping| *is_stopping)).await?)
         }
         Purpose::Rest(client) => {
-            let caller = Caller::forwarded(client, &stream)?;
+            let caller = ConnectionInfo::forwarded(client, &stream)?;
             rest::serve(Rc::clone(&sessions.rest), stream, caller, false, timer, stopping).await
         }
         Purpose::Resp(client) => {
-            let caller = Caller::forwarded(client, &stream)?;
+            let caller = ConnectionInfo::forwarded(client, &stream)?;
             sessions.resp.connection(stream, caller, timer, stopping).await;
             Ok(())
         }
@@ -72,7 +72,7 @@ pub(super) async fn serve(
 }
 
 /// Answers Raft requests on the cluster's threads, so that a worker that is busy with clients does not delay heartbeats.
-async fn serve_raft(shared: Arc<Shared>, purpose: Purpose, mut stream: Incoming) -> io::Result<()> {
+async fn serve_raft(shared: Arc<ServerState>, purpose: Purpose, mut stream: Incoming) -> io::Result<()> {
     // A socket is polled by the runtime that registered it, so it is replaced by a duplicate of this runtime's.
     let socket = stream.get_mut().0;
     *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
@@ -87,7 +87,7 @@ async fn serve_raft(shared: Arc<Shared>, purpose: Purpose, mut stream: Incoming)
             _ => shared.member().map(|member| Arc::clone(member.cluster())),
         };
         let response = match cluster {
-            Some(cluster) => cluster.answer(request).await,
+            Some(cluster) => cluster.handle_request(request).await,
             None => no_replica(),
         };
         send(&mut stream, &response).await?;

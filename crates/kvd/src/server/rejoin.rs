@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 
 use anyhow::Context;
-use kvd_files::Draft;
+use kvd_files::AtomicFile;
 use tracing::warn;
 
 use super::member::Member;
@@ -33,7 +33,7 @@ pub(super) fn request(config: &Config, member: &Member) -> anyhow::Result<()> {
     let write = || {
         fs::create_dir_all(config.data_dir.join(STAGING))?;
         File::open(&config.data_dir)?.sync_all()?;
-        let mut marker = Draft::new(&config.data_dir.join(MARKER))?;
+        let mut marker = AtomicFile::new(&config.data_dir.join(MARKER))?;
         writeln!(marker, "{own}\n{}", others.join("\n"))?;
         marker.replace()
     };

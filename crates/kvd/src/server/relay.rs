@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use kvd_engine::Engine;
 
-use super::shared::Shared;
+use super::state::ServerState;
 
 /// The maximum sleep. The thread is woken earlier when there are commits.
 const SLEEP: Duration = Duration::from_secs(60);
@@ -25,11 +25,11 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn start(shared: &Arc<Shared>) -> anyhow::Result<Relay> {
+    pub(super) fn start(shared: &Arc<ServerState>) -> anyhow::Result<Relay> {
         let (running, told_to_end) = channel::<()>();
-        let (engine, beside) = (shared.inside.opened().engine.clone(), Arc::clone(shared));
+        let (engine, beside) = (shared.resources.opened().engine.clone(), Arc::clone(shared));
         let work = move || {
-            let (engine, clock) = (&beside.inside.opened().engine, &beside.inside.opened().clock);
+            let (engine, clock) = (&beside.resources.opened().engine, &beside.resources.opened().clock);
             loop {
                 engine.sleep_until_commits(SLEEP);
                 engine.flush(clock.elapsed_ms()).expect("flushing an in-memory store cannot fail");
@@ -43,7 +43,7 @@ impl Relay {
     }
 
     /// Stops the thread and waits for it to exit.
-    pub(super) fn end(self) -> anyhow::Result<()> {
+    pub(super) fn stop(self) -> anyhow::Result<()> {
         drop(self.running);
         self.engine.wake_flusher();
         self.thread.join().map_err(|_| anyhow!("the relay thread panicked"))

@@ -10,18 +10,18 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 use tracing::{error, info, warn};
 
-use super::shared::Shared;
+use super::state::ServerState;
 use crate::reload::Reload;
 
 /// The channel for a reload's result: the settings that need a restart, or the error that prevented the reload.
-pub(super) type Asker = oneshot::Sender<Result<Vec<String>, String>>;
+pub(super) type ReloadResponder = oneshot::Sender<Result<Vec<String>, String>>;
 
 /// Reloads the configuration on every SIGHUP or reload request.
 pub(super) async fn serve(
     reload: &Reload,
     mut hangup: Signal,
-    mut askers: UnboundedReceiver<Asker>,
-    shared: &Shared,
+    mut askers: UnboundedReceiver<ReloadResponder>,
+    shared: &ServerState,
     stop_timeout: &Cell<Duration>,
 ) -> Infallible {
     loop {
@@ -49,7 +49,7 @@ pub(super) async fn serve(
 
 /// Requests a reload and returns the settings that need a restart. Fails if the configuration is invalid or the server
 /// is stopping.
-pub(super) async fn ask(askers: &UnboundedSender<Asker>) -> Result<Vec<String>, Problem> {
+pub(super) async fn request_reload(askers: &UnboundedSender<ReloadResponder>) -> Result<Vec<String>, Problem> {
     let (asker, answer) = oneshot::channel();
     askers.send(asker).map_err(|_| Problem::stopping())?;
     answer.await.map_err(|_| Problem::stopping())?.map_err(Problem::bad_configuration)

@@ -7,13 +7,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, anyhow};
-use kvd_engine::{Engine, Schedule, Snapshotted};
+use kvd_engine::{Engine, Schedule, SnapshotResult};
 use kvd_journal::Error;
 use tokio::sync::watch;
 use tracing::{Span, info, warn};
 
-use super::pace::Pace;
-use super::shared::Shared;
+use super::state::ServerState;
+use super::throttle::Throttle;
 use crate::config::Durability;
 
 /// The interval between checks for a due snapshot.
@@ -33,13 +33,13 @@ const OUTDATED: &str = "the TTLs on disk predate a change of the system clock";
 
 /// A handle to the snapshot thread. Stopping the thread discards any snapshot in progress.
 pub(super) struct Snapshots {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     is_ending: Arc<AtomicBool>,
     thread: JoinHandle<anyhow::Result<()>>,
 }
 
 impl Snapshots {
-    pub(super) fn start(shared: &Arc<Shared>, durability: Durability) -> anyhow::Result<Snapshots> {
+    pub(super) fn start(shared: &Arc<ServerState>, durability: Durability) -> anyhow::Result<Snapshots> {
         let is_ending = Arc::new(AtomicBool::new(false));
         let (beside, ending) = (Arc::clone(shared), Arc::clone(&is_ending));
         let span = Span::current();
@@ -49,28 +49,28 @@ impl Snapshots {
     }
 
     /// Stops the thread. Fails if data files are missing and a final snapshot could not replace them.
-    pub(super) fn end(self) -> anyhow::Result<()> {
+    pub(super) fn stop(self) -> anyhow::Result<()> {
         self.is_ending.store(true, Ordering::Release); // pairs with the load in `run`
-        self.shared.inside.snapshots.ask();
+        self.shared.resources.snapshots.request();
         self.thread.join().map_err(|_| anyhow!("the snapshot thread panicked")).flatten()
     }
 }
 
-fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyhow::Result<()> {
-    let (engine, clock) = (&shared.inside.opened().engine, &shared.inside.opened().clock);
+fn run(shared: &ServerState, durability: Durability, is_ending: &AtomicBool) -> anyhow::Result<()> {
+    let (engine, clock) = (&shared.resources.opened().engine, &shared.resources.opened().clock);
     let mut schedule =
         Schedule::new(durability.snapshot_journal_bytes, durability.snapshot_interval, clock.elapsed_ms());
     let (mut seen_bytes, mut last_failure) = (0, None);
-    // Acquire: pairs with the store in `end`.
+    // Acquire: pairs with the store in `stop`.
     let is_ending = || is_ending.load(Ordering::Acquire);
-    let goes_on = |pace: Option<&Pace>| {
-        pace.map_or_else(std::thread::yield_now, Pace::rest);
+    let goes_on = |pace: Option<&Throttle>| {
+        pace.map_or_else(std::thread::yield_now, Throttle::pause);
         !is_ending()
     };
     loop {
         let journal_bytes = engine.durability().map_or(0, |durability| durability.journal_bytes);
         let has_grown = std::mem::replace(&mut seen_bytes, journal_bytes) != journal_bytes;
-        let asked = shared.inside.snapshots.wait(if has_grown { PERIOD_IN_USE } else { PERIOD });
+        let asked = shared.resources.snapshots.wait(if has_grown { PERIOD_IN_USE } else { PERIOD });
         let is_last = is_ending();
         let mut has_lost = false;
         if is_last {
@@ -86,20 +86,22 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
                 None => return Ok(()),
             }
         }
-        let is_outgrown = shared.inside.snapshots.take_outgrown(engine);
+        let is_outgrown = shared.resources.snapshots.take_outgrown(engine);
         if !is_last && asked.is_none() && !is_outgrown && !schedule.is_due(engine, clock.elapsed_ms()) {
             continue;
         }
         // Throttle the snapshots of replicas, because those on one node become due at about the same time.
         let is_paced =
-            shared.partition.is_some() && asked.is_none_or(|ticket| shared.inside.snapshots.is_paced(ticket));
-        let turn = shared.snapshot_turn.take(!is_paced || is_last || !has_time(engine, journal_bytes));
-        let pace = is_paced.then(Pace::begin);
-        let pace = || pace.as_ref().filter(|_| has_time(engine, journal_bytes) && !shared.snapshot_turn.is_urgent());
+            shared.partition.is_some() && asked.is_none_or(|ticket| shared.resources.snapshots.is_paced(ticket));
+        let turn = shared.snapshot_lock.take(!is_paced || is_last || !may_throttle(engine, journal_bytes));
+        let pace = is_paced.then(Throttle::begin);
+        let pace =
+            || pace.as_ref().filter(|_| may_throttle(engine, journal_bytes) && !shared.snapshot_lock.is_urgent());
         let begun = Instant::now();
-        let make =
-            || schedule.make(engine, &mut engine.worker(), &|| is_last || goes_on(pace()), &|| clock.elapsed_ms());
-        let made = shared.inside.snapshots.while_made(asked, make);
+        let make = || {
+            schedule.take_snapshot(engine, &mut engine.worker(), &|| is_last || goes_on(pace()), &|| clock.elapsed_ms())
+        };
+        let made = shared.resources.snapshots.while_made(asked, make);
         drop(turn);
         let failure = made.as_ref().err().map(Error::to_string);
         let is_known = failure == last_failure;
@@ -119,7 +121,7 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
             Ok(None) => {}
             Err(_) if is_known && asked.is_none() => {}
             // This member lost leadership and discarded uncommitted changes that the snapshot included.
-            Err(Error::TakenBack) => info!("no snapshot: the leader has changed"),
+            Err(Error::LeadershipChanged) => info!("no snapshot: the leader has changed"),
             Err(error) => warn!("no snapshot: {error}"),
         }
         if last_failure.is_some() && engine.has_outdated_times() {
@@ -127,10 +129,10 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
         }
         if is_last {
             return match last_failure {
-                Some(failure) if has_lost => {
-                    Err(anyhow!("files needed for the next start are missing, and the snapshot to replace them \
-                         failed, so data can be lost: {failure}"))
-                }
+                Some(failure) if has_lost => Err(anyhow!(
+                    "files needed for the next start are missing, and the snapshot to replace them \
+                         failed, so data can be lost: {failure}"
+                )),
                 _ => Ok(()),
             };
         }
@@ -138,7 +140,7 @@ fn run(shared: &Shared, durability: Durability, is_ending: &AtomicBool) -> anyho
 }
 
 /// Returns whether a snapshot may remain throttled. `journal_bytes` is the journal's size when the snapshot became due.
-fn has_time(engine: &Engine, journal_bytes: u64) -> bool {
+fn may_throttle(engine: &Engine, journal_bytes: u64) -> bool {
     engine.durability().is_some_and(|now| now.pause.is_none() && now.journal_bytes < journal_bytes + PACED_GROWTH_BYTES)
 }
 
@@ -148,7 +150,7 @@ fn fits(engine: &Engine) -> bool {
 }
 
 /// Snapshot requests and the latest result, shared between requesters and the snapshot thread.
-pub(super) struct Asked {
+pub(super) struct SnapshotRequests {
     /// The latest request, and the latest request that the thread has started.
     tickets: Mutex<Tickets>,
     is_asked: Condvar,
@@ -173,7 +175,7 @@ pub(super) struct Outcome {
     /// All requests up to this number have completed.
     ticket: u64,
     /// Whether a snapshot is in progress.
-    is_under_way: bool,
+    is_in_progress: bool,
     /// Set at shutdown to release all waiters.
     is_ending: bool,
     /// The time of the last successful snapshot, in milliseconds since 1970. Initially the start time of the process.
@@ -182,20 +184,20 @@ pub(super) struct Outcome {
     pub(super) failure: Option<String>,
 }
 
-impl Asked {
-    pub(super) fn new() -> Asked {
-        let outcome = Outcome { ticket: 0, is_under_way: false, is_ending: false, made_ms: wall_ms(), failure: None };
+impl SnapshotRequests {
+    pub(super) fn new() -> SnapshotRequests {
+        let outcome = Outcome { ticket: 0, is_in_progress: false, is_ending: false, made_ms: wall_ms(), failure: None };
         let (is_asked, is_outgrown) = (Condvar::new(), AtomicBool::new(false));
-        Asked { tickets: Mutex::default(), is_asked, outcome: watch::Sender::new(outcome), is_outgrown }
+        SnapshotRequests { tickets: Mutex::default(), is_asked, outcome: watch::Sender::new(outcome), is_outgrown }
     }
 
     /// Requests a snapshot that starts after this call. Returns the request number to wait for.
-    pub(super) fn ask(&self) -> u64 {
+    pub(super) fn request(&self) -> u64 {
         self.next_ticket(false)
     }
 
     /// Requests a throttled snapshot, which interferes less with clients.
-    pub(super) fn ask_paced(&self) -> u64 {
+    pub(super) fn request_throttled(&self) -> u64 {
         self.next_ticket(true)
     }
 
@@ -234,7 +236,7 @@ impl Asked {
     }
 
     /// Waits for the result of a snapshot request.
-    pub(super) async fn made(&self, ticket: u64) -> Result<(), String> {
+    pub(super) async fn wait_for_result(&self, ticket: u64) -> Result<(), String> {
         let mut outcomes = self.outcome.subscribe();
         let outcome = outcomes.wait_for(|outcome| outcome.ticket >= ticket || outcome.is_ending).await;
         let failure = match outcome {
@@ -254,8 +256,8 @@ impl Asked {
         self.outcome.borrow().clone()
     }
 
-    pub(super) fn is_under_way(&self) -> bool {
-        self.outcome.borrow().is_under_way
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.outcome.borrow().is_in_progress
     }
 
     /// Waits up to `timeout` for a new request, and returns the latest request number.
@@ -272,12 +274,12 @@ impl Asked {
     fn while_made(
         &self,
         asked: Option<u64>,
-        make: impl FnOnce() -> Result<Option<Snapshotted>, Error>,
-    ) -> Result<Option<Snapshotted>, Error> {
-        self.outcome.send_modify(|outcome| outcome.is_under_way = true);
+        make: impl FnOnce() -> Result<Option<SnapshotResult>, Error>,
+    ) -> Result<Option<SnapshotResult>, Error> {
+        self.outcome.send_modify(|outcome| outcome.is_in_progress = true);
         let made = make();
         self.outcome.send_modify(|outcome| {
-            outcome.is_under_way = false;
+            outcome.is_in_progress = false;
             outcome.ticket = asked.unwrap_or(outcome.ticket);
             match &made {
                 Ok(Some(_)) => (outcome.made_ms, outcome.failure) = (wall_ms(), None),
@@ -305,11 +307,15 @@ mod tests {
 
     #[tokio::test]
     async fn shutdown_releases_snapshot_waiters() {
-        let asked = Asked::new();
-        let (before, after) = (asked.ask(), asked.ask());
+        let asked = SnapshotRequests::new();
+        let (before, after) = (asked.request(), asked.request());
         asked.while_made(Some(before), || Err(Error::Closed)).unwrap_err();
         asked.end_waiting();
-        assert_eq!(asked.made(before).await, Err(Error::Closed.to_string()), "a completed request keeps its result");
-        assert_eq!(asked.made(after).await, Err(STOPPED.to_owned()));
+        assert_eq!(
+            asked.wait_for_result(before).await,
+            Err(Error::Closed.to_string()),
+            "a completed request keeps its result"
+        );
+        assert_eq!(asked.wait_for_result(after).await, Err(STOPPED.to_owned()));
     }
 }

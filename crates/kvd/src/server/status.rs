@@ -13,11 +13,11 @@ use kvd_wire::rest::body::{
 use kvd_wire::rest::problem::Problem;
 
 use super::member::Member;
-use super::shared::{Shared, State};
+use super::state::{ServerState, State};
 use super::store::Opened;
 
 /// Returns the storage problem that makes a running server not ready, if any.
-fn complaint(engine: &Engine) -> Option<Problem> {
+fn storage_problem(engine: &Engine) -> Option<Problem> {
     let durability = engine.durability()?;
     match (durability.failure, durability.pause) {
         // `kvd stop` does not stop a server that reports this problem.
@@ -31,14 +31,14 @@ fn complaint(engine: &Engine) -> Option<Problem> {
 /// Returns why a store cannot serve or is stuck. Faults of other members do not count, or one failure would make a load balancer
 /// drop the whole cluster.
 fn own_problem(engine: &Engine, member: Option<&Member>) -> Option<Problem> {
-    complaint(engine).or_else(|| Some(Problem::unhealthy(member?.cluster().own_alarm()?.detail)))
+    storage_problem(engine).or_else(|| Some(Problem::unhealthy(member?.cluster().own_alarm()?.detail)))
 }
 
 /// Checks whether the server is ready, which needs no authentication. A ready server may still return a warning.
-pub(super) fn readiness(shared: &Shared) -> Result<Option<String>, Problem> {
+pub(super) fn readiness(shared: &ServerState) -> Result<Option<String>, Problem> {
     match shared.state() {
         State::Ready => {
-            if let Some(problem) = own_problem(shared.inside.engine()?, shared.member()) {
+            if let Some(problem) = own_problem(shared.resources.engine()?, shared.member()) {
                 return Err(problem);
             }
             for replica in shared.node().map(|node| node.replicas()).unwrap_or_default() {
@@ -50,14 +50,14 @@ pub(super) fn readiness(shared: &Shared) -> Result<Option<String>, Problem> {
             if shared.member().is_some_and(|member| member.leader() == Leader::Unknown) {
                 return Err(Problem::no_leader());
             }
-            Ok(shared.inside.opened().clock_behind())
+            Ok(shared.resources.opened().clock_behind())
         }
-        State::Loading => Err(Problem::loading(shared.inside.progress())),
+        State::Loading => Err(Problem::loading(shared.resources.progress())),
         State::Stopping => Err(Problem::stopping()),
     }
 }
 
-pub(super) fn stats(shared: &Shared, engine: &Engine) -> StatsAnswer {
+pub(super) fn stats(shared: &ServerState, engine: &Engine) -> StatsAnswer {
     let stats = engine.stats();
     let (operations, totals) = (&stats.operations, &stats.totals);
     let others = Database::all().zip(&stats.databases).skip(1).filter(|(_, held)| held.keys > 0);
@@ -93,7 +93,7 @@ pub(super) fn stats(shared: &Shared, engine: &Engine) -> StatsAnswer {
             rss: resident_bytes(),
         },
         connections: shared.connections_open() as u64,
-        transactions: shared.inside.transactions.open() as u64,
+        transactions: shared.resources.transactions.open() as u64,
         watch: WatchStats {
             watches: stats.watching.watches,
             lagged: stats.watching.lagged,
@@ -104,7 +104,7 @@ pub(super) fn stats(shared: &Shared, engine: &Engine) -> StatsAnswer {
         uptime_s: shared.started.elapsed().as_secs(),
         revision: stats.revision.0,
         durability: durability(shared, engine),
-        clock: clock(shared.inside.opened()),
+        clock: clock(shared.resources.opened()),
         databases: databases.collect(),
     }
 }
@@ -119,16 +119,16 @@ fn clock(opened: &Opened) -> ClockStats {
     ClockStats { set_ms: opened.engine.now().offset_ms, warning: opened.clock_behind() }
 }
 
-fn durability(shared: &Shared, engine: &Engine) -> DurabilityStats {
+fn durability(shared: &ServerState, engine: &Engine) -> DurabilityStats {
     let mut stats = DurabilityStats { policy: shared.policy().into(), ..DurabilityStats::default() };
     if let Some(durability) = engine.durability() {
-        let loaded = shared.inside.opened().loaded;
+        let loaded = shared.resources.opened().loaded;
         (stats.loaded_keys, stats.loaded_bytes) = (loaded.keys, loaded.bytes);
         stats.revision_durable = Some(durability.durable.0);
         stats.journal_bytes = durability.journal_bytes;
         stats.snapshot_revision = durability.snapshot.map(|revision| revision.0);
-        let no_snapshot = || shared.inside.snapshots.last().failure.map(|failure| format!("no snapshot: {failure}"));
-        stats.error = complaint(engine).map(|problem| problem.detail().to_owned()).or_else(no_snapshot);
+        let no_snapshot = || shared.resources.snapshots.last().failure.map(|failure| format!("no snapshot: {failure}"));
+        stats.error = storage_problem(engine).map(|problem| problem.detail().to_owned()).or_else(no_snapshot);
     }
     stats
 }
@@ -141,7 +141,7 @@ fn policy_name(policy: MemoryPolicy) -> &'static str {
     }
 }
 
-pub(super) fn info(shared: &Shared, engine: &Engine) -> InfoAnswer {
+pub(super) fn info(shared: &ServerState, engine: &Engine) -> InfoAnswer {
     let limit = engine.memory_limit();
     InfoAnswer {
         version: env!("CARGO_PKG_VERSION").into(),
@@ -162,7 +162,7 @@ pub(super) fn info(shared: &Shared, engine: &Engine) -> InfoAnswer {
 }
 
 /// Returns the features enabled in this configuration.
-fn features(shared: &Shared, engine: &Engine) -> Vec<Cow<'static, str>> {
+fn features(shared: &ServerState, engine: &Engine) -> Vec<Cow<'static, str>> {
     let history = (engine.history_versions() > 0).then_some("history");
     let always = ["batch", "cbor", "conditions", "list", "range", "transactions", "ttl", "watch"];
     always.into_iter().chain(history).chain(shared.node().map(|_| "partitions")).map(Cow::Borrowed).collect()

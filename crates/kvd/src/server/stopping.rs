@@ -9,7 +9,7 @@ use tokio::task::unconstrained;
 
 /// Waits until the worker is stopping. The future must stay on one task, because only the waker of its first poll is
 /// woken.
-pub(super) async fn told_to_stop(stopping: &watch::Receiver<bool>) {
+pub(super) async fn stop_requested(stopping: &watch::Receiver<bool>) {
     let mut waiting = stopping.clone();
     // Opt out of cooperative scheduling, because a first poll with an exhausted budget would not register a waker.
     let mut told = pin!(unconstrained(waiting.wait_for(|is_stopping| *is_stopping)));

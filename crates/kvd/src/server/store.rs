@@ -12,11 +12,11 @@ use kvd_journal::{Disk, Error, Options, Policy, RealDisk, Report};
 use kvd_types::{Epoch, Now, Revision};
 use tracing::{info, warn};
 
-use super::clock::{APART_MS, Clock, STEP_MS, roughly};
+use super::clock::{Clock, SKEW_WARNING_MS, STEP_MS, roughly};
 use super::member::Member;
-use super::member_store::{Beginning, refuse_wiped_member};
+use super::member_store::{MemberOpener, refuse_wiped_member};
 use super::partitions::{Node, PARTITIONS_DIR};
-use super::shared::Shared;
+use super::state::ServerState;
 use crate::config::{Config, Durability, Fsync};
 use crate::damage::explain;
 
@@ -43,7 +43,7 @@ pub(super) struct Opened {
     pub(super) written_ms: u64,
     pub(super) loaded: Loaded,
     /// Warnings from loading, such as damage that recovery repaired.
-    pub(super) mended: Vec<String>,
+    pub(super) warnings: Vec<String>,
 }
 
 /// The amount of data loaded from disk.
@@ -55,7 +55,7 @@ pub(super) struct Loaded {
 }
 
 /// Opens the store, which takes time proportional to its size. `show` periodically receives a progress message.
-pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Opened> {
+pub(super) fn open(config: &Config, shared: &Arc<ServerState>, show: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Opened> {
     // Start the clock before the data is loaded, which can take a while.
     let clock = Clock::start();
     let engine_config = engine_config(config, &shared.buffers)?;
@@ -68,7 +68,7 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
             node: None,
             written_ms: 0,
             loaded: Loaded::default(),
-            mended: Vec::new(),
+            warnings: Vec::new(),
         });
     };
     let mut options = options(&engine_config, durability)?;
@@ -83,13 +83,13 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
         let on_tokens: OnTokens = Box::new(move |tokens| {
             // The upgrade fails only after the server has stopped.
             if let Some(shared) = shared.upgrade() {
-                shared.agree(tokens);
+                shared.apply_replicated(tokens);
             }
         });
         let show = &|text: &str| progress.show(text.to_owned());
         let begun =
-            Beginning { config, engine: engine_config.clone(), disk: Arc::clone(&disk), options, on_tokens, show };
-        begun.member(clock.begin_ms(), joins, &|loading| progress.tell(loading))
+            MemberOpener { config, engine: engine_config.clone(), disk: Arc::clone(&disk), options, on_tokens, show };
+        begun.member(clock.start_ms(), joins, &|loading| progress.report(loading))
     };
     if !has_journal(&*disk)? {
         if joins {
@@ -100,7 +100,7 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
     let recover = |history_loaded| {
         let engine_config = kvd_engine::Config { history_loaded, ..engine_config.clone() };
         let (disk, threads) = (Arc::clone(&disk), config.workers);
-        Engine::recover(engine_config, disk, options, clock.begin_ms(), threads, &|loading| progress.tell(loading))
+        Engine::recover(engine_config, disk, options, clock.start_ms(), threads, &|loading| progress.report(loading))
     };
     let mut history_loaded = config.history.versions > 0;
     let recovered = loop {
@@ -141,23 +141,22 @@ pub(super) fn open(config: &Config, shared: &Arc<Shared>, show: &(dyn Fn(&str) +
     let (engine, report) = recovered.map_err(|error| explain(error, &config.data_dir)).context(what)?;
     let totals = engine.stats().totals;
     let loaded = Loaded { keys: totals.keys, bytes: totals.key_bytes + totals.value_bytes };
-    let mut mended = tell(&report, loaded, &engine, begun.elapsed());
+    let mut warnings = tell(&report, loaded, &engine, begun.elapsed());
     if report.has_history && config.history.versions == 0 {
-        let left_out =
-            "older versions of keys were not loaded because history.versions is 0, and the next snapshots will \
+        let left_out = "older versions of keys were not loaded because history.versions is 0, and the next snapshots will \
              delete them";
         warn!("{left_out}");
-        mended.push(left_out.to_owned());
+        warnings.push(left_out.to_owned());
     }
     if let Some(pause) = engine.durability().and_then(|durability| durability.pause) {
         let waiting = format!("writes are waiting for free space: {}", pause.reason());
         warn!("{waiting}");
-        mended.push(waiting);
+        warnings.push(waiting);
     }
-    let mut opened = Opened { engine, clock, member: None, node: None, written_ms: report.now_ms, loaded, mended };
+    let mut opened = Opened { engine, clock, member: None, node: None, written_ms: report.now_ms, loaded, warnings };
     if let Some(behind) = opened.clock_behind() {
         warn!("{behind}");
-        opened.mended.push(behind);
+        opened.warnings.push(behind);
     }
     Ok(opened)
 }
@@ -221,7 +220,7 @@ impl Opened {
     /// Returns a warning if the system clock is well behind the time of the last stored write.
     pub(super) fn clock_behind(&self) -> Option<String> {
         let behind_ms = self.written_ms.saturating_sub(self.now().wall_ms());
-        (behind_ms >= APART_MS).then(|| {
+        (behind_ms >= SKEW_WARNING_MS).then(|| {
             let behind = roughly(behind_ms);
             format!(
                 "the system clock is {behind} behind the time of the last write, so it is wrong now or was wrong \
@@ -245,15 +244,17 @@ fn tell(report: &Report, loaded: Loaded, engine: &Engine, took: Duration) -> Vec
     let (keys, bytes, revision) = (loaded.keys, loaded.bytes, engine.revision().0);
     let (snapshot, batches) = (report.snapshot.map(|revision| revision.0), report.batches);
     info!(keys, bytes, revision, snapshot, batches, took_ms, "loaded the data");
-    let mut mended = Vec::new();
+    let mut warnings = Vec::new();
     for (file, what) in &report.snapshots_damaged {
-        mended.push(format!("{file} is damaged, but no data is lost"));
-        warn!("{file} is damaged ({what}); no data is lost, because it was recovered from an older snapshot and the \
-             journal");
+        warnings.push(format!("{file} is damaged, but no data is lost"));
+        warn!(
+            "{file} is damaged ({what}); no data is lost, because it was recovered from an older snapshot and the \
+             journal"
+        );
     }
     if let Some(cut) = &report.cut {
         let (file, offset, bytes) = (&cut.file, cut.offset, cut.bytes);
-        mended.push(format!("the last {bytes} bytes of the journal were incomplete and were truncated"));
+        warnings.push(format!("the last {bytes} bytes of the journal were incomplete and were truncated"));
         warn!(
             file,
             offset,
@@ -264,24 +265,24 @@ fn tell(report: &Report, loaded: Loaded, engine: &Engine, took: Duration) -> Vec
     } else if !report.clean {
         info!("kvd was not shut down cleanly, but the journal is intact");
     }
-    mended
+    warnings
 }
 
 /// Reports loading progress to readiness probes and to the process that started the server.
 struct Progress<'s> {
-    shared: &'s Shared,
+    shared: &'s ServerState,
     /// The time of the last report. A thread that finds it locked skips its report.
-    told: Mutex<Option<Instant>>,
+    reported_at: Mutex<Option<Instant>>,
     show: &'s (dyn Fn(&str) + Sync),
 }
 
 impl<'s> Progress<'s> {
-    fn new(shared: &'s Shared, show: &'s (dyn Fn(&str) + Sync)) -> Progress<'s> {
-        Progress { shared, told: Mutex::new(None), show }
+    fn new(shared: &'s ServerState, show: &'s (dyn Fn(&str) + Sync)) -> Progress<'s> {
+        Progress { shared, reported_at: Mutex::new(None), show }
     }
 
-    fn tell(&self, loading: Loading) {
-        let Ok(mut told) = self.told.try_lock() else { return };
+    fn report(&self, loading: Loading) {
+        let Ok(mut told) = self.reported_at.try_lock() else { return };
         if told.is_some_and(|told| told.elapsed() < PROGRESS_PERIOD) {
             return;
         }
@@ -291,7 +292,7 @@ impl<'s> Progress<'s> {
 
     fn show(&self, text: String) {
         (self.show)(&text);
-        self.shared.inside.set_progress(text);
+        self.shared.resources.set_progress(text);
     }
 }
 

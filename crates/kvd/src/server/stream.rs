@@ -97,7 +97,7 @@ impl Stream {
 
     /// Returns whether written data is still buffered in the TLS layer.
     #[inline]
-    pub(super) fn holds_back(&self) -> bool {
+    pub(super) fn has_buffered_output(&self) -> bool {
         match self {
             Stream::Tcp(_) | Stream::Unix(_) => false,
             Stream::Tls(stream) => stream.get_ref().1.wants_write(),

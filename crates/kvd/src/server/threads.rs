@@ -8,8 +8,8 @@ use tracing::{error, info};
 use super::background::Background;
 use super::flusher::Flusher;
 use super::relay::Relay;
-use super::shared::Shared;
 use super::snapshots::Snapshots;
+use super::state::ServerState;
 use crate::config::Durability;
 
 /// The threads that a store runs in addition to the workers.
@@ -23,7 +23,7 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    pub(super) fn start(shared: &Arc<Shared>, durability: Option<Durability>) -> anyhow::Result<Threads> {
+    pub(super) fn start(shared: &Arc<ServerState>, durability: Option<Durability>) -> anyhow::Result<Threads> {
         let background = Background::start(shared)?;
         // A cluster member needs no flusher, because Raft writes its log.
         let flushed = durability.filter(|_| shared.member().is_none());
@@ -35,14 +35,14 @@ impl Threads {
 
     /// Closes the store and stops all threads, even if one fails. Returns the first error, starting with `served`, and
     /// logs the others.
-    pub(super) fn end(self, shared: &Shared, served: anyhow::Result<()>) -> anyhow::Result<()> {
-        let engine = &shared.inside.opened().engine;
+    pub(super) fn stop(self, shared: &ServerState, served: anyhow::Result<()>) -> anyhow::Result<()> {
+        let engine = &shared.resources.opened().engine;
         engine.close();
         let mut replicas = Ok(());
         if let Some(member) = shared.member() {
             let end = || {
-                replicas = shared.node().map_or(Ok(()), |node| node.end());
-                member.end();
+                replicas = shared.node().map_or(Ok(()), |node| node.shutdown());
+                member.shutdown();
             };
             // Stopping the member blocks on its runtime, which is not allowed on this runtime thread.
             std::thread::scope(|scope| scope.spawn(end).join()).map_err(|_| anyhow!("the member panicked"))?;
@@ -51,10 +51,10 @@ impl Threads {
             replicas,
             // Stop the snapshot thread before the flusher, so that acknowledged writes keep reaching the disk in the
             // meantime.
-            self.snapshots.map_or(Ok(()), Snapshots::end),
-            self.flusher.map_or(Ok(()), Flusher::end),
-            self.relay.map_or(Ok(()), Relay::end),
-            self.background.end(),
+            self.snapshots.map_or(Ok(()), Snapshots::stop),
+            self.flusher.map_or(Ok(()), Flusher::stop),
+            self.relay.map_or(Ok(()), Relay::stop),
+            self.background.stop(),
         ];
         let stats = engine.stats();
         info!(keys = stats.totals.keys, revision = stats.revision.0, "stopped");

@@ -17,19 +17,19 @@ use tracing::debug;
 use super::outbound::{Account, Outbound};
 
 /// How often slow work checks whether its client is still connected.
-pub(super) const LOOK_PERIOD: Duration = Duration::from_millis(500);
+pub(super) const DISCONNECT_CHECK_PERIOD: Duration = Duration::from_millis(500);
 
 /// How long a client may stop reading while its response holds memory that other clients need.
 const STALLED_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// How long a client may take to authenticate, if authentication is required.
-const STRANGER_TIMEOUT: Duration = Duration::from_secs(10);
+const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Unauthenticated clients may use at most the connection limit divided by this value.
-const STRANGERS_SHARE: usize = 4;
+const UNAUTHENTICATED_SHARE: usize = 4;
 
 /// Each worker allows at least this many unauthenticated connections.
-const STRANGERS_MIN: usize = 4;
+const UNAUTHENTICATED_MIN: usize = 4;
 
 /// The event that a connection is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ enum Phase {
     /// The client reading the data sent to it. Limit: `body_idle_timeout`.
     Unread,
     /// The rest of a partially received RESP request. Limit: `body_idle_timeout`.
-    Rest,
+    PartialRequest,
     /// The next part of a streaming response. No limit.
     Stream,
 }
@@ -62,7 +62,7 @@ pub(super) struct ConnectionTimer {
     /// Aborts the connection's task from any thread. It is set before the task first runs.
     ending: OnceCell<AbortHandle>,
     /// The time since which the client has been unauthenticated. `None` if it has authenticated or does not need to.
-    stranger_since: Cell<Option<Instant>>,
+    unauthenticated_since: Cell<Option<Instant>>,
     /// The memory that the connection's responses hold. Created by the first request that may need some.
     account: OnceCell<Arc<Account>>,
 }
@@ -74,7 +74,7 @@ impl ConnectionTimer {
     fn new(clock: Rc<Cell<Instant>>) -> Rc<ConnectionTimer> {
         let (phase, since) = (Cell::new(Phase::Idle), Cell::new(clock.get()));
         let (is_streaming, is_endless, unblocked) = (Cell::new(false), Cell::new(false), Cell::new(None));
-        let (ending, stranger_since, account) = (OnceCell::new(), Cell::new(None), OnceCell::new());
+        let (ending, unauthenticated_since, account) = (OnceCell::new(), Cell::new(None), OnceCell::new());
         Rc::new(ConnectionTimer {
             phase,
             since,
@@ -83,7 +83,7 @@ impl ConnectionTimer {
             is_endless,
             unblocked,
             ending,
-            stranger_since,
+            unauthenticated_since,
             account,
         })
     }
@@ -136,7 +136,7 @@ impl ConnectionTimer {
 
     /// Records that a request is partially received.
     pub(super) fn rest_is_due(&self) {
-        self.enter(Phase::Rest);
+        self.enter(Phase::PartialRequest);
     }
 
     /// Records that the client has not read the data sent to it.
@@ -145,8 +145,8 @@ impl ConnectionTimer {
     }
 
     /// Records that the client has authenticated.
-    pub(super) fn is_known(&self) {
-        self.stranger_since.set(None);
+    pub(super) fn set_authenticated(&self) {
+        self.unauthenticated_since.set(None);
     }
 
     /// Returns a handle that aborts the connection.
@@ -220,8 +220,8 @@ pub(super) struct Timeouts {
     clock: Rc<Cell<Instant>>,
     connections: Vec<Weak<ConnectionTimer>>,
     /// The unauthenticated connections, oldest first.
-    strangers: VecDeque<Weak<ConnectionTimer>>,
-    strangers_max: usize,
+    unauthenticated: VecDeque<Weak<ConnectionTimer>>,
+    unauthenticated_max: usize,
 }
 
 impl Timeouts {
@@ -234,9 +234,9 @@ impl Timeouts {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // `since` can be up to one tick early, so add one tick to each limit.
         let (idle, head, unread) = (idle + tick, head + tick, unread + tick);
-        let (clock, connections, strangers) = (Rc::new(Cell::new(Instant::now())), Vec::new(), VecDeque::new());
-        let strangers_max = (limits.connections_max / STRANGERS_SHARE / workers).max(STRANGERS_MIN);
-        Timeouts { idle, head, unread, ticks, clock, connections, strangers, strangers_max }
+        let (clock, connections, unauthenticated) = (Rc::new(Cell::new(Instant::now())), Vec::new(), VecDeque::new());
+        let unauthenticated_max = (limits.connections_max / UNAUTHENTICATED_SHARE / workers).max(UNAUTHENTICATED_MIN);
+        Timeouts { idle, head, unread, ticks, clock, connections, unauthenticated, unauthenticated_max }
     }
 
     /// Creates the timer for a new connection.
@@ -246,22 +246,22 @@ impl Timeouts {
 
     /// Starts a connection's authentication deadline. If too many connections are unauthenticated, closes the oldest so
     /// that new clients can connect.
-    pub(super) fn is_stranger(&mut self, timer: &Rc<ConnectionTimer>) {
-        timer.stranger_since.set(Some(self.clock.get()));
-        if self.strangers.len() >= self.strangers_max {
-            let is_stranger = |timer: Rc<ConnectionTimer>| timer.stranger_since.get().is_some();
-            self.strangers.retain(|timer| timer.upgrade().is_some_and(is_stranger));
+    pub(super) fn require_auth(&mut self, timer: &Rc<ConnectionTimer>) {
+        timer.unauthenticated_since.set(Some(self.clock.get()));
+        if self.unauthenticated.len() >= self.unauthenticated_max {
+            let is_stranger = |timer: Rc<ConnectionTimer>| timer.unauthenticated_since.get().is_some();
+            self.unauthenticated.retain(|timer| timer.upgrade().is_some_and(is_stranger));
         }
-        if self.strangers.len() >= self.strangers_max
-            && let Some(oldest) = self.strangers.pop_front().and_then(|oldest| oldest.upgrade())
+        if self.unauthenticated.len() >= self.unauthenticated_max
+            && let Some(oldest) = self.unauthenticated.pop_front().and_then(|oldest| oldest.upgrade())
         {
             oldest.ending.get().into_iter().for_each(AbortHandle::abort);
         }
-        self.strangers.push_back(Rc::downgrade(timer));
+        self.unauthenticated.push_back(Rc::downgrade(timer));
     }
 
     /// Registers a connection with the sweep, along with the handle that aborts it.
-    pub(super) fn can_end(&mut self, timer: &Rc<ConnectionTimer>, connection: AbortHandle) {
+    pub(super) fn register(&mut self, timer: &Rc<ConnectionTimer>, connection: AbortHandle) {
         timer.ending.get_or_init(|| connection);
         self.connections.push(Rc::downgrade(timer));
     }
@@ -273,8 +273,8 @@ impl Timeouts {
         let (idle, head, unread) = (self.idle, self.head, self.unread);
         self.connections.retain(|timer| {
             let Some(timer) = timer.upgrade() else { return false };
-            let is_late = |since| now.saturating_duration_since(since) > STRANGER_TIMEOUT;
-            if timer.stranger_since.get().is_some_and(is_late) {
+            let is_late = |since| now.saturating_duration_since(since) > AUTH_TIMEOUT;
+            if timer.unauthenticated_since.get().is_some_and(is_late) {
                 debug!("closed a connection that did not authenticate in time");
                 timer.ending.get().into_iter().for_each(AbortHandle::abort);
                 return false;
@@ -285,7 +285,7 @@ impl Timeouts {
                 Phase::Unread if timer.account.get().is_some_and(|account| account.blocks_others()) => {
                     unread.min(STALLED_TIMEOUT)
                 }
-                Phase::Unread | Phase::Rest => unread,
+                Phase::Unread | Phase::PartialRequest => unread,
                 Phase::Request | Phase::Stream => return true,
             };
             let overstayed = now.saturating_duration_since(timer.since.get()) > limit;

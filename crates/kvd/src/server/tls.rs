@@ -20,7 +20,7 @@ use tracing::warn;
 use webpki::EndEntityCert;
 
 use super::certificate::Chain;
-use super::shared::Shared;
+use super::state::ServerState;
 use super::stream::{Accepted, Stream};
 use super::timeouts::ConnectionTimer;
 use super::worker::Protocol;
@@ -115,7 +115,7 @@ impl Accepted {
     /// Registers the connection with this thread's runtime, and performs the TLS handshake if there is one.
     pub(super) async fn open(
         self,
-        shared: &Shared,
+        shared: &ServerState,
         timer: &ConnectionTimer,
         protocol: Protocol,
         stopping: &mut watch::Receiver<bool>,
@@ -128,7 +128,7 @@ impl Accepted {
                 timer.has_read();
                 // Box the handshake future, so that it does not enlarge the task of every plaintext connection.
                 let tls = shared.tls.newest();
-                let shaken = Box::pin(shake_hands(TcpStream::from_std(socket)?, &tls, protocol));
+                let shaken = Box::pin(handshake(TcpStream::from_std(socket)?, &tls, protocol));
                 let stream = tokio::select! {
                     shaken = shaken => shaken?,
                     _ = stopping.wait_for(|is_stopping| *is_stopping) => {
@@ -142,7 +142,7 @@ impl Accepted {
     }
 }
 
-async fn shake_hands(mut socket: TcpStream, tls: &Option<Tls>, protocol: Protocol) -> io::Result<Stream> {
+async fn handshake(mut socket: TcpStream, tls: &Option<Tls>, protocol: Protocol) -> io::Result<Stream> {
     let mut first = [0];
     if socket.peek(&mut first).await? == 1 && first != [HANDSHAKE] {
         // Drain the input first. Closing a socket with unread data resets it, and the client would lose the response.

@@ -14,7 +14,7 @@ use super::blocking;
 use super::execute::Executor;
 use super::member::Member;
 use super::partitions::{Router, Sessions};
-use super::shared::Shared;
+use super::state::ServerState;
 use crate::tokens::{Token, Tokens, UNCONFIRMED, created, parse, revoked, stale_file_warning, to_text};
 
 /// How long a listing waits for a quorum. `kvd token` waits longer for the response.
@@ -25,9 +25,9 @@ const CHECK_PERIOD: Duration = Duration::from_secs(2);
 
 /// Returns the tokens in effect, in the format of tokens.toml. If this member cannot confirm that it knows the latest changes,
 /// the text starts with a comment that says so.
-pub(super) async fn list(shared: &Shared, executor: &Executor) -> String {
+pub(super) async fn list(shared: &ServerState, executor: &Executor) -> String {
     let is_confirmed = timeout(SYNC_TIMEOUT, executor.sync()).await.is_ok();
-    let text = to_text(shared.gate.newest().tokens().into_iter().flat_map(Tokens::all));
+    let text = to_text(shared.authenticator.newest().tokens().into_iter().flat_map(Tokens::all));
     if is_confirmed { text } else { format!("{UNCONFIRMED}{text}") }
 }
 
@@ -39,16 +39,16 @@ pub(super) async fn check_file(sessions: Rc<Sessions>) {
     let (mut seen, mut checked) = (None, None);
     loop {
         ticks.tick().await;
-        let version = shared.gate.changes();
+        let version = shared.authenticator.changes();
         // Waiting for one period gives `kvd token` time to update the file.
         if seen.replace(version) != Some(version) || checked == seen || shared.member().is_none() {
             continue;
         }
-        if shared.gate.newest().asks() {
+        if shared.authenticator.newest().requires_auth() {
             executor.sync().await;
         }
-        let gate = shared.gate.newest();
-        if shared.gate.changes() != version {
+        let gate = shared.authenticator.newest();
+        if shared.authenticator.changes() != version {
             continue;
         }
         let compare = move |_| stale_file_warning(gate.file.as_deref()?, gate.tokens()?.all());
@@ -63,12 +63,12 @@ pub(super) async fn check_file(sessions: Rc<Sessions>) {
 
 /// Adds the tokens in `text`, which has the format of tokens.toml. Fails if the text is invalid, a name is taken, the
 /// server is standalone, or there is no leader.
-pub(super) async fn create(shared: &Shared, router: &Rc<Router>, text: &[u8]) -> Result<(), Problem> {
+pub(super) async fn create(shared: &ServerState, router: &Rc<Router>, text: &[u8]) -> Result<(), Problem> {
     let member = member(shared)?;
     let text = decode_utf8(text).map_err(|error| Problem::bad_configuration(error.to_string()))?;
     let tokens = parse(&text).map_err(|error| Problem::bad_configuration(format!("{error:#}")))?;
-    let gate = shared.gate.newest();
-    if !gate.asks() {
+    let gate = shared.authenticator.newest();
+    if !gate.requires_auth() {
         let why = "this cluster does not require tokens: set security.tokens on all members first";
         return Err(Problem::members_unchanged(why.to_owned()));
     }
@@ -79,9 +79,9 @@ pub(super) async fn create(shared: &Shared, router: &Rc<Router>, text: &[u8]) ->
 }
 
 /// Revokes a token. Fails if it does not exist or is the last one.
-pub(super) async fn revoke(shared: &Shared, router: &Rc<Router>, name: &str) -> Result<(), Problem> {
+pub(super) async fn revoke(shared: &ServerState, router: &Rc<Router>, name: &str) -> Result<(), Problem> {
     let member = member(shared)?;
-    let gate = shared.gate.newest();
+    let gate = shared.authenticator.newest();
     let named = |token: &Token| token.name == name;
     let tokens = || gate.tokens().into_iter().flat_map(Tokens::all);
     if !tokens().any(named) {
@@ -97,7 +97,7 @@ pub(super) async fn revoke(shared: &Shared, router: &Rc<Router>, name: &str) -> 
 
 /// Replicates a token change. With partitions it also waits for the other nodes, because each of them authenticates
 /// clients.
-async fn change(shared: &Shared, member: &Member, router: &Rc<Router>, tokens: Agreed) -> Result<(), Problem> {
+async fn change(shared: &ServerState, member: &Member, router: &Rc<Router>, tokens: Agreed) -> Result<(), Problem> {
     member.change_tokens(tokens).await?;
     if shared.node().is_some() {
         router.let_nodes_catch_up().await;
@@ -105,7 +105,7 @@ async fn change(shared: &Shared, member: &Member, router: &Rc<Router>, tokens: A
     Ok(())
 }
 
-fn member(shared: &Shared) -> Result<&Member, Problem> {
+fn member(shared: &ServerState) -> Result<&Member, Problem> {
     let why = "this server is not a member of a cluster: use `kvd token` to change its token file";
     shared.member().ok_or_else(|| Problem::members_unchanged(why.to_owned()))
 }

@@ -20,8 +20,8 @@ use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::transaction::{Mode, TransactionId};
 use tokio::sync::Notify;
 
+use super::authorize::Owner;
 use super::body::Counted;
-use super::door::Owner;
 use super::export::Exporter;
 
 /// How long a repeated commit returns the outcome of the first.
@@ -53,19 +53,19 @@ pub(super) struct Transactions {
 
 /// The key of a transaction. It includes the owner, so that other clients cannot find the transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Name {
+pub(super) struct TransactionKey {
     pub(super) id: TransactionId,
     pub(super) owner: Owner,
 }
 
 #[derive(Default)]
 struct Table {
-    open: HashMap<Name, Slot>,
+    open: HashMap<TransactionKey, Slot>,
     /// The total memory used by open transactions.
     bytes: usize,
-    outcomes: HashMap<Name, Kept>,
+    outcomes: HashMap<TransactionKey, Kept>,
     /// The commit time of each retained outcome, oldest first.
-    ended: VecDeque<(Instant, Name)>,
+    ended: VecDeque<(Instant, TransactionKey)>,
     outcome_bytes: usize,
 }
 
@@ -97,7 +97,7 @@ enum Kind {
 
 /// A newly opened transaction.
 pub(super) struct Begun {
-    pub(super) name: Name,
+    pub(super) name: TransactionKey,
     pub(super) revision: Revision,
     /// The position that must be visible before the response is sent.
     pub(super) position: Position,
@@ -126,7 +126,7 @@ pub(super) enum Committing {
 /// A request's exclusive use of an open transaction. Dropping the lease puts the transaction back.
 pub(super) struct Lease {
     transactions: Arc<Transactions>,
-    name: Name,
+    name: TransactionKey,
     open: Option<Open>,
     /// The transaction's memory usage, including the reservation for this request.
     bytes: usize,
@@ -169,7 +169,7 @@ impl Transactions {
     ) -> Result<Begun, Error> {
         let mut bytes = [0; 16];
         getrandom::fill(&mut bytes).expect("the random source worked at startup");
-        let name = Name { id: TransactionId(u128::from_be_bytes(bytes)), owner };
+        let name = TransactionKey { id: TransactionId(u128::from_be_bytes(bytes)), owner };
         let begin = || match mode {
             Mode::ReadOnly => engine.view().map(|view| (view.revision(), Position::NONE, Kind::ReadOnly(view))),
             Mode::ReadWrite => {
@@ -197,11 +197,11 @@ impl Transactions {
     ///
     /// Fails with 410 if the transaction does not exist, 409 if another request is using it, and 429 if open
     /// transactions use too much memory.
-    pub(super) fn lease(self: &Arc<Self>, name: Name, bytes: usize) -> Result<Lease, Problem> {
+    pub(super) fn lease(self: &Arc<Self>, name: TransactionKey, bytes: usize) -> Result<Lease, Problem> {
         self.lease_from(&mut self.table(), name, bytes)
     }
 
-    fn lease_from(self: &Arc<Self>, table: &mut Table, name: Name, bytes: usize) -> Result<Lease, Problem> {
+    fn lease_from(self: &Arc<Self>, table: &mut Table, name: TransactionKey, bytes: usize) -> Result<Lease, Problem> {
         let mut open = self.take(table, name)?;
         if matches!(open.kind, Kind::ReadWrite(_)) {
             // Always allow a request that needs no memory, because a commit frees memory.
@@ -219,7 +219,7 @@ impl Transactions {
     }
 
     /// Leases a transaction for committing, or returns the outcome of its earlier commit.
-    pub(super) fn commit(self: &Arc<Self>, name: Name) -> Result<Committing, Problem> {
+    pub(super) fn commit(self: &Arc<Self>, name: TransactionKey) -> Result<Committing, Problem> {
         let mut table = self.table();
         match table.outcomes.get(&name) {
             Some(kept) => Ok(Committing::Ended(Arc::clone(&kept.outcome))),
@@ -227,12 +227,12 @@ impl Transactions {
         }
     }
 
-    pub(super) fn roll_back(self: &Arc<Self>, name: Name) -> Result<(), Problem> {
+    pub(super) fn roll_back(self: &Arc<Self>, name: TransactionKey) -> Result<(), Problem> {
         self.lease(name, 0).map(Lease::end)
     }
 
     /// Resets a transaction's idle timeout.
-    pub(super) fn touch(&self, name: Name) {
+    pub(super) fn touch(&self, name: TransactionKey) {
         if let Some(Slot::Idle { since, .. }) = self.table().open.get_mut(&name) {
             *since = Instant::now();
         }
@@ -251,27 +251,27 @@ impl Transactions {
         while table.ended.front().is_some_and(|(ended, _)| now.duration_since(*ended) > OUTCOME_KEPT) {
             table.forget_oldest();
         }
-        self.tell_if_none(&table);
+        self.notify_if_empty(&table);
         drop(table);
         drop(overdue);
     }
 
     /// Waits until no transaction is open.
-    pub(super) async fn are_ended(&self) {
+    pub(super) async fn wait_until_none_open(&self) {
         let none_open = self.none_open.notified();
         if self.open() > 0 {
             none_open.await;
         }
     }
 
-    fn tell_if_none(&self, table: &Table) {
+    fn notify_if_empty(&self, table: &Table) {
         if table.open.is_empty() {
             self.none_open.notify_waiters();
         }
     }
 
     /// Takes a transaction out of the table and marks its slot as busy.
-    fn take(&self, table: &mut Table, name: Name) -> Result<Open, Problem> {
+    fn take(&self, table: &mut Table, name: TransactionKey) -> Result<Open, Problem> {
         let slot = table.open.get_mut(&name).ok_or_else(Problem::transaction_ended)?;
         match std::mem::replace(slot, Slot::Busy) {
             Slot::Busy => Err(Problem::transaction_busy()),
@@ -291,7 +291,7 @@ impl Transactions {
 
     /// Retains an outcome for a client that retries its commit. The newest outcome is kept even if it exceeds the
     /// limit.
-    fn remember(&self, name: Name, outcome: Arc<Outcome>) {
+    fn remember(&self, name: TransactionKey, outcome: Arc<Outcome>) {
         let bytes_max = self.outcome_bytes_max.load(Ordering::Relaxed); // Relaxed: the limit publishes no other data.
         let mut table = self.table();
         table.outcome_bytes += outcome.bytes();
@@ -438,7 +438,7 @@ impl Drop for Lease {
             None => {
                 table.open.remove(&self.name);
                 table.bytes -= self.bytes;
-                self.transactions.tell_if_none(&table);
+                self.transactions.notify_if_empty(&table);
             }
         }
     }

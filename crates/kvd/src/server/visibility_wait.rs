@@ -10,18 +10,18 @@ use tokio::sync::Notify;
 
 /// The responses waiting on one thread.
 #[derive(Default)]
-pub(super) struct Answers {
+pub(super) struct VisibilityWaiters {
     /// Whether a response is currently waiting on the engine.
     has_first: Cell<bool>,
     /// Notified when that response finishes waiting or is cancelled.
     first_ended: Notify,
 }
 
-impl Answers {
+impl VisibilityWaiters {
     /// Waits until `position` is visible to readers. Fails with [`Error::OutcomeUnknown`] if it never will be.
-    pub(super) async fn reach(&self, engine: &Engine, position: Position) -> Result<(), Error> {
+    pub(super) async fn wait_visible(&self, engine: &Engine, position: Position) -> Result<(), Error> {
         // Positions increase, so the first waiter rarely needs a later position than those queued behind it.
-        while !engine.shows(position) {
+        while !engine.is_visible(position) {
             if self.has_first.get() {
                 self.first_ended.notified().await;
                 continue;
@@ -35,7 +35,7 @@ impl Answers {
 }
 
 /// A guard that wakes the other waiters, even if the first waiter is cancelled by a disconnect.
-struct First<'a>(&'a Answers);
+struct First<'a>(&'a VisibilityWaiters);
 
 impl Drop for First<'_> {
     fn drop(&mut self) {
@@ -93,8 +93,8 @@ mod tests {
         let options = Options { epoch: Epoch(1), entropy: 1, segment_bytes: 1 << 16, policy: Policy::Always };
         let disk = SimDisk::new();
         let (engine, _) = Engine::recover(Config::default(), Arc::new(disk.clone()), options, 0, 1, &|_| {}).unwrap();
-        let answers = Answers::default();
-        let ask = |position| Asked(Box::pin(answers.reach(&engine, position)), Arc::default());
+        let answers = VisibilityWaiters::default();
+        let ask = |position| Asked(Box::pin(answers.wait_visible(&engine, position)), Arc::default());
 
         let position = set(&engine);
         let [mut gone, mut first, mut next] = [position; 3].map(ask);

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
-use kvd_engine::{Buffers, Change, NotKept, Place};
+use kvd_engine::{Buffers, Change, EffectCursor, NotRetained};
 use kvd_types::{Epoch, Etag};
 use kvd_wire::rest::body::WatchLagged;
-use kvd_wire::rest::watch::{CommitText, Filter, write_lagged, write_place};
+use kvd_wire::rest::watch::{CommitEncoder, Filter, write_lagged, write_position};
 use tokio::time::Instant;
 
 use super::body::counted;
@@ -24,7 +24,7 @@ use super::timeouts::Streaming;
 use super::watch_guard::{Guard, STOPPING};
 
 /// A keep-alive comment is sent after this long without output.
-pub(super) const QUIET_MAX: Duration = Duration::from_secs(15);
+pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The target size of a frame. A client that stops reading holds this much memory, plus one piece of a value.
 const FRAME_BYTES: usize = 32 << 10;
@@ -40,10 +40,10 @@ const PASSED_SHARE: u64 = 8;
 
 /// The watches of one worker, which a single sweep checks for due keep-alives.
 #[derive(Default)]
-pub(super) struct Watches(RefCell<Vec<Weak<Quiet>>>);
+pub(super) struct Watches(RefCell<Vec<Weak<KeepAlive>>>);
 
 /// The keep-alive state of a watch.
-struct Quiet {
+struct KeepAlive {
     since: Cell<Instant>,
     /// Set when a keep-alive comment is due.
     is_long: Cell<bool>,
@@ -56,7 +56,7 @@ impl Watches {
     pub(super) fn sweep(&self, now: Instant) {
         self.0.borrow_mut().retain(|quiet| {
             let Some(quiet) = quiet.upgrade() else { return false };
-            if now.saturating_duration_since(quiet.since.get()) >= QUIET_MAX {
+            if now.saturating_duration_since(quiet.since.get()) >= KEEP_ALIVE_INTERVAL {
                 quiet.is_long.set(true);
                 if let Some(waker) = quiet.waker.take() {
                     waker.wake();
@@ -70,21 +70,21 @@ impl Watches {
     pub(super) fn begin(
         &self,
         watch: kvd_engine::Watch,
-        shown: Shown,
+        shown: WatchOptions,
         guard: Rc<Guard>,
         buffers: &Buffers,
         streaming: Streaming,
     ) -> Events {
         let since = Cell::new(streaming.now());
-        let quiet = Rc::new(Quiet { since, is_long: Cell::new(false), waker: Cell::new(None) });
+        let quiet = Rc::new(KeepAlive { since, is_long: Cell::new(false), waker: Cell::new(None) });
         self.0.borrow_mut().push(Rc::downgrade(&quiet));
         let (state, buffers) = (State::Beginning, buffers.clone());
-        Events { watch, shown, guard, state, passed_bytes: 0, gives_way: false, quiet, buffers, streaming }
+        Events { watch, shown, guard, state, passed_bytes: 0, must_yield: false, quiet, buffers, streaming }
     }
 }
 
 /// The filter and output format of a watch.
-pub(super) struct Shown {
+pub(super) struct WatchOptions {
     pub(super) filter: Filter<'static>,
     /// Whether values are always encoded as base64.
     pub(super) base64: bool,
@@ -94,14 +94,14 @@ pub(super) struct Shown {
 /// The response body of a watch.
 pub(super) struct Events {
     watch: kvd_engine::Watch,
-    shown: Shown,
+    shown: WatchOptions,
     guard: Rc<Guard>,
     state: State,
     /// The size of the commits that were filtered out since the client last received its position.
     passed_bytes: u64,
     /// Set after a frame, to yield so that the socket can send it before the next is built.
-    gives_way: bool,
-    quiet: Rc<Quiet>,
+    must_yield: bool,
+    quiet: Rc<KeepAlive>,
     /// Accounts for each frame until the socket has accepted it.
     buffers: Buffers,
     /// Prevents the connection from being closed as idle.
@@ -119,27 +119,27 @@ enum State {
 
 /// A commit that is being written.
 struct Writing {
-    text: CommitText,
+    text: CommitEncoder,
     /// The position just before the change that is being written.
-    place: Place,
+    place: EffectCursor,
 }
 
 /// The error returned when a watch falls too far behind in the middle of an event, which then cannot be completed.
 #[derive(Debug, thiserror::Error)]
 #[error("a watch fell too far behind")]
-pub(super) struct Overtaken;
+pub(super) struct Lagged;
 
 /// The reason why filling a frame stopped.
 enum Pause {
     /// No more commits are available.
     Nothing,
     /// The frame is full, or it is time to yield to other tasks.
-    Turn,
+    Yield,
 }
 
 impl Events {
     /// Writes the available commits, up to the size of one frame.
-    fn fill(&mut self, context: &mut Context<'_>, to: &mut Vec<u8>) -> Result<Pause, Overtaken> {
+    fn fill(&mut self, context: &mut Context<'_>, to: &mut Vec<u8>) -> Result<Pause, Lagged> {
         let mut effects = 0;
         loop {
             // A partly sent commit has passed the guard already. It is completed, so that a reason can follow it.
@@ -152,18 +152,18 @@ impl Events {
             let commits = match polled {
                 Poll::Pending => return Ok(Pause::Nothing),
                 Poll::Ready(Ok(commits)) => commits,
-                Poll::Ready(Err(gone)) => return self.end_overtaken(gone, to).map(|()| Pause::Turn),
+                Poll::Ready(Err(gone)) => return self.end_overtaken(gone, to).map(|()| Pause::Yield),
             };
             if commits.is_empty() {
                 return Ok(self.end(STOPPING, to));
             }
             for commit in commits {
                 if !self.show(&commit, to) || to.len() >= FRAME_BYTES {
-                    return Ok(Pause::Turn);
+                    return Ok(Pause::Yield);
                 }
                 effects += commit.effects_count();
                 if effects >= EFFECTS_AT_ONCE {
-                    return Ok(Pause::Turn);
+                    return Ok(Pause::Yield);
                 }
             }
         }
@@ -175,7 +175,7 @@ impl Events {
             State::Writing(writing) => writing,
             _ => {
                 let etag = Etag { epoch: self.shown.epoch, revision: commit.revision() };
-                Writing { text: CommitText::new(etag, self.shown.base64), place: Place::default() }
+                Writing { text: CommitEncoder::new(etag, self.shown.base64), place: EffectCursor::default() }
             }
         };
         let (begin, has_begun) = (to.len(), writing.text.has_begun());
@@ -207,7 +207,7 @@ impl Events {
             }
             writing.place = place;
         }
-        self.watch.saw(commit.revision());
+        self.watch.advance_past(commit.revision());
         if writing.text.has_begun() {
             writing.text.end(to);
             self.passed_bytes = 0;
@@ -226,12 +226,12 @@ impl Events {
     fn end(&mut self, reason: &str, to: &mut Vec<u8>) -> Pause {
         self.write_place(reason, to);
         self.state = State::Over;
-        Pause::Turn
+        Pause::Yield
     }
 
-    fn end_overtaken(&mut self, gone: NotKept, to: &mut Vec<u8>) -> Result<(), Overtaken> {
+    fn end_overtaken(&mut self, gone: NotRetained, to: &mut Vec<u8>) -> Result<(), Lagged> {
         match std::mem::replace(&mut self.state, State::Over) {
-            State::Writing(writing) if writing.text.has_begun() => Err(Overtaken),
+            State::Writing(writing) if writing.text.has_begun() => Err(Lagged),
             _ => {
                 write_lagged(WatchLagged { revision: self.watch.place(), oldest: gone.oldest }, to);
                 Ok(())
@@ -240,25 +240,22 @@ impl Events {
     }
 
     fn write_place(&mut self, comment: &str, to: &mut Vec<u8>) {
-        write_place(comment, self.watch.place(), to);
+        write_position(comment, self.watch.place(), to);
         self.passed_bytes = 0;
     }
 }
 
 impl Body for Events {
     type Data = Bytes;
-    type Error = Overtaken;
+    type Error = Lagged;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Overtaken>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Lagged>>> {
         let this = &mut *self;
         if matches!(this.state, State::Over) {
             return Poll::Ready(None);
         }
         // Yield after each frame. Otherwise hyper would buffer about 400 KiB for each client that stops reading.
-        if std::mem::take(&mut this.gives_way) {
+        if std::mem::take(&mut this.must_yield) {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -284,11 +281,11 @@ impl Body for Events {
             frame.shrink_to_fit();
             this.quiet.since.set(this.streaming.now());
             this.quiet.is_long.set(false);
-            this.gives_way = true;
+            this.must_yield = true;
             return Poll::Ready(Some(Ok(Frame::data(counted(frame, &this.buffers)))));
         }
         match pause {
-            Pause::Turn => context.waker().wake_by_ref(),
+            Pause::Yield => context.waker().wake_by_ref(),
             Pause::Nothing => this.quiet.waker.set(Some(context.waker().clone())),
         }
         Poll::Pending

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::door::Principal;
+use super::authorize::Principal;
 use super::execute::Executor;
 use super::member::wall_ms;
-use super::shared::Shared;
+use super::state::ServerState;
 
 /// The reason that a watch gives when the server shuts down.
 pub(super) const STOPPING: &str = "the server is stopping";
@@ -35,7 +35,7 @@ const SYNC_ATTEMPTS: usize = 2;
 
 /// The guards of one worker's watches.
 pub(super) struct Guards {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     executor: Rc<Executor>,
     guards: RefCell<Vec<Weak<Guard>>>,
     /// When the next confirmation is due. `None` while one is in flight.
@@ -44,7 +44,7 @@ pub(super) struct Guards {
 
 /// The conditions under which one watch may continue.
 pub(super) struct Guard {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     principal: Rc<Principal>,
     /// The version of the token set that the principal was last checked against, and the token's expiry in that version.
     checked: Cell<Option<(u64, Option<u64>)>>,
@@ -55,7 +55,7 @@ pub(super) struct Guard {
 }
 
 impl Guards {
-    pub(super) fn new(shared: &Arc<Shared>, executor: &Rc<Executor>) -> Guards {
+    pub(super) fn new(shared: &Arc<ServerState>, executor: &Rc<Executor>) -> Guards {
         let (shared, executor) = (Arc::clone(shared), Rc::clone(executor));
         Guards { shared, executor, guards: RefCell::default(), next_sync: Rc::new(Cell::new(Some(Instant::now()))) }
     }
@@ -107,7 +107,7 @@ async fn is_in_sync(executor: &Executor, limit: Duration) -> bool {
 impl Guard {
     /// Whether the client authenticated with a token, which can be revoked.
     pub(super) fn has_token(&self) -> bool {
-        matches!(*self.principal, Principal::Known(_))
+        matches!(*self.principal, Principal::Authenticated(_))
     }
 
     /// Without partitions, the commits come from this member's log. With partitions, only the tokens do.
@@ -120,15 +120,15 @@ impl Guard {
 
     /// Returns why the watch must end, or `None` if it may send the commits that it has fetched so far.
     pub(super) fn reason_to_end(&self) -> Option<&'static str> {
-        let version = self.shared.gate.changes();
+        let version = self.shared.authenticator.changes();
         let is_checked = self.checked.get().is_some_and(|(checked, expires_ms)| {
             checked == version && expires_ms.is_none_or(|expires_ms| wall_ms() < expires_ms)
         });
         if !is_checked {
-            match self.shared.renewed(&self.principal) {
+            match self.shared.refresh_principal(&self.principal) {
                 Err(_) => self.end(TOKEN_INVALID),
                 Ok(renewed) if renewed.owner() != self.principal.owner() => self.end(TOKEN_CHANGED),
-                Ok(Principal::Known(known)) => self.checked.set(Some((version, known.token.expires_ms))),
+                Ok(Principal::Authenticated(known)) => self.checked.set(Some((version, known.token.expires_ms))),
                 Ok(_) => self.checked.set(Some((version, None))),
             }
         }

@@ -13,11 +13,11 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tracing::debug;
 
-use super::caller::Caller;
+use super::connection_info::ConnectionInfo;
 use super::partitions::Sessions;
 use super::peers;
 use super::rest;
-use super::shared::Shared;
+use super::state::ServerState;
 use super::stream::Accepted;
 use super::timeouts::Timeouts;
 
@@ -41,7 +41,7 @@ pub(super) struct Incoming {
 }
 
 pub(super) struct Workers {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     workers: Vec<Handle>,
 }
 
@@ -57,13 +57,13 @@ struct Handle {
 }
 
 impl Workers {
-    pub(super) fn start(count: usize, shared: &Arc<Shared>) -> anyhow::Result<Workers> {
+    pub(super) fn start(count: usize, shared: &Arc<ServerState>) -> anyhow::Result<Workers> {
         let workers = (0..count).map(|index| Handle::start(index, shared)).collect::<anyhow::Result<_>>()?;
         Ok(Workers { shared: Arc::clone(shared), workers })
     }
 
     /// Assigns a connection to the worker that has the fewest.
-    pub(super) fn hand_over(&self, incoming: Incoming) -> anyhow::Result<()> {
+    pub(super) fn assign(&self, incoming: Incoming) -> anyhow::Result<()> {
         let index = self.shared.least_loaded();
         self.shared.connections[index].opened();
         self.workers[index].sockets.send(incoming).map_err(|_| anyhow!("worker {index} has stopped"))
@@ -91,7 +91,7 @@ impl Workers {
 }
 
 impl Handle {
-    fn start(index: usize, shared: &Arc<Shared>) -> anyhow::Result<Handle> {
+    fn start(index: usize, shared: &Arc<ServerState>) -> anyhow::Result<Handle> {
         let (sockets, incoming) = unbounded_channel();
         let (drain, told_to_drain) = oneshot::channel();
         let (has_drained, drained) = oneshot::channel();
@@ -118,7 +118,7 @@ impl Handle {
 /// The state with which one worker serves its connections.
 struct Services {
     index: usize,
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     sessions: Rc<Sessions>,
     /// Signals connections to stop. Each open connection holds a receiver.
     stopping: watch::Sender<bool>,
@@ -127,7 +127,7 @@ struct Services {
 /// Serves connections until asked to drain. Returns the number of connections that had to be aborted.
 async fn serve(
     index: usize,
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     mut incoming: UnboundedReceiver<Incoming>,
     mut told_to_drain: oneshot::Receiver<Duration>,
 ) -> usize {
@@ -136,7 +136,7 @@ async fn serve(
     let services =
         Services { index, sessions: Sessions::of_worker(index, &shared), shared, stopping: watch::Sender::new(false) };
     if index == 0 {
-        tokio::task::spawn_local(Rc::clone(services.sessions.executor.router()).tend());
+        tokio::task::spawn_local(Rc::clone(services.sessions.executor.router()).run_recovery());
         tokio::task::spawn_local(super::tokens::check_file(Rc::clone(&services.sessions)));
     }
     let timeout = loop {
@@ -173,8 +173,8 @@ impl Services {
         let Incoming { socket, protocol, permit } = incoming;
         let ended = Ended { shared: Arc::clone(&self.shared), index: self.index, _permit: permit };
         let timer = timeouts.begin();
-        if protocol != Protocol::Private && self.sessions.rest.asks() {
-            timeouts.is_stranger(&timer);
+        if protocol != Protocol::Private && self.sessions.rest.requires_auth() {
+            timeouts.require_auth(&timer);
         }
         let shared = Arc::clone(&self.shared);
         let task = match protocol {
@@ -185,7 +185,7 @@ impl Services {
                     let _ended = ended;
                     let served = async {
                         let stream = socket.open(&shared, &timer, protocol, &mut stopping).await?;
-                        let caller = Caller::new(&stream)?;
+                        let caller = ConnectionInfo::new(&stream)?;
                         rest::serve(session, stream, caller, protocol == Protocol::Private, timer, stopping).await
                     };
                     if let Err(error) = served.await {
@@ -199,7 +199,7 @@ impl Services {
                 tokio::task::spawn_local(async move {
                     let _ended = ended;
                     let opened = socket.open(&shared, &timer, protocol, &mut stopping).await;
-                    match opened.and_then(|stream| Ok((Caller::new(&stream)?, stream))) {
+                    match opened.and_then(|stream| Ok((ConnectionInfo::new(&stream)?, stream))) {
                         Ok((caller, stream)) => session.connection(stream, caller, timer, stopping).await,
                         Err(error) => debug!(%error, "a connection ended early"),
                     }
@@ -216,7 +216,7 @@ impl Services {
                 })
             }
         };
-        timeouts.can_end(&timer, task.abort_handle());
+        timeouts.register(&timer, task.abort_handle());
     }
 
     /// Signals all connections to stop, and waits for their requests to finish.
@@ -228,7 +228,7 @@ impl Services {
 
 /// A guard that counts a connection as closed, even if its task is aborted or panics.
 struct Ended {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     index: usize,
     _permit: OwnedSemaphorePermit,
 }

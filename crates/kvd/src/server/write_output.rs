@@ -13,13 +13,13 @@ const SLICES: usize = 32;
 /// Returns whether any output remains, in `output` or in the TLS layer.
 #[inline]
 pub(super) fn is_left(stream: &Stream, output: &Output) -> bool {
-    output.has_remaining() || stream.holds_back()
+    output.has_remaining() || stream.has_buffered_output()
 }
 
 /// Writes as much of `output` as the socket accepts, and consumes it. Returns the number of bytes written, or `None` if
 /// the socket is full.
 pub(super) fn write(stream: &mut Stream, output: &mut Output) -> io::Result<Option<usize>> {
-    let written = match output.as_one() {
+    let written = match output.as_contiguous() {
         Some(bytes) => stream.try_write(bytes),
         None => {
             let mut slices = [IoSlice::new(&[]); SLICES];

@@ -12,20 +12,20 @@ use kvd_types::Grant;
 
 use super::copy::{self, stale_file_warning};
 use super::file::{check_name, contents, date, write};
-use super::place::{Access, Listing, Place, Usage};
-use super::{Hash, Token, of_secret, secret};
+use super::storage::{Access, Listing, TokenStorage, Usage};
+use super::{Hash, Token, hash_secret, secret};
 use crate::config::Loaded;
-use crate::daemon::{Which, quoted, reload_running};
+use crate::daemon::{ServerSelector, quoted, reload_running};
 use crate::flags::{NewToken, TokenCommand};
-use crate::{note, say};
+use crate::{note, print_line};
 
-pub(crate) fn token(loaded: &Loaded, which: &Which, command: &TokenCommand) -> anyhow::Result<ExitCode> {
+pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenCommand) -> anyhow::Result<ExitCode> {
     let access = match command {
         TokenCommand::List(_) => Access::List,
         TokenCommand::Export { .. } => Access::Export,
         TokenCommand::Create { .. } | TokenCommand::Revoke { .. } => Access::Change,
     };
-    let place = Place::find(loaded, which, access)?;
+    let place = TokenStorage::find(loaded, which, access)?;
     let listing = place.tokens()?;
     match command {
         TokenCommand::List(_) => return list(&place, listing),
@@ -41,7 +41,7 @@ pub(crate) fn token(loaded: &Loaded, which: &Which, command: &TokenCommand) -> a
                 );
             }
             let secret = new.secret_from.as_deref().map_or_else(secret::new, read_secret)?;
-            let hash = of_secret(secret.as_bytes());
+            let hash = hash_secret(secret.as_bytes());
             if let Some(other) = tokens.iter().find(|token| token.hash == hash) {
                 bail!("the token {} already uses this secret; each token needs its own", other.name);
             }
@@ -49,10 +49,12 @@ pub(crate) fn token(loaded: &Loaded, which: &Which, command: &TokenCommand) -> a
             let shown = describe(&token);
             let name = &new.name;
             place.add(tokens, token).with_context(|| {
-                format!("cannot create the token {name}: if `kvd token list` shows it later, revoke it, because its \
-                     secret was not shown")
+                format!(
+                    "cannot create the token {name}: if `kvd token list` shows it later, revoke it, because its \
+                     secret was not shown"
+                )
             })?;
-            say(&secret)?;
+            print_line(&secret)?;
             note(&format!("{shown}. The line above is its secret, which will not be shown again"));
         }
         TokenCommand::Revoke { name, .. } => {
@@ -60,7 +62,7 @@ pub(crate) fn token(loaded: &Loaded, which: &Which, command: &TokenCommand) -> a
             if tokens.iter().all(|token| token.name != *name) {
                 bail!("no token named {name}; see `kvd token list`");
             }
-            if tokens.len() == 1 && !matches!(place, Place::File { usage: Usage::Unconfigured { .. }, .. }) {
+            if tokens.len() == 1 && !matches!(place, TokenStorage::File { usage: Usage::Unconfigured { .. }, .. }) {
                 bail!(
                     "{name} is the only token, and revoking it would lock out all clients: create another first, or \
                      remove security.tokens from the configuration"
@@ -70,12 +72,12 @@ pub(crate) fn token(loaded: &Loaded, which: &Which, command: &TokenCommand) -> a
         }
     }
     match &place {
-        Place::File { path, usage: Usage::Unconfigured { config_file }, .. } => {
+        TokenStorage::File { path, usage: Usage::Unconfigured { config_file }, .. } => {
             note(&how_to_enable(path, config_file.as_deref()));
             Ok(ExitCode::SUCCESS)
         }
-        Place::File { path, .. } => tell(loaded, which, command, path),
-        Place::Cluster { path, .. } => {
+        TokenStorage::File { path, .. } => reload_server(loaded, which, command, path),
+        TokenStorage::Cluster { path, .. } => {
             // The change is in effect whatever happens to the file, so the command succeeds.
             note(&copy::update(&place, path));
             Ok(ExitCode::SUCCESS)
@@ -89,10 +91,13 @@ fn export(tokens: &[Token], file: Option<&Path>) -> anyhow::Result<ExitCode> {
     }
     match file.filter(|file| file.as_os_str() != "-").map(expand).transpose()? {
         Some(file) if file.exists() && !file.is_file() => {
-            bail!("{} is not a regular file: specify a file, or omit --file to write to standard output", file.display())
+            bail!(
+                "{} is not a regular file: specify a file, or omit --file to write to standard output",
+                file.display()
+            )
         }
         Some(file) => write(&std::path::absolute(file)?, tokens)?,
-        None => say(contents(tokens).trim_end())?,
+        None => print_line(contents(tokens).trim_end())?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -114,13 +119,22 @@ fn how_to_enable(path: &Path, config_file: Option<&Path>) -> String {
 }
 
 /// Makes the running server read the changed file.
-fn tell(loaded: &Loaded, which: &Which, command: &TokenCommand, path: &Path) -> anyhow::Result<ExitCode> {
+fn reload_server(
+    loaded: &Loaded,
+    which: &ServerSelector,
+    command: &TokenCommand,
+    path: &Path,
+) -> anyhow::Result<ExitCode> {
     let told = reload_running(&loaded.config, which, path);
-    match told.context("the token file was changed, but the running server uses the old tokens until `kvd reload` \
-         succeeds")? {
+    match told.context(
+        "the token file was changed, but the running server uses the old tokens until `kvd reload` \
+         succeeds",
+    )? {
         // A revocation must not report success while some server may still accept the token.
-        Some(others) if matches!(command, TokenCommand::Revoke { .. }) => bail!("the token file was changed, but \
-             {others}"),
+        Some(others) if matches!(command, TokenCommand::Revoke { .. }) => bail!(
+            "the token file was changed, but \
+             {others}"
+        ),
         Some(others) => note(&others),
         None => {}
     }
@@ -157,20 +171,20 @@ fn read_secret(path: &Path) -> anyhow::Result<String> {
     Ok(text.to_owned())
 }
 
-fn list(place: &Place, listing: Listing) -> anyhow::Result<ExitCode> {
+fn list(place: &TokenStorage, listing: Listing) -> anyhow::Result<ExitCode> {
     let Listing { tokens, is_confirmed } = listing;
     for token in &tokens {
-        say(&describe(token))?;
+        print_line(&describe(token))?;
     }
     if !is_confirmed {
         note("this member cannot reach a quorum, so the list may be out of date");
-    } else if let Place::File { path, usage: Usage::StoppedMember, .. } = place {
+    } else if let TokenStorage::File { path, usage: Usage::StoppedMember, .. } = place {
         note(&format!(
             "warning: this cluster member is not running, so the list comes from {}. It can show tokens that have been revoked, \
              and lack newer ones. For the current list, run the command on a running member",
             path.display()
         ));
-    } else if let Place::Cluster { path, .. } = place
+    } else if let TokenStorage::Cluster { path, .. } = place
         && let Some(warning) = stale_file_warning(path, &tokens)
     {
         note(&warning);

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::Token;
 use super::file::{read, write};
-use super::place::{Place, lock};
+use super::storage::{TokenStorage, lock};
 use crate::daemon::quoted;
 
 /// The first line of a token listing from a member that could not reach a quorum.
@@ -22,7 +22,7 @@ pub(crate) fn stale_file_warning<'t>(path: &Path, cluster: impl IntoIterator<Ite
 }
 
 /// Replaces the file with the cluster's tokens. Returns a message for the user, whether that worked or not.
-pub(super) fn update(cluster: &Place, path: &Path) -> String {
+pub(super) fn update(cluster: &TokenStorage, path: &Path) -> String {
     let update = || {
         // Take the lock first, so that a concurrent command cannot overwrite a newer listing with an older one.
         let _lock = lock(path)?;

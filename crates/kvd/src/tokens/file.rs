@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kvd_files::{Draft, make_shared_dir};
+use kvd_files::{AtomicFile, make_shared_dir};
 use kvd_types::{Database, Databases, Grant, UnknownDatabase};
 use kvd_wire::text::decode_utf8;
 use rustix::process::geteuid;
@@ -63,7 +63,9 @@ struct Entry {
 pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Token>> {
     let context = || format!("cannot load tokens from {}", path.display());
     let bytes = fs::read(path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => anyhow!("{} does not exist; create it with `kvd token create NAME --admin`", path.display()),
+        ErrorKind::NotFound => {
+            anyhow!("{} does not exist; create it with `kvd token create NAME --admin`", path.display())
+        }
         _ => anyhow::Error::new(error).context(context()),
     })?;
     let text = decode_utf8(&bytes).with_context(context)?;
@@ -101,8 +103,10 @@ pub(crate) fn check_name(name: &str) -> anyhow::Result<()> {
 /// Serializes tokens in the format of tokens.toml, without the header comment.
 pub(crate) fn to_text<'t>(tokens: impl IntoIterator<Item = &'t Token>) -> String {
     let entry = |token: &Token| (token.name.clone(), Entry::new(token));
-    toml::to_string(&File { token: tokens.into_iter().map(entry).collect() }).expect("tokens always serialize to \
-         TOML")
+    toml::to_string(&File { token: tokens.into_iter().map(entry).collect() }).expect(
+        "tokens always serialize to \
+         TOML",
+    )
 }
 
 /// Returns the complete contents of a token file, including the header comment.
@@ -118,7 +122,7 @@ pub(super) fn write(path: &Path, tokens: &[Token]) -> anyhow::Result<()> {
         let old = fs::metadata(path).ok();
         let mode = old.as_ref().map_or(0o644, |old| old.permissions().mode());
         path.parent().map_or(Ok(()), make_shared_dir)?;
-        let mut draft = Draft::with_mode(path, mode)?;
+        let mut draft = AtomicFile::with_mode(path, mode)?;
         draft.write_all(text.as_bytes())?;
         draft.replace()?;
         // If the file is not world-readable, the server depends on its owner or group.

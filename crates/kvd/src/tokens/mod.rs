@@ -4,17 +4,17 @@
 //! |---|---|
 //! | `secret` | generating, validating and hashing secrets |
 //! | `file` | reading and writing tokens.toml |
-//! | `agreed` | token changes replicated through a cluster |
+//! | `replicated` | token changes replicated through a cluster |
 //! | `copy` | keeping a member's tokens.toml equal to the cluster's tokens |
-//! | `place` | the storage that `kvd token` operates on: a file or a cluster |
+//! | `storage` | the storage that `kvd token` operates on: a file or a cluster |
 //! | `command` | `kvd token` |
 
-mod agreed;
 mod command;
 mod copy;
 mod file;
-mod place;
+mod replicated;
 mod secret;
+mod storage;
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -22,11 +22,11 @@ use std::sync::Arc;
 
 use kvd_types::Grant;
 
-pub(crate) use agreed::{created, revoked};
 pub(crate) use command::token;
 pub(crate) use copy::{UNCONFIRMED, stale_file_warning};
 pub(crate) use file::{check_name, parse, to_text};
-pub(crate) use secret::{Hash, is_same, new as new_secret, of_secret};
+pub(crate) use replicated::{created, revoked};
+pub(crate) use secret::{Hash, constant_time_eq, hash_secret, new as new_secret};
 
 /// A named client credential with its permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl Tokens {
 
 impl Token {
     pub(crate) fn new(name: String, hash: Hash, grant: Grant, expires_ms: Option<u64>) -> Token {
-        let id = of_secret(format!("{hash:?}{grant:?}").as_bytes());
+        let id = hash_secret(format!("{hash:?}{grant:?}").as_bytes());
         Token { name, hash, id, grant, expires_ms }
     }
 

@@ -34,12 +34,12 @@ pub(super) fn check(text: &str) -> anyhow::Result<()> {
 }
 
 /// Returns the SHA-256 hash of a secret.
-pub(crate) fn of_secret(secret: &[u8]) -> Hash {
+pub(crate) fn hash_secret(secret: &[u8]) -> Hash {
     digest(&SHA256, secret).as_ref().try_into().expect("SHA-256 has this length")
 }
 
 /// Compares two byte strings in constant time.
-pub(crate) fn is_same(one: &[u8], other: &[u8]) -> bool {
+pub(crate) fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     verify_slices_are_equal(one, other).is_ok()
 }
 
@@ -58,6 +58,6 @@ mod tests {
             assert!(check(text).is_err(), "{text}");
         }
         // FIPS 180-4, the hash of "abc".
-        assert_eq!(of_secret(b"abc")[..4], [0xba, 0x78, 0x16, 0xbf]);
+        assert_eq!(hash_secret(b"abc")[..4], [0xba, 0x78, 0x16, 0xbf]);
     }
 }

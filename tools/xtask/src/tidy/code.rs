@@ -24,7 +24,7 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
 const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvd-client/src/retry.rs", "the pause before another attempt: nothing tells when it will succeed"),
     ("crates/kvd-cluster/src/joining.rs", "other machines that are not there yet: nothing tells when they are"),
-    ("crates/kvd-cluster/src/rounds.rs", "most members may never answer: nothing tells that"),
+    ("crates/kvd-cluster/src/proposer.rs", "most members may never answer: nothing tells that"),
     (
         "crates/kvd-cluster/src/transfer.rs",
         "a broken connection: nothing signals when the other member is reachable again",
@@ -33,7 +33,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("tools/kvd-testkit/src/nodes.rs", "replicas move by themselves: nothing tells a client when they are done"),
     ("tools/kvd-trials/src/time.rs", "faults last for some time, and clients pause"),
     ("crates/kvd/src/server/member.rs", "the end of patience with answers of a member that leads no more"),
-    ("crates/kvd/src/server/pace.rs", "a rest that leaves time to others, and waits for nothing"),
+    ("crates/kvd/src/server/throttle.rs", "a rest that leaves time to others, and waits for nothing"),
     ("crates/kvd/src/server/listener.rs", "out of file descriptors: nothing tells when there is one again"),
     (
         "crates/kvd/src/server/unix_socket.rs",

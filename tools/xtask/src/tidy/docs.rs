@@ -38,7 +38,8 @@ pub(super) fn decisions(tree: &Tree) -> Vec<Violation> {
 
 pub(super) fn targets(tree: &Tree) -> Vec<Violation> {
     let makefiles = tree.named("Makefile").chain(tree.named(".mk"));
-    let targets: BTreeSet<&str> = makefiles.flat_map(|(_, text)| text.lines()).filter_map(|line| Some(line.split_once(':')?.0)).collect();
+    let targets: BTreeSet<&str> =
+        makefiles.flat_map(|(_, text)| text.lines()).filter_map(|line| Some(line.split_once(':')?.0)).collect();
     let mut found = Vec::new();
     for (file, text) in tree.named(".md") {
         for (line, command) in make_commands(text) {

@@ -38,7 +38,7 @@ impl Input {
 
     fn count(&mut self, bytes: &[u8]) {
         self.position += bytes.len() as u64;
-        self.sum = bytes.iter().fold(self.sum, |sum, byte| SUMS[usize::from(sum as u8 ^ byte)] ^ (sum >> 8));
+        self.sum = bytes.iter().fold(self.sum, |sum, byte| CRC_TABLE[usize::from(sum as u8 ^ byte)] ^ (sum >> 8));
     }
 
     pub(super) fn byte(&mut self) -> io::Result<u8> {
@@ -73,7 +73,8 @@ impl Input {
             Length::Coded(2) => i32::from_le_bytes(self.array()?),
             Length::Coded(3) => {
                 let (packed, length) = (self.number()?, self.number()?);
-                return unpack(&self.bytes(packed)?, length).ok_or_else(|| damaged("corrupt compressed string"));
+                return decompress_lzf(&self.bytes(packed)?, length)
+                    .ok_or_else(|| damaged("corrupt compressed string"));
             }
             Length::Coded(_) => return Err(damaged("unknown string encoding")),
         };
@@ -115,7 +116,7 @@ pub(super) fn damaged(why: impl Into<String>) -> io::Error {
 }
 
 /// Decompresses LZF data. Returns `None` if it is invalid or does not expand to `length` bytes.
-fn unpack(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
+fn decompress_lzf(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
     let mut take = || packed.split_off_first().copied().map(usize::from);
     let mut bytes: Vec<u8> = Vec::new();
     while let Some(control) = take() {
@@ -140,7 +141,7 @@ fn unpack(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
 }
 
 /// The lookup table for CRC-64 with the Jones polynomial.
-const SUMS: [u64; 256] = {
+const CRC_TABLE: [u64; 256] = {
     let mut sums = [0; 256];
     let mut byte = 0;
     while byte < 256 {
@@ -163,9 +164,9 @@ mod tests {
     #[test]
     fn lzf_back_references_may_overlap() {
         let packed = b"\x02abc\x20\x02\xe0\x01\x02";
-        assert_eq!(unpack(packed, 16).as_deref(), Some(&b"abcabcabcabcabca"[..]));
+        assert_eq!(decompress_lzf(packed, 16).as_deref(), Some(&b"abcabcabcabcabca"[..]));
         for (packed, length) in [(&packed[..], 15), (&packed[..], 17), (b"\x20\x00", 3), (b"\x05ab", 6), (b"\xe0", 9)] {
-            assert_eq!(unpack(packed, length), None, "{packed:?}");
+            assert_eq!(decompress_lzf(packed, length), None, "{packed:?}");
         }
     }
 }

@@ -11,13 +11,13 @@ use kvd_types::{Database, Ttl};
 use self::input::{Input, damaged};
 use super::detect::TAKE_REDIS_SNAPSHOT;
 use super::file::{Item, Items, Text, bad};
-use super::import::{LeftOut, Partial};
+use super::import::{Partial, SkippedCounts};
 use super::key;
 use crate::escape::escape;
 use crate::exit::Failure;
 
 /// Returns whether `head` is the start of an RDB file.
-pub(super) fn is_one(head: &[u8]) -> bool {
+pub(super) fn is_rdb(head: &[u8]) -> bool {
     // An opcode follows the version. In a text file that starts with a key such as REDIS001_HOST, text follows.
     [b"REDIS00".as_slice(), b"VALKEY0"].iter().any(|magic| head.starts_with(magic))
         && head.get(9).is_none_or(|byte| !byte.is_ascii())
@@ -25,7 +25,13 @@ pub(super) fn is_one(head: &[u8]) -> bool {
 
 /// Returns the string keys of a snapshot, and counts skipped entries in `left_out`. If `database` is given, returns
 /// only its keys, without a database number.
-pub(super) fn items(file: String, text: Text, database: Option<u64>, left_out: LeftOut, partial: Partial) -> Items {
+pub(super) fn items(
+    file: String,
+    text: Text,
+    database: Option<u64>,
+    left_out: SkippedCounts,
+    partial: Partial,
+) -> Items {
     let mut snapshot = Snapshot {
         file,
         input: Input::new(text),
@@ -113,7 +119,7 @@ struct Snapshot {
     current: u64,
     /// The database to import, or `None` for all databases.
     wanted: Option<u64>,
-    left_out: LeftOut,
+    left_out: SkippedCounts,
 }
 
 impl Snapshot {
@@ -141,20 +147,20 @@ impl Snapshot {
                 opcode::DATABASE => self.current = self.input.number()?,
                 opcode::EXPIRES_S => expires_at_ms = Some(u64::from(u32::from_le_bytes(self.input.array()?)) * 1000),
                 opcode::EXPIRES_MS => expires_at_ms = Some(u64::from_le_bytes(self.input.array()?)),
-                opcode::SIZES => self.pass(&[Part::Number, Part::Number])?,
+                opcode::SIZES => self.skip(&[Part::Number, Part::Number])?,
                 opcode::SLOT => {
                     self.report_cluster_node()?;
-                    self.pass(&[Part::Number; 3])?;
+                    self.skip(&[Part::Number; 3])?;
                 }
-                opcode::KEY_METADATA if !self.is_valkey => self.pass_each(&[Part::Bytes(4), Part::OfModule])?,
+                opcode::KEY_METADATA if !self.is_valkey => self.skip_each(&[Part::Bytes(4), Part::OfModule])?,
                 opcode::FIELD => self.read_field()?,
-                opcode::IDLE_TIME => self.pass(&[Part::Number])?,
-                opcode::FREQUENCY => self.pass(&[Part::Bytes(1)])?,
+                opcode::IDLE_TIME => self.skip(&[Part::Number])?,
+                opcode::FREQUENCY => self.skip(&[Part::Bytes(1)])?,
                 opcode::FUNCTIONS => {
-                    self.pass(&[Part::Text])?;
+                    self.skip(&[Part::Text])?;
                     self.left_out.add("function library".to_owned());
                 }
-                opcode::OF_MODULE => self.pass(&[Part::Number, Part::OfModule])?,
+                opcode::OF_MODULE => self.skip(&[Part::Number, Part::OfModule])?,
                 unknown @ opcode::LOWEST.. => {
                     let reason = format!("found a record of unknown type {unknown} (RDB version {})", self.version);
                     let hint =
@@ -165,7 +171,7 @@ impl Snapshot {
                     let key = self.input.text()?;
                     let expires_at_ms = expires_at_ms.take();
                     if kind != 0 {
-                        let name = self.pass_value(kind)?.ok_or_else(|| self.unknown_type(kind, &key))?;
+                        let name = self.skip_value(kind)?.ok_or_else(|| self.unknown_type(kind, &key))?;
                         self.left_out.add(name.to_owned());
                         continue;
                     }
@@ -219,7 +225,7 @@ impl Snapshot {
     }
 
     /// Skips a value that is not a string. Returns the name of its type, or `None` if the type is unknown.
-    fn pass_value(&mut self, kind: u8) -> io::Result<Option<&'static str>> {
+    fn skip_value(&mut self, kind: u8) -> io::Result<Option<&'static str>> {
         use Part::{Bytes, Number, OfModule, Score, Text};
         let (name, first, each): (_, &[Part], Option<&[Part]>) = match kind {
             1 | 14 => ("list", &[], Some(&[Text])),
@@ -233,60 +239,60 @@ impl Snapshot {
             12 | 17 => ("sorted set", &[Text], None),
             9 | 13 | 16 => ("hash", &[Text], None),
             18 => ("list", &[], Some(&[Number, Text])),
-            15 | 19 | 21 => return self.pass_stream(kind).map(|()| Some("stream")),
-            26 | 27 if !self.is_valkey => return self.pass_stream(kind).map(|()| Some("stream")),
-            28 if !self.is_valkey => return self.pass_array().map(|()| Some("array")),
+            15 | 19 | 21 => return self.skip_stream(kind).map(|()| Some("stream")),
+            26 | 27 if !self.is_valkey => return self.skip_stream(kind).map(|()| Some("stream")),
+            28 if !self.is_valkey => return self.skip_array().map(|()| Some("array")),
             22 if self.is_valkey => ("hash", &[], Some(&[Text, Text, Bytes(8)])),
             24 if !self.is_valkey => ("hash", &[Bytes(8)], Some(&[Number, Text, Text])),
             25 if !self.is_valkey => ("hash", &[Bytes(8), Text], None),
             _ => return Ok(None),
         };
-        self.pass(first)?;
-        each.map_or(Ok(()), |parts| self.pass_each(parts))?;
+        self.skip(first)?;
+        each.map_or(Ok(()), |parts| self.skip_each(parts))?;
         Ok(Some(name))
     }
 
-    fn pass_stream(&mut self, kind: u8) -> io::Result<()> {
+    fn skip_stream(&mut self, kind: u8) -> io::Result<()> {
         use Part::{Bytes, Number, Text};
         let is_second = kind >= 19;
-        self.pass_each(&[Text, Text])?;
+        self.skip_each(&[Text, Text])?;
         // The stream's length and last ID. Newer formats add the first ID, the last deleted ID and the total number of
         // entries added.
-        self.pass(&[Number; 3])?;
-        self.pass(if is_second { &[Number; 5] } else { &[] })?;
+        self.skip(&[Number; 3])?;
+        self.skip(if is_second { &[Number; 5] } else { &[] })?;
         for _group in 0..self.input.number()? {
-            self.pass(&[Text, Number, Number])?;
-            self.pass(if is_second { &[Number] } else { &[] })?;
+            self.skip(&[Text, Number, Number])?;
+            self.skip(if is_second { &[Number] } else { &[] })?;
             // The pending entries: ID, delivery time and delivery count.
-            self.pass_each(&[Bytes(16), Bytes(8), Number])?;
+            self.skip_each(&[Bytes(16), Bytes(8), Number])?;
             for _consumer in 0..self.input.number()? {
-                self.pass(&[Text, Bytes(if kind >= 21 { 16 } else { 8 })])?;
-                self.pass_each(&[Bytes(16)])?;
+                self.skip(&[Text, Bytes(if kind >= 21 { 16 } else { 8 })])?;
+                self.skip_each(&[Bytes(16)])?;
             }
             if kind >= 27 {
                 // The IDs that XNACK released.
-                self.pass_each(&[Bytes(16)])?;
+                self.skip_each(&[Bytes(16)])?;
             }
         }
         if kind >= 26 {
             // Idempotent producers: two settings, each producer with its message IDs, and two counters.
-            self.pass(&[Number; 2])?;
+            self.skip(&[Number; 2])?;
             for _producer in 0..self.input.number()? {
-                self.pass(&[Text])?;
-                self.pass_each(&[Text, Number, Number])?;
+                self.skip(&[Text])?;
+                self.skip_each(&[Text, Number, Number])?;
             }
-            self.pass(&[Number; 2])?;
+            self.skip(&[Number; 2])?;
         }
         Ok(())
     }
 
-    fn pass_array(&mut self) -> io::Result<()> {
+    fn skip_array(&mut self) -> io::Result<()> {
         let elements = self.input.number()?;
         let has_insert_position = self.input.number()? != 0;
-        self.pass(if has_insert_position { &[Part::Number] } else { &[] })?;
+        self.skip(if has_insert_position { &[Part::Number] } else { &[] })?;
         for _element in 0..elements {
             let (_index, tag) = (self.input.number()?, self.input.number()?);
-            self.pass(&[match tag {
+            self.skip(&[match tag {
                 0 | 3 => Part::Text,
                 // An integer or a double.
                 1 | 2 => Part::Bytes(8),
@@ -297,11 +303,11 @@ impl Snapshot {
     }
 
     /// Reads a count, then skips that many repetitions of `parts`.
-    fn pass_each(&mut self, parts: &[Part]) -> io::Result<()> {
-        (0..self.input.number()?).try_for_each(|_| self.pass(parts))
+    fn skip_each(&mut self, parts: &[Part]) -> io::Result<()> {
+        (0..self.input.number()?).try_for_each(|_| self.skip(parts))
     }
 
-    fn pass(&mut self, parts: &[Part]) -> io::Result<()> {
+    fn skip(&mut self, parts: &[Part]) -> io::Result<()> {
         for part in parts {
             match part {
                 Part::Number => drop(self.input.number()?),
@@ -355,7 +361,7 @@ mod tests {
 
     /// Returns the string keys and a summary of the skipped entries, or the error message.
     fn read(bytes: &[u8], database: Option<u64>) -> Result<(Pairs, String), String> {
-        let left_out = LeftOut::default();
+        let left_out = SkippedCounts::default();
         let items = items(
             "f".into(),
             Box::new(io::Cursor::new(bytes.to_vec())),

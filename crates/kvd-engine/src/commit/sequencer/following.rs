@@ -2,13 +2,13 @@
 
 use kvd_types::{Database, Error, Revision};
 
-use super::{CommitOrder, Seq};
+use super::{Sequencer, SequencerGuard};
 use crate::commit::position::Position;
-use crate::planted::{self, Bug};
+use crate::failpoints::{self, Fault};
 use crate::stats::{Delta, Totals};
 use crate::sync::Ordering;
 
-impl CommitOrder {
+impl Sequencer {
     /// Returns whether the store is a follower. Outside the sequencer lock this is only a hint.
     pub(crate) fn follows(&self) -> bool {
         self.follows.load(Ordering::Relaxed) // written under the sequencer lock
@@ -18,43 +18,44 @@ impl CommitOrder {
     pub(crate) fn lead(&self) {
         let seq = self.enter();
         assert_eq!(self.visible().0, seq.state.last, "all commits must be visible before a store becomes the leader");
-        self.follows.store(false, Ordering::Relaxed); // the sequencer lock publishes it; see `check_own`
+        self.follows.store(false, Ordering::Relaxed); // the sequencer lock publishes it; see `check_role`
     }
 
     /// Switches to follower mode. Revokes the pins above the visible revision, because those commits may be discarded.
     pub(crate) fn follow(&self) {
         let mut seq = self.enter();
-        self.follows.store(true, Ordering::Relaxed); // the sequencer lock publishes it; see `check_own`
+        self.follows.store(true, Ordering::Relaxed); // the sequencer lock publishes it; see `check_role`
         while let Some(newest) = seq.state.pins.last().filter(|pin| pin.revision > self.visible()) {
             newest.revoke();
             let at = seq.state.pins.len() - 1;
-            seq.take_out(at);
+            seq.remove_pin(at);
         }
     }
 
     /// Returns the leadership epoch. Load it before accessing the store, so that a concurrent discard gives the
     /// response an unknown outcome.
     #[inline]
-    pub(crate) fn reign(&self) -> u64 {
-        self.reign.load(Ordering::Acquire) // pairs with the store in `take_back`
+    pub(crate) fn leadership_epoch(&self) -> u64 {
+        self.leadership_epoch.load(Ordering::Acquire) // pairs with the store in `discard_uncommitted`
     }
 
     /// Returns whether `position` is visible, or `None` if commits were discarded since the position was taken.
     #[inline]
-    pub(crate) fn shows(&self, position: Position) -> Option<bool> {
+    pub(crate) fn is_visible(&self, position: Position) -> Option<bool> {
         // Read-only clients also get here. Spare them the cache line that every commit writes.
         if position.revision() == Revision(0) {
             return Some(true);
         }
         // Load the revision before the epoch: a thread that sees a reused revision then also sees the new epoch.
         let is_seen = self.visible() >= position.revision();
-        let is_of_now = position.reign() == self.reign() || planted::is(Bug::ReignForgotten);
+        let is_of_now =
+            position.leadership_epoch() == self.leadership_epoch() || failpoints::is(Fault::EpochNotChecked);
         is_of_now.then_some(is_seen)
     }
 
     /// Resets the sequencer to the visible revision. `cleared` holds the sizes of databases before their first
     /// discarded clear, and `delta` holds the remaining size corrections.
-    pub(crate) fn take_back(&self, cleared: &[(Database, Totals)], delta: &Delta) {
+    pub(crate) fn discard_uncommitted(&self, cleared: &[(Database, Totals)], delta: &Delta) {
         let mut seq = self.enter();
         let visible = self.visible().0;
         (seq.state.last, seq.state.sealed) = (visible, visible);
@@ -63,15 +64,15 @@ impl CommitOrder {
         seq.count(delta);
         self.last.store(visible, Ordering::Release); // pairs with the load in `last`
         // Advance the epoch after the state is restored and before any revision is reused.
-        self.reign.fetch_add(1, Ordering::Release); // pairs with the load in `reign`
+        self.leadership_epoch.fetch_add(1, Ordering::Release); // pairs with the load in `leadership_epoch`
         self.forgotten.fetch_min(visible, Ordering::AcqRel); // pairs with the load in `depth`
     }
 }
 
-impl Seq<'_> {
+impl SequencerGuard<'_> {
     /// Checks that the commit matches the store's role: local on a leader, replicated on a follower. Otherwise the
     /// outcome is unknown, because the data that the commit read may be discarded.
-    pub(crate) fn check_own(&self, is_applied: bool) -> Result<(), Error> {
+    pub(crate) fn check_role(&self, is_applied: bool) -> Result<(), Error> {
         // The flag is exact here, because it is written under the sequencer lock.
         if self.sequence.follows() == is_applied { Ok(()) } else { Err(Error::OutcomeUnknown) }
     }

@@ -2,7 +2,7 @@
 
 use kvd_types::{Database, Databases, Error, Revision};
 
-use super::Seq;
+use super::SequencerGuard;
 use crate::commit::queue::Batch;
 use crate::stats::{DatabaseDelta, Delta, Totals};
 use crate::sync::Ordering;
@@ -37,7 +37,7 @@ impl Sizes {
     }
 }
 
-impl Seq<'_> {
+impl SequencerGuard<'_> {
     pub(crate) fn count(&mut self, delta: &Delta) {
         let mut used = self.sequence.used_bytes();
         for part in delta.parts() {

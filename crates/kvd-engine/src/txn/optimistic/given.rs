@@ -3,7 +3,7 @@
 
 use kvd_types::{Command, Entry, Error, Key, Now, Reply};
 
-use super::{Abort, Attempt, Scope};
+use super::{Abort, OptimisticTxn, Scope};
 use crate::command::condition;
 use crate::stats::Tally;
 use crate::store::{Engine, Worker};
@@ -14,7 +14,7 @@ pub(super) const NOT_GIVEN: &str = "a script with keys in several partitions may
      database where it starts; nothing was changed: pass each key in KEYS";
 
 /// The keys and the time supplied to a cross-partition transaction.
-pub struct Given {
+pub struct SuppliedKeys {
     /// The time used for expiry.
     pub now: Now,
     /// The distinct keys that the transaction may use, with their current entries.
@@ -22,17 +22,17 @@ pub struct Given {
 }
 
 /// The writes produced by a cross-partition transaction.
-pub struct Draft {
+pub struct WriteSet {
     /// The changed keys and their new entries, with `None` for a delete. A relative TTL is an
     /// [`Expiry::Elapsed`](kvd_types::Expiry::Elapsed).
     pub writes: Vec<(Key<'static>, Option<Entry>)>,
     tally: Tally,
 }
 
-impl Attempt {
+impl OptimisticTxn {
     /// Starts a new transaction that may use only the supplied keys. Fails if the store is closed or the keys are too
     /// large for `scope`.
-    pub fn begin_given(&mut self, scope: Scope, given: &Given) -> Result<(), Abort> {
+    pub fn begin_given(&mut self, scope: Scope, given: &SuppliedKeys) -> Result<(), Abort> {
         self.begin(scope)?;
         (self.now, self.is_given) = (given.now, true);
         if given.keys.len() > Scope::BRIEF_KEYS_MAX {
@@ -50,30 +50,30 @@ impl Attempt {
         self.is_given
     }
 
-    /// Works like [`execute`](Attempt::execute), but also accepts a transaction command. After any error, the caller
+    /// Works like [`execute`](OptimisticTxn::execute), but also accepts a transaction command. After any error, the caller
     /// must discard the transaction.
     pub fn execute_whole(&mut self, engine: &Engine, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
         let Command::Transaction(transaction) = command else { return self.execute(engine, command) };
         let (store, checks) = (engine.store(&self.worker), &transaction.checks);
-        let held = checks.iter().map(|check| self.below(&check.key)).collect::<Result<Vec<_>, _>>()?;
+        let held = checks.iter().map(|check| self.read_base(&check.key)).collect::<Result<Vec<_>, _>>()?;
         let conditions = checks.iter().map(|check| &check.condition);
         let failed_checks = condition::failures(conditions, held.iter().map(Option::as_ref), store.epoch);
-        let replies = batch_transaction::carry_out(self, store, transaction, &failed_checks);
+        let replies = batch_transaction::execute_branch(self, store, transaction, &failed_checks);
         let reply = replies.map(|replies| Reply::Transaction { revision: PENDING, failed_checks, replies });
         self.abort.clone().map_or(Ok(reply), Err)
     }
 
     /// Finishes the transaction and returns its writes without committing them. Fails if the transaction was aborted.
-    pub fn draft(&mut self) -> Result<Draft, Abort> {
+    pub fn take_write_set(&mut self) -> Result<WriteSet, Abort> {
         self.abort.clone().map_or(Ok(()), Err)?;
         let mut writes = Vec::new();
         for key in self.written().cloned().collect::<Vec<_>>() {
-            let entry = self.look(&key)?;
-            if entry.is_some() || self.below(&key)?.is_some() {
+            let entry = self.read(&key)?;
+            if entry.is_some() || self.read_base(&key)?.is_some() {
                 writes.push((key, entry));
             }
         }
-        let draft = Draft { writes, tally: self.tally };
+        let draft = WriteSet { writes, tally: self.tally };
         self.discard();
         Ok(draft)
     }
@@ -81,12 +81,12 @@ impl Attempt {
 
 impl Worker {
     /// Counts a rejected cross-partition command in the statistics.
-    pub fn count_refused(&mut self, command: &Command<'_>) {
+    pub fn count_rejected(&mut self, command: &Command<'_>) {
         self.counters.rejected(command);
     }
 }
 
-impl Draft {
+impl WriteSet {
     /// Adds the operations to the statistics of this worker's store. Call it after the partitions have committed the
     /// writes.
     pub fn count(&self, worker: &mut Worker) {

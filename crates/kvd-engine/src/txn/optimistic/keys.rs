@@ -12,22 +12,22 @@ use crate::txn::overlay::Write;
 const FEW: usize = 8;
 
 /// An optimistic transaction's state for one key.
-pub(super) struct Known {
+pub(super) struct TrackedKey {
     pub(super) key: Key<'static>,
     /// The entry that was read from the store.
-    pub(super) below: Option<Entry>,
+    pub(super) base: Option<Entry>,
     /// The latest pending write.
     pub(super) write: Option<Write>,
     /// Whether `Keys::undo` holds the value that `write` had at the savepoint.
     is_saved: bool,
-    /// Whether the value in `below` was dropped because the transaction deletes the key.
+    /// Whether the value in `base` was dropped because the transaction deletes the key.
     pub(super) lacks_value: bool,
 }
 
 /// The distinct keys used by an optimistic transaction.
 #[derive(Default)]
 pub(super) struct Keys {
-    all: Vec<Known>,
+    all: Vec<TrackedKey>,
     /// The indexes in `all` of the keys after the first `FEW`.
     places: BTreeMap<Key<'static>, usize>,
     /// The pending writes as of the savepoint, for keys written since then.
@@ -44,7 +44,7 @@ fn copied_bytes(entry: Option<&Entry>) -> usize {
 }
 
 impl Keys {
-    pub(super) fn all(&self) -> &[Known] {
+    pub(super) fn all(&self) -> &[TrackedKey] {
         &self.all
     }
 
@@ -62,35 +62,35 @@ impl Keys {
     }
 
     /// Adds a new key and returns its index.
-    pub(super) fn add(&mut self, key: Key<'static>, below: Option<Entry>) -> usize {
+    pub(super) fn add(&mut self, key: Key<'static>, base: Option<Entry>) -> usize {
         let at = self.all.len();
         if at >= FEW {
             self.places.insert(key.clone(), at);
         }
-        self.bytes += key.len() + copied_bytes(below.as_ref());
-        self.all.push(Known { key, below, write: None, is_saved: false, lacks_value: false });
+        self.bytes += key.len() + copied_bytes(base.as_ref());
+        self.all.push(TrackedKey { key, base, write: None, is_saved: false, lacks_value: false });
         at
     }
 
     /// Drops the stored value of a key, so that it no longer counts against the byte limits.
     pub(super) fn drop_value(&mut self, at: usize) {
         let known = &mut self.all[at];
-        self.bytes -= copied_bytes(known.below.as_ref());
-        if let Some(entry) = &mut known.below {
+        self.bytes -= copied_bytes(known.base.as_ref());
+        if let Some(entry) = &mut known.base {
             (entry.value, known.lacks_value) = (Bytes::new(), true);
         }
     }
 
     /// Undoes [`drop_value`](Keys::drop_value).
-    pub(super) fn restore_value(&mut self, at: usize, below: Option<Entry>) {
-        self.bytes += copied_bytes(below.as_ref());
-        (self.all[at].below, self.all[at].lacks_value) = (below, false);
+    pub(super) fn restore_value(&mut self, at: usize, base: Option<Entry>) {
+        self.bytes += copied_bytes(base.as_ref());
+        (self.all[at].base, self.all[at].lacks_value) = (base, false);
     }
 
     /// Adds a new key that a command named explicitly, and returns its index.
-    pub(super) fn add_named(&mut self, key: Key<'static>, below: Option<Entry>) -> usize {
+    pub(super) fn add_named(&mut self, key: Key<'static>, base: Option<Entry>) -> usize {
         self.named += 1;
-        self.add(key, below)
+        self.add(key, base)
     }
 
     pub(super) fn write(&mut self, at: usize, write: Write) {
@@ -107,11 +107,11 @@ impl Keys {
         before
     }
 
-    pub(super) fn mark(&mut self) {
+    pub(super) fn savepoint(&mut self) {
         self.undo.drain(..).for_each(|(at, _)| self.all[at].is_saved = false);
     }
 
-    pub(super) fn back_to_mark(&mut self) {
+    pub(super) fn rollback_to_savepoint(&mut self) {
         while let Some((at, write)) = self.undo.pop() {
             self.replace(at, write);
             self.all[at].is_saved = false;

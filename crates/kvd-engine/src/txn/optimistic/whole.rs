@@ -5,11 +5,11 @@ use kvd_types::{
     Cursor, Database, Databases, Entry, Error, Key, LIST_ITEMS_MAX, List, ListValues, Page, PageItem, Reply,
 };
 
-use super::keys::Known;
-use super::{Abort, Attempt};
-use crate::command::moment::End;
+use super::keys::TrackedKey;
+use super::{Abort, OptimisticTxn};
+use crate::command::moment::PendingExpiry;
 use crate::command::read;
-use crate::commit::mutation::Demand;
+use crate::commit::mutation::CapacityDemand;
 use crate::memory::usage::Memory;
 use crate::txn::overlay::{Overlay, PENDING, Write};
 
@@ -19,10 +19,10 @@ const TOO_MANY_TO_CLEAR: &str = "a flush inside a transaction or script can dele
 const TOO_MANY_TO_SWAP: &str = "a database swap can move at most limits.transaction_ops_max keys, and there are \
      more; nothing was changed: raise that limit";
 
-const NO_ROOM_TO_SWAP: &str = "a database swap needs free memory for a second copy of the keys and values; nothing \
+const NO_MEMORY_TO_SWAP: &str = "a database swap needs free memory for a second copy of the keys and values; nothing \
      was changed: raise memory.max";
 
-impl Attempt {
+impl OptimisticTxn {
     /// See [`Engine::cursor_in`](crate::Engine::cursor_in).
     pub fn cursor_in(&mut self, database: Database, next_hash: u64) -> Cursor {
         self.engine.cursor_in(&mut self.worker, database, next_hash)
@@ -35,18 +35,18 @@ impl Attempt {
 
     /// Lists one page of keys, overlaid with pending writes. Keys created by the transaction appear on the last page.
     ///
-    /// Fails like [`View::list`](crate::View::list). Requires long scope: see [`Attempt::check_long`].
+    /// Fails like [`View::list`](crate::View::list). Requires long scope: see [`OptimisticTxn::check_long`].
     pub fn list(&mut self, list: &List<'_>) -> Result<Page, Error> {
         let mut page = self.page_below(list)?;
         let mut items = Vec::with_capacity(page.items.len());
         for PageItem { key, entry } in page.items {
-            let entry = if self.own(&key).is_some() { self.look(&key)? } else { Some(entry) };
+            let entry = if self.pending_write(&key).is_some() { self.read(&key)? } else { Some(entry) };
             items.extend(entry.map(|entry| PageItem { key, entry }));
         }
         if page.cursor.is_none() {
             let (database, prefix) = (list.prefix.database(), list.prefix.as_bytes());
-            items.extend(self.alive(|Known { key, below, .. }| {
-                below.is_none() && key.database() == database && key.as_bytes().starts_with(prefix)
+            items.extend(self.alive(|TrackedKey { key, base, .. }| {
+                base.is_none() && key.database() == database && key.as_bytes().starts_with(prefix)
             })?);
         }
         page.items = items;
@@ -57,10 +57,11 @@ impl Attempt {
     pub fn size(&mut self, database: Database) -> u64 {
         let sizes = *self.sizes.get_or_insert_with(|| self.engine.stats().databases.map(|totals| totals.keys));
         let known = || self.keys.all().iter().filter(|known| known.key.database() == database);
-        let is_alive =
-            |known: &&Known| known.write.as_ref().map_or(known.below.is_some(), |write| write.is_alive(self.moment()));
+        let is_alive = |known: &&TrackedKey| {
+            known.write.as_ref().map_or(known.base.is_some(), |write| write.is_alive(self.moment()))
+        };
         let unknown =
-            sizes[database.index()].saturating_sub(known().filter(|known| known.below.is_some()).count() as u64);
+            sizes[database.index()].saturating_sub(known().filter(|known| known.base.is_some()).count() as u64);
         known().filter(is_alive).count() as u64 + if self.whole.contains(database) { 0 } else { unknown }
     }
 
@@ -76,20 +77,22 @@ impl Attempt {
             return Ok(());
         }
         let items = self.take_all(Databases::from(one).with(other), TOO_MANY_TO_SWAP)?;
-        let demand =
-            items.iter().fold(Demand::NONE, |demand, item| demand.put_at_most(&item.key, item.entry.value.len()));
+        let demand = items
+            .iter()
+            .fold(CapacityDemand::NONE, |demand, item| demand.put_at_most(&item.key, item.entry.value.len()));
         let store = self.engine.parts();
         let memory = Memory::of(store, &mut self.worker.reader);
         // Reject the swap now, or the commit would free memory by evicting the keys that it is moving.
-        if memory.used - memory.leaving() + demand.memory_bytes > store.memory_max.get() {
-            return Err(Error::NotInTransaction { what: NO_ROOM_TO_SWAP }.into());
+        if memory.used - memory.transient_bytes() + demand.memory_bytes > store.memory_max.get() {
+            return Err(Error::NotInTransaction { what: NO_MEMORY_TO_SWAP }.into());
         }
         for PageItem { key, entry } in items {
             let target = if key.database() == one { other } else { one };
             let key = key.in_database(target);
             let at = self.keys.find(&key).unwrap_or_else(|| self.keys.add(key, None));
             let Entry { value, content_type, expiry, .. } = entry;
-            self.keys.write(at, Write::Put { value, content_type, end: End::Copied(expiry), is_stored: false });
+            self.keys
+                .write(at, Write::Put { value, content_type, end: PendingExpiry::Copied(expiry), is_stored: false });
         }
         self.check_size()
     }
@@ -119,18 +122,18 @@ impl Attempt {
         }
         let items = self.alive(|known| databases.contains(known.key.database()))?;
         for item in &items {
-            let at = self.know(&item.key)?;
+            let at = self.track(&item.key)?;
             self.keys.write(at, Write::Delete);
         }
         Ok(items)
     }
 
     /// Returns the tracked keys that match `is_wanted` and currently have a value.
-    fn alive(&mut self, is_wanted: impl Fn(&Known) -> bool) -> Result<Vec<PageItem>, Error> {
+    fn alive(&mut self, is_wanted: impl Fn(&TrackedKey) -> bool) -> Result<Vec<PageItem>, Error> {
         let wanted = self.keys.all().iter().filter(|known| is_wanted(known));
         let mut items = Vec::new();
         for key in wanted.map(|known| known.key.clone()).collect::<Vec<_>>() {
-            items.extend(self.look(&key)?.map(|entry| PageItem { key, entry }));
+            items.extend(self.read(&key)?.map(|entry| PageItem { key, entry }));
         }
         Ok(items)
     }

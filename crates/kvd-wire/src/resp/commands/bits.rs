@@ -1,8 +1,8 @@
 //! Commands on the bits of values: how their arguments become an [`Action`].
 
-use super::{Action, Built, Flags, Record, action, integer, is, key, keys_from};
+use super::{Action, Built, CommandSpec, Flags, action, integer, is, key, keys_from};
 use crate::resp::bits::{Access, Bits, Field, Operator, Overflow, Span};
-use crate::resp::error::{self, Refusal};
+use crate::resp::error::{self, RespError};
 use crate::resp::number;
 use crate::resp::parse::Request;
 
@@ -15,7 +15,7 @@ fn bits<'r>(request: &Request<'r>, bits: Bits) -> Built<'r> {
 }
 
 /// An offset that is given in units of so many bits. As in Redis, it fits 32 bits.
-fn offset(text: &[u8], unit: u32) -> Result<u64, Refusal> {
+fn offset(text: &[u8], unit: u32) -> Result<u64, RespError> {
     let units = number::integer(text).and_then(|units| u32::try_from(units).ok());
     Ok(units.and_then(|units| units.checked_mul(unit)).ok_or(BAD_OFFSET)?.into())
 }
@@ -26,7 +26,7 @@ fn choice<T: Copy>(word: &[u8], choices: &[(&str, T)]) -> Option<T> {
 }
 
 /// GETBIT and SETBIT.
-pub(super) fn bit<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn bit<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let offset = offset(request.get(2), 1)?;
     let access = match request.from(3).next().map(number::integer) {
         None => Access::Get,
@@ -37,7 +37,7 @@ pub(super) fn bit<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
 }
 
 /// `[start [end [BYTE|BIT]]]`, from the argument `first` on.
-fn span(request: &Request<'_>, first: usize) -> Result<Span, Refusal> {
+fn span(request: &Request<'_>, first: usize) -> Result<Span, RespError> {
     if request.len() > first + 3 {
         return Err(error::SYNTAX.into());
     }
@@ -47,21 +47,21 @@ fn span(request: &Request<'_>, first: usize) -> Result<Span, Refusal> {
     Ok(Span { start, end, in_bits: choice(unit, &[("bit", true), ("byte", false)]).ok_or(error::SYNTAX)? })
 }
 
-pub(super) fn bitcount<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn bitcount<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     if request.len() == 3 {
         return Err(error::SYNTAX.into());
     }
     bits(request, Bits::Count(span(request, 2)?))
 }
 
-pub(super) fn bitpos<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn bitpos<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     match integer(request, 2)? {
         bit @ (0 | 1) => bits(request, Bits::Position(bit == 1, span(request, 3)?)),
         _ => Err("ERR The bit argument must be 1 or 0.".into()),
     }
 }
 
-pub(super) fn bitop<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn bitop<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let operators = [("and", Operator::And), ("or", Operator::Or), ("xor", Operator::Xor), ("not", Operator::Not)];
     let operator = choice(request.get(1), &operators).ok_or(error::SYNTAX)?;
     if operator == Operator::Not && request.len() != 4 {
@@ -71,7 +71,7 @@ pub(super) fn bitop<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> 
 }
 
 /// BITFIELD and BITFIELD_RO.
-pub(super) fn bitfield<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn bitfield<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let (mut fields, mut overflow, mut at) = (Vec::new(), Overflow::Wrap, 2);
     while at < request.len() {
         let word = request.get(at);
@@ -93,7 +93,7 @@ pub(super) fn bitfield<'r>(record: &'static Record, request: &Request<'r>) -> Bu
 }
 
 /// `GET type offset`, `SET type offset value` or `INCRBY type offset increment`, from the argument `at` on.
-fn field(request: &Request<'_>, at: usize, overflow: Overflow) -> Result<Field, Refusal> {
+fn field(request: &Request<'_>, at: usize, overflow: Overflow) -> Result<Field, RespError> {
     let (sign, digits) = request.get(at + 1).split_first().ok_or(BAD_TYPE)?;
     let (is_signed, width) = match (sign, number::integer(digits)) {
         (b'i', Some(width @ 1..=64)) => (true, width as u32),

@@ -2,7 +2,7 @@
 
 use kvd_types::slot;
 
-use super::{Action, Built, Record, action};
+use super::{Action, Built, CommandSpec, action};
 use crate::resp::parse::Request;
 
 /// What a client of Redis Cluster asks.
@@ -26,7 +26,7 @@ pub enum Cluster {
 
 macro_rules! plain {
     ($($name:ident $asked:ident;)*) => {
-        $(pub(super) fn $name<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+        $(pub(super) fn $name<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
             action(Action::Cluster(Cluster::$asked))
         })*
     };
@@ -41,6 +41,6 @@ plain! {
     slots Slots;
 }
 
-pub(super) fn keyslot<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn keyslot<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Cluster(Cluster::KeySlot(slot(request.get(2)))))
 }

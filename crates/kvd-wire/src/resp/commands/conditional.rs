@@ -3,11 +3,11 @@
 
 use kvd_types::{Command, Condition, Delete, Key};
 
-use super::{Action, Built, Record, action, is, key, one};
+use super::{Action, Built, CommandSpec, action, is, key, one};
 use crate::resp::compare::Comparison;
 use crate::resp::error;
 use crate::resp::parse::Request;
-use crate::resp::reply::Shape;
+use crate::resp::reply::ReplyFormat;
 
 /// A write of one key that happens only if a comparison with the key's current value passes.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,8 +18,8 @@ pub struct Conditional<'r> {
     pub comparison: Comparison,
     /// The unconditional set or delete.
     pub write: Command<'r>,
-    /// [`Shape::Set`], [`Shape::Deleted`], or [`Shape::Previous`] for SET with GET.
-    pub shape: Shape,
+    /// [`ReplyFormat::Set`], [`ReplyFormat::Deleted`], or [`ReplyFormat::Previous`] for SET with GET.
+    pub shape: ReplyFormat,
 }
 
 /// A parsed condition.
@@ -52,15 +52,15 @@ impl Test {
 fn delete_if<'r>(request: &Request<'r>, test: Test) -> Built<'r> {
     let key = key(request, 1)?;
     match test {
-        Test::Native(condition) => one(Command::Delete(Delete { key, condition }), Shape::Deleted),
+        Test::Native(condition) => one(Command::Delete(Delete { key, condition }), ReplyFormat::Deleted),
         Test::Compared(comparison) => {
             let write = Command::Delete(Delete::new(key.clone()));
-            action(Action::Conditional(Box::new(Conditional { key, comparison, write, shape: Shape::Deleted })))
+            action(Action::Conditional(Box::new(Conditional { key, comparison, write, shape: ReplyFormat::Deleted })))
         }
     }
 }
 
-pub(super) fn delex<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn delex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let test = match request.len() {
         2 => Test::Native(Condition::Always),
         4 => Test::parse(request, 2).ok_or("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")?,
@@ -69,10 +69,10 @@ pub(super) fn delex<'r>(record: &'static Record, request: &Request<'r>) -> Built
     delete_if(request, test)
 }
 
-pub(super) fn delifeq<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn delifeq<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     delete_if(request, Test::Native(Condition::Value(request.value(2))))
 }
 
-pub(super) fn digest<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    one(Command::Get { key: key(request, 1)? }, Shape::Digest)
+pub(super) fn digest<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    one(Command::Get { key: key(request, 1)? }, ReplyFormat::Digest)
 }

@@ -2,11 +2,11 @@
 
 use kvd_types::{Command, Condition, ExpiryCondition, Modify, Rule, Ttl};
 
-use super::{Built, Record, is, key, one};
-use crate::resp::error::{self, Refusal};
+use super::{Built, CommandSpec, is, key, one};
+use crate::resp::error::{self, RespError};
 use crate::resp::number;
 use crate::resp::parse::Request;
-use crate::resp::reply::Shape;
+use crate::resp::reply::ReplyFormat;
 
 /// How a time is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,21 +32,21 @@ impl Moment {
         names.into_iter().find(|(name, _)| is(word, name)).map(|(_, moment)| moment)
     }
 
-    fn milliseconds(self, record: &'static Record, text: &[u8]) -> Result<i64, Refusal> {
+    fn milliseconds(self, record: &'static CommandSpec, text: &[u8]) -> Result<i64, RespError> {
         let value = number::integer(text).ok_or(error::NOT_AN_INTEGER)?;
         let ms = value.checked_mul(self.unit_ms).filter(|ms| self.is_absolute || *ms <= TTL_MS_MAX);
         ms.ok_or_else(|| error::expire_time(record.name))
     }
 
     /// A time to come, for a value that is set.
-    pub(super) fn ttl(self, record: &'static Record, text: &[u8]) -> Result<Ttl, Refusal> {
+    pub(super) fn ttl(self, record: &'static CommandSpec, text: &[u8]) -> Result<Ttl, RespError> {
         let ms = self.milliseconds(record, text)?;
         let ms = u64::try_from(ms).ok().filter(|ms| *ms > 0).ok_or_else(|| error::expire_time(record.name))?;
         Ok(if self.is_absolute { Ttl::At(ms) } else { Ttl::Ms(ms) })
     }
 
     /// Any time: one that has passed deletes the key.
-    fn any(self, record: &'static Record, text: &[u8]) -> Result<Ttl, Refusal> {
+    fn any(self, record: &'static CommandSpec, text: &[u8]) -> Result<Ttl, RespError> {
         let ms = self.milliseconds(record, text)?;
         Ok(match u64::try_from(ms) {
             Ok(ms) if self.is_absolute => Ttl::At(ms),
@@ -56,7 +56,7 @@ impl Moment {
     }
 }
 
-fn set_expiry<'r>(record: &'static Record, request: &Request<'r>, moment: Moment) -> Built<'r> {
+fn set_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: Moment) -> Built<'r> {
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
     for word in request.from(3) {
         let flags = [("nx", &mut nx), ("xx", &mut xx), ("gt", &mut gt), ("lt", &mut lt)];
@@ -86,45 +86,45 @@ fn set_expiry<'r>(record: &'static Record, request: &Request<'r>, moment: Moment
 
 fn modify<'r>(request: &Request<'r>, rule: Rule) -> Built<'r> {
     let modify = Modify { key: key(request, 1)?, rule, condition: Condition::Always };
-    one(Command::Modify(modify), Shape::Changed)
+    one(Command::Modify(modify), ReplyFormat::Changed)
 }
 
-pub(super) fn expire<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn expire<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_expiry(record, request, IN_SECONDS)
 }
 
-pub(super) fn pexpire<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn pexpire<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_expiry(record, request, IN_MILLISECONDS)
 }
 
-pub(super) fn expireat<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn expireat<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_expiry(record, request, AT_SECONDS)
 }
 
-pub(super) fn pexpireat<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn pexpireat<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_expiry(record, request, AT_MILLISECONDS)
 }
 
-pub(super) fn persist<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn persist<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     modify(request, Rule::Expire { ttl: Ttl::None, only: ExpiryCondition::Present })
 }
 
-fn ask<'r>(request: &Request<'r>, shape: Shape) -> Built<'r> {
+fn ask<'r>(request: &Request<'r>, shape: ReplyFormat) -> Built<'r> {
     one(Command::Peek { key: key(request, 1)? }, shape)
 }
 
-pub(super) fn ttl<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    ask(request, Shape::Expiry { in_seconds: true, is_absolute: false })
+pub(super) fn ttl<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    ask(request, ReplyFormat::Expiry { in_seconds: true, is_absolute: false })
 }
 
-pub(super) fn pttl<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    ask(request, Shape::Expiry { in_seconds: false, is_absolute: false })
+pub(super) fn pttl<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    ask(request, ReplyFormat::Expiry { in_seconds: false, is_absolute: false })
 }
 
-pub(super) fn expiretime<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    ask(request, Shape::Expiry { in_seconds: true, is_absolute: true })
+pub(super) fn expiretime<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    ask(request, ReplyFormat::Expiry { in_seconds: true, is_absolute: true })
 }
 
-pub(super) fn pexpiretime<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    ask(request, Shape::Expiry { in_seconds: false, is_absolute: true })
+pub(super) fn pexpiretime<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    ask(request, ReplyFormat::Expiry { in_seconds: false, is_absolute: true })
 }

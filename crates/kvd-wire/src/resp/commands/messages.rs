@@ -1,6 +1,6 @@
 //! Commands on channels, and CLIENT TRACKING: how their arguments become an [`Action`].
 
-use super::{Action, Built, Record, action, integer, is};
+use super::{Action, Built, CommandSpec, action, integer, is};
 use crate::resp::error;
 use crate::resp::parse::Request;
 
@@ -76,37 +76,37 @@ pub struct TrackingOptions<'r> {
 }
 
 /// Returns the kind of channel that a command names.
-fn naming(record: &Record) -> Naming {
+fn naming(record: &CommandSpec) -> Naming {
     match record.name {
         "ssubscribe" | "sunsubscribe" | "spublish" | "pubsub|shardchannels" | "pubsub|shardnumsub" => Naming::Shard,
         _ => Naming::Channel,
     }
 }
 
-pub(super) fn subscribe<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn subscribe<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Messages(Messages::Subscribe(
         naming(record),
         request.from(1).map(channel).collect::<Result<_, _>>()?,
     )))
 }
 
-pub(super) fn psubscribe<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn psubscribe<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Messages(Messages::Subscribe(Naming::Pattern, request.from(1).collect())))
 }
 
-pub(super) fn unsubscribe<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn unsubscribe<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Messages(Messages::Unsubscribe(naming(record), request.from(1).collect())))
 }
 
-pub(super) fn punsubscribe<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn punsubscribe<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Messages(Messages::Unsubscribe(Naming::Pattern, request.from(1).collect())))
 }
 
-pub(super) fn publish<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn publish<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Publish { naming: naming(record), channel: channel(request.get(1))?, message: request.value(2) })
 }
 
-pub(super) fn channels<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn channels<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     match request.len() {
         2 => action(Action::Messages(Messages::Channels(naming(record), b"*"))),
         3 => action(Action::Messages(Messages::Channels(naming(record), request.get(2)))),
@@ -114,15 +114,15 @@ pub(super) fn channels<'r>(record: &'static Record, request: &Request<'r>) -> Bu
     }
 }
 
-pub(super) fn numsub<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn numsub<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Messages(Messages::CountSubscribers(naming(record), request.from(2).collect())))
 }
 
-pub(super) fn numpat<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+pub(super) fn numpat<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
     action(Action::Messages(Messages::CountPatterns))
 }
 
-pub(super) fn tracking<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn tracking<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let mut options = TrackingOptions::default();
     let (mut broadcast, mut opt_in, mut opt_out) = (false, false, false);
     let mut places = 3..request.len();
@@ -159,19 +159,19 @@ pub(super) fn tracking<'r>(_: &'static Record, request: &Request<'r>) -> Built<'
     action(Action::Tracking(Tracking::On(options)))
 }
 
-pub(super) fn caching<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn caching<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Tracking(Tracking::Caching(either(request.get(2), "yes", "no")?)))
 }
 
-pub(super) fn getredir<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+pub(super) fn getredir<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
     action(Action::Tracking(Tracking::GetRedirect))
 }
 
-pub(super) fn trackinginfo<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+pub(super) fn trackinginfo<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
     action(Action::Tracking(Tracking::Info))
 }
 
-fn channel(name: &[u8]) -> Result<&[u8], error::Refusal> {
+fn channel(name: &[u8]) -> Result<&[u8], error::RespError> {
     if name.len() <= CHANNEL_BYTES_MAX {
         return Ok(name);
     }

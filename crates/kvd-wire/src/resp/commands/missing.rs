@@ -2,7 +2,7 @@
 //! guessing.
 
 use super::is;
-use crate::resp::error::Refusal;
+use crate::resp::error::RespError;
 
 /// Each refusal, and its commands.
 const MISSING: [(&str, &str); 8] = [
@@ -40,7 +40,7 @@ const MISSING: [(&str, &str); 8] = [
 ];
 
 /// The refusal of a command with this name, if it is one of these.
-pub(super) fn refusal(name: &[u8]) -> Option<Refusal> {
+pub(super) fn refusal(name: &[u8]) -> Option<RespError> {
     MISSING.iter().find_map(|(text, names)| {
         let name = names.split(' ').find(|known| is(name, known))?;
         Some(format!("ERR {text} ({})", name.to_ascii_uppercase()).into())

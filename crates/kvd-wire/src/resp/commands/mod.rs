@@ -24,9 +24,9 @@ mod table;
 
 use kvd_types::{Command, Database, Key};
 
-use super::error::{self, Refusal};
+use super::error::{self, RespError};
 use super::parse::Request;
-use super::reply::Shape;
+use super::reply::ReplyFormat;
 
 pub use action::{Action, ClientAttribute, CommandFilter, Credentials, Hello, Kill, ReplyMode, Scan, Wait};
 pub use cluster::Cluster;
@@ -37,7 +37,7 @@ pub use table::RECORDS;
 
 /// Everything that is known of a command. One that belongs to another is named after it: `client|id`.
 #[derive(Debug)]
-pub struct Record {
+pub struct CommandSpec {
     /// In lower case.
     pub name: &'static str,
     /// Arguments, those of the name included; at least so many, if negative.
@@ -60,10 +60,10 @@ pub struct Record {
 }
 
 /// How a command's arguments become what it means.
-type Build = for<'r> fn(&'static Record, &Request<'r>) -> Built<'r>;
+type Build = for<'r> fn(&'static CommandSpec, &Request<'r>) -> Built<'r>;
 
 /// What a request means, or why it means nothing.
-pub type Built<'r> = Result<Plan<'r>, Refusal>;
+pub type Built<'r> = Result<Plan<'r>, RespError>;
 
 /// What is true of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -215,7 +215,7 @@ pub enum Plan<'r> {
     /// GET, and nothing around it: there is none that is asked for more often.
     Get(Key<'r>),
     /// Something to be asked of the store, and what is told of its replies.
-    Data(Commands<'r>, Shape),
+    Data(Commands<'r>, ReplyFormat),
     /// Something that the server does.
     Action(Action<'r>),
 }
@@ -229,11 +229,11 @@ pub enum Commands<'r> {
     Several(Vec<Command<'r>>),
 }
 
-impl Record {
+impl CommandSpec {
     /// What `request`, which found this record, means.
     ///
     /// # Errors
-    /// [`Refusal`].
+    /// [`RespError`].
     pub fn plan<'r>(&'static self, request: &Request<'r>) -> Built<'r> {
         (self.build)(self, request)
     }
@@ -259,7 +259,7 @@ impl Record {
 /// # Errors
 /// There is none, or it wants another number of arguments.
 #[inline]
-pub fn find(request: &Request<'_>) -> Result<&'static Record, Refusal> {
+pub fn find(request: &Request<'_>) -> Result<&'static CommandSpec, RespError> {
     // Most requests are these, and are spared the index.
     match (request.get(0), request.len()) {
         (b"GET" | b"get", 2) => Ok(GET),
@@ -269,10 +269,10 @@ pub fn find(request: &Request<'_>) -> Result<&'static Record, Refusal> {
 }
 
 /// The record of GET.
-pub const GET: &Record = named(b"get");
+pub const GET: &CommandSpec = named(b"get");
 
 /// The record with this name of three letters, for the compiler.
-const fn named(name: &[u8; 3]) -> &'static Record {
+const fn named(name: &[u8; 3]) -> &'static CommandSpec {
     let mut at = 0;
     while !matches!(RECORDS[at].name.as_bytes(), [a, b, c] if *a == name[0] && *b == name[1] && *c == name[2]) {
         at += 1;
@@ -280,7 +280,7 @@ const fn named(name: &[u8; 3]) -> &'static Record {
     &RECORDS[at]
 }
 
-fn find_other(request: &Request<'_>) -> Result<&'static Record, Refusal> {
+fn find_other(request: &Request<'_>) -> Result<&'static CommandSpec, RespError> {
     let name = request.get(0);
     let mut record = lookup(name, None).ok_or_else(|| unknown(request))?;
     if request.len() > 1 && record.flags.has(Flags::CONTAINER) {
@@ -296,7 +296,7 @@ fn find_other(request: &Request<'_>) -> Result<&'static Record, Refusal> {
 
 /// The refusal of a command that the server does not have.
 #[cold]
-pub fn unknown(request: &Request<'_>) -> Refusal {
+pub fn unknown(request: &Request<'_>) -> RespError {
     missing::refusal(request.get(0)).unwrap_or_else(|| error::unknown_command(request.get(0), request.from(1)))
 }
 
@@ -335,7 +335,7 @@ const fn place(name: &[u8]) -> usize {
 }
 
 /// The record with this name, however it is capitalised; that of a subcommand has `sub` as well.
-pub fn lookup(name: &[u8], sub: Option<&[u8]>) -> Option<&'static Record> {
+pub fn lookup(name: &[u8], sub: Option<&[u8]>) -> Option<&'static CommandSpec> {
     let Some(sub) = sub else {
         return if name.contains(&b'|') { None } else { indexed(name) };
     };
@@ -348,7 +348,7 @@ pub fn lookup(name: &[u8], sub: Option<&[u8]>) -> Option<&'static Record> {
     indexed(&whole[..len])
 }
 
-fn indexed(name: &[u8]) -> Option<&'static Record> {
+fn indexed(name: &[u8]) -> Option<&'static CommandSpec> {
     if name.len() > NAME_BYTES_MAX {
         return None;
     }
@@ -362,9 +362,9 @@ fn indexed(name: &[u8]) -> Option<&'static Record> {
     }
 }
 
-impl Record {
+impl CommandSpec {
     /// The records of its subcommands, which follow it.
-    pub fn subcommands(&self) -> impl Iterator<Item = &'static Record> {
+    pub fn subcommands(&self) -> impl Iterator<Item = &'static CommandSpec> {
         let begin = RECORDS.partition_point(|record| record.name <= self.name);
         let name = self.name;
         RECORDS[begin..].iter().take_while(move |record| record.container() == Some(name))
@@ -373,28 +373,28 @@ impl Record {
 
 /// The argument as a key.
 #[inline]
-fn key<'r>(request: &Request<'r>, index: usize) -> Result<Key<'r>, Refusal> {
+fn key<'r>(request: &Request<'r>, index: usize) -> Result<Key<'r>, RespError> {
     let key = Key::new(request.get(index)).map_err(|error| format!("ERR {error}"))?;
     Ok(key.in_database(request.database()))
 }
 
 /// The database with this number.
-fn database(number: i64) -> Result<Database, Refusal> {
+fn database(number: i64) -> Result<Database, RespError> {
     u8::try_from(number).ok().and_then(Database::new).ok_or(error::DB_OUT_OF_RANGE.into())
 }
 
 /// All arguments from `index` on as keys.
-fn keys_from<'r>(request: &Request<'r>, index: usize) -> Result<Vec<Key<'r>>, Refusal> {
+fn keys_from<'r>(request: &Request<'r>, index: usize) -> Result<Vec<Key<'r>>, RespError> {
     (index..request.len()).map(|index| key(request, index)).collect()
 }
 
 /// The argument as an integer.
-fn integer(request: &Request<'_>, index: usize) -> Result<i64, Refusal> {
+fn integer(request: &Request<'_>, index: usize) -> Result<i64, RespError> {
     super::number::integer(request.get(index)).ok_or(error::NOT_AN_INTEGER.into())
 }
 
 /// One command, and what is told of its reply.
-fn one<'r>(command: Command<'r>, shape: Shape) -> Built<'r> {
+fn one<'r>(command: Command<'r>, shape: ReplyFormat) -> Built<'r> {
     Ok(Plan::Data(Commands::One(command), shape))
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    Action, Built, ClientAttribute, CommandFilter, Credentials, Flags, Hello, Kill, Plan, Record, ReplyMode, Scan,
+    Action, Built, ClientAttribute, CommandFilter, CommandSpec, Credentials, Flags, Hello, Kill, Plan, ReplyMode, Scan,
     Wait, action, database, find, integer, is, keys_from, lookup,
 };
 use crate::resp::encode::Protocol;
@@ -23,7 +23,7 @@ const NAMES_MAX: usize = 256;
 /// Commands that are an action by their name alone.
 macro_rules! plain {
     ($($name:ident $action:ident;)*) => {
-        $(pub(super) fn $name<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+        $(pub(super) fn $name<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
             action(Action::$action)
         })*
     };
@@ -54,15 +54,15 @@ plain! {
 }
 
 /// A command that has subcommands, without one.
-pub(super) fn container<'r>(record: &'static Record, _: &Request<'r>) -> Built<'r> {
+pub(super) fn container<'r>(record: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
     Err(error::arity(record.name))
 }
 
-pub(super) fn help<'r>(record: &'static Record, _: &Request<'r>) -> Built<'r> {
+pub(super) fn help<'r>(record: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
     action(Action::Help(record.container().unwrap_or(record.name)))
 }
 
-pub(super) fn ping<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn ping<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     match request.len() {
         1 => action(Action::Ping(None)),
         2 => action(Action::Ping(Some(request.get(1)))),
@@ -70,11 +70,11 @@ pub(super) fn ping<'r>(record: &'static Record, request: &Request<'r>) -> Built<
     }
 }
 
-pub(super) fn echo<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn echo<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Echo(request.get(1)))
 }
 
-pub(super) fn auth<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn auth<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let credentials = match request.len() {
         2 => Credentials { user: None, password: request.get(1) },
         3 => Credentials { user: Some(request.get(1)), password: request.get(2) },
@@ -83,7 +83,7 @@ pub(super) fn auth<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
     action(Action::Auth(credentials))
 }
 
-pub(super) fn hello<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn hello<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let mut hello = Hello::default();
     if request.len() > 1 {
         let version = number::integer(request.get(1)).ok_or(error::PROTOCOL_NOT_AN_INTEGER)?;
@@ -110,26 +110,26 @@ pub(super) fn hello<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> 
     action(Action::Hello(hello))
 }
 
-pub(super) fn select<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn select<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Select(database(integer(request, 1)?)?))
 }
 
-pub(super) fn swapdb<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn swapdb<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let one = number::integer(request.get(1)).ok_or("ERR invalid first DB index")?;
     let other = number::integer(request.get(2)).ok_or("ERR invalid second DB index")?;
     action(Action::SwapDb(database(one)?, database(other)?))
 }
 
-pub(super) fn read_only<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+pub(super) fn read_only<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
     action(Action::ReadOnly)
 }
 
-pub(super) fn read_write<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+pub(super) fn read_write<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
     action(Action::ReadWrite)
 }
 
 /// A name that CLIENT LIST can show in a line of words.
-fn client_name(name: &[u8]) -> Result<&[u8], error::Refusal> {
+fn client_name(name: &[u8]) -> Result<&[u8], error::RespError> {
     if !is_printable(name) {
         return Err(error::BAD_CLIENT_NAME.into());
     }
@@ -138,7 +138,7 @@ fn client_name(name: &[u8]) -> Result<&[u8], error::Refusal> {
 }
 
 /// It is kept for as long as the connection is there, and shown in every list.
-fn check_client_text(what: &str, text: &[u8]) -> Result<(), error::Refusal> {
+fn check_client_text(what: &str, text: &[u8]) -> Result<(), error::RespError> {
     if text.len() <= CLIENT_TEXT_BYTES_MAX {
         return Ok(());
     }
@@ -149,11 +149,11 @@ fn is_printable(text: &[u8]) -> bool {
     text.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
-pub(super) fn client_setname<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn client_setname<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::ClientSetName(client_name(request.get(2))?))
 }
 
-pub(super) fn client_setinfo<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn client_setinfo<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let (word, value) = (request.get(2), request.get(3));
     let attribute = if is(word, "lib-name") {
         ClientAttribute::LibName
@@ -171,7 +171,7 @@ pub(super) fn client_setinfo<'r>(_: &'static Record, request: &Request<'r>) -> B
 }
 
 /// Whether clients of a type have subscriptions; none for a type that no connection has.
-fn is_subscriber(name: &[u8]) -> Result<Option<bool>, error::Refusal> {
+fn is_subscriber(name: &[u8]) -> Result<Option<bool>, error::RespError> {
     const TYPES: [&str; 5] = ["master", "slave", "replica", "pubsub", "normal"];
     if !TYPES.into_iter().any(|known| is(name, known)) {
         return Err(format!("ERR Unknown client type '{}'", error::shown(name)).into());
@@ -179,7 +179,7 @@ fn is_subscriber(name: &[u8]) -> Result<Option<bool>, error::Refusal> {
     Ok((is(name, "normal") || is(name, "pubsub")).then(|| is(name, "pubsub")))
 }
 
-pub(super) fn client_kill<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn client_kill<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     if request.len() == 3 {
         let address = Some(request.get(2));
         return action(Action::ClientKill(Kill { address, with_self: true, is_named: true, ..Kill::default() }));
@@ -211,7 +211,7 @@ pub(super) fn client_kill<'r>(_: &'static Record, request: &Request<'r>) -> Buil
     action(Action::ClientKill(kill))
 }
 
-pub(super) fn slowlog_get<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn slowlog_get<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     match request.len() {
         2 => {}
         3 if number::integer(request.get(2)).is_some_and(|count| count >= -1) => {}
@@ -221,7 +221,7 @@ pub(super) fn slowlog_get<'r>(record: &'static Record, request: &Request<'r>) ->
     action(Action::SlowLogGet)
 }
 
-pub(super) fn client_list<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn client_list<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     match request.len() {
         2 => action(Action::ClientList(None)),
         4 if is(request.get(2), "type") => match is_subscriber(request.get(3))? {
@@ -231,7 +231,7 @@ pub(super) fn client_list<'r>(_: &'static Record, request: &Request<'r>) -> Buil
         len if len > 3 && is(request.get(2), "id") => {
             let ids = (3..len).map(|at| {
                 let id = number::integer(request.get(at));
-                id.ok_or_else(|| error::Refusal::from("ERR Invalid client ID"))
+                id.ok_or_else(|| error::RespError::from("ERR Invalid client ID"))
             });
             action(Action::ClientList(Some(ids.collect::<Result<_, _>>()?)))
         }
@@ -239,20 +239,20 @@ pub(super) fn client_list<'r>(_: &'static Record, request: &Request<'r>) -> Buil
     }
 }
 
-pub(super) fn client_no_evict<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn client_no_evict<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     if is(request.get(2), "on") || is(request.get(2), "off") {
         return action(Action::ClientNoEvict);
     }
     Err(error::SYNTAX.into())
 }
 
-pub(super) fn client_reply<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn client_reply<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let modes = [("on", ReplyMode::On), ("off", ReplyMode::Off), ("skip", ReplyMode::Skip)];
     let (_, mode) = modes.into_iter().find(|(name, _)| is(request.get(2), name)).ok_or(error::SYNTAX)?;
     action(Action::ClientReply(mode))
 }
 
-pub(super) fn wait<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn wait<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let replicas = usize::try_from(integer(request, 1)?).unwrap_or(0);
     let timeout_ms = number::integer(request.get(2)).ok_or("ERR timeout is not an integer or out of range")?;
     if timeout_ms > super::expiry::TTL_MS_MAX {
@@ -262,7 +262,7 @@ pub(super) fn wait<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
     action(Action::Wait(Wait { replicas, timeout: (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms)) }))
 }
 
-pub(super) fn command_list<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn command_list<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let filter = match request.len() {
         2 => CommandFilter::All,
         5 if is(request.get(2), "filterby") => match request.get(3) {
@@ -277,7 +277,7 @@ pub(super) fn command_list<'r>(_: &'static Record, request: &Request<'r>) -> Bui
 }
 
 /// The names after the subcommand; none for all.
-fn names<'r>(record: &'static Record, request: &Request<'r>) -> Result<Option<Vec<&'r [u8]>>, error::Refusal> {
+fn names<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Result<Option<Vec<&'r [u8]>>, error::RespError> {
     let count = request.len() - 2;
     if count > NAMES_MAX {
         return Err(format!("ERR '{}' takes at most {NAMES_MAX} names, this request has {count}", record.name).into());
@@ -285,15 +285,15 @@ fn names<'r>(record: &'static Record, request: &Request<'r>) -> Result<Option<Ve
     Ok((count > 0).then(|| request.from(2).collect()))
 }
 
-pub(super) fn command<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+pub(super) fn command<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
     action(Action::CommandInfo(None))
 }
 
-pub(super) fn command_info<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn command_info<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::CommandInfo(names(record, request)?))
 }
 
-pub(super) fn command_getkeys<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn command_getkeys<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let inner = request.inner(2);
     let record = find(&inner).map_err(|_| match lookup(inner.get(0), None) {
         Some(_) => "ERR Invalid number of arguments specified for command",
@@ -308,26 +308,26 @@ pub(super) fn command_getkeys<'r>(_: &'static Record, request: &Request<'r>) -> 
     action(Action::CommandKeys(keys))
 }
 
-pub(super) fn command_docs<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn command_docs<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::CommandDocs(names(record, request)?))
 }
 
-pub(super) fn info<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn info<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Info(request.from(1).collect()))
 }
 
-pub(super) fn config_get<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn config_get<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::ConfigGet(request.from(2).collect()))
 }
 
-pub(super) fn config_set<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn config_set<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     if !request.len().is_multiple_of(2) {
         return Err(error::arity(record.name));
     }
     action(Action::ConfigSet((2..request.len()).step_by(2).map(|at| (request.get(at), request.get(at + 1))).collect()))
 }
 
-pub(super) fn bgsave<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn bgsave<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     match request.len() {
         1 => action(Action::BgSave),
         2 if is(request.get(1), "schedule") => action(Action::BgSave),
@@ -336,7 +336,7 @@ pub(super) fn bgsave<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r>
 }
 
 /// However it is asked for, the end is in order: what is to be on disk is put there.
-pub(super) fn shutdown<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn shutdown<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     const WORDS: [&str; 4] = ["save", "nosave", "now", "force"];
     let says = |known| request.from(1).any(|word| is(word, known));
     if request.len() == 2 && says("abort") {
@@ -350,11 +350,11 @@ pub(super) fn shutdown<'r>(_: &'static Record, request: &Request<'r>) -> Built<'
     action(Action::Shutdown)
 }
 
-pub(super) fn keys<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn keys<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Keys(request.get(1)))
 }
 
-pub(super) fn scan<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn scan<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let cursor = std::str::from_utf8(request.get(1)).ok().and_then(|text| text.parse().ok());
     let cursor = cursor.ok_or(error::INVALID_CURSOR)?;
     let mut scan = Scan { cursor, pattern: None, count: SCAN_COUNT, is_of_other_type: false };
@@ -377,6 +377,6 @@ pub(super) fn scan<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
     action(Action::Scan(scan))
 }
 
-pub(super) fn watch<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn watch<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Watch(keys_from(request, 1)?))
 }

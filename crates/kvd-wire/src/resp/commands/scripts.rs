@@ -1,6 +1,6 @@
 //! EVAL and SCRIPT: how their arguments become an [`Action`]. Knows nothing of Lua.
 
-use super::{Action, Built, Flags, Record, action, integer, is};
+use super::{Action, Built, CommandSpec, Flags, action, integer, is};
 use crate::resp::parse::Request;
 
 /// A script that is to run.
@@ -31,7 +31,7 @@ impl<'r> Eval<'r> {
 }
 
 /// EVAL, EVALSHA and their read-only forms.
-pub(super) fn eval<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn eval<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let keys = usize::try_from(integer(request, 2)?).map_err(|_| "ERR Number of keys can't be negative")?;
     if keys > request.len() - 3 {
         return Err("ERR Number of keys can't be greater than number of args".into());
@@ -46,21 +46,21 @@ pub(super) fn eval<'r>(record: &'static Record, request: &Request<'r>) -> Built<
     }))
 }
 
-pub(super) fn load<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn load<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::ScriptLoad(request.get(2)))
 }
 
-pub(super) fn exists<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn exists<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::ScriptExists(request.from(2).collect()))
 }
 
-pub(super) fn flush<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn flush<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     if request.len() > 3 || !request.from(2).all(|word| is(word, "sync") || is(word, "async")) {
         return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into());
     }
     action(Action::ScriptFlush)
 }
 
-pub(super) fn kill<'r>(_: &'static Record, _: &Request<'r>) -> Built<'r> {
+pub(super) fn kill<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
     action(Action::ScriptKill)
 }

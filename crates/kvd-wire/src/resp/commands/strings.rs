@@ -8,45 +8,45 @@ use kvd_types::{Command, Condition, Delete, ExpiryCondition, Key, Modify, Rule, 
 
 use super::conditional::{Conditional, Test};
 use super::expiry::{self, Moment};
-use super::{Action, Built, Commands, Plan, Record, action, integer, is, key, keys_from, one};
-use crate::resp::error::{self, Refusal};
+use super::{Action, Built, CommandSpec, Commands, Plan, action, integer, is, key, keys_from, one};
+use crate::resp::error::{self, RespError};
 use crate::resp::lcs::Lcs;
 use crate::resp::number;
 use crate::resp::parse::Request;
-use crate::resp::reply::Shape;
+use crate::resp::reply::ReplyFormat;
 
 /// Two commands of one key that take effect together; what is told is the value that the first found.
 fn with_previous<'r>(key: &Key<'r>, then: Command<'r>) -> Built<'r> {
     let get = Command::Get { key: key.clone() };
-    Ok(Plan::Data(Commands::Several(vec![get, then]), Shape::Previous))
+    Ok(Plan::Data(Commands::Several(vec![get, then]), ReplyFormat::Previous))
 }
 
-fn modify<'r>(request: &Request<'r>, rule: Rule, shape: Shape) -> Built<'r> {
+fn modify<'r>(request: &Request<'r>, rule: Rule, shape: ReplyFormat) -> Built<'r> {
     let modify = Modify { key: key(request, 1)?, rule, condition: Condition::Always };
     one(Command::Modify(modify), shape)
 }
 
-pub(super) fn get<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn get<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     Ok(Plan::Get(key(request, 1)?))
 }
 
-pub(super) fn strlen<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    one(Command::Get { key: key(request, 1)? }, Shape::Length)
+pub(super) fn strlen<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    one(Command::Get { key: key(request, 1)? }, ReplyFormat::Length)
 }
 
-pub(super) fn getrange<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn getrange<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let (start, end) = (integer(request, 2)?, integer(request, 3)?);
-    one(Command::Get { key: key(request, 1)? }, Shape::Range { start, end })
+    one(Command::Get { key: key(request, 1)? }, ReplyFormat::Range { start, end })
 }
 
-pub(super) fn mget<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    one(Command::MultiGet { keys: keys_from(request, 1)?, require_all: false }, Shape::Values)
+pub(super) fn mget<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    one(Command::MultiGet { keys: keys_from(request, 1)?, require_all: false }, ReplyFormat::Values)
 }
 
-pub(super) fn set<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn set<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let mut set = Set::new(key(request, 1)?, request.value(2));
     if request.len() == 3 {
-        return one(Command::Set(set), Shape::Set);
+        return one(Command::Set(set), ReplyFormat::Set);
     }
     let (mut expiry, mut test, mut wants_previous) = (None, None, false);
     // A condition may be repeated, but not combined with another condition.
@@ -76,7 +76,7 @@ pub(super) fn set<'r>(record: &'static Record, request: &Request<'r>) -> Built<'
         None => {}
         Some(Test::Native(condition)) => set.condition = condition,
         Some(Test::Compared(comparison)) => {
-            let (key, shape) = (set.key.clone(), if wants_previous { Shape::Previous } else { Shape::Set });
+            let (key, shape) = (set.key.clone(), if wants_previous { ReplyFormat::Previous } else { ReplyFormat::Set });
             return action(Action::Conditional(Box::new(Conditional {
                 key,
                 comparison,
@@ -89,7 +89,7 @@ pub(super) fn set<'r>(record: &'static Record, request: &Request<'r>) -> Built<'
         let key = set.key.clone();
         return with_previous(&key, Command::Set(set));
     }
-    one(Command::Set(set), Shape::Set)
+    one(Command::Set(set), ReplyFormat::Set)
 }
 
 /// What an option of SET or GETEX says of the expiry.
@@ -121,7 +121,7 @@ impl Expiry {
         usize::from(matches!(self, Expiry::Moment(..)))
     }
 
-    fn ttl(self, record: &'static Record, request: &Request<'_>) -> Result<Ttl, Refusal> {
+    fn ttl(self, record: &'static CommandSpec, request: &Request<'_>) -> Result<Ttl, RespError> {
         match self {
             Expiry::Plain(ttl) => Ok(ttl),
             Expiry::Moment(moment, at) => moment.ttl(record, request.get(at)),
@@ -129,35 +129,35 @@ impl Expiry {
     }
 }
 
-pub(super) fn setnx<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn setnx<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let set = Set { condition: Condition::Absent, ..Set::new(key(request, 1)?, request.value(2)) };
-    one(Command::Set(set), Shape::SetIfAbsent)
+    one(Command::Set(set), ReplyFormat::SetIfAbsent)
 }
 
-fn set_with_expiry<'r>(record: &'static Record, request: &Request<'r>, moment: Moment) -> Built<'r> {
+fn set_with_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: Moment) -> Built<'r> {
     let ttl = moment.ttl(record, request.get(2))?;
-    one(Command::Set(Set { ttl, ..Set::new(key(request, 1)?, request.value(3)) }), Shape::Set)
+    one(Command::Set(Set { ttl, ..Set::new(key(request, 1)?, request.value(3)) }), ReplyFormat::Set)
 }
 
-pub(super) fn setex<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn setex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_with_expiry(record, request, expiry::IN_SECONDS)
 }
 
-pub(super) fn psetex<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn psetex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_with_expiry(record, request, expiry::IN_MILLISECONDS)
 }
 
-pub(super) fn getset<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn getset<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let key = key(request, 1)?;
     with_previous(&key, Command::Set(Set::new(key.clone(), request.value(2))))
 }
 
-pub(super) fn getdel<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn getdel<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let key = key(request, 1)?;
     with_previous(&key, Command::Delete(Delete::new(key.clone())))
 }
 
-pub(super) fn getex<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn getex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let key = key(request, 1)?;
     let (mut expiry, mut at) = (None, 2);
     while at < request.len() {
@@ -171,7 +171,11 @@ pub(super) fn getex<'r>(record: &'static Record, request: &Request<'r>) -> Built
 }
 
 /// Pairs of key and value. Of a key that is named twice the last value counts.
-fn pairs<'r>(record: &'static Record, request: &Request<'r>, condition: &Condition) -> Result<Vec<Set<'r>>, Refusal> {
+fn pairs<'r>(
+    record: &'static CommandSpec,
+    request: &Request<'r>,
+    condition: &Condition,
+) -> Result<Vec<Set<'r>>, RespError> {
     if request.len().is_multiple_of(2) {
         return Err(error::arity(record.name));
     }
@@ -179,7 +183,7 @@ fn pairs<'r>(record: &'static Record, request: &Request<'r>, condition: &Conditi
 }
 
 /// Parses the key-value pairs at the positions in `range`, whose length is even.
-fn pairs_in<'r>(request: &Request<'r>, range: Range<usize>, condition: &Condition) -> Result<Vec<Set<'r>>, Refusal> {
+fn pairs_in<'r>(request: &Request<'r>, range: Range<usize>, condition: &Condition) -> Result<Vec<Set<'r>>, RespError> {
     let mut named = HashSet::with_capacity(range.len() / 2);
     let mut sets = Vec::with_capacity(range.len() / 2);
     for at in range.step_by(2).rev() {
@@ -191,15 +195,15 @@ fn pairs_in<'r>(request: &Request<'r>, range: Range<usize>, condition: &Conditio
     Ok(sets)
 }
 
-pub(super) fn mset<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
-    one(Command::MultiSet { sets: pairs(record, request, &Condition::Always)? }, Shape::Ok)
+pub(super) fn mset<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    one(Command::MultiSet { sets: pairs(record, request, &Condition::Always)? }, ReplyFormat::Ok)
 }
 
-pub(super) fn msetnx<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
-    one(Command::MultiSet { sets: pairs(record, request, &Condition::Absent)? }, Shape::SetIfAbsent)
+pub(super) fn msetnx<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    one(Command::MultiSet { sets: pairs(record, request, &Condition::Absent)? }, ReplyFormat::SetIfAbsent)
 }
 
-pub(super) fn msetex<'r>(record: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn msetex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let count = number::integer(request.get(1)).filter(|count| (1..=i64::from(i32::MAX)).contains(count));
     let end = 2 + 2 * count.ok_or("ERR invalid numkeys value")? as usize;
     if end > request.len() {
@@ -220,48 +224,48 @@ pub(super) fn msetex<'r>(record: &'static Record, request: &Request<'r>) -> Buil
     let ttl = expiry.map_or(Ok(Ttl::Default), |expiry| expiry.ttl(record, request))?;
     let mut sets = pairs_in(request, 2..end, &condition.unwrap_or_default())?;
     sets.iter_mut().for_each(|set| set.ttl = ttl);
-    one(Command::MultiSet { sets }, Shape::SetIfAbsent)
+    one(Command::MultiSet { sets }, ReplyFormat::SetIfAbsent)
 }
 
-pub(super) fn append<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
-    modify(request, Rule::Append { bytes: request.value(2) }, Shape::Length)
+pub(super) fn append<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    modify(request, Rule::Append { bytes: request.value(2) }, ReplyFormat::Length)
 }
 
-pub(super) fn setrange<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn setrange<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let offset = usize::try_from(integer(request, 2)?).map_err(|_| error::OFFSET_OUT_OF_RANGE)?;
     if request.get(3).is_empty() {
         // Nothing is written, wherever that would be.
-        return one(Command::Peek { key: key(request, 1)? }, Shape::Length);
+        return one(Command::Peek { key: key(request, 1)? }, ReplyFormat::Length);
     }
-    modify(request, Rule::SetRange { offset, bytes: request.value(3) }, Shape::Length)
+    modify(request, Rule::SetRange { offset, bytes: request.value(3) }, ReplyFormat::Length)
 }
 
 fn increment<'r>(request: &Request<'r>, by: i64) -> Built<'r> {
-    modify(request, Rule::Increment { by }, Shape::Integer)
+    modify(request, Rule::Increment { by }, ReplyFormat::Integer)
 }
 
-pub(super) fn incr<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn incr<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     increment(request, 1)
 }
 
-pub(super) fn decr<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn decr<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     increment(request, -1)
 }
 
-pub(super) fn incrby<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn incrby<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     increment(request, integer(request, 2)?)
 }
 
-pub(super) fn decrby<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn decrby<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     increment(request, integer(request, 2)?.checked_neg().ok_or(error::DECREMENT_OVERFLOW)?)
 }
 
-pub(super) fn incrbyfloat<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn incrbyfloat<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let by = number::decimal(request.get(2)).ok_or(error::NOT_A_FLOAT)?;
-    modify(request, Rule::IncrementDecimal { by: by.into() }, Shape::Float)
+    modify(request, Rule::IncrementDecimal { by: by.into() }, ReplyFormat::Float)
 }
 
-pub(super) fn lcs<'r>(_: &'static Record, request: &Request<'r>) -> Built<'r> {
+pub(super) fn lcs<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let mut asked = Lcs::default();
     let mut at = 3;
     while at < request.len() {

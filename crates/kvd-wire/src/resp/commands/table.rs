@@ -2,13 +2,14 @@
 //! arguments, a summary, and who reads them. What is not here is an unknown command.
 
 use super::{
-    Flags, Group, KeyArguments, Record, bits, cluster, conditional, expiry, keys, messages, others, scripts, strings,
+    CommandSpec, Flags, Group, KeyArguments, bits, cluster, conditional, expiry, keys, messages, others, scripts,
+    strings,
 };
 
 macro_rules! records {
     ($($name:literal $arity:literal [$($flag:ident)*] $keys:ident $group:ident $since:literal $complexity:literal
         $syntax:literal $summary:literal $module:ident::$build:ident;)*) => {
-        &[$(Record {
+        &[$(CommandSpec {
             name: $name,
             arity: $arity,
             flags: Flags(0)$(.with(Flags::$flag))*,
@@ -24,7 +25,7 @@ macro_rules! records {
 }
 
 /// All commands.
-pub static RECORDS: &[Record] = records! {
+pub static RECORDS: &[CommandSpec] = records! {
     "acl" -2 [CONTAINER] NONE Server "6.0.0" "Depends on subcommand."
         "" "A container for Access List Control commands." others::container;
     "acl|help" 2 [LOADING STALE] NONE Server "6.0.0" "O(1)"

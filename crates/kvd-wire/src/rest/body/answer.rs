@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::field::RevisionDef;
 use crate::rest::path::URL_KEY_BYTES_MAX;
 use crate::rest::query::{cursor_text, sorted_cursor_text};
-use crate::rest::response::Store;
+use crate::rest::response::StoreContext;
 
 /// The metadata of a key's current version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,7 +109,7 @@ pub struct ListAnswer {
 }
 
 impl ItemMeta {
-    fn new(store: Store, entry: &Entry) -> ItemMeta {
+    fn new(store: StoreContext, entry: &Entry) -> ItemMeta {
         ItemMeta {
             etag: store.etag(entry.revision),
             size: entry.value.len() as u64,
@@ -120,21 +120,32 @@ impl ItemMeta {
 }
 
 impl<'a> GetItem<'a> {
-    pub(in crate::rest) fn new(store: Store, key: &'a Key<'_>, entry: Option<Entry>) -> GetItem<'a> {
+    pub(in crate::rest) fn new(store: StoreContext, key: &'a Key<'_>, entry: Option<Entry>) -> GetItem<'a> {
         let found = |entry: Entry| Found { meta: ItemMeta::new(store, &entry), value: entry.value };
         GetItem { key: key.borrow(), found: entry.map(found) }
     }
 }
 
 impl<'a> MultiGetAnswer<'a> {
-    pub(crate) fn new(store: Store, revision: Revision, keys: &'a [Key<'_>], entries: Vec<Option<Entry>>) -> Self {
+    pub(crate) fn new(
+        store: StoreContext,
+        revision: Revision,
+        keys: &'a [Key<'_>],
+        entries: Vec<Option<Entry>>,
+    ) -> Self {
         let item = |(key, entry)| GetItem::new(store, key, entry);
         MultiGetAnswer { revision, items: keys.iter().zip(entries).map(item).collect() }
     }
 }
 
 impl<'a> MultiSetAnswer<'a> {
-    pub(crate) fn new(store: Store, revision: Revision, sets: &'a [Set<'_>], created: usize, replaced: usize) -> Self {
+    pub(crate) fn new(
+        store: StoreContext,
+        revision: Revision,
+        sets: &'a [Set<'_>],
+        created: usize,
+        replaced: usize,
+    ) -> Self {
         let item = |set: &'a Set<'_>| SetItem { key: set.key.borrow(), etag: store.etag(revision) };
         MultiSetAnswer {
             revision,
@@ -146,7 +157,7 @@ impl<'a> MultiSetAnswer<'a> {
 }
 
 impl ListItem {
-    fn all(store: Store, values: ListValues, items: Vec<PageItem>) -> Vec<ListItem> {
+    fn all(store: StoreContext, values: ListValues, items: Vec<PageItem>) -> Vec<ListItem> {
         let item = |PageItem { key, entry }| ListItem {
             key,
             meta: (values != ListValues::None).then(|| ItemMeta::new(store, &entry)),
@@ -157,21 +168,26 @@ impl ListItem {
 }
 
 impl ListAnswer {
-    pub(crate) fn new(store: Store, values: ListValues, page: Page) -> ListAnswer {
+    pub(crate) fn new(store: StoreContext, values: ListValues, page: Page) -> ListAnswer {
         let cursor = page.cursor.as_ref().map(cursor_text);
         ListAnswer { revision: page.revision, items: ListItem::all(store, values, page.items), prefixes: None, cursor }
     }
 
     /// Builds one partition's share of a page. It has no cursor, because the node that merges the shares creates the
     /// cursor.
-    pub fn of_partition(store: Store, values: ListValues, page: SortedPage) -> ListAnswer {
+    pub fn of_partition(store: StoreContext, values: ListValues, page: SortedPage) -> ListAnswer {
         let items = ListItem::all(store, values, page.items);
         ListAnswer { revision: page.revision, items, prefixes: Some(page.prefixes), cursor: None }
     }
 
     /// Builds a sorted page. If possible, the page ends with a key short enough for a URL; otherwise the client must
     /// send the cursor in a header.
-    pub(crate) fn sorted(store: Store, values: ListValues, has_delimiter: bool, mut page: SortedPage) -> ListAnswer {
+    pub(crate) fn sorted(
+        store: StoreContext,
+        values: ListValues,
+        has_delimiter: bool,
+        mut page: SortedPage,
+    ) -> ListAnswer {
         let is_short = |key: &Key<'_>| key.len() <= URL_KEY_BYTES_MAX;
         let has_short = page.items.iter().map(|item| &item.key).chain(&page.prefixes).any(is_short);
         while has_short && page.after.as_ref().is_some_and(|after| !is_short(after)) {

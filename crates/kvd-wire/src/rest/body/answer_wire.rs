@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::answer::{
     Found, GetItem, ItemMeta, ListAnswer, ListItem, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem,
 };
-use super::codec::{InvalidMessage, decode_answer, encode};
+use super::codec::{InvalidMessage, decode_response, encode};
 use super::commit::WatchLagged;
 use super::field::{Base64, EtagText, MediaType, Plain, PlainOrNumber, pair, present, unpair};
 use super::health::HealthAnswer;
@@ -247,7 +247,7 @@ impl Message for GetItem<'_> {
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        decode_answer::<ItemWire<'_>>(format, body)?.into_get()
+        decode_response::<ItemWire<'_>>(format, body)?.into_get()
     }
 }
 
@@ -258,7 +258,7 @@ impl Message for SetItem<'_> {
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        decode_answer::<ItemWire<'_>>(format, body)?.into_set()
+        decode_response::<ItemWire<'_>>(format, body)?.into_set()
     }
 }
 
@@ -268,7 +268,7 @@ impl Message for ListItem {
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        decode_answer::<ItemWire<'_>>(format, body)?.into_list()
+        decode_response::<ItemWire<'_>>(format, body)?.into_list()
     }
 }
 
@@ -280,7 +280,7 @@ impl Message for MultiGetAnswer<'_> {
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: AnswerWire<'_> = decode_answer(format, body)?;
+        let wire: AnswerWire<'_> = decode_response(format, body)?;
         let items = wire.items.into_iter().map(ItemWire::into_get).collect::<Result<_, _>>()?;
         Ok(MultiGetAnswer { revision: Revision(wire.revision), items })
     }
@@ -294,9 +294,16 @@ impl Message for MultiSetAnswer<'_> {
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: AnswerWire<'_> = decode_answer(format, body)?;
-        let count = |count: Option<u64>| count.ok_or_else(|| InvalidMessage::invalid("#", "`created` or `replaced` \
-             is missing"));
+        let wire: AnswerWire<'_> = decode_response(format, body)?;
+        let count = |count: Option<u64>| {
+            count.ok_or_else(|| {
+                InvalidMessage::invalid(
+                    "#",
+                    "`created` or `replaced` \
+             is missing",
+                )
+            })
+        };
         Ok(MultiSetAnswer {
             revision: Revision(wire.revision),
             created: count(wire.created)?,
@@ -317,7 +324,7 @@ impl Message for ListAnswer {
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: AnswerWire<'_> = decode_answer(format, body)?;
+        let wire: AnswerWire<'_> = decode_response(format, body)?;
         let items = wire.items.into_iter().map(ItemWire::into_list).collect::<Result<_, _>>()?;
         let prefixes = unpairs(wire.prefixes, wire.prefixes_b64)?;
         Ok(ListAnswer { revision: Revision(wire.revision), items, prefixes, cursor: wire.cursor.map(Cow::into_owned) })
@@ -354,10 +361,13 @@ impl Message for TransactionAnswer<'_> {
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: TransactionWire<'_> = decode_answer(format, body)?;
+        let wire: TransactionWire<'_> = decode_response(format, body)?;
         if wire.committed != wire.failed_checks.is_empty() || wire.committed != (wire.branch == Branch::Ops) {
-            return Err(InvalidMessage::invalid("#/branch", "`committed`, `branch` and `failed_checks` are \
-                 inconsistent"));
+            return Err(InvalidMessage::invalid(
+                "#/branch",
+                "`committed`, `branch` and `failed_checks` are \
+                 inconsistent",
+            ));
         }
         let results = wire.results.into_iter().map(ItemWire::into_op).collect::<Result<_, _>>()?;
         let failed_checks = wire.failed_checks;
@@ -371,7 +381,7 @@ impl Message for IncrementAnswer<'_> {
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        decode_answer::<ItemWire<'_>>(format, body)?.into_increment()
+        decode_response::<ItemWire<'_>>(format, body)?.into_increment()
     }
 }
 
@@ -393,7 +403,7 @@ impl Message for TtlAnswer<'_> {
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let TtlWire { key, key_b64, ttl_ms, expires_at_ms } = decode_answer(format, body)?;
+        let TtlWire { key, key_b64, ttl_ms, expires_at_ms } = decode_response(format, body)?;
         let bytes = unpair((key, key_b64)).ok_or_else(|| lacks("`key` or `key_b64`"))?;
         Ok(TtlAnswer { key: key_of(bytes, "#/key")?, ttl_ms, expires_at_ms })
     }
@@ -434,7 +444,7 @@ macro_rules! plain_messages {
             }
 
             fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-                decode_answer(format, body)
+                decode_response(format, body)
             }
         }
     )*};

@@ -12,16 +12,16 @@ use super::codec::InvalidMessage;
 use crate::rest::problem::Problem;
 
 /// The maximum number of items in each array of a request body.
-pub(super) struct Room {
+pub(super) struct ArrayLimit {
     limit: Limit,
     items_max: usize,
     /// Set when the limit is exceeded, because serde errors carry only text.
     is_exceeded: Cell<bool>,
 }
 
-impl Room {
-    pub(super) fn new(limit: Limit, items_max: usize) -> Room {
-        Room { limit, items_max, is_exceeded: Cell::new(false) }
+impl ArrayLimit {
+    pub(super) fn new(limit: Limit, items_max: usize) -> ArrayLimit {
+        ArrayLimit { limit, items_max, is_exceeded: Cell::new(false) }
     }
 
     /// Returns a seed that deserializes an array within this limit.
@@ -30,7 +30,7 @@ impl Room {
     }
 
     /// Converts a decoding error to an error response, reporting an exceeded limit as such.
-    pub(super) fn refusal(&self, why: InvalidMessage) -> Problem {
+    pub(super) fn to_problem(&self, why: InvalidMessage) -> Problem {
         if self.is_exceeded.get() {
             let max = self.items_max as u64;
             return LimitExceeded { limit: self.limit, max, actual: None, item: None }.into();
@@ -48,7 +48,7 @@ pub(super) fn once<T, E: Error>(slot: &mut Option<T>, name: &'static str, value:
 }
 
 pub(super) struct ArraySeed<'r, T> {
-    room: &'r Room,
+    room: &'r ArrayLimit,
     items: PhantomData<T>,
 }
 

@@ -72,14 +72,14 @@ pub(super) fn decode_seed<'b, S: DeserializeSeed<'b>>(
     seed: impl Fn() -> S,
 ) -> Result<S::Value, InvalidMessage> {
     read(format, body, seed()).map_err(|why| match why {
-        InvalidMessage::Invalid { detail, .. } => InvalidMessage::invalid(place(format, body, seed()), detail),
+        InvalidMessage::Invalid { detail, .. } => InvalidMessage::invalid(locate_error(format, body, seed()), detail),
         malformed @ InvalidMessage::Malformed { .. } => malformed,
     })
 }
 
 /// Decodes a response body. Errors have no location, because users do not write responses and path tracking would
 /// double the compile time.
-pub(super) fn decode_answer<'b, T: Deserialize<'b>>(format: Format, body: &'b [u8]) -> Result<T, InvalidMessage> {
+pub(super) fn decode_response<'b, T: Deserialize<'b>>(format: Format, body: &'b [u8]) -> Result<T, InvalidMessage> {
     read(format, body, PhantomData)
 }
 
@@ -105,7 +105,7 @@ fn read<'b, S: DeserializeSeed<'b>>(format: Format, body: &'b [u8], seed: S) -> 
 /// Strips a leading byte order mark or CBOR tag, and validates the structure of CBOR.
 fn check_format(format: Format, body: &[u8]) -> Result<&[u8], InvalidMessage> {
     match format {
-        Format::Json => text::without_mark(body).map_err(|why| malformed(format, &why)),
+        Format::Json => text::strip_bom(body).map_err(|why| malformed(format, &why)),
         Format::Cbor => {
             let body = unmarked(body);
             check_shape(body).map(|()| body).map_err(|why| malformed(format, &why))
@@ -126,11 +126,11 @@ fn malformed(format: Format, detail: &dyn std::fmt::Display) -> InvalidMessage {
 }
 
 /// Returns a JSON pointer to the first schema error in a body that `read` rejected.
-fn place<'b, S: DeserializeSeed<'b>>(format: Format, body: &'b [u8], seed: S) -> String {
+fn locate_error<'b, S: DeserializeSeed<'b>>(format: Format, body: &'b [u8], seed: S) -> String {
     let mut track = Track::new();
     match format {
         Format::Json => {
-            let mut json = serde_json::Deserializer::from_slice(text::without_mark(body).unwrap_or(body));
+            let mut json = serde_json::Deserializer::from_slice(text::strip_bom(body).unwrap_or(body));
             drop(seed.deserialize(serde_path_to_error::Deserializer::new(&mut json, &mut track)));
         }
         Format::Cbor => {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvd_types::{ContentType, Database, Effect, Etag, Key, Reason, Revision};
 use serde::{Deserialize, Serialize};
 
-use super::codec::{InvalidMessage, decode_answer, encode};
+use super::codec::{InvalidMessage, decode_response, encode};
 use super::field::{Base64, EtagText, MediaType, Plain, RevisionDef, pair, unpair};
 use super::{Format, Message};
 use crate::rest::database::shown;
@@ -135,8 +135,10 @@ impl<'a> EventWire<'a> {
                 ..named(SET, key)
             },
             WatchEvent::Removed { key, reason } => {
-                let (_, op) = REMOVALS.iter().find(|(known, _)| known == reason).expect("REMOVALS covers every \
-                     reason");
+                let (_, op) = REMOVALS.iter().find(|(known, _)| known == reason).expect(
+                    "REMOVALS covers every \
+                     reason",
+                );
                 named(op, key)
             }
             WatchEvent::Cleared => EventWire { op: Cow::Borrowed(CLEAR), db, ..EventWire::default() },
@@ -191,7 +193,7 @@ impl Message for WatchCommit {
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: CommitWire<'_> = decode_answer(format, body)?;
+        let wire: CommitWire<'_> = decode_response(format, body)?;
         let events = wire.events.into_iter().map(EventWire::into_event).collect::<Result<_, _>>()?;
         Ok(WatchCommit { revision: Revision(wire.revision), events })
     }

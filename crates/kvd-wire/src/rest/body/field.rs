@@ -279,8 +279,14 @@ impl Serialize for True {
 
 impl<'de> Deserialize<'de> for True {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        if bool::deserialize(deserializer)? { Ok(True) } else { Err(D::Error::custom("expected true; omit the field \
-             instead of setting it to false")) }
+        if bool::deserialize(deserializer)? {
+            Ok(True)
+        } else {
+            Err(D::Error::custom(
+                "expected true; omit the field \
+             instead of setting it to false",
+            ))
+        }
     }
 }
 

@@ -15,13 +15,13 @@ use crate::rest::problem::{ItemProblem, Problem};
 
 /// The position of an item in a request body, used in error messages.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct ItemPosition {
     pub(super) array: &'static str,
     pub(super) index: usize,
     pub(super) key_bytes_max: usize,
 }
 
-impl Place {
+impl ItemPosition {
     /// Returns a JSON pointer to the item, followed by the suffix `below` (such as `/if`).
     pub(super) fn pointer(self, below: &str) -> String {
         format!("#/{}/{}{below}", self.array, self.index)
@@ -39,9 +39,9 @@ impl Place {
     }
 
     pub(super) fn value(self, plain: Option<Plain<'_>>, base64: Option<Base64<'_>>) -> Result<Bytes, Problem> {
-        unpair((plain, base64)).map(owned).ok_or_else(|| {
-            Problem::invalid_item(self.pointer(""), "expected exactly one of `value` and `value_b64`")
-        })
+        unpair((plain, base64))
+            .map(owned)
+            .ok_or_else(|| Problem::invalid_item(self.pointer(""), "expected exactly one of `value` and `value_b64`"))
     }
 
     pub(super) fn condition(self, wire: Option<ConditionWire<'_>>) -> Result<Condition, Problem> {
@@ -51,8 +51,7 @@ impl Place {
     /// Converts a condition whose fields are at the path `below` within the item.
     pub(super) fn condition_at(self, below: &str, wire: ConditionWire<'_>) -> Result<Condition, Problem> {
         wire.into_condition().ok_or_else(|| {
-            let detail =
-                "a condition must have exactly one of `etag`, `revision`, `absent`, `exists`, `value` and \
+            let detail = "a condition must have exactly one of `etag`, `revision`, `absent`, `exists`, `value` and \
                  `value_b64`";
             Problem::invalid_item(self.pointer(below), detail)
         })
@@ -93,14 +92,14 @@ impl<'a> KeyWire<'a> {
         KeyWire { key: Some(key), key_b64: None, condition: None }
     }
 
-    pub(super) fn into_get(self, place: Place) -> Result<Key<'a>, Problem> {
+    pub(super) fn into_get(self, place: ItemPosition) -> Result<Key<'a>, Problem> {
         if self.condition.is_some() {
             return Err(Problem::invalid_item(place.pointer("/if"), "a read cannot have a condition"));
         }
         place.key(self.key, self.key_b64)
     }
 
-    pub(super) fn into_delete(self, place: Place) -> Result<Delete<'a>, Problem> {
+    pub(super) fn into_delete(self, place: ItemPosition) -> Result<Delete<'a>, Problem> {
         Ok(Delete { key: place.key(self.key, self.key_b64)?, condition: place.condition(self.condition)? })
     }
 }
@@ -155,7 +154,7 @@ impl<'a> SetWire<'a> {
         SetWire { value, value_b64, ..self }
     }
 
-    pub(super) fn into_set(self, place: Place) -> Result<Set<'a>, Problem> {
+    pub(super) fn into_set(self, place: ItemPosition) -> Result<Set<'a>, Problem> {
         if self.db.is_some() {
             let detail = "`db` is allowed only in export records; use `?db=N` to select the database of a batch";
             return Err(Problem::invalid_item(place.pointer("/db"), detail));

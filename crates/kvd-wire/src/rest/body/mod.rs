@@ -12,7 +12,7 @@
 //! | `commit` | Events of `/v1/watch` |
 //! | `report` | `/v1/stats`, `/v1/info` and `/v1/whoami` |
 //! | `health` | `/v1/health` |
-//! | `refusal` | Error responses |
+//! | `problem_wire` | Error responses |
 //! | `item`, `field` | Batch items and individual fields |
 //! | `bounded` | Arrays with a length limit |
 //! | `codec`, `cbor` | Encoding, decoding and error locations |
@@ -29,8 +29,8 @@ mod history;
 mod item;
 mod partitions;
 mod plain;
+mod problem_wire;
 mod record;
-mod refusal;
 mod report;
 mod request;
 mod transaction;
@@ -59,11 +59,11 @@ pub(super) use cbor::item_end;
 pub(super) use codec::encode;
 pub(super) use commit::EventWire;
 pub(super) use history::decode_rollback;
+pub(super) use problem_wire::encode_problem;
 pub(super) use record::{
     Record, decode_begin_record, decode_record, encode_begin_record, encode_end_record, encode_item, encode_set,
     items_of_end,
 };
-pub(super) use refusal::encode_problem;
 pub(super) use request::{Bounds, Verb, decode_request};
 pub(super) use transaction::{CHECKS, ELSE, OPS, decode_begin};
 

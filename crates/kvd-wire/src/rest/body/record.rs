@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Format;
 use super::codec::{InvalidMessage, decode, encode};
 use super::field::{Object, RevisionDef, True, present};
-use super::item::{Place, SetWire};
+use super::item::{ItemPosition, SetWire};
 use crate::rest::code::{INVALID_ITEM, MALFORMED_BODY};
 use crate::rest::database::shown;
 use crate::rest::problem::Problem;
@@ -112,12 +112,14 @@ pub(in crate::rest) fn decode_begin_record(format: Format, record: &[u8]) -> Res
             Ok((if default_ttl { Ttl::Default } else { Ttl::None }, all_databases))
         }
         Ok(Object(BeginWire { kvd_export, .. })) => {
-            let detail = format!("the file has format version {kvd_export}, but this server supports only version \
-                 {VERSION}");
+            let detail = format!(
+                "the file has format version {kvd_export}, but this server supports only version \
+                 {VERSION}"
+            );
             Err(Problem::new(INVALID_ITEM, detail))
         }
         Err(_) => {
-            let detail = match text::without_mark(record) {
+            let detail = match text::strip_bom(record) {
                 Err(why) if format == Format::Json => why.to_string(),
                 _ => "not an export file: expected {\"kvd_export\":1} as the first record; to load plain items, use \
                      /v1/mset or `kvcli set --from`"
@@ -135,7 +137,7 @@ pub(in crate::rest) fn decode_record(
     index: u64,
     ttl: Ttl,
 ) -> Result<Record<'_>, Problem> {
-    let place = Place { array: "items", index: index as usize, key_bytes_max: KEY_BYTES_CEILING };
+    let place = ItemPosition { array: "items", index: index as usize, key_bytes_max: KEY_BYTES_CEILING };
     match decode::<Object<SetWire<'_>>>(format, record) {
         Ok(Object(mut item)) => {
             let database = u8::try_from(item.db.take().unwrap_or(0)).ok().and_then(Database::new);
@@ -147,7 +149,7 @@ pub(in crate::rest) fn decode_record(
         }
         Err(why) => match decode::<Object<EndWire>>(format, record) {
             Ok(Object(EndWire { items, .. })) => Ok(Record::End(items)),
-            Err(_) => Err(refusal(why, place)),
+            Err(_) => Err(item_error(why, place)),
         },
     }
 }
@@ -157,7 +159,7 @@ pub(in crate::rest) fn items_of_end(format: Format, record: &[u8]) -> Option<u64
     decode::<Object<EndWire>>(format, record).ok().map(|Object(end)| end.items)
 }
 
-fn refusal(why: InvalidMessage, place: Place) -> Problem {
+fn item_error(why: InvalidMessage, place: ItemPosition) -> Problem {
     match why {
         InvalidMessage::Invalid { pointer, detail } => {
             Problem::invalid_item(place.pointer(pointer.trim_start_matches('#')), detail)

@@ -10,10 +10,10 @@ use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
 use super::Format;
-use super::bounded::{Room, once};
+use super::bounded::{ArrayLimit, once};
 use super::codec::{decode_seed, encode};
 use super::field::{Object, Plain};
-use super::item::{KeyWire, Place, SetWire};
+use super::item::{ItemPosition, KeyWire, SetWire};
 use super::{plain, transaction};
 use crate::rest::problem::Problem;
 use crate::rest::transaction::Mode;
@@ -162,9 +162,9 @@ pub(super) fn convert<W, T>(
     bounds: Bounds,
     array: &'static str,
     items: Vec<W>,
-    one: impl Fn(W, Place) -> Result<T, Problem>,
+    one: impl Fn(W, ItemPosition) -> Result<T, Problem>,
 ) -> Result<Vec<T>, Problem> {
-    let place = |index| Place { array, index, key_bytes_max: bounds.key_bytes_max };
+    let place = |index| ItemPosition { array, index, key_bytes_max: bounds.key_bytes_max };
     items.into_iter().enumerate().map(|(index, item)| one(item, place(index))).collect()
 }
 
@@ -172,8 +172,11 @@ fn decode_sets(format: Format, body: &[u8], bounds: Bounds) -> Result<Vec<Object
     match decode_body(format, body, bounds)? {
         Body { items: Some(items), keys: None, require_all: None } => Ok(items),
         Body { keys: Some(_), .. } => Err(Problem::invalid_item("#/keys", "an mset body can contain only `items`")),
-        Body { require_all: Some(_), .. } => Err(Problem::invalid_item("#/require_all", "an mset body can contain \
-             only `items`")),
+        Body { require_all: Some(_), .. } => Err(Problem::invalid_item(
+            "#/require_all",
+            "an mset body can contain \
+             only `items`",
+        )),
         Body { items: None, .. } => Err(Problem::invalid_item("#", "`items` is missing")),
     }
 }
@@ -199,12 +202,12 @@ struct Body<'b, T> {
 }
 
 fn decode_body<'b, T: Deserialize<'b>>(format: Format, body: &'b [u8], bounds: Bounds) -> Result<Body<'b, T>, Problem> {
-    let room = Room::new(Limit::BatchItems, bounds.items_max);
-    decode_seed(format, body, || BodySeed { room: &room, items: PhantomData }).map_err(|why| room.refusal(why))
+    let room = ArrayLimit::new(Limit::BatchItems, bounds.items_max);
+    decode_seed(format, body, || BodySeed { room: &room, items: PhantomData }).map_err(|why| room.to_problem(why))
 }
 
 struct BodySeed<'r, T> {
-    room: &'r Room,
+    room: &'r ArrayLimit,
     items: PhantomData<T>,
 }
 

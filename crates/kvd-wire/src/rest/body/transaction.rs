@@ -7,12 +7,12 @@ use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
 use super::Format;
-use super::bounded::{Room, once};
+use super::bounded::{ArrayLimit, once};
 use super::codec::decode_seed;
 use super::field::{
     Base64, EtagText, MediaType, Object, Plain, True, TtlText, pair, present, present_object, present_value,
 };
-use super::item::{ConditionWire, Place};
+use super::item::{ConditionWire, ItemPosition};
 use super::request::{Bounds, NoBatchForm, convert};
 use crate::rest::code::EMPTY_BATCH;
 use crate::rest::problem::{ItemProblem, Problem};
@@ -169,7 +169,7 @@ impl<'a> OpWire<'a> {
         }
     }
 
-    fn into_command(self, mode: Mode, place: Place) -> Result<Command<'a>, Problem> {
+    fn into_command(self, mode: Mode, place: ItemPosition) -> Result<Command<'a>, Problem> {
         self.check_fields(mode, place)?;
         let key = place.key(self.key, self.key_b64)?;
         let condition = place.condition(self.condition)?;
@@ -183,8 +183,11 @@ impl<'a> OpWire<'a> {
                 Some(TtlText(ttl @ (Ttl::Ms(_) | Ttl::None))) => {
                     modify(key, Rule::Expire { ttl, only: ExpiryCondition::Always })
                 }
-                Some(_) => Err(Problem::invalid_item(place.pointer("/ttl"), "the `ttl` of `expire` must be a \
-                     duration or `none`")),
+                Some(_) => Err(Problem::invalid_item(
+                    place.pointer("/ttl"),
+                    "the `ttl` of `expire` must be a \
+                     duration or `none`",
+                )),
                 None => Err(Problem::invalid_item(place.pointer(""), "`expire` requires a `ttl`")),
             },
             Name::Set => Ok(Command::Set(Set {
@@ -197,7 +200,7 @@ impl<'a> OpWire<'a> {
         }
     }
 
-    fn check_fields(&self, mode: Mode, place: Place) -> Result<(), Problem> {
+    fn check_fields(&self, mode: Mode, place: ItemPosition) -> Result<(), Problem> {
         let name = self.op.as_str();
         if mode == Mode::ReadOnly && self.op != Name::Get {
             let detail = format!("`{name}` is not allowed in a read-only transaction");
@@ -251,7 +254,7 @@ impl<'a> CheckWire<'a> {
         Ok(CheckWire { key, key_b64, etag, revision, absent, exists, value, value_b64 })
     }
 
-    fn into_check(self, place: Place) -> Result<Check<'a>, Problem> {
+    fn into_check(self, place: ItemPosition) -> Result<Check<'a>, Problem> {
         let CheckWire { key, key_b64, etag, revision, absent, exists, value, value_b64 } = self;
         let condition = ConditionWire { etag, revision, absent, exists, value, value_b64 };
         Ok(Check { key: place.key(key, key_b64)?, condition: place.condition_at("", condition)? })
@@ -292,8 +295,8 @@ fn branch<'c>(commands: &'c [Command<'_>], format: Format) -> Result<Vec<OpWire<
 
 /// Decodes the body of `/v1/txn`.
 pub(super) fn decode(format: Format, body: &[u8], bounds: Bounds) -> Result<Command<'_>, Problem> {
-    let room = Room::new(Limit::TransactionOps, bounds.ops_max);
-    let body = decode_seed(format, body, || BodySeed { room: &room }).map_err(|why| room.refusal(why))?;
+    let room = ArrayLimit::new(Limit::TransactionOps, bounds.ops_max);
+    let body = decode_seed(format, body, || BodySeed { room: &room }).map_err(|why| room.to_problem(why))?;
     let mode = body.mode.unwrap_or_default();
     let ops = body.ops.ok_or_else(|| Problem::invalid_item("#", "`ops` is missing"))?;
     let checks = body.checks.unwrap_or_default();
@@ -330,7 +333,7 @@ struct Body<'b> {
 }
 
 struct BodySeed<'r> {
-    room: &'r Room,
+    room: &'r ArrayLimit,
 }
 
 #[derive(Deserialize)]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::answer::{GetItem, SetItem};
 use super::field::RevisionDef;
-use crate::rest::response::Store;
+use crate::rest::response::StoreContext;
 use crate::rest::transaction::Mode;
 
 /// The response to `POST /v1/tx`.
@@ -116,14 +116,14 @@ pub enum OpResult<'a> {
 }
 
 impl<'a> TtlAnswer<'a> {
-    pub(in crate::rest) fn new(store: Store, key: &'a Key<'_>, entry: &Entry) -> TtlAnswer<'a> {
+    pub(in crate::rest) fn new(store: StoreContext, key: &'a Key<'_>, entry: &Entry) -> TtlAnswer<'a> {
         TtlAnswer { key: key.borrow(), ttl_ms: store.ttl_ms(entry), expires_at_ms: store.expires_at_ms(entry) }
     }
 }
 
 impl<'a> IncrementAnswer<'a> {
     /// Returns `None` if the stored value is not an integer.
-    pub(in crate::rest) fn new(store: Store, key: &'a Key<'_>, entry: &Entry) -> Option<IncrementAnswer<'a>> {
+    pub(in crate::rest) fn new(store: StoreContext, key: &'a Key<'_>, entry: &Entry) -> Option<IncrementAnswer<'a>> {
         let value = std::str::from_utf8(&entry.value).ok()?.parse().ok()?;
         Some(IncrementAnswer { key: key.borrow(), value, etag: store.etag(entry.revision) })
     }
@@ -131,7 +131,7 @@ impl<'a> IncrementAnswer<'a> {
 
 impl<'a> OpResult<'a> {
     /// Returns `None` if the reply does not match the command.
-    pub(in crate::rest) fn new(store: Store, command: &'a Command<'_>, reply: Reply) -> Option<OpResult<'a>> {
+    pub(in crate::rest) fn new(store: StoreContext, command: &'a Command<'_>, reply: Reply) -> Option<OpResult<'a>> {
         match (command, reply) {
             (Command::Get { key }, Reply::Got { entry, .. }) => Some(OpResult::Got(GetItem::new(store, key, entry))),
             (Command::Set(set), Reply::Set { revision, .. }) => {

@@ -5,7 +5,7 @@ use http::{Method, Uri};
 use crate::rest::routes::Route;
 
 /// Returns whether a request needs no authentication. This covers the probes and the OpenAPI document.
-pub fn is_open(method: &Method, uri: &Uri) -> bool {
+pub fn is_public(method: &Method, uri: &Uri) -> bool {
     let record = Route::find(uri.path()).and_then(|(route, _)| route.record(method));
     record.map_or(method == Method::OPTIONS, |record| record.is_open)
 }

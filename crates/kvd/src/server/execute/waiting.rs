@@ -7,10 +7,10 @@ use kvd_engine::Position;
 use kvd_types::Error;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 use tokio::time::{Instant, interval_at};
 
-use super::{Executor, Withheld};
+use super::{BarrierError, Executor};
 use crate::server::member::{Member, NoLeader};
 
 /// The pause between two attempts of `sync`.
@@ -19,8 +19,8 @@ const SYNC_RETRY: Duration = Duration::from_millis(100);
 impl Executor {
     /// Returns the current leadership ID, or `None` unless this server is a cluster's leader. If the ID changes,
     /// another leader may have modified the data in between.
-    pub(in crate::server) fn reign(&self) -> Option<u64> {
-        self.shared.member().and_then(Member::reign)
+    pub(in crate::server) fn leadership(&self) -> Option<u64> {
+        self.shared.member().and_then(Member::leadership)
     }
 
     fn reads_of(&self, member: &Member) -> &kvd_cluster::Reads {
@@ -29,9 +29,9 @@ impl Executor {
 
     /// Waits until this follower has applied every acknowledged write (Raft read index). Returns `false` if the read
     /// must go to the leader, which may be this server. Fails if no leader is found in time.
-    pub(in crate::server) async fn catches_up(&self) -> Result<bool, NoLeader> {
+    pub(in crate::server) async fn wait_read_index(&self) -> Result<bool, NoLeader> {
         match self.shared.member() {
-            Some(member) => member.catches_up(self.reads_of(member)).await,
+            Some(member) => member.wait_read_index(self.reads_of(member)).await,
             None => Ok(false),
         }
     }
@@ -42,9 +42,11 @@ impl Executor {
         let Some(member) = self.shared.member() else { return };
         let mut retries = interval_at(Instant::now() + SYNC_RETRY, SYNC_RETRY);
         loop {
-            let is_in_sync = match self.catches_up().await {
+            let is_in_sync = match self.wait_read_index().await {
                 Ok(true) => true,
-                Ok(false) => member.confirm(self.reads_of(member), Reads::Linearizable, member.reign()).await.is_ok(),
+                Ok(false) => {
+                    member.confirm(self.reads_of(member), Reads::Linearizable, member.leadership()).await.is_ok()
+                }
                 Err(NoLeader) => false,
             };
             if is_in_sync {
@@ -57,32 +59,32 @@ impl Executor {
 
     /// Returns whether the cluster's clock is paused, as it is while the cluster is idle.
     #[inline]
-    pub(in crate::server) fn lacks_time(&self) -> bool {
-        self.shared.member().is_some_and(|member| member.cluster().lacks_time())
+    pub(in crate::server) fn is_clock_paused(&self) -> bool {
+        self.shared.member().is_some_and(|member| member.cluster().needs_time_grant())
     }
 
     /// Waits until the cluster's clock is running. Commands that set a TTL need this.
-    pub(in crate::server) async fn has_time(&self) {
-        if let Some(member) = self.shared.member().filter(|member| member.cluster().lacks_time()) {
-            Box::pin(member.cluster().gets_time()).await;
+    pub(in crate::server) async fn wait_for_clock(&self) {
+        if let Some(member) = self.shared.member().filter(|member| member.cluster().needs_time_grant()) {
+            Box::pin(member.cluster().wait_time_grant()).await;
         }
     }
 
     /// Waits until this server has the minimum revision that a local read asks for.
-    pub(in crate::server) async fn has(&self, reads: Reads) -> Result<(), Problem> {
+    pub(in crate::server) async fn wait_for_revision(&self, reads: Reads) -> Result<(), Problem> {
         let Reads::Local(revision) = reads else { return Ok(()) };
-        let newest = self.shared.inside.engine()?.revision();
+        let newest = self.shared.resources.engine()?.revision();
         match self.shared.member() {
             _ if revision <= newest => Ok(()),
-            Some(member) if member.shows(revision).await => Ok(()),
+            Some(member) if member.wait_for_revision(revision).await => Ok(()),
             Some(_) => Err(Problem::behind(revision)),
-            None => Err(Answer::default().refuse_whole(Error::FutureRevision { revision, newest })),
+            None => Err(ResponseBuilder::default().request_error(Error::FutureRevision { revision, newest })),
         }
     }
 
     /// Confirms that everything read during leadership `since` was current. Always succeeds on a standalone server.
     #[inline]
-    pub(in crate::server) async fn is_confirmed(&self, since: Option<u64>) -> bool {
+    pub(in crate::server) async fn confirm_read(&self, since: Option<u64>) -> bool {
         match self.shared.member() {
             None => true,
             Some(member) => member.confirm(self.reads_of(member), self.shared.reads, since).await.is_ok(),
@@ -91,36 +93,36 @@ impl Executor {
 
     /// Waits until a response that reflects `position` can be sent. `since` is the leadership ID from before the store
     /// was read.
-    pub(in crate::server) async fn reached(
+    pub(in crate::server) async fn try_wait_visible(
         &self,
         position: Position,
         reads: Reads,
         since: Option<u64>,
-    ) -> Result<(), Withheld> {
-        let engine = &self.shared.inside.opened().engine;
+    ) -> Result<(), BarrierError> {
+        let engine = &self.shared.resources.opened().engine;
         match self.shared.member() {
             // A commit that is still pending needs no confirmation, because committing it proves leadership.
-            Some(member) if engine.shows(position) => {
+            Some(member) if engine.is_visible(position) => {
                 member.confirm(self.reads_of(member), reads, since).await.map_err(|NoLeader| match position {
-                    Position::NONE => Withheld::NoLeader,
+                    Position::NONE => BarrierError::NoLeader,
                     // The request wrote something, or its response reflects this client's earlier writes.
-                    _ => Withheld::OutcomeUnknown,
+                    _ => BarrierError::OutcomeUnknown,
                 })
             }
-            _ => self.answers.reach(engine, position).await.map_err(|_| Withheld::OutcomeUnknown),
+            _ => self.answers.wait_visible(engine, position).await.map_err(|_| BarrierError::OutcomeUnknown),
         }
     }
 
-    /// Calls `reached` and converts its error into an HTTP problem.
-    pub(in crate::server) async fn reach(
+    /// Calls `try_wait_visible` and converts its error into an HTTP problem.
+    pub(in crate::server) async fn wait_visible(
         &self,
         position: Position,
         reads: Reads,
         since: Option<u64>,
     ) -> Result<(), Problem> {
-        self.reached(position, reads, since).await.map_err(|withheld| match withheld {
-            Withheld::OutcomeUnknown => Problem::outcome_unknown(),
-            Withheld::NoLeader => Problem::no_leader(),
+        self.try_wait_visible(position, reads, since).await.map_err(|withheld| match withheld {
+            BarrierError::OutcomeUnknown => Problem::outcome_unknown(),
+            BarrierError::NoLeader => Problem::no_leader(),
         })
     }
 }

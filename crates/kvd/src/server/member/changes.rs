@@ -6,7 +6,7 @@ use kvd_cluster::Leader;
 use kvd_wire::rest::problem::Problem;
 
 use super::{LEADER_TIMEOUT, Member};
-use crate::server::shared::Shared;
+use crate::server::state::ServerState;
 
 /// Transfers leadership to member `id`. Fails if it does not exist or does not become the leader in time.
 pub(in crate::server) async fn lead(here: Option<&Member>, id: u64) -> Result<(), Problem> {
@@ -17,11 +17,13 @@ pub(in crate::server) async fn lead(here: Option<&Member>, id: u64) -> Result<()
     }
     let asked = here.handle.spawn(async move { cluster.transfer(id).await });
     if !matches!(asked.await, Ok(Ok(()))) {
-        return Err(Problem::members_unchanged(format!("cannot transfer leadership to member {id}: it is unreachable \
-             or too far behind")));
+        return Err(Problem::members_unchanged(format!(
+            "cannot transfer leadership to member {id}: it is unreachable \
+             or too far behind"
+        )));
     }
     let next = async {
-        here.is_over(None).await;
+        here.wait_leader_change(None).await;
         here.leader.clone().wait_for(|leader| *leader != Leader::Unknown).await.is_ok()
     };
     let is_known = tokio::time::timeout(LEADER_TIMEOUT, next).await;
@@ -33,16 +35,17 @@ pub(in crate::server) async fn lead(here: Option<&Member>, id: u64) -> Result<()
 
 /// Removes member `id`. A node first moves its replicas away, which continues after this call returns. Fails if the
 /// member does not exist or is the leader, or if there is no quorum.
-pub(in crate::server) async fn remove(shared: &Shared, id: u64) -> Result<(), Problem> {
+pub(in crate::server) async fn remove(shared: &ServerState, id: u64) -> Result<(), Problem> {
     let here = find(shared.member(), id)?;
     if let Some(node) = shared.node() {
         return node.let_leave(id).await;
     }
     let cluster = Arc::clone(&here.cluster);
     if id == cluster.id() {
-        let why =
-            format!("member {id} is the leader: transfer leadership first with POST /v1/admin/lead or `kvcli member \
-                 lead`");
+        let why = format!(
+            "member {id} is the leader: transfer leadership first with POST /v1/admin/lead or `kvcli member \
+                 lead`"
+        );
         return Err(Problem::members_unchanged(why));
     }
     let removed = here.handle.spawn(async move { cluster.remove(id).await });
@@ -54,7 +57,9 @@ pub(in crate::server) async fn remove(shared: &Shared, id: u64) -> Result<(), Pr
 }
 
 fn find(here: Option<&Member>, id: u64) -> Result<&Member, Problem> {
-    let Some(here) = here else { return Err(Problem::members_unchanged("this server is not a member of a cluster".to_owned())) };
+    let Some(here) = here else {
+        return Err(Problem::members_unchanged("this server is not a member of a cluster".to_owned()));
+    };
     if here.cluster.members().iter().any(|member| member.id == id) {
         return Ok(here);
     }

@@ -56,7 +56,7 @@ pub(super) fn path(config: &Config, partition: u16) -> PathBuf {
 }
 
 /// Returns whether `path` holds a complete replica. An interrupted copy has no snapshot.
-pub(crate) fn is_whole(path: &Path) -> io::Result<bool> {
+pub(crate) fn is_complete(path: &Path) -> io::Result<bool> {
     let mut files = match fs::read_dir(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         files => files?,
@@ -112,7 +112,7 @@ pub(super) fn set_aside(path: &Path) -> io::Result<PathBuf> {
 
 /// Initializes an unused data directory as the first node, with the cluster address `address`. Fails if the directory
 /// has data.
-pub(crate) fn found(config: &Config, address: &str, partitions: Partitions) -> anyhow::Result<()> {
+pub(crate) fn init_first_node(config: &Config, address: &str, partitions: Partitions) -> anyhow::Result<()> {
     let (dir, buffers, peer) = (config.data_dir.display(), Buffers::default(), Peer { address: address.to_owned() });
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
     let own = engine_config(config, &buffers)?;
@@ -132,8 +132,8 @@ pub(crate) fn found(config: &Config, address: &str, partitions: Partitions) -> a
     );
     for partition in 0..partitions.count() {
         let (engine, options) = settings(config, partitions, epoch(of_nodes, partition), &buffers)?;
-        kvd_cluster::found(&create(&path(config, partition))?, engine, options, peer.clone(), wall_ms())?;
+        kvd_cluster::bootstrap(&create(&path(config, partition))?, engine, options, peer.clone(), wall_ms())?;
     }
     // Create the node group last, so that an interrupted command can be repeated.
-    Ok(kvd_cluster::found_nodes(partitions, &disk, own, options, peer, wall_ms())?)
+    Ok(kvd_cluster::bootstrap_nodes(partitions, &disk, own, options, peer, wall_ms())?)
 }

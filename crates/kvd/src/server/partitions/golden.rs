@@ -12,9 +12,9 @@ use std::io;
 use minicbor::{Decode, Encode};
 
 use super::map::{Lead, Listed};
-use super::router::{Group, Outcome, question};
-use super::work::{Kind, Then, Who, Work};
-use super::{across, questions};
+use super::router::{Group, Outcome, encode_request};
+use super::rpc_types::{Kind, Rpc, RpcHandler, WirePrincipal};
+use super::{cross_partition, node_rpcs};
 use crate::server::resp;
 use crate::server::rest::routed;
 
@@ -37,19 +37,19 @@ struct Types {
 }
 
 fn types(kind: Kind) -> Types {
-    fn of<W: Work<Done: Debug> + Debug>() -> Types {
-        Types { kind: W::KIND, name: type_name::<W>(), request: check::<W>, response: check::<W::Done> }
+    fn of<W: Rpc<Response: Debug> + Debug>() -> Types {
+        Types { kind: W::KIND, name: type_name::<W>(), request: check::<W>, response: check::<W::Response> }
     }
     match kind {
-        Kind::Report => of::<questions::NextReport>(),
-        Kind::IsMember => of::<questions::IsMember>(),
-        Kind::CatchUp => of::<questions::CatchUp>(),
-        Kind::Figures => of::<questions::Figures>(),
-        Kind::NewSnapshot => of::<questions::NewSnapshot>(),
-        Kind::Step => of::<across::Step>(),
-        Kind::InPart => of::<routed::InPart>(),
-        Kind::RespUnit => of::<resp::Unit>(),
-        Kind::RespScripts => of::<resp::ScriptOrder>(),
+        Kind::Report => of::<node_rpcs::NextReport>(),
+        Kind::IsMember => of::<node_rpcs::IsMember>(),
+        Kind::CatchUp => of::<node_rpcs::CatchUp>(),
+        Kind::Figures => of::<node_rpcs::Figures>(),
+        Kind::NewSnapshot => of::<node_rpcs::NewSnapshot>(),
+        Kind::Step => of::<cross_partition::Step>(),
+        Kind::InPart => of::<routed::SubtransactionRequest>(),
+        Kind::RespUnit => of::<resp::RespBatch>(),
+        Kind::RespScripts => of::<resp::ScriptCommand>(),
         Kind::RespChanges => of::<resp::NextChanges>(),
         Kind::Forwarded => of::<routed::Forwarded>(),
         Kind::Page => of::<routed::Page>(),
@@ -58,7 +58,7 @@ fn types(kind: Kind) -> Types {
         Kind::Sets => of::<routed::Sets>(),
         Kind::OpenExport => of::<routed::OpenExport>(),
         Kind::Records => of::<routed::Records>(),
-        Kind::HoldExport => of::<routed::HoldExport>(),
+        Kind::HoldExport => of::<routed::KeepAlive>(),
         Kind::Newest => of::<routed::Newest>(),
         Kind::Commits => of::<routed::Commits>(),
     }
@@ -107,7 +107,7 @@ fn message_encoding_is_stable() {
     let mut checks = BTreeMap::from([
         ("Group".to_owned(), check::<Group> as Check),
         ("Outcome".to_owned(), check::<Outcome<u64>> as Check),
-        ("Who".to_owned(), check::<Who> as Check),
+        ("Who".to_owned(), check::<WirePrincipal> as Check),
     ]);
     for kind in kinds() {
         let Types { request, response, .. } = types(kind);
@@ -130,8 +130,8 @@ fn message_encoding_is_stable() {
 async fn every_kind_is_dispatched_to_the_type_that_sends_it() {
     struct TypeName;
 
-    impl Then for TypeName {
-        async fn with<W: Work>(self) -> io::Result<Vec<u8>> {
+    impl RpcHandler for TypeName {
+        async fn with<W: Rpc>(self) -> io::Result<Vec<u8>> {
             Ok(type_name::<W>().into())
         }
     }
@@ -145,7 +145,7 @@ async fn every_kind_is_dispatched_to_the_type_that_sends_it() {
 
 #[test]
 fn request_starts_with_kind_and_group() {
-    assert_eq!(question(Group::Partition(9), &questions::IsMember(7)), from_hex("82 01 82018109 8107"));
+    assert_eq!(encode_request(Group::Partition(9), &node_rpcs::IsMember(7)), from_hex("82 01 82018109 8107"));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use kvd_cluster::HealthUnknown;
 use kvd_wire::rest::body::HealthAlarm;
 
 use super::node::Node;
-use super::planner;
+use super::placement;
 use crate::server::health::GroupHealth;
 
 const REPLICA_MISSING: &str = "The node does not have a voting replica yet. Nodes copy their replicas one at a time. If this \
@@ -17,9 +17,9 @@ impl Node {
         let (map, addresses) = (self.map.newest(), self.addresses());
         let node_at = |address: &str| addresses.iter().find(|(_, other)| *other == address).map(|(id, _)| *id);
         // The stored layout follows a new node only after a moment, and the store must not look complete until then.
-        let places = self.layout().balanced(&planner::staying(self));
+        let places = self.layout().balanced(&placement::staying(self));
         let of_partition = |(partition, wanted): (u16, Vec<u64>)| {
-            let lead = map.led(partition).map(|(_, lead)| lead);
+            let lead = map.leader_report(partition).map(|(_, lead)| lead);
             let reported = lead
                 .ok_or(HealthUnknown::NoLeader)
                 .and_then(|lead| lead.health.as_ref().ok_or(HealthUnknown::OldLeader));

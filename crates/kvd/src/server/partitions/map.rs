@@ -9,17 +9,17 @@ use kvd_cluster::Health;
 use minicbor::{Decode, Encode};
 use tokio::time::{Instant, interval, timeout_at};
 
-use super::calls::Calls;
 use super::endpoints::Endpoint;
 use super::node::Node;
-use super::questions::NextReport;
-use super::router::{Group, Outcome, question};
+use super::node_rpcs::NextReport;
+use super::router::{Group, Outcome, encode_request};
+use super::rpc::RpcPool;
 
 /// The interval between reports. A role change is reported immediately.
 pub(super) const REPORT_PERIOD: Duration = Duration::from_millis(500);
 
 /// A node is considered unreachable after this long without a report.
-const SILENCE: Duration = Duration::from_secs(3);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The minimum interval between two polls of the same node.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -113,7 +113,7 @@ impl Map {
     }
 
     /// Returns the reachable nodes and their reports, ordered by address.
-    pub(in crate::server) fn heard(&self) -> impl Iterator<Item = (&str, &Report)> + Clone {
+    pub(in crate::server) fn reachable(&self) -> impl Iterator<Item = (&str, &Report)> + Clone {
         self.reports.iter().filter_map(|(address, report)| Some((&**address, report.as_deref()?)))
     }
 
@@ -132,7 +132,7 @@ impl Map {
     }
 
     /// Returns the leader's report for a partition.
-    pub(in crate::server) fn led(&self, partition: u16) -> Option<(&Holding, &Lead)> {
+    pub(in crate::server) fn leader_report(&self, partition: u16) -> Option<(&Holding, &Lead)> {
         let holding = self.report(self.leader(partition)?)?.replicas.get(&partition)?;
         Some((holding, holding.lead.as_ref()?))
     }
@@ -140,29 +140,29 @@ impl Map {
 
 /// Polls another node for reports and updates the map, until the task is aborted.
 pub(super) async fn listen(node: Arc<Node>, address: String) {
-    let (calls, mut turns) = (Calls::new(node.links.clone()), interval(PAUSE));
-    let (mut seen, mut until) = (None, Instant::now() + SILENCE);
+    let (calls, mut turns) = (RpcPool::new(node.links.clone()), interval(PAUSE));
+    let (mut seen, mut until) = (None, Instant::now() + REPORT_TIMEOUT);
     loop {
         turns.tick().await;
         turns.reset();
         match timeout_at(until, next_report(&calls, &address, seen)).await {
             Ok(Some(report)) => {
-                (seen, until) = (Some(report.version), Instant::now() + SILENCE);
-                node.note(&address, Some(report));
+                (seen, until) = (Some(report.version), Instant::now() + REPORT_TIMEOUT);
+                node.record_report(&address, Some(report));
             }
             Ok(None) if Instant::now() < until => seen = None,
             _ => {
-                (seen, until) = (None, Instant::now() + SILENCE);
-                node.note(&address, None);
+                (seen, until) = (None, Instant::now() + REPORT_TIMEOUT);
+                node.record_report(&address, None);
                 calls.forget(&address);
             }
         }
     }
 }
 
-async fn next_report(calls: &Calls, address: &str, seen: Option<u64>) -> Option<Report> {
-    let line = calls.line(address).await.ok()?;
-    let answer = line.call(question(Group::Nodes, &NextReport(seen)))?.await.ok()?;
+async fn next_report(calls: &RpcPool, address: &str, seen: Option<u64>) -> Option<Report> {
+    let line = calls.connection(address).await.ok()?;
+    let answer = line.call(encode_request(Group::Nodes, &NextReport(seen)))?.await.ok()?;
     match minicbor::decode(&answer).ok()? {
         Outcome::Done(report) => Some(report),
         Outcome::Elsewhere(_) | Outcome::TooLarge(_) => None,

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::join_all;
-use kvd_atomic::Ages;
-use kvd_cluster::{About, Cluster, Layout, Links};
+use kvd_atomic::LamportClock;
+use kvd_cluster::{Cluster, Layout, Links, MemberInfo};
 use kvd_types::{Epoch, Partitions};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -16,21 +16,21 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::calls::{Calls, locked};
 use super::map::{Holding, Map, Report};
 use super::replica::Replica;
-use super::{directory, keeper, planner};
+use super::rpc::{RpcPool, locked};
+use super::{directory, placement, reconciler};
 use crate::config::Config;
 use crate::server::current::Current;
 use crate::server::member::Member;
-use crate::server::pace::Pace;
-use crate::server::shared::Shared;
+use crate::server::state::ServerState;
+use crate::server::throttle::Throttle;
 
 /// How long a stopping node waits for requests in flight before it transfers leadership anyway.
-const STOP_PATIENCE: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a starting node waits for all partitions to have a leader.
-const START_PATIENCE: Duration = Duration::from_secs(3);
+const START_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state shared by all threads of a node.
 pub(in crate::server) struct Node {
@@ -45,11 +45,11 @@ pub(in crate::server) struct Node {
     pub(super) cluster: Arc<Cluster>,
     pub(super) links: Links,
     /// The Lamport clock that orders competing cross-partition transactions.
-    pub(super) ages: Arc<Ages>,
+    pub(super) ages: Arc<LamportClock>,
     /// The runtime shared by all Raft groups on this node.
     pub(super) runtime: Handle,
     /// The RPC connections used by tasks on `runtime`.
-    pub(super) calls: Calls,
+    pub(super) calls: RpcPool,
     /// This node's current status report.
     pub(super) report: watch::Sender<Report>,
     pub(super) map: Current<Map>,
@@ -86,11 +86,11 @@ impl Node {
             address: member.address(config)?,
             config: config.clone(),
             epoch: cluster.engine().epoch(),
-            ages: Arc::new(Ages::new(cluster.id())),
+            ages: Arc::new(LamportClock::new(cluster.id())),
             cluster,
             links: member.links().clone(),
             runtime: member.runtime().clone(),
-            calls: Calls::new(member.links().clone()),
+            calls: RpcPool::new(member.links().clone()),
             report: watch::Sender::default(),
             map: Current::new(Map::default()),
             routes: watch::Sender::new(()),
@@ -103,16 +103,16 @@ impl Node {
     }
 
     /// Opens the replicas on disk and reports progress to `show`. This blocks, so do not call it on a runtime thread.
-    pub(in crate::server) fn open(&self, shared: &Shared, show: &dyn Fn(&str)) -> anyhow::Result<()> {
+    pub(in crate::server) fn open(&self, shared: &ServerState, show: &dyn Fn(&str)) -> anyhow::Result<()> {
         for partition in 0..self.partitions.count() {
             let path = directory::path(&self.config, partition);
-            if !directory::is_whole(&path).with_context(|| format!("cannot read {}", path.display()))? {
+            if !directory::is_complete(&path).with_context(|| format!("cannot read {}", path.display()))? {
                 directory::remove(&path).with_context(|| format!("cannot remove {}", path.display()))?;
                 continue;
             }
             let progress = format!("loading: partition {partition} of {}", self.partitions.count());
             show(&progress);
-            shared.inside.set_progress(progress);
+            shared.resources.set_progress(progress);
             self.open_replica(shared, partition, None).with_context(|| {
                 let advice = "If other nodes have a replica, move its directory away and it will be copied again";
                 format!("cannot start partition {partition}. {advice}")
@@ -121,7 +121,12 @@ impl Node {
         Ok(())
     }
 
-    pub(super) fn open_replica(&self, shared: &Shared, partition: u16, pace: Option<Pace>) -> anyhow::Result<()> {
+    pub(super) fn open_replica(
+        &self,
+        shared: &ServerState,
+        partition: u16,
+        pace: Option<Throttle>,
+    ) -> anyhow::Result<()> {
         let has_ended = self.has_ended.read().unwrap_or_else(PoisonError::into_inner);
         if !*has_ended {
             let replica = Replica::open(self, shared, partition, pace)?;
@@ -138,12 +143,12 @@ impl Node {
     }
 
     /// Starts the tasks that report status and move replicas.
-    pub(in crate::server) fn start(self: &Arc<Self>, shared: &Arc<Shared>) {
+    pub(in crate::server) fn start(self: &Arc<Self>, shared: &Arc<ServerState>) {
         self.change_report(|report| report.set_endpoints(&self.address, &shared.resp, &self.config.advertise));
         let mut tasks = locked(&self.tasks);
-        tasks.spawn_on(planner::run(Arc::clone(self)), &self.runtime);
+        tasks.spawn_on(placement::run(Arc::clone(self)), &self.runtime);
         for partition in 0..self.partitions.count() {
-            tasks.spawn_on(keeper::run(Arc::clone(self), Arc::clone(shared), partition), &self.runtime);
+            tasks.spawn_on(reconciler::run(Arc::clone(self), Arc::clone(shared), partition), &self.runtime);
         }
     }
 
@@ -152,19 +157,19 @@ impl Node {
     pub(in crate::server) async fn become_ready(&self) {
         let is_led = |partition| self.map.newest().leader(partition).is_some();
         let mut routes = self.routes.subscribe();
-        let _ = timeout(START_PATIENCE, routes.wait_for(|()| (0..self.partitions.count()).all(is_led))).await;
+        let _ = timeout(START_TIMEOUT, routes.wait_for(|()| (0..self.partitions.count()).all(is_led))).await;
         self.change_report(|report| report.is_ready = true);
     }
 
     /// Transfers the leadership of all partitions to other nodes before shutdown.
-    pub(in crate::server) async fn hand_over(&self) {
+    pub(in crate::server) async fn transfer_leadership(&self) {
         self.change_report(|report| report.is_ready = false);
-        join_all(self.replicas().iter().map(|replica| replica.hand_over(None, STOP_PATIENCE))).await;
+        join_all(self.replicas().iter().map(|replica| replica.transfer_leadership(None, STOP_TIMEOUT))).await;
     }
 
     /// Stops the node's tasks and closes all replicas, returning the first error. This blocks, so do not call it on a
     /// runtime thread.
-    pub(in crate::server) fn end(&self) -> anyhow::Result<()> {
+    pub(in crate::server) fn shutdown(&self) -> anyhow::Result<()> {
         self.is_stopping.send_replace(true);
         let mut tasks = std::mem::take(&mut *locked(&self.tasks));
         self.runtime.block_on(tasks.shutdown());
@@ -172,7 +177,10 @@ impl Node {
         std::thread::scope(|scope| {
             let closing: Vec<_> =
                 (0..self.partitions.count()).map(|one| scope.spawn(move || self.close_replica(one))).collect();
-            closing.into_iter().map(|closed| closed.join().expect("closing a replica does not panic")).fold(Ok(()), Result::and)
+            closing
+                .into_iter()
+                .map(|closed| closed.join().expect("closing a replica does not panic"))
+                .fold(Ok(()), Result::and)
         })
     }
 
@@ -186,8 +194,8 @@ impl Node {
     }
 
     /// Returns whether all nodes run a version that supports prepared locks for cross-partition requests.
-    pub(in crate::server) fn has_holds(&self) -> bool {
-        self.cluster.takes_marks()
+    pub(in crate::server) fn supports_prepared_locks(&self) -> bool {
+        self.cluster.supports_marks()
     }
 
     /// Returns the epoch used in a partition's ETags.
@@ -203,7 +211,7 @@ impl Node {
     /// omitted.
     pub(in crate::server) fn addresses(&self) -> BTreeMap<u64, String> {
         let by_address: BTreeMap<_, _> =
-            self.cluster.members().into_iter().map(|About { id, address, .. }| (address, id)).collect();
+            self.cluster.members().into_iter().map(|MemberInfo { id, address, .. }| (address, id)).collect();
         by_address.into_iter().map(|(address, id)| (id, address)).collect()
     }
 
@@ -225,7 +233,7 @@ impl Node {
             is_new
         });
         if is_new {
-            self.note_own();
+            self.record_own_report();
         }
     }
 
@@ -234,16 +242,16 @@ impl Node {
             change(report);
             report.version += 1;
         });
-        self.note_own();
+        self.record_own_report();
     }
 
     /// Copies this node's own report into its map.
-    pub(super) fn note_own(&self) {
+    pub(super) fn record_own_report(&self) {
         self.change_map(&self.address, || Some(self.report.borrow().clone()));
     }
 
     /// Records another node's report. `None` marks the node as unreachable.
-    pub(super) fn note(&self, address: &str, report: Option<Report>) {
+    pub(super) fn record_report(&self, address: &str, report: Option<Report>) {
         self.change_map(address, || report);
     }
 
@@ -274,7 +282,7 @@ impl Node {
     }
 
     /// Waits until the node at `address` is considered unreachable.
-    pub(super) async fn is_lost(&self, address: &str) {
+    pub(super) async fn wait_until_lost(&self, address: &str) {
         let _ = self.routes.subscribe().wait_for(|()| self.map.newest().is_lost(address)).await;
     }
 }

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use kvd_atomic::{Ages, Footprint, Ledger, Pass};
-use kvd_cluster::{Cluster, InReign, Leader, Lines};
+use kvd_atomic::{LamportClock, LatchGuard, LockSet, ParticipantState};
+use kvd_cluster::{Cluster, Leader, LeadershipGuard, PeerPool};
 use kvd_engine::Engine;
 use kvd_journal::{Disk, RealDisk};
 use kvd_types::Partitions;
@@ -14,24 +14,24 @@ use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tokio::time::timeout;
 use tracing::{Span, error, info_span};
 
-use super::calls::locked;
 use super::directory;
 use super::map::{Holding, Lead, Listed};
 use super::node::Node;
-use super::work::Needs;
+use super::rpc::locked;
+use super::rpc_types::RpcTarget;
 use crate::server::clock::Clock;
 use crate::server::member::{self, Member};
-use crate::server::pace::Pace;
-use crate::server::shared::Shared;
-use crate::server::snapshots::Asked;
+use crate::server::snapshots::SnapshotRequests;
+use crate::server::state::ServerState;
 use crate::server::store::{Loaded, Opened};
 use crate::server::threads::Threads;
+use crate::server::throttle::Throttle;
 
 /// How long to wait for the next leader after a leadership transfer.
 const ELECTION: Duration = Duration::from_secs(2);
 
 /// How long a request waits for locked keys before its router looks up the leader again.
-const HOLD_PATIENCE: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A partition number and the store's partition count.
 #[derive(Clone, Copy, Debug)]
@@ -42,15 +42,15 @@ pub(in crate::server) struct Partition {
 
 pub(in crate::server) struct Replica {
     pub(in crate::server) number: u16,
-    pub(in crate::server) shared: Arc<Shared>,
+    pub(in crate::server) shared: Arc<ServerState>,
     /// Requests that need the leader hold this lock shared. A leadership transfer holds it exclusively.
     admission: RwLock<()>,
     /// Lets a leadership transfer block new transactions while the open ones finish. Lock order: `opening`, then
     /// `admission`.
     opening: RwLock<()>,
     /// The cross-partition transaction state of this replica's most recent leadership.
-    ledger: Mutex<Option<Arc<Ledger>>>,
-    ages: Arc<Ages>,
+    participant_state: Mutex<Option<Arc<ParticipantState>>>,
+    ages: Arc<LamportClock>,
     /// None once it is closed.
     threads: Mutex<Option<Threads>>,
     is_closed: watch::Sender<bool>,
@@ -63,8 +63,13 @@ pub(super) fn span(number: u16) -> Span {
 
 impl Replica {
     /// Opens a replica from disk, which takes time proportional to its size. A node that is already serving passes
-    /// `pace` to throttle the loading.
-    pub(super) fn open(node: &Node, of_node: &Shared, number: u16, pace: Option<Pace>) -> anyhow::Result<Replica> {
+    /// `throttle` to throttle the loading.
+    pub(super) fn open(
+        node: &Node,
+        of_node: &ServerState,
+        number: u16,
+        pace: Option<Throttle>,
+    ) -> anyhow::Result<Replica> {
         let (config, partitions, _span) = (&node.config, node.partitions, span(number).entered());
         let shared = Arc::new(of_node.for_replica(config, Partition { number, of: partitions }));
         let (path, epoch) = (directory::path(config, number), directory::epoch(node.epoch, number));
@@ -73,20 +78,20 @@ impl Replica {
         engine.memory_bytes_max = node.memory_bytes_max();
         let (disk, clock): (Arc<dyn Disk>, _) = (Arc::new(RealDisk::open(&path)?), Clock::start());
         let threads = if pace.is_some() { 1 } else { config.workers };
-        let rest = |_| pace.iter().filter(|_| !node.is_stopping()).for_each(Pace::rest);
-        let opened = Engine::recover_member(engine, Arc::clone(&disk), options, clock.begin_ms(), threads, &rest);
+        let rest = |_| pace.iter().filter(|_| !node.is_stopping()).for_each(Throttle::pause);
+        let opened = Engine::recover_member(engine, Arc::clone(&disk), options, clock.start_ms(), threads, &rest);
         let opened = opened.map_err(|error| crate::damage::explain(error, &path));
         let opened = opened.with_context(|| format!("the replica in {}", path.display()))?;
         let engine = opened.engine.clone();
         ensure!(engine.epoch() == epoch, "{} is not partition {number} of this store: move it away", path.display());
         let settings = member::settings(config, directory::share(member::NEWEST_BYTES, partitions));
-        let carrier = Arc::new(Lines::new(node.links.clone(), Some(number)));
+        let carrier = Arc::new(PeerPool::new(node.links.clone(), Some(number)));
         let cluster = node.runtime.block_on(Cluster::start(opened, disk, carrier, settings, Box::new(|_| {})))?;
         let member = Some(Member::new(cluster, node.links.clone(), node.runtime.clone()));
         let totals = engine.stats().totals;
         let loaded = Loaded { keys: totals.keys, bytes: totals.key_bytes + totals.value_bytes };
-        let (clock, mended) = (clock.shared(), Vec::new());
-        shared.inside.set_opened(Opened { engine, clock, member, node: None, written_ms: 0, loaded, mended });
+        let (clock, warnings) = (clock.shared(), Vec::new());
+        shared.resources.set_opened(Opened { engine, clock, member, node: None, written_ms: 0, loaded, warnings });
         let durability = config.durability.map(|mut durability| {
             durability.snapshot_journal_bytes = directory::share(durability.snapshot_journal_bytes, partitions);
             durability
@@ -98,7 +103,7 @@ impl Replica {
             shared,
             admission: RwLock::new(()),
             opening: RwLock::new(()),
-            ledger: Mutex::default(),
+            participant_state: Mutex::default(),
             ages: Arc::clone(&node.ages),
             threads,
             is_closed: watch::Sender::new(false),
@@ -106,11 +111,11 @@ impl Replica {
     }
 
     pub(in crate::server) fn engine(&self) -> &Engine {
-        &self.shared.inside.opened().engine
+        &self.shared.resources.opened().engine
     }
 
-    pub(in crate::server) fn snapshots(&self) -> &Asked {
-        &self.shared.inside.snapshots
+    pub(in crate::server) fn snapshots(&self) -> &SnapshotRequests {
+        &self.shared.resources.snapshots
     }
 
     pub(in crate::server) fn member(&self) -> &Member {
@@ -120,9 +125,9 @@ impl Replica {
     /// Returns this replica's entry for the node's status report.
     pub(super) fn holding(&self) -> Holding {
         let (stats, cluster) = (self.engine().stats(), self.member().cluster());
-        let lead = cluster.health().filter(|_| self.member().leader() == Leader::Here).map(|health| {
+        let lead = cluster.health().filter(|_| self.member().leader() == Leader::Local).map(|health| {
             let members = cluster.members().into_iter();
-            let members = members.map(|about| Listed { id: about.id, address: about.address, votes: about.votes });
+            let members = members.map(|about| Listed { id: about.id, address: about.address, votes: about.is_voter });
             Lead { term: cluster.term(), members: members.collect(), health: Some(health) }
         });
         let bytes = stats.totals.key_bytes + stats.totals.value_bytes;
@@ -130,30 +135,34 @@ impl Replica {
     }
 
     /// Returns the cross-partition transaction state, or `None` unless this replica is the leader.
-    pub(super) fn ledger(&self) -> Option<Arc<Ledger>> {
-        let (cluster, mut ledger) = (self.member().cluster(), locked(&self.ledger));
-        let reign = cluster.reign();
-        ledger.take_if(|ledger| Some(ledger.reign()) != reign).inspect(|ended| ended.end());
-        if ledger.is_none() && reign.is_some() {
-            let (reign, records) = cluster.records()?;
-            let unreadable =
-                |why: &_| error!(self.number, "a cross-partition lock or decision was written by a newer version of \
-                     kvd: upgrade this node ({why})");
-            *ledger = Ledger::new(self.number, reign, &self.ages, &records).inspect_err(unreadable).ok();
+    pub(super) fn participant_state(&self) -> Option<Arc<ParticipantState>> {
+        let (cluster, mut ledger) = (self.member().cluster(), locked(&self.participant_state));
+        let leadership = cluster.leadership_id();
+        ledger.take_if(|ledger| Some(ledger.leadership()) != leadership).inspect(|ended| ended.end());
+        if ledger.is_none() && leadership.is_some() {
+            let (leadership, records) = cluster.records()?;
+            let unreadable = |why: &_| {
+                error!(
+                    self.number,
+                    "a cross-partition lock or decision was written by a newer version of \
+                     kvd: upgrade this node ({why})"
+                )
+            };
+            *ledger = ParticipantState::new(self.number, leadership, &self.ages, &records).inspect_err(unreadable).ok();
         }
         ledger.clone()
     }
 
     /// Waits until no cross-partition write locks these keys, and keeps such writes out until the guard is dropped.
-    pub(super) async fn turn(&self, footprint: Footprint) -> Option<(Pass, InReign)> {
-        let ledger = self.ledger()?;
-        let pass = timeout(HOLD_PATIENCE, ledger.pass(footprint)).await.ok()??;
-        Some((pass, self.member().cluster().in_reign(ledger.reign())?))
+    pub(super) async fn latch(&self, footprint: LockSet) -> Option<(LatchGuard, LeadershipGuard)> {
+        let ledger = self.participant_state()?;
+        let pass = timeout(LOCK_TIMEOUT, ledger.latch(footprint)).await.ok()??;
+        Some((pass, self.member().cluster().leadership_guard(ledger.leadership())?))
     }
 
     /// Waits for any leadership transfer in progress, and blocks new transfers until the guard is dropped.
-    pub(super) async fn admit(&self, needs: Needs) -> RwLockReadGuard<'_, ()> {
-        let _opening = if needs == Needs::LeaderForLong { Some(self.opening.read().await) } else { None };
+    pub(super) async fn admit(&self, needs: RpcTarget) -> RwLockReadGuard<'_, ()> {
+        let _opening = if needs == RpcTarget::LeaderForTransaction { Some(self.opening.read().await) } else { None };
         self.admission.read().await
     }
 
@@ -162,22 +171,22 @@ impl Replica {
     ///
     /// Returns `false` if this replica remains the leader, because requests did not finish within `patience`, a
     /// transaction is open, or the target is behind.
-    pub(super) async fn hand_over(&self, to: Option<u64>, patience: Duration) -> bool {
-        let (member, transactions) = (self.member(), &self.shared.inside.transactions);
-        if !member.cluster().leads() {
+    pub(super) async fn transfer_leadership(&self, to: Option<u64>, patience: Duration) -> bool {
+        let (member, transactions) = (self.member(), &self.shared.resources.transactions);
+        if !member.cluster().is_leader() {
             return false;
         }
         let _opening = self.opening.write().await;
         // A stopping node transfers leadership even if transactions are still open.
-        if timeout(patience, transactions.are_ended()).await.is_err() && to.is_some() {
+        if timeout(patience, transactions.wait_until_none_open()).await.is_err() && to.is_some() {
             return false;
         }
         let alone = timeout(patience, self.admission.write()).await;
         let is_asked = match to {
             Some(to) => alone.is_ok() && transactions.open() == 0 && member.cluster().transfer(to).await.is_ok(),
-            None => member.cluster().hand_over().await,
+            None => member.cluster().transfer_leadership().await,
         };
-        is_asked && timeout(ELECTION, member.is_over(None)).await.is_ok()
+        is_asked && timeout(ELECTION, member.wait_leader_change(None)).await.is_ok()
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -195,9 +204,9 @@ impl Replica {
         let _span = span(self.number).entered();
         self.is_closed.send_replace(true);
         self.shared.set_stopping();
-        locked(&self.ledger).iter().for_each(|ledger| ledger.end());
+        locked(&self.participant_state).iter().for_each(|ledger| ledger.end());
         self.engine().end_watches();
-        self.shared.inside.snapshots.end_waiting();
-        locked(&self.threads).take().map_or(Ok(()), |threads| threads.end(&self.shared, Ok(())))
+        self.shared.resources.snapshots.end_waiting();
+        locked(&self.threads).take().map_or(Ok(()), |threads| threads.stop(&self.shared, Ok(())))
     }
 }

@@ -10,24 +10,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvd_atomic::Footprint;
+use kvd_atomic::LockSet;
 use kvd_cluster::{Duplex, Leader};
 use minicbor::{Decode, Decoder, Encode};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::warn;
 
-use super::calls::{self, Calls};
 use super::capped;
 use super::map::Map;
 use super::node::Node;
 use super::replica::Replica;
-use super::work::{Kind, Needs, Then, Work};
+use super::rpc::{self, RpcPool};
+use super::rpc_types::{Kind, Rpc, RpcHandler, RpcTarget};
+use crate::server::authenticate::Authenticator;
 use crate::server::body::{COUNTED_BYTES_MIN, counted};
-use crate::server::current::Held;
+use crate::server::current::Cached;
 use crate::server::execute::Executor;
-use crate::server::gate::Gate;
 use crate::server::member::LEADER_TIMEOUT;
-use crate::server::shared::Shared;
+use crate::server::state::ServerState;
 use crate::server::{blocking, outbound, resp, rest};
 
 /// The pause between retries. A routing change ends it early.
@@ -38,11 +38,11 @@ const ELECTION: Duration = Duration::from_millis(250);
 
 /// One worker's executor and protocol sessions, for either a replica or the server itself.
 pub(in crate::server) struct Sessions {
-    pub(in crate::server) shared: Arc<Shared>,
+    pub(in crate::server) shared: Arc<ServerState>,
     pub(in crate::server) executor: Rc<Executor>,
     pub(in crate::server) rest: Rc<rest::Session>,
     pub(in crate::server) resp: Rc<resp::Session>,
-    pub(super) gate: Held<Gate>,
+    pub(super) authenticator: Cached<Authenticator>,
 }
 
 /// Identifies a Raft group.
@@ -81,13 +81,13 @@ pub(super) enum Outcome<Done> {
 /// One worker's RPC client for all Raft groups.
 pub(in crate::server) struct Router {
     index: usize,
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     /// The node's own sessions, which the worker owns.
     own: OnceCell<Weak<Sessions>>,
     /// The sessions of each replica. A task keeps each entry alive until its replica is closed.
     replicas: RefCell<HashMap<u16, Weak<Served>>>,
     /// The connection pool and the cached routing map, created on first use.
-    ways: OnceCell<(Calls, Held<Map>)>,
+    ways: OnceCell<(RpcPool, Cached<Map>)>,
 }
 
 /// A replica together with one worker's sessions for it.
@@ -97,15 +97,15 @@ pub(super) struct Served {
 }
 
 impl Sessions {
-    fn new(index: usize, shared: &Arc<Shared>, router: &Rc<Router>) -> Sessions {
+    fn new(index: usize, shared: &Arc<ServerState>, router: &Rc<Router>) -> Sessions {
         let executor = Rc::new(Executor::new(index, shared, Rc::clone(router)));
         let rest = Rc::new(rest::Session::new(index, shared, &executor));
         let resp = Rc::new(resp::Session::new(shared, &executor));
-        Sessions { shared: Arc::clone(shared), executor, rest, resp, gate: shared.gate.hold() }
+        Sessions { shared: Arc::clone(shared), executor, rest, resp, authenticator: shared.authenticator.cache() }
     }
 
     /// Creates a worker's router and its sessions for the server itself.
-    pub(in crate::server) fn of_worker(index: usize, shared: &Arc<Shared>) -> Rc<Sessions> {
+    pub(in crate::server) fn of_worker(index: usize, shared: &Arc<ServerState>) -> Rc<Sessions> {
         let (own, replicas, ways) = Default::default();
         let router = Rc::new(Router { index, shared: Arc::clone(shared), own, replicas, ways });
         let sessions = Rc::new(Sessions::new(index, shared, &router));
@@ -125,8 +125,8 @@ impl Router {
         self.own.get()?.upgrade()
     }
 
-    fn ways(&self) -> &(Calls, Held<Map>) {
-        self.ways.get_or_init(|| (Calls::new(self.node().links.clone()), self.node().map.hold()))
+    fn ways(&self) -> &(RpcPool, Cached<Map>) {
+        self.ways.get_or_init(|| (RpcPool::new(self.node().links.clone()), self.node().map.cache()))
     }
 
     /// Calls `see` with the current routing map.
@@ -135,10 +135,14 @@ impl Router {
     }
 
     /// Executes an RPC in a Raft group, retrying for up to `LEADER_TIMEOUT` while the leader is unknown.
-    pub(in crate::server) async fn ask<W: Work>(self: &Rc<Self>, group: Group, work: &W) -> Result<W::Done, Failed> {
+    pub(in crate::server) async fn execute<W: Rpc>(
+        self: &Rc<Self>,
+        group: Group,
+        work: &W,
+    ) -> Result<W::Response, Failed> {
         let until = Instant::now() + LEADER_TIMEOUT;
         loop {
-            let mut leader = match self.here(group, work).await {
+            let mut leader = match self.execute_locally(group, work).await {
                 Outcome::Done(done) => return Ok(done),
                 Outcome::Elsewhere(leader) if !outbound::is_refused() => {
                     leader.or_else(|| self.next_node(group, work.needs()))
@@ -166,20 +170,23 @@ impl Router {
 
     /// Executes an RPC that needs no leader on every reachable node. Returns the address and response of each node that
     /// responded.
-    pub(in crate::server) async fn ask_nodes<W: Work>(self: &Rc<Self>, work: &W) -> Vec<(String, W::Done)> {
-        let addresses: Vec<String> = self.map(|map| map.heard().map(|(address, _)| address.to_owned()).collect());
-        let ask = async |address: String| self.ask_node(&address, work).await.ok().map(|done| (address, done));
+    pub(in crate::server) async fn execute_on_all_nodes<W: Rpc>(
+        self: &Rc<Self>,
+        work: &W,
+    ) -> Vec<(String, W::Response)> {
+        let addresses: Vec<String> = self.map(|map| map.reachable().map(|(address, _)| address.to_owned()).collect());
+        let ask = async |address: String| self.execute_on_node(&address, work).await.ok().map(|done| (address, done));
         join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
     /// Executes an RPC that needs no leader on one node.
-    pub(in crate::server) async fn ask_node<W: Work>(
+    pub(in crate::server) async fn execute_on_node<W: Rpc>(
         self: &Rc<Self>,
         address: &str,
         work: &W,
-    ) -> Result<W::Done, Failed> {
+    ) -> Result<W::Response, Failed> {
         let outcome = match address == self.node().address {
-            true => self.here(Group::Nodes, work).await,
+            true => self.execute_locally(Group::Nodes, work).await,
             false => call(self.node(), &self.ways().0, address, Group::Nodes, work).await?,
         };
         match outcome {
@@ -190,17 +197,18 @@ impl Router {
 
     /// Returns the reported leader of a partition. If there is none and any replica will do, returns another node that
     /// has a replica.
-    fn next_node(&self, group: Group, needs: Needs) -> Option<String> {
+    fn next_node(&self, group: Group, needs: RpcTarget) -> Option<String> {
         let Group::Partition(partition) = group else { return None };
         self.map(|map| {
-            let mut others = map.heard().filter(|(address, _)| needs == Needs::Any && *address != self.node().address);
+            let mut others =
+                map.reachable().filter(|(address, _)| needs == RpcTarget::Any && *address != self.node().address);
             let holder = || Some(others.find(|(_, report)| report.replicas.contains_key(&partition))?.0);
             map.leader(partition).or_else(holder).map(str::to_owned)
         })
     }
 
     /// Executes an RPC on this node, or returns a redirect.
-    async fn here<W: Work>(self: &Rc<Self>, group: Group, work: &W) -> Outcome<W::Done> {
+    async fn execute_locally<W: Rpc>(self: &Rc<Self>, group: Group, work: &W) -> Outcome<W::Response> {
         match group {
             Group::Nodes => match self.own() {
                 Some(sessions) => run(&sessions, None, work).await,
@@ -243,7 +251,7 @@ impl Router {
                 }
             }
         };
-        calls::serve(stream, answer, stop).await
+        rpc::serve(stream, answer, stop).await
     }
 
     async fn answer(self: &Rc<Self>, question: &[u8]) -> io::Result<Vec<u8>> {
@@ -259,11 +267,11 @@ struct Arrived<'a> {
     rest: Decoder<'a>,
 }
 
-impl Then for Arrived<'_> {
-    async fn with<W: Work>(mut self) -> io::Result<Vec<u8>> {
+impl RpcHandler for Arrived<'_> {
+    async fn with<W: Rpc>(mut self) -> io::Result<Vec<u8>> {
         let work: W = self.rest.decode().map_err(io::Error::other)?;
         // Box the future, or every call would use as much memory as the largest RPC type.
-        let running = Box::pin(self.router.here(self.group, &work));
+        let running = Box::pin(self.router.execute_locally(self.group, &work));
         if self.rest.position() == self.rest.input().len() {
             return Ok(encode(&running.await));
         }
@@ -276,53 +284,53 @@ impl Then for Arrived<'_> {
     }
 }
 
-async fn run<W: Work>(sessions: &Sessions, replica: Option<&Replica>, work: &W) -> Outcome<W::Done> {
+async fn run<W: Rpc>(sessions: &Sessions, replica: Option<&Replica>, work: &W) -> Outcome<W::Response> {
     let Some(member) = sessions.shared.member() else { return Outcome::Elsewhere(None) };
     // Until a new replica is a voter, its data may be as old as its snapshot.
-    if replica.is_some() && work.needs() == Needs::Any && !member.cluster().votes() {
+    if replica.is_some() && work.needs() == RpcTarget::Any && !member.cluster().is_voter() {
         return Outcome::Elsewhere(None);
     }
     let (needs, mut _admitted, mut turn) = (work.needs(), None, None);
-    if needs != Needs::Any {
+    if needs != RpcTarget::Any {
         if member.leader() == Leader::Unknown {
-            let _ = timeout(ELECTION, member.way(false)).await;
+            let _ = timeout(ELECTION, member.route(false)).await;
         }
         let mut is_admitted = true;
-        if let Some(replica) = replica.filter(|_| needs != Needs::Reign) {
+        if let Some(replica) = replica.filter(|_| needs != RpcTarget::TransferableLeader) {
             // Take the latch before the admission lock. Releasing a prepared lock needs admission, and must not be
             // blocked while this request waits for it.
-            let footprint = if needs == Needs::LeaderAfterHolds { Footprint::Whole } else { work.footprint() };
-            if footprint != Footprint::NONE {
-                turn = replica.turn(footprint).await;
+            let footprint = if needs == RpcTarget::LeaderAfterLocks { LockSet::Whole } else { work.footprint() };
+            if footprint != LockSet::NONE {
+                turn = replica.latch(footprint).await;
                 is_admitted = turn.is_some();
-                turn.take_if(|_| needs == Needs::LeaderAfterHolds);
+                turn.take_if(|_| needs == RpcTarget::LeaderAfterLocks);
             }
             _admitted = Some(replica.admit(needs).await);
         }
         match member.leader() {
-            Leader::Here if is_admitted => {}
-            Leader::There(peer) => return Outcome::Elsewhere(Some(peer.address)),
-            Leader::Here | Leader::Unknown => return Outcome::Elsewhere(None),
+            Leader::Local if is_admitted => {}
+            Leader::Remote(peer) => return Outcome::Elsewhere(Some(peer.address)),
+            Leader::Local | Leader::Unknown => return Outcome::Elsewhere(None),
         }
     }
-    blocking::keeping(turn.map(|turn| Arc::new(turn) as _), work.run(sessions))
+    blocking::with_guard(turn.map(|turn| Arc::new(turn) as _), work.run(sessions))
         .await
         .map_or(Outcome::Elsewhere(None), Outcome::Done)
 }
 
 /// Sends an RPC to a node, and waits for the response for as long as that node keeps reporting. Returns
 /// [`Outcome::TooLarge`] only if the response budget refused the memory and nothing was changed.
-pub(super) async fn call<W: Work>(
+pub(super) async fn call<W: Rpc>(
     node: &Node,
-    calls: &Calls,
+    calls: &RpcPool,
     address: &str,
     group: Group,
     work: &W,
-) -> Result<Outcome<W::Done>, Failed> {
+) -> Result<Outcome<W::Response>, Failed> {
     let is_capped = (work.is_read() || work.asks_for_admission()) && outbound::Claims::current().is_some();
     let mut claimed = 0;
     loop {
-        let mut request = question(group, work);
+        let mut request = encode_request(group, work);
         if is_capped {
             request.extend(encode(&(claimed + capped::FIRST_BYTES_MAX)));
         }
@@ -343,26 +351,26 @@ pub(super) async fn call<W: Work>(
     }
 }
 
-async fn exchange(node: &Node, calls: &Calls, address: &str, request: Vec<u8>) -> Result<Vec<u8>, Failed> {
-    let mut lost = std::pin::pin!(node.is_lost(address));
+async fn exchange(node: &Node, calls: &RpcPool, address: &str, request: Vec<u8>) -> Result<Vec<u8>, Failed> {
+    let mut lost = std::pin::pin!(node.wait_until_lost(address));
     let line = tokio::select! {
         biased;
         () = &mut lost => return Err(Failed::NoLeader),
-        line = calls.line(address) => line.map_err(|_| Failed::NoLeader)?,
+        line = calls.connection(address) => line.map_err(|_| Failed::NoLeader)?,
     };
     let answered = line.call(request).ok_or(Failed::NoLeader)?;
     tokio::select! {
         biased;
         answer = answered => answer.map_err(|_| Failed::OutcomeUnknown),
         () = lost => {
-            line.cut();
+            line.close();
             Err(Failed::OutcomeUnknown)
         }
     }
 }
 
 /// Encodes an RPC request for another node.
-pub(super) fn question<W: Work>(group: Group, work: &W) -> Vec<u8> {
+pub(super) fn encode_request<W: Rpc>(group: Group, work: &W) -> Vec<u8> {
     let mut question = encode(&(W::KIND, group));
     minicbor::encode(work, &mut question).expect("writing to memory cannot fail");
     question

@@ -10,38 +10,38 @@ use kvd_types::{Command, Database, Entry, Key, Reply, Revision};
 use kvd_wire::resp::commands::{self, Action, ClientAttribute, Hello, Kill, Messages};
 use kvd_wire::resp::docs;
 use kvd_wire::resp::encode::{Output, Protocol};
-use kvd_wire::resp::error::{self, Refusal};
+use kvd_wire::resp::error::{self, RespError};
 use kvd_wire::resp::lcs::{self, Lcs};
 use kvd_wire::resp::parse::Request;
 use kvd_wire::rest::reads::Reads;
 
 use super::connection::Connection;
 use super::{info, settings, wait};
+use crate::server::authorize;
 use crate::server::blocking;
 use crate::server::body::Counted;
-use crate::server::door;
-use crate::server::snapshots::Asked;
+use crate::server::snapshots::SnapshotRequests;
 
 /// The Redis version that kvd emulates and reports to clients. redis-py enables client-side caching only from 7.4.
 pub(super) const REDIS_VERSION: &str = "7.4.0";
 
 impl<'s> Connection<'s> {
     /// Records the latest command and its time for CLIENT LIST.
-    pub(super) fn note(&mut self) {
+    pub(super) fn record_activity(&mut self) {
         let now = self.now();
-        let mut about = self.client.about();
+        let mut about = self.client.info();
         about.command = self.newest;
         about.active = now;
     }
 
     pub(super) fn select(&mut self, database: Database) {
         if std::mem::replace(&mut self.database, database) != database {
-            self.client.about().database = database;
+            self.client.info().database = database;
         }
     }
 
     pub(super) fn ok(&mut self) {
-        self.begin_answer(Position::NONE);
+        self.begin_response(Position::NONE);
         self.output.simple("OK");
     }
 
@@ -55,7 +55,7 @@ impl<'s> Connection<'s> {
             Action::Unwatch => self.unwatch(),
             Action::Quit => {
                 self.ok();
-                self.is_ending = true;
+                self.should_close = true;
             }
             Action::ClientReply(mode) => self.set_reply_mode(mode).await?,
             Action::Wait(wait) => Box::pin(self.wait_for_followers(wait)).await?,
@@ -67,11 +67,11 @@ impl<'s> Connection<'s> {
                 self.log_out();
                 self.set_protocol(Protocol::Resp2);
                 self.read_from_now_on(self.session.shared.reads).await;
-                let mut about = self.client.about();
+                let mut about = self.client.info();
                 about.name.clear();
                 about.protocol = Protocol::Resp2;
                 drop(about);
-                self.begin_answer(Position::NONE);
+                self.begin_response(Position::NONE);
                 self.output.simple("RESET");
             }
             Action::ReadOnly | Action::ReadWrite => {
@@ -98,40 +98,40 @@ impl<'s> Connection<'s> {
             | Action::ScriptFlush => {
                 Box::pin(self.attempt(request)).await;
             }
-            Action::Cluster(_) => self.refuse(&commands::unknown(&request)),
+            Action::Cluster(_) => self.write_error(&commands::unknown(&request)),
             Action::Monitor => self.monitor(),
             Action::Save => Box::pin(self.save()).await?,
-            Action::Shutdown if self.is_forwarded => self.refuse(
+            Action::Shutdown if self.is_forwarded => self.write_error(
                 "ERR this connection is forwarded, so SHUTDOWN would stop a different cluster member; use `kvd stop`",
             ),
             Action::Shutdown => {
-                match self.enter(&door::Request::Control("shutdown")) {
+                match self.authorize(&authorize::Permission::Control("shutdown")) {
                     // SHUTDOWN sends no response. Closing the connection signals success.
                     Ok(inside) => {
-                        inside.ask_to_stop();
-                        self.is_ending = true;
+                        inside.request_stop();
+                        self.should_close = true;
                     }
-                    Err(refusal) => self.refuse(&refusal),
+                    Err(refusal) => self.write_error(&refusal),
                 }
             }
             action => {
-                self.note();
-                self.begin_answer(Position::NONE);
-                self.tell_action(&action);
+                self.record_activity();
+                self.begin_response(Position::NONE);
+                self.execute_immediate(&action);
             }
         }
         Ok(())
     }
 
     /// Executes an action that never waits, and writes its response. Also used inside EXEC.
-    pub(super) fn tell_action(&mut self, action: &Action<'_>) {
+    pub(super) fn execute_immediate(&mut self, action: &Action<'_>) {
         if let Err(refusal) = self.try_action(action) {
             self.output.error(&refusal);
         }
     }
 
     /// Executes an action that never waits. Writes no output if it fails.
-    fn try_action(&mut self, action: &Action<'_>) -> Result<(), Refusal> {
+    fn try_action(&mut self, action: &Action<'_>) -> Result<(), RespError> {
         let shared = &*self.session.shared;
         let now = self.now();
         match action {
@@ -148,21 +148,21 @@ impl<'s> Connection<'s> {
                 self.output.simple("OK");
             }
             Action::ScriptKill => {
-                self.enter(&door::Request::Control("script kill"))?;
+                self.authorize(&authorize::Permission::Control("script kill"))?;
                 if shared.threads.kill() { self.output.simple("OK") } else { self.output.error(error::NOT_BUSY) }
             }
             Action::ClientNoEvict | Action::Unwatch => self.output.simple("OK"),
             Action::ClientId => self.output.integer(self.client.id as i64),
             Action::ClientGetName => {
-                let about = self.client.about();
+                let about = self.client.info();
                 if about.name.is_empty() { self.output.null() } else { self.output.bulk(about.name.as_bytes()) }
             }
             Action::ClientSetName(name) => {
-                self.client.about().name = text(name);
+                self.client.info().name = text(name);
                 self.output.simple("OK");
             }
             Action::ClientSetInfo(attribute, value) => {
-                let mut about = self.client.about();
+                let mut about = self.client.info();
                 match attribute {
                     ClientAttribute::LibName => about.lib_name = text(value),
                     ClientAttribute::LibVersion => about.lib_version = text(value),
@@ -173,16 +173,16 @@ impl<'s> Connection<'s> {
             Action::ClientInfo => self.output.verbatim(&(self.client.line(now) + "\n")),
             Action::ClientKill(kill) => self.kill(kill)?,
             Action::ClientList(ids) => {
-                self.enter(&door::Request::Settings)?;
+                self.authorize(&authorize::Permission::Settings)?;
                 self.output.verbatim(&shared.clients.list(ids.as_deref(), now));
             }
             Action::ClientListOfType { is_subscriber } => {
-                self.enter(&door::Request::Settings)?;
+                self.authorize(&authorize::Permission::Settings)?;
                 let ids = shared.clients.ids(|listening| listening.is_subscriber() == *is_subscriber);
                 self.output.verbatim(&shared.clients.list(Some(&ids), now));
             }
             Action::Tracking(asked) => self.track(asked)?,
-            Action::Messages(asked) => self.tell_subscriptions(asked)?,
+            Action::Messages(asked) => self.write_pubsub(asked)?,
             Action::Publish { naming, channel, message } => self.publish(*naming, channel, message)?,
             Action::CommandInfo(names) => docs::info(&mut self.output, names.as_deref()),
             Action::CommandCount => docs::count(&mut self.output),
@@ -196,18 +196,18 @@ impl<'s> Connection<'s> {
             }
             Action::Help(container) => docs::help(&mut self.output, container),
             Action::Info(sections) => {
-                let inside = self.enter(&door::Request::Figures)?;
+                let inside = self.authorize(&authorize::Permission::Stats)?;
                 self.output.verbatim(&info::text(shared, inside, sections, None));
             }
             Action::ConfigGet(patterns) => {
-                let inside = self.enter(&door::Request::Settings)?;
+                let inside = self.authorize(&authorize::Permission::Settings)?;
                 settings::get(&mut self.output, shared, inside, patterns);
             }
             Action::ConfigSet(pairs) => {
                 self.configure(pairs)?;
                 self.output.simple("OK");
             }
-            Action::DbSize => match self.enter(&door::Request::Figures)?.loaded() {
+            Action::DbSize => match self.authorize(&authorize::Permission::Stats)?.loaded() {
                 Some(engine) => self.output.integer(engine.stats().databases[self.database.index()].keys as i64),
                 None => self.output.error(error::LOADING),
             },
@@ -221,15 +221,15 @@ impl<'s> Connection<'s> {
             Action::SlowLogGet => self.output.array(0),
             Action::SlowLogLen => self.output.integer(0),
             Action::SlowLogReset => self.output.simple("OK"),
-            Action::Time => tell_time(&mut self.output, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
+            Action::Time => write_time(&mut self.output, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
             Action::LastSave => {
-                let (last, _) = info::snapshots(self.enter(&door::Request::Figures)?);
+                let (last, _) = info::snapshots(self.authorize(&authorize::Permission::Stats)?);
                 self.output.integer((last.made_ms / 1_000) as i64);
             }
             Action::BgSave => {
-                self.saving()?.ask();
+                self.saving()?.request();
                 for replica in shared.node().map(|node| node.replicas()).unwrap_or_default() {
-                    replica.snapshots().ask();
+                    replica.snapshots().request();
                 }
                 self.output.simple("Background saving started");
             }
@@ -263,17 +263,17 @@ impl<'s> Connection<'s> {
     }
 
     /// Executes CLIENT KILL. If the current connection matches, it closes after sending its pending responses.
-    fn kill(&mut self, kill: &Kill<'_>) -> Result<(), Refusal> {
-        self.enter(&door::Request::Control("client kill"))?;
+    fn kill(&mut self, kill: &Kill<'_>) -> Result<(), RespError> {
+        self.authorize(&authorize::Permission::Control("client kill"))?;
         let session = self.session;
         if let Some(user) = kill.user
-            && !session.shared.gate.read(&session.gate, |gate, _| gate.has_name(user))
+            && !session.shared.authenticator.read(&session.authenticator, |gate, _| gate.has_name(user))
         {
             return Err(format!("ERR No such user '{}'", error::shown(user)).into());
         }
         let own = self.client.id;
         let ended = self.session.shared.clients.kill(kill, own);
-        self.is_ending |= ended.contains(&own);
+        self.should_close |= ended.contains(&own);
         match (kill.is_named, ended.len()) {
             (true, 0) => self.output.error("ERR No such client"),
             (true, _) => self.output.simple("OK"),
@@ -284,14 +284,14 @@ impl<'s> Connection<'s> {
 
     /// Executes LCS on a blocking thread, because its cost is the product of the two value lengths.
     async fn compare(&mut self, keys: [Key<'_>; 2], asked: Lcs) {
-        self.note();
+        self.record_activity();
         if !self.has_store {
-            return self.refuse(error::LOADING);
+            return self.write_error(error::LOADING);
         }
         match self.read(Command::MultiGet { keys: keys.into(), require_all: false }) {
             Ok((Reply::MultiGot { entries, .. }, position)) => self.compare_entries(entries, position, asked).await,
             Ok(_) => unreachable!("MultiGet returns MultiGot"),
-            Err(refusal) => self.refuse(&refusal),
+            Err(refusal) => self.write_error(&refusal),
         }
     }
 
@@ -301,7 +301,7 @@ impl<'s> Connection<'s> {
         let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
         let shared = &self.session.shared;
         let Some(bytes) = lcs::table_bytes(&a, &b).filter(|bytes| !shared.inbound.never_fits(*bytes as u64)) else {
-            self.begin_answer(position);
+            self.begin_response(position);
             return self.output.error("ERR Insufficient memory, transient memory for LCS exceeds 64 MiB");
         };
         let room = Arc::clone(&shared.comparisons).acquire_many_owned(bytes as u32).await;
@@ -312,25 +312,25 @@ impl<'s> Connection<'s> {
             lcs::compare(&a, &b)
         };
         let compared = blocking::run(compare).await;
-        self.begin_answer(position);
+        self.begin_response(position);
         match compared {
             Ok(common) => asked.tell(&mut self.output, &common),
-            Err(failed) => self.output.error(&Refusal::from(failed)),
+            Err(failed) => self.output.error(&RespError::from(failed)),
         }
     }
 
-    fn hello(&mut self, hello: &Hello<'_>) -> Result<(), Refusal> {
+    fn hello(&mut self, hello: &Hello<'_>) -> Result<(), RespError> {
         match hello.credentials {
             Some(credentials) => self.authenticate(credentials)?,
-            None if self.login.is_stranger() => return Err(error::HELLO_WITHOUT_AUTH.into()),
+            None if self.login.is_unauthenticated() => return Err(error::HELLO_WITHOUT_AUTH.into()),
             None => {}
         }
         if let Some(name) = hello.name {
-            self.client.about().name = text(name);
+            self.client.info().name = text(name);
         }
         if let Some(protocol) = hello.protocol {
             self.set_protocol(protocol);
-            self.client.about().protocol = protocol;
+            self.client.info().protocol = protocol;
         }
         let id = self.client.id as i64;
         let output = &mut self.output;
@@ -353,13 +353,11 @@ impl<'s> Connection<'s> {
     }
 
     /// Returns the handle for requesting snapshots, or an error if no snapshot can be taken.
-    fn saving(&self) -> Result<&'s Asked, Refusal> {
-        let inside = self.enter(&door::Request::Control("snapshot"))?;
+    fn saving(&self) -> Result<&'s SnapshotRequests, RespError> {
+        let inside = self.authorize(&authorize::Permission::Control("snapshot"))?;
         match inside.loaded().map(Engine::durability) {
             None => Err(error::LOADING.into()),
-            Some(None) => {
-                Err("ERR cannot take a snapshot because the server runs with --in-memory".into())
-            }
+            Some(None) => Err("ERR cannot take a snapshot because the server runs with --in-memory".into()),
             Some(Some(durability)) => match durability.failure {
                 Some(reason) => Err(format!("MISCONF the journal has failed: {reason}").into()),
                 None => Ok(&inside.snapshots),
@@ -371,28 +369,28 @@ impl<'s> Connection<'s> {
         let snapshots = match self.saving() {
             Ok(snapshots) => snapshots,
             Err(text) => {
-                self.refuse(&text);
+                self.write_error(&text);
                 return Ok(());
             }
         };
         // Send earlier responses before waiting for the snapshot.
         self.send().await?;
-        let mut made = snapshots.made(snapshots.ask()).await;
+        let mut made = snapshots.wait_for_result(snapshots.request()).await;
         for replica in self.session.shared.node().map(|node| node.replicas()).unwrap_or_default() {
             let snapshots = replica.snapshots();
-            let of_replica = snapshots.made(snapshots.ask()).await;
+            let of_replica = snapshots.wait_for_result(snapshots.request()).await;
             made = made.and(of_replica.map_err(|reason| format!("partition {}: {reason}", replica.number)));
         }
         match made {
             Ok(()) => self.ok(),
-            Err(reason) => self.refuse(&format!("ERR cannot take a snapshot: {reason}")),
+            Err(reason) => self.write_error(&format!("ERR cannot take a snapshot: {reason}")),
         }
         Ok(())
     }
 }
 
 /// Writes the TIME response for a duration since the Unix epoch.
-pub(super) fn tell_time(output: &mut Output, time: Duration) {
+pub(super) fn write_time(output: &mut Output, time: Duration) {
     output.array(2);
     output.bulk(time.as_secs().to_string().as_bytes());
     output.bulk(time.subsec_micros().to_string().as_bytes());

@@ -6,14 +6,14 @@ use std::{io, slice};
 use kvd_engine::Position;
 use kvd_types::{Command, Error, Key, Modify, Now, OnFailure, Reply, Rule, Transaction};
 use kvd_wire::resp::commands::{self, Action, Commands, Flags, Plan};
-use kvd_wire::resp::error::{LOADING, NO_AUTH, Refusal, refusal};
+use kvd_wire::resp::error::{LOADING, NO_AUTH, RespError, refusal};
 use kvd_wire::resp::parse::{LARGE_BYTES, Request, Requests};
-use kvd_wire::resp::reply::{self, Shape};
+use kvd_wire::resp::reply::{self, ReplyFormat};
 
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
 use super::pushes::Screened;
-use crate::server::execute::{LONG_WORK_BYTES, goes_by_time};
-use crate::server::{door, outbound};
+use crate::server::execute::{LONG_WORK_BYTES, uses_ttl};
+use crate::server::{authorize, outbound};
 
 /// The maximum number of commands in a chunk.
 pub(super) const CHUNK: usize = 16;
@@ -22,9 +22,9 @@ pub(super) const CHUNK: usize = 16;
 struct Chunk<'r> {
     gets: Vec<Key<'r>>,
     commands: Vec<Command<'r>>,
-    told: Vec<Told>,
+    told: Vec<ReplyKind>,
     /// The maximum number of commands that this chunk will hold.
-    room: usize,
+    capacity: usize,
 }
 
 /// The asynchronous work that remains for a request after `step`.
@@ -37,29 +37,29 @@ enum Rest<'r> {
 
 /// How to format a command's reply.
 #[derive(Clone, Copy)]
-enum Told {
+enum ReplyKind {
     /// Format a single reply.
-    One(Shape),
+    One(ReplyFormat),
     /// Format the replies of a transaction's commands as one response.
-    Several(Shape),
+    Several(ReplyFormat),
 }
 
 impl<'r> Chunk<'r> {
     fn new(requests: usize) -> Chunk<'r> {
-        Chunk { gets: Vec::new(), commands: Vec::new(), told: Vec::new(), room: requests.min(CHUNK) }
+        Chunk { gets: Vec::new(), commands: Vec::new(), told: Vec::new(), capacity: requests.min(CHUNK) }
     }
 
     fn len(&self) -> usize {
         self.gets.len() + self.commands.len()
     }
 
-    fn push(&mut self, commands: Commands<'r>, shape: Shape) {
+    fn push(&mut self, commands: Commands<'r>, shape: ReplyFormat) {
         // Allocate the full capacity at once to avoid reallocations.
-        self.commands.reserve_exact(self.room - self.commands.len());
-        self.told.reserve_exact(self.room - self.told.len());
+        self.commands.reserve_exact(self.capacity - self.commands.len());
+        self.told.reserve_exact(self.capacity - self.told.len());
         let (command, told) = match commands {
-            Commands::One(command) => (command, Told::One(shape)),
-            Commands::Several(commands) => (together(commands), Told::Several(shape)),
+            Commands::One(command) => (command, ReplyKind::One(shape)),
+            Commands::Several(commands) => (together(commands), ReplyKind::Several(shape)),
         };
         self.commands.push(command);
         self.told.push(told);
@@ -67,7 +67,7 @@ impl<'r> Chunk<'r> {
 
     /// Converts the pending GETs into ordinary commands.
     fn write_out_gets(&mut self) {
-        self.told.extend(self.gets.iter().map(|_| Told::One(Shape::Value)));
+        self.told.extend(self.gets.iter().map(|_| ReplyKind::One(ReplyFormat::Value)));
         self.commands.extend(self.gets.drain(..).map(|key| Command::Get { key }));
     }
 }
@@ -92,16 +92,16 @@ impl Connection<'_> {
         self.session.traffic.requests.add(requests.len());
         let mut chunk = Chunk::new(requests.len());
         for request in requests.iter() {
-            if self.is_unusual {
-                if (self.follows || self.is_relaxed) && !self.is_for_here(&request) {
+            if self.needs_slow_path {
+                if (self.is_follower || self.is_relaxed) && !self.can_serve_locally(&request) {
                     self.run_chunk(&mut chunk);
-                    self.turn_to_leader(&request).await;
-                    if !self.left.is_empty() {
+                    self.route_to_leader(&request).await;
+                    if !self.proxy_state.is_empty() {
                         return Ok(());
                     }
                 }
-                if self.waits_for_time(&request) {
-                    self.session.executor.has_time().await;
+                if self.needs_clock(&request) {
+                    self.session.executor.wait_for_clock().await;
                 }
                 let is_muted = self.replies.mutes(&request);
                 if is_muted != self.replies.is_muted {
@@ -112,7 +112,7 @@ impl Connection<'_> {
                 if !matches!(screened, Screened::Run) {
                     self.run_chunk(&mut chunk);
                     self.answer_screened(&screened);
-                    if self.is_ending {
+                    if self.should_close {
                         break;
                     }
                     continue;
@@ -127,39 +127,39 @@ impl Connection<'_> {
                 Rest::Long => Box::pin(self.run_long(&mut chunk)).await,
                 Rest::Action(action) => {
                     Box::pin(self.act(action, request)).await?;
-                    self.look_again();
+                    self.refresh_auth();
                 }
             }
             if self.output.len() >= OUTPUT_BYTES_MAX {
                 self.send().await?;
                 // The client's permissions may have changed while the send was blocked.
-                self.look_again();
+                self.refresh_auth();
             }
-            if self.is_ending {
+            if self.should_close {
                 break;
             }
         }
         self.run_chunk(&mut chunk);
-        self.note();
+        self.record_activity();
         Ok(())
     }
 
     /// Delays an MGET of many keys until the response budget has capacity. Its small values are copied, and they add up.
     async fn wait_for_memory(&mut self, chunk: &mut Chunk<'_>, request: &Request<'_>) {
-        if request.get(0).eq_ignore_ascii_case(b"mget") && !self.login.is_stranger() {
+        if request.get(0).eq_ignore_ascii_case(b"mget") && !self.login.is_unauthenticated() {
             self.run_chunk(chunk);
             // `send` charges the real size if the client does not read.
             drop(self.account().reserve(request.len() * LARGE_BYTES).await);
-            self.look_again();
+            self.refresh_auth();
         }
     }
 
     /// Returns whether a request must wait because it may depend on the TTL clock, which is currently stopped.
-    pub(super) fn waits_for_time(&self, request: &Request<'_>) -> bool {
-        if !self.session.executor.lacks_time() || self.login.is_stranger() {
+    pub(super) fn needs_clock(&self, request: &Request<'_>) -> bool {
+        if !self.session.executor.is_clock_paused() || self.login.is_unauthenticated() {
             return false;
         }
-        let counts = |command: &Command<'_>| goes_by_time(command, self.session.shared.default_ttl_ms.is_some());
+        let counts = |command: &Command<'_>| uses_ttl(command, self.session.shared.default_ttl_ms.is_some());
         match commands::find(request).and_then(|record| Ok((record, record.plan(request)?))) {
             Ok((_, Plan::Data(Commands::One(command), _))) => counts(&command),
             Ok((_, Plan::Data(Commands::Several(commands), _))) => commands.iter().any(counts),
@@ -209,8 +209,8 @@ impl Connection<'_> {
             }
         };
         self.newest = Some(record);
-        if self.is_refused(record) {
-            self.refuse(NO_AUTH);
+        if self.needs_auth(record) {
+            self.write_error(NO_AUTH);
             return Rest::Nothing;
         }
         if self.queue.is_some() && !record.flags.has(Flags::NOW) {
@@ -219,7 +219,7 @@ impl Connection<'_> {
             return Rest::Nothing;
         }
         if !self.has_store && !record.flags.has(Flags::LOADING) {
-            self.refuse(LOADING);
+            self.write_error(LOADING);
             return Rest::Nothing;
         }
         match record.plan(&request.in_database(self.database)) {
@@ -227,7 +227,7 @@ impl Connection<'_> {
                 if !chunk.commands.is_empty() {
                     self.run_chunk(chunk);
                 }
-                chunk.gets.reserve_exact(chunk.room - chunk.gets.len());
+                chunk.gets.reserve_exact(chunk.capacity - chunk.gets.len());
                 chunk.gets.push(key);
             }
             Ok(Plan::Data(commands, shape)) => {
@@ -246,7 +246,7 @@ impl Connection<'_> {
             }
             Err(refusal) => {
                 self.run_chunk(chunk);
-                self.refuse(&refusal);
+                self.write_error(&refusal);
             }
         }
         if chunk.len() == CHUNK {
@@ -260,24 +260,24 @@ impl Connection<'_> {
         if request.get(0).eq_ignore_ascii_case(b"exec") {
             self.abort_exec(refusal);
         } else {
-            self.spoil_queue();
-            self.refuse(refusal);
+            self.fail_queue();
+            self.write_error(refusal);
         }
     }
 
     /// Writes an error response.
-    pub(super) fn refuse(&mut self, text: &str) {
-        self.begin_answer(Position::NONE);
+    pub(super) fn write_error(&mut self, text: &str) {
+        self.begin_response(Position::NONE);
         self.output.error(text);
     }
 
     /// Runs a read command and returns its unformatted reply. The read sees this client's own writes.
-    pub(super) fn read(&self, command: Command<'_>) -> Result<(Reply, Position), Refusal> {
+    pub(super) fn read(&self, command: Command<'_>) -> Result<(Reply, Position), RespError> {
         let (commands, mut read) = ([command], None);
-        let engine = &self.enter(&door::Request::Run(&commands))?.opened().engine;
+        let engine = &self.authorize(&authorize::Permission::Run(&commands))?.opened().engine;
         self.session
             .executor
-            .run_many(engine, &commands, self.unanswered, |result, position| read = Some((result, position)));
+            .run_many(engine, &commands, self.pending_position, |result, position| read = Some((result, position)));
         let (result, position) = read.expect("every command has a result");
         Ok((result.map_err(|error| refusal(&error))?, position))
     }
@@ -289,7 +289,7 @@ impl Connection<'_> {
         }
         let session = self.session;
         // The GET fast path reads visible data, so it is allowed only if it cannot miss this client's own writes.
-        if chunk.commands.is_empty() && session.executor.may_leave(self.unanswered) {
+        if chunk.commands.is_empty() && session.executor.can_respond(self.pending_position) {
             let mut keys: [&[u8]; CHUNK] = [&[]; CHUNK];
             keys.iter_mut().zip(&chunk.gets).for_each(|(place, key)| *place = key.as_bytes());
             self.run_gets(&keys[..chunk.gets.len()]);
@@ -301,19 +301,19 @@ impl Connection<'_> {
         chunk.told.clear();
     }
 
-    fn run_commands(&mut self, commands: &[Command<'_>], told: &[Told]) {
+    fn run_commands(&mut self, commands: &[Command<'_>], told: &[ReplyKind]) {
         let session = self.session;
-        let engine = match self.enter(&door::Request::Run(commands)) {
+        let engine = match self.authorize(&authorize::Permission::Run(commands)) {
             Ok(inside) => &inside.opened().engine,
             // Authorize the commands one by one, because only some of them may be denied.
             Err(_) if commands.len() > 1 => {
                 return commands.chunks(1).zip(told.chunks(1)).for_each(|(one, told)| self.run_commands(one, told));
             }
-            Err(refusal) => return self.refuse(&refusal),
+            Err(refusal) => return self.write_error(&refusal),
         };
         let (mut told, mut read) = (told.iter(), None);
         let mut tracked = if self.tracking().is_some() { commands } else { &[] }.iter();
-        session.executor.run_many(engine, commands, self.unanswered, |result, position| {
+        session.executor.run_many(engine, commands, self.pending_position, |result, position| {
             if let (Some(command), Ok(reply)) = (tracked.next(), &result) {
                 self.note_writes(command, reply, position);
             }
@@ -329,30 +329,34 @@ impl Connection<'_> {
     async fn run_long(&mut self, chunk: &mut Chunk<'_>) {
         let (Some(command), Some(told)) = (chunk.commands.pop(), chunk.told.pop()) else { return };
         let executor = &self.session.executor;
-        let engine = match self.enter(&door::Request::Run(slice::from_ref(&command))) {
+        let engine = match self.authorize(&authorize::Permission::Run(slice::from_ref(&command))) {
             Ok(inside) => &inside.opened().engine,
-            Err(refusal) => return self.refuse(&refusal),
+            Err(refusal) => return self.write_error(&refusal),
         };
         let tracked = self.tracking().map(|_| Box::new(command.clone()));
-        let ran = executor.run_long(engine, command.into_owned(), self.unanswered).await;
+        let ran = executor.run_long(engine, command.into_owned(), self.pending_position).await;
         if let (Some(command), Ok((Ok(reply), position))) = (tracked, &ran) {
             self.note_writes(&command, reply, *position);
         }
         match ran {
             Ok((result, position)) => self.answer_command(told, executor.now(), result, position),
-            Err(failed) => self.refuse(&Refusal::from(failed)),
+            Err(failed) => self.write_error(&RespError::from(failed)),
         }
     }
 
-    fn answer_command(&mut self, told: Told, now: Now, result: Result<Reply, Error>, position: Position) {
-        self.begin_answer(position);
+    fn answer_command(&mut self, told: ReplyKind, now: Now, result: Result<Reply, Error>, position: Position) {
+        self.begin_response(position);
         match told {
-            Told::One(shape) => {
+            ReplyKind::One(shape) => {
                 let mut result = Some(result);
-                reply::write(&mut self.output, shape, now, || result.take().expect("this format uses exactly one \
-                     reply"));
+                reply::write(&mut self.output, shape, now, || {
+                    result.take().expect(
+                        "this format uses exactly one \
+                     reply",
+                    )
+                });
             }
-            Told::Several(shape) => match result {
+            ReplyKind::Several(shape) => match result {
                 Ok(Reply::Transaction { replies, .. }) => {
                     let mut replies = replies.into_iter();
                     let next = || replies.next().expect("a transaction has a reply to each of its commands");

@@ -4,7 +4,7 @@
 use kvd_types::{Command, Key, Reply};
 use kvd_wire::resp::bits::Bits;
 use kvd_wire::resp::encode::Output;
-use kvd_wire::resp::error::Refusal;
+use kvd_wire::resp::error::RespError;
 
 use super::connection::Connection;
 use crate::server::blocking;
@@ -15,9 +15,9 @@ impl Connection<'_> {
         let (value, position) = match self.read(Command::Get { key }) {
             Ok((Reply::Got { entry, .. }, position)) => (entry.map(|entry| entry.value), position),
             Ok(_) => unreachable!("Get returns Got"),
-            Err(refusal) => return self.refuse(&refusal),
+            Err(refusal) => return self.write_error(&refusal),
         };
-        self.begin_answer(position);
+        self.begin_response(position);
         if bits.work_bytes(value.as_deref().map_or(0, <[u8]>::len)) < LONG_WORK_BYTES {
             bits.answer(value.as_deref(), &mut self.output);
             return;
@@ -29,7 +29,7 @@ impl Connection<'_> {
         });
         match answered.await {
             Ok((len, mut answer)) => self.output.take_from(&mut answer, len),
-            Err(failed) => self.output.error(&Refusal::from(failed)),
+            Err(failed) => self.output.error(&RespError::from(failed)),
         }
     }
 }

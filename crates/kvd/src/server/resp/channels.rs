@@ -16,10 +16,10 @@ use kvd_wire::resp::glob;
 
 use super::clients::locked;
 use super::feed::Feed;
-use super::mailbox::{Content, Mailbox, Post};
+use super::mailbox::{Content, Mailbox, PushSender};
 use super::routed::Relay;
 use crate::config::Config;
-use crate::server::door::Principal;
+use crate::server::authorize::Principal;
 
 /// The number of independently locked tables for each kind of channel.
 const STRIPES: usize = 64;
@@ -48,7 +48,7 @@ pub(in crate::server) struct Channels {
     /// Lets publishers skip the pattern lock when there are no patterns.
     has_patterns: AtomicBool,
     /// The memory used by all queued push messages.
-    pub(super) letter_bytes: Buffers,
+    pub(super) message_bytes: Buffers,
     /// The memory used by all subscriptions and tracked prefixes.
     pub(super) subscription_bytes: Buffers,
     share_bytes: AtomicUsize,
@@ -63,7 +63,7 @@ pub(in crate::server) struct Channels {
 }
 
 /// Returns whether a subscription can receive keyspace notifications.
-pub(super) fn hears_events(naming: Naming, name: &[u8]) -> bool {
+pub(super) fn receives_keyspace_events(naming: Naming, name: &[u8]) -> bool {
     naming != Naming::Shard && name.starts_with(events::CHANNEL_PREFIX)
         || naming == Naming::Pattern && events::CHANNEL_PREFIX.starts_with(glob::literal_prefix(name))
 }
@@ -76,7 +76,7 @@ impl Channels {
             hasher: RandomState::new(),
             patterns: RwLock::default(),
             has_patterns: AtomicBool::new(false),
-            letter_bytes: Buffers::default(),
+            message_bytes: Buffers::default(),
             subscription_bytes: Buffers::default(),
             share_bytes: AtomicUsize::new(0),
             disconnected: AtomicU64::new(0),
@@ -184,7 +184,7 @@ impl Channels {
     /// Calls `see` with the receiver of each subscription that can receive keyspace notifications.
     pub(super) fn event_receivers(&self, see: impl Fn(&Receiver)) {
         let look = |naming, table: &Table| {
-            let hearing = table.iter().filter(|(name, _)| hears_events(naming, name));
+            let hearing = table.iter().filter(|(name, _)| receives_keyspace_events(naming, name));
             hearing.flat_map(|(_, receivers)| receivers).for_each(|receiver| see(receiver));
         };
         self.channels.iter().for_each(|stripe| look(Naming::Channel, &locked(stripe)));
@@ -192,7 +192,7 @@ impl Channels {
     }
 }
 
-impl Post<'_> {
+impl PushSender<'_> {
     /// Delivers a message to the subscribers that are authorized to see it.
     pub(super) fn publish(
         &mut self,
@@ -209,7 +209,7 @@ impl Post<'_> {
             };
             let mut letter = None;
             for to in receivers.iter().filter(|to| !to.mailbox.is_closed() && may_see(&to.principal)) {
-                let letter = letter.get_or_insert_with(|| self.letter(Content::Message(encode()), receivers.len()));
+                let letter = letter.get_or_insert_with(|| self.message(Content::Message(encode()), receivers.len()));
                 self.put(&to.mailbox, Arc::clone(letter));
             }
         });

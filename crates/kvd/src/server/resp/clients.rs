@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
 
 use kvd_types::Database;
-use kvd_wire::resp::commands::{Kill, Record};
+use kvd_wire::resp::commands::{CommandSpec, Kill};
 use kvd_wire::resp::encode::Protocol;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::mailbox::Mailbox;
 use super::monitor::Monitors;
 use super::traffic::Traffic;
-use crate::server::shared::Shared;
+use crate::server::state::ServerState;
 use crate::server::timeouts::ConnectionTimer;
 
 /// The size of each cluster member's client ID range. Ranges are disjoint so that a REDIRECT to an ID from another
@@ -50,7 +50,7 @@ pub(super) struct Client {
     since: Instant,
     /// Aborts the connection's task from any thread.
     ending: Option<AbortHandle>,
-    about: Mutex<About>,
+    about: Mutex<ClientInfo>,
     /// Wakes the connection's task.
     waker: Waker,
     /// Created on first use.
@@ -80,7 +80,7 @@ impl Listening {
 }
 
 /// The mutable details of a connection that CLIENT LIST shows.
-pub(super) struct About {
+pub(super) struct ClientInfo {
     pub(super) user: String,
     /// The name set by CLIENT SETNAME, or an empty string.
     pub(super) name: String,
@@ -90,7 +90,7 @@ pub(super) struct About {
     pub(super) listening: Listening,
     pub(super) database: Database,
     /// The most recent command.
-    pub(super) command: Option<&'static Record>,
+    pub(super) command: Option<&'static CommandSpec>,
     /// The time of the most recent command, on the coarse connection clock.
     pub(super) active: Instant,
     /// The number of commands queued since MULTI.
@@ -100,7 +100,7 @@ pub(super) struct About {
 /// A connection's entry in the registry. Dropping it removes the entry.
 pub(super) struct Registered {
     /// `None` if the connection is not in the registry.
-    shared: Option<Arc<Shared>>,
+    shared: Option<Arc<ServerState>>,
     client: Arc<Client>,
     pub(super) id: u64,
 }
@@ -113,7 +113,7 @@ impl Client {
         waker: Waker,
     ) -> Client {
         let now = timer.now();
-        let about = About {
+        let about = ClientInfo {
             user: "default".to_owned(),
             name: String::new(),
             lib_name: String::new(),
@@ -235,7 +235,7 @@ impl Clients {
     }
 }
 
-impl Shared {
+impl ServerState {
     /// Adds a connection to the registry and assigns its ID.
     pub(super) fn register(self: Arc<Self>, client: Client) -> Registered {
         let client = Arc::new(client);
@@ -267,7 +267,7 @@ impl Registered {
         self.client.local
     }
 
-    pub(super) fn about(&self) -> MutexGuard<'_, About> {
+    pub(super) fn info(&self) -> MutexGuard<'_, ClientInfo> {
         locked(&self.client.about)
     }
 
@@ -276,14 +276,14 @@ impl Registered {
     }
 
     #[inline]
-    pub(super) fn has_letters(&self) -> bool {
-        self.client.mailbox.get().is_some_and(|mailbox| mailbox.has_letters())
+    pub(super) fn has_messages(&self) -> bool {
+        self.client.mailbox.get().is_some_and(|mailbox| mailbox.has_messages())
     }
 
     /// Waits for a push message. Only the connection's own task may await this, because the mailbox wakes only that
     /// task.
-    pub(super) fn letter(&self) -> impl Future<Output = ()> {
-        poll_fn(|_| if self.has_letters() { Poll::Ready(()) } else { Poll::Pending })
+    pub(super) fn wait_for_message(&self) -> impl Future<Output = ()> {
+        poll_fn(|_| if self.has_messages() { Poll::Ready(()) } else { Poll::Pending })
     }
 
     /// Formats the connection's line for CLIENT INFO.

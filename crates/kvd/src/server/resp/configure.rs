@@ -5,16 +5,17 @@
 //! it as a token.
 
 use kvd_cluster::Tokens as Agreed;
-use kvd_wire::resp::error::{LOADING, Refusal};
+use kvd_wire::resp::error::{LOADING, RespError};
 
 use super::connection::Connection;
 use super::settings;
-use crate::server::door;
+use crate::server::authorize;
 
 impl Connection<'_> {
     /// Validates a CONFIG SET, and returns an entry for each setting that it changes.
-    fn changed_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<Agreed, Refusal> {
-        let entries = settings::set(&self.session.shared, self.enter(&door::Request::Control("config set"))?, pairs)?;
+    fn changed_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<Agreed, RespError> {
+        let entries =
+            settings::set(&self.session.shared, self.authorize(&authorize::Permission::Control("config set"))?, pairs)?;
         // While it loads, the server does not know whether it is a member of a cluster.
         if !entries.is_empty() && !self.session.executor.is_loaded() {
             return Err(LOADING.into());
@@ -23,13 +24,15 @@ impl Connection<'_> {
     }
 
     /// Runs CONFIG SET on a standalone server, or inside MULTI.
-    pub(super) fn configure(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), Refusal> {
+    pub(super) fn configure(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), RespError> {
         let (shared, entries) = (&self.session.shared, self.changed_settings(pairs)?);
         if entries.is_empty() {
             return Ok(());
         }
         if shared.member().is_some() {
-            return Err("ERR changing a setting in a cluster requires replication; send CONFIG SET outside of MULTI".into());
+            return Err(
+                "ERR changing a setting in a cluster requires replication; send CONFIG SET outside of MULTI".into()
+            );
         }
         shared.override_settings(&entries);
         Ok(())
@@ -42,11 +45,11 @@ impl Connection<'_> {
             (Ok(entries), Some(member)) if !entries.is_empty() => match member.change_tokens(entries).await {
                 Ok(()) => self.ok(),
                 Err(problem) => {
-                    self.refuse(&format!("ERR CONFIG SET was not confirmed by the cluster: {}", problem.detail()))
+                    self.write_error(&format!("ERR CONFIG SET was not confirmed by the cluster: {}", problem.detail()))
                 }
             },
             (Ok(_), _) => self.ok(),
-            (Err(refusal), _) => self.refuse(&refusal),
+            (Err(refusal), _) => self.write_error(&refusal),
         }
     }
 }

@@ -11,9 +11,9 @@ use std::task::Poll;
 use bytes::Buf as _;
 use kvd_engine::{Awaited, Position};
 use kvd_types::{Database, RECORD_OVERHEAD_BYTES};
-use kvd_wire::resp::commands::{Record, ReplyMode};
+use kvd_wire::resp::commands::{CommandSpec, ReplyMode};
 use kvd_wire::resp::encode::{Output, Protocol};
-use kvd_wire::resp::error::{Refusal, never_fits};
+use kvd_wire::resp::error::{RespError, never_fits};
 use kvd_wire::resp::parse::{LARGE_BYTES, Parser, ProtocolError};
 use kvd_wire::rest::reads::Reads;
 use tokio::io::AsyncReadExt;
@@ -21,22 +21,22 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::clients::{Client, Registered};
-use super::hand_on::Left;
 use super::login::Login;
+use super::proxy::ProxyState;
 use super::pushes::{Listener, Outbox};
 use super::reply_mode::Replies;
 use super::routed::Written;
 use super::sending::Waiting;
 use super::transaction::{Queue, Watched};
-use super::{Buffers, Session, rights};
+use super::{Buffers, Session, permissions};
+use crate::server::authorize;
 use crate::server::blocking::{self, Failed};
 use crate::server::body::Reserved;
-use crate::server::caller::Caller;
-use crate::server::door;
-use crate::server::inside::Inside;
+use crate::server::connection_info::ConnectionInfo;
 use crate::server::outbound::Account;
-use crate::server::shared::State;
-use crate::server::stopping::told_to_stop;
+use crate::server::resources::Resources;
+use crate::server::state::State;
+use crate::server::stopping::stop_requested;
 use crate::server::stream::Stream;
 use crate::server::timeouts::ConnectionTimer;
 
@@ -72,20 +72,20 @@ pub(super) struct Connection<'s> {
     /// The database chosen with SELECT.
     pub(super) database: Database,
     /// The most recent command.
-    pub(super) newest: Option<&'static Record>,
+    pub(super) newest: Option<&'static CommandSpec>,
     /// The commands queued by MULTI. `None` outside a transaction.
     pub(super) queue: Option<Queue<'s>>,
     /// The WATCH conditions that must hold for EXEC.
     pub(super) watched: Watched<'s>,
     /// The commit position that must be visible before the buffered responses are sent.
-    pub(super) unanswered: Position,
+    pub(super) pending_position: Position,
     /// The buffered responses that must wait for a commit, if any.
     pub(super) waiting: Option<Waiting>,
     /// Whether responses must wait until a quorum confirms this member's leadership.
     pub(super) is_member: bool,
     /// Whether another member proxies this connection.
     pub(super) is_forwarded: bool,
-    /// See [`Caller::is_tls`].
+    /// See [`ConnectionInfo::is_tls`].
     pub(super) is_tls: Option<bool>,
     /// Whether the local store is loaded and holds client data. Always false on a partitioned node.
     pub(super) has_store: bool,
@@ -94,15 +94,15 @@ pub(super) struct Connection<'s> {
     /// The read consistency level in a cluster.
     pub(super) reads: Reads,
     /// Whether this member is a follower, which must proxy requests that need the leader.
-    pub(super) follows: bool,
+    pub(super) is_follower: bool,
     /// Whether this follower has reached a read index obtained after the current requests arrived, so that it can serve
     /// their reads locally.
-    pub(super) has_newest: bool,
+    pub(super) has_read_index: bool,
     /// The leadership ID, sampled before the store is accessed.
-    pub(super) since: Option<u64>,
+    pub(super) leadership: Option<u64>,
     /// Whether a weaker consistency level than linearizable applies. It ends at the first request that is not a read.
     pub(super) is_relaxed: bool,
-    pub(super) left: Left,
+    pub(super) proxy_state: ProxyState,
     /// `None` unless the connection subscribes, tracks keys or runs MONITOR.
     pub(super) listener: Option<Box<Listener<'s>>>,
     /// Messages and invalidations to deliver to other connections when the responses are sent.
@@ -112,9 +112,9 @@ pub(super) struct Connection<'s> {
     pub(super) written: Written,
     /// Whether requests need the slow path: for a follower, relaxed reads, a listener, MONITOR, muted replies or a
     /// stopped TTL clock. A single flag keeps the fast path to one branch.
-    pub(super) is_unusual: bool,
+    pub(super) needs_slow_path: bool,
     /// Whether to close the connection after sending the buffered output.
-    pub(super) is_ending: bool,
+    pub(super) should_close: bool,
     /// The incomplete request's reservation in the inbound budget.
     held: Reserved<'s>,
 }
@@ -130,35 +130,38 @@ pub(super) fn socket_of(socket: &mut Option<Stream>) -> &mut Stream {
 pub(super) async fn serve(
     session: &Session,
     socket: Stream,
-    caller: Caller,
+    caller: ConnectionInfo,
     timer: &Rc<ConnectionTimer>,
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let Caller { address, local, ref names, is_tls, is_forwarded } = caller;
+    let ConnectionInfo { address, local, ref names, is_tls, is_forwarded } = caller;
     let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let client = Client::new(address, local, timer, waker);
     let client = Arc::clone(&session.shared).register(client);
     let now = timer.now();
-    let login = session.shared.gate.read(&session.gate, |gate, changes| Login::new(gate, changes, &client, names, now));
-    client.about().user = login.principal.name().to_owned();
-    if !login.is_stranger() {
-        timer.is_known();
+    let login = session
+        .shared
+        .authenticator
+        .read(&session.authenticator, |gate, changes| Login::new(gate, changes, &client, names, now));
+    client.info().user = login.principal.name().to_owned();
+    if !login.is_unauthenticated() {
+        timer.set_authenticated();
     }
     let mut connection = Connection::new(session, login, timer, client);
     (connection.socket, connection.names, connection.is_forwarded) = (Some(socket), names.clone(), is_forwarded);
     connection.is_tls = is_tls;
     timer.request_begins();
     let mut parser = Parser::new(&session.shared.limits);
-    let mut told_to_stop = pin!(told_to_stop(&stopping));
+    let mut told_to_stop = pin!(stop_requested(&stopping));
     loop {
         // Poll the socket first, because polling the shutdown signal costs as much as a GET.
         tokio::select! {
             biased;
             ready = socket_of(&mut connection.socket).readable() => ready?,
             _ = &mut told_to_stop => return Ok(()),
-            () = connection.client.letter() => {}
+            () = connection.client.wait_for_message() => {}
         }
-        let mut buffers = connection.lend();
+        let mut buffers = connection.acquire_buffers();
         let mut is_amid_request = false;
         // Keep the buffers as long as they hold an incomplete request.
         loop {
@@ -175,12 +178,12 @@ pub(super) async fn serve(
                 biased;
                 read = read => Some(read?),
                 _ = &mut told_to_stop => return Ok(()),
-                () = connection.client.letter(), if !is_amid_request => None,
+                () = connection.client.wait_for_message(), if !is_amid_request => None,
             };
             // Deliver pushes first, so that a PONG follows every message published before its PING.
-            if connection.client.has_letters() {
+            if connection.client.has_messages() {
                 connection.deliver().await?;
-                if connection.is_ending {
+                if connection.should_close {
                     return Ok(());
                 }
             }
@@ -198,22 +201,22 @@ pub(super) async fn serve(
                 buffers.input.advance(answered);
                 connection.serve_input(&mut parser, &mut buffers).await?;
             }
-            while !connection.left.is_empty() {
+            while !connection.proxy_state.is_empty() {
                 // Boxed so that this future does not add to the size of every connection.
                 let is_handed_on = Box::pin(async {
                     let Some(leading) = connection.connect(&caller).await? else { return Ok(false) };
-                    connection.hand_on(leading, &buffers.input, told_to_stop.as_mut()).await.map(|()| true)
+                    connection.proxy(leading, &buffers.input, told_to_stop.as_mut()).await.map(|()| true)
                 });
                 if is_handed_on.await? {
                     return Ok(());
                 }
                 // This member has become the leader, so execute the requests locally.
                 let rest = std::mem::take(&mut buffers.input);
-                buffers.input.extend_from_slice(&connection.left.take());
+                buffers.input.extend_from_slice(&connection.proxy_state.take());
                 buffers.input.extend_from_slice(&rest);
                 connection.serve_input(&mut parser, &mut buffers).await?;
             }
-            if connection.is_ending || session.shared.state() == State::Stopping {
+            if connection.should_close || session.shared.state() == State::Stopping {
                 return Ok(());
             }
             is_amid_request = parser.is_amid_request(&buffers.input);
@@ -222,7 +225,7 @@ pub(super) async fn serve(
             }
             timer.rest_is_due();
         }
-        connection.give_back(buffers);
+        connection.release_buffers(buffers);
         if connection.transaction_bytes() > IDLE_BYTES_MAX {
             timer.rest_is_due();
         }
@@ -244,7 +247,7 @@ impl<'s> Connection<'s> {
             newest: None,
             queue: None,
             watched: Watched::new(&session.shared.inbound),
-            unanswered: Position::NONE,
+            pending_position: Position::NONE,
             waiting: None,
             is_member: false,
             is_forwarded: false,
@@ -252,24 +255,24 @@ impl<'s> Connection<'s> {
             has_store: false,
             is_routed: false,
             reads: session.shared.reads,
-            follows: false,
-            has_newest: false,
-            since: None,
+            is_follower: false,
+            has_read_index: false,
+            leadership: None,
             is_relaxed: false,
-            left: Left::default(),
+            proxy_state: ProxyState::default(),
             listener: None,
             outbox: Outbox::new(),
             replies: Replies::default(),
             written: Written::default(),
-            is_unusual: false,
-            is_ending: false,
+            needs_slow_path: false,
+            should_close: false,
             held: session.shared.inbound.reserve(),
         }
     }
 
     /// Borrows I/O buffers from the worker's pool.
-    pub(super) fn lend(&mut self) -> Buffers {
-        let mut buffers = self.session.lend();
+    pub(super) fn acquire_buffers(&mut self) -> Buffers {
+        let mut buffers = self.session.acquire_buffers();
         let protocol = self.output.protocol();
         std::mem::swap(&mut self.output, &mut buffers.output);
         self.output.set_protocol(protocol);
@@ -277,17 +280,17 @@ impl<'s> Connection<'s> {
     }
 
     /// Returns the empty I/O buffers to the worker's pool when the connection becomes idle.
-    pub(super) fn give_back(&mut self, mut buffers: Buffers) {
+    pub(super) fn release_buffers(&mut self, mut buffers: Buffers) {
         let protocol = self.output.protocol();
         buffers.output = std::mem::replace(&mut self.output, Output::new(protocol));
-        self.session.take_back(buffers);
+        self.session.release_buffers(buffers);
     }
 
     /// Authorizes a request and returns the protected server state. A denial is returned as a Redis error.
     #[inline]
-    pub(super) fn enter(&self, request: &door::Request<'_>) -> Result<&'s Inside, Refusal> {
-        let entered = self.session.shared.enter(&self.login.principal, request);
-        entered.map_err(|denied| rights::refusal(&denied, request, self.newest.map_or("", |record| record.name)))
+    pub(super) fn authorize(&self, request: &authorize::Permission<'_>) -> Result<&'s Resources, RespError> {
+        let entered = self.session.shared.authorize(&self.login.principal, request);
+        entered.map_err(|denied| permissions::refusal(&denied, request, self.newest.map_or("", |record| record.name)))
     }
 
     /// Returns the connection's account in the response budget.
@@ -307,25 +310,25 @@ impl<'s> Connection<'s> {
 
     /// Executes all complete requests in the input buffer.
     async fn serve_input(&mut self, parser: &mut Parser, buffers: &mut Buffers) -> io::Result<()> {
-        self.has_newest = false;
+        self.has_read_index = false;
         for number in 1_u32.. {
-            self.look_again();
-            self.look_at_cluster();
+            self.refresh_auth();
+            self.refresh_cluster_state();
             // Parse one request at a time before authentication, because AUTH changes the limits for the requests
             // pipelined after it.
-            let requests_max = if self.login.is_stranger() {
+            let requests_max = if self.login.is_unauthenticated() {
                 parser.distrust();
                 1
             } else {
                 parser.trust(&self.session.shared.limits);
                 // A follower parses one request at a time, so that the remaining input can be proxied unchanged.
-                if self.follows { 1 } else { REQUESTS_MAX }
+                if self.is_follower { 1 } else { REQUESTS_MAX }
             };
             let parsed = parser.parse(&buffers.input, requests_max);
             parser.take(&mut buffers.input, &mut buffers.requests);
             if !buffers.requests.is_empty() {
                 // The request is complete. From here on, a large value counts as store memory instead.
-                self.held.hold(0);
+                self.held.resize(0);
             }
             if self.is_routed {
                 // Boxed so that this future does not add to the size of every connection.
@@ -338,25 +341,25 @@ impl<'s> Connection<'s> {
                 // An error about the incomplete request that follows is that request's reply.
                 Box::pin(self.set_muted(self.replies.mode != ReplyMode::On)).await?;
             }
-            if !self.left.is_empty() {
+            if !self.proxy_state.is_empty() {
                 // Reset the parser. Any incomplete request is still entirely in the input buffer and will be parsed
                 // again.
                 *parser = Parser::new(&self.session.shared.limits);
                 return self.send().await;
             }
             match &parsed {
-                _ if self.is_ending => {}
-                Ok(true) => self.hold_rest(parser, &buffers.input),
+                _ if self.should_close => {}
+                Ok(true) => self.reserve_partial_request(parser, &buffers.input),
                 Ok(false) => {}
                 Err(error) => {
                     if let ProtocolError::Malformed(_) = error {
-                        self.refuse(&error.to_string());
+                        self.write_error(&error.to_string());
                     }
-                    self.is_ending = true;
+                    self.should_close = true;
                 }
             }
             // A follower parses requests one at a time, but still batches their responses.
-            if self.follows && parsed == Ok(false) && number % 16 != 0 && !self.is_ending {
+            if self.is_follower && parsed == Ok(false) && number % 16 != 0 && !self.should_close {
                 continue;
             }
             if self.listener.is_some() {
@@ -364,7 +367,7 @@ impl<'s> Connection<'s> {
             } else {
                 self.send().await?;
             }
-            if self.is_ending || parsed == Ok(true) {
+            if self.should_close || parsed == Ok(true) {
                 return Ok(());
             }
             // Let other connections run.
@@ -374,32 +377,32 @@ impl<'s> Connection<'s> {
     }
 
     /// Refreshes the connection's view of the cluster: whether this member leads, and what responses must wait for.
-    pub(super) fn look_at_cluster(&mut self) {
+    pub(super) fn refresh_cluster_state(&mut self) {
         // The order matters: a store that finishes loading between the two checks may belong to a partitioned node.
         let (is_loaded, is_node) = (self.session.executor.is_loaded(), self.session.shared.node().is_some());
         self.has_store = is_loaded && !is_node;
         self.is_routed = is_node && self.session.shared.state() != State::Loading;
         let is_member = self.has_store && self.session.shared.member().is_some();
-        self.since = if is_member { self.session.executor.reign() } else { None };
-        self.follows = is_member && (self.since.is_none() || !self.session.executor.decides());
+        self.leadership = if is_member { self.session.executor.leadership() } else { None };
+        self.is_follower = is_member && (self.leadership.is_none() || !self.session.executor.is_leader_or_standalone());
         self.is_relaxed = is_member && self.reads != Reads::Linearizable;
-        self.is_member = is_member && !self.follows && !self.reads.is_local();
-        self.note_unusual();
+        self.is_member = is_member && !self.is_follower && !self.reads.is_local();
+        self.update_slow_path();
     }
 
-    pub(super) fn note_unusual(&mut self) {
-        self.is_unusual = self.follows
+    pub(super) fn update_slow_path(&mut self) {
+        self.needs_slow_path = self.is_follower
             || self.is_relaxed
-            || self.is_member && self.session.executor.lacks_time()
+            || self.is_member && self.session.executor.is_clock_paused()
             || self.listener.is_some()
             || self.replies.is_restricted()
             || self.session.shared.clients.monitors.any();
     }
 
     /// Counts the incomplete request against the inbound budget. A request that can never fit is rejected and skipped.
-    fn hold_rest(&mut self, parser: &mut Parser, input: &[u8]) {
+    fn reserve_partial_request(&mut self, parser: &mut Parser, input: &[u8]) {
         if !parser.is_amid_request(input) {
-            self.held.hold(0);
+            self.held.resize(0);
             return;
         }
         let mut bytes = (input.len() + parser.kept_bytes()).saturating_sub(UNCOUNTED_BYTES);
@@ -407,19 +410,19 @@ impl<'s> Connection<'s> {
             let is_over = self.session.shared.inbound.never_fits(bytes as u64);
             let most = if is_over { 0 } else { self.request_bytes_max().saturating_sub(announced - value) };
             if value > most || is_over {
-                self.spoil_queue();
-                self.refuse(&never_fits(value, most));
+                self.fail_queue();
+                self.write_error(&never_fits(value, most));
                 self.replies.end_skip();
                 parser.skip();
                 bytes = 0;
             }
         }
-        if !self.held.hold(bytes) {
-            self.refuse(
+        if !self.held.resize(bytes) {
+            self.write_error(
                 "ERR the requests of all clients together exceed limits.inbound_bytes_max or the memory left under \
                  memory.max; closing the connection, try again",
             );
-            self.is_ending = true;
+            self.should_close = true;
         }
     }
 
@@ -435,7 +438,7 @@ impl<'s> Connection<'s> {
     /// the client disconnects or the shutdown timeout expires.
     ///
     /// The outer error means that the client disconnected, and the inner error means that the work panicked.
-    pub(super) async fn unless_gone<T: Send + 'static>(
+    pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(Awaited) -> T + Send + 'static,
     ) -> io::Result<Result<T, Failed>> {

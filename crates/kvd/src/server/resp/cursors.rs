@@ -14,7 +14,7 @@
 
 use kvd_types::{Cursor, Partitions};
 
-use crate::server::shared::Shared;
+use crate::server::state::ServerState;
 
 const PARTITIONS: u64 = Partitions::MAX as u64;
 
@@ -40,7 +40,7 @@ pub(super) struct Cursors {
 }
 
 impl Cursors {
-    pub(super) fn of(shared: &Shared) -> Cursors {
+    pub(super) fn of(shared: &ServerState) -> Cursors {
         Cursors { term: shared.partition.and(shared.member()).map(|member| member.cluster().term()) }
     }
 

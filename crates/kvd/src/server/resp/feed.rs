@@ -4,7 +4,7 @@
 use std::future::poll_fn;
 use std::sync::{Arc, Weak};
 
-use kvd_engine::{Change, Engine, Place, Watch};
+use kvd_engine::{Change, EffectCursor, Engine, Watch};
 use kvd_types::{Effect, Revision};
 use kvd_wire::resp::commands::Naming;
 use tokio::runtime::Handle;
@@ -12,9 +12,9 @@ use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::clients::locked;
-use super::mailbox::Post;
+use super::mailbox::PushSender;
 use super::tracked::TrackedKeys;
-use crate::server::shared::Shared;
+use crate::server::state::ServerState;
 
 const COMMITS_AT_ONCE: usize = 256;
 
@@ -23,7 +23,7 @@ const EFFECTS_AT_ONCE: usize = 256;
 
 /// A handle to the feed thread, which stops when the handle is dropped.
 pub(super) struct Feed {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<ServerState>,
     pub(super) engine: Engine,
     pub(super) keys: TrackedKeys,
     _running: oneshot::Sender<()>,
@@ -31,7 +31,7 @@ pub(super) struct Feed {
 
 impl Feed {
     /// Returns the running feed, or starts one. It sees every commit that becomes visible after this call.
-    pub(super) fn join(shared: &Arc<Shared>, engine: &Engine) -> Arc<Feed> {
+    pub(super) fn join(shared: &Arc<ServerState>, engine: &Engine) -> Arc<Feed> {
         let mut current = locked(&shared.channels.feed);
         if let Some(feed) = current.upgrade() {
             return feed;
@@ -49,11 +49,11 @@ impl Feed {
         self.engine.watch(None).expect("the next commit can always be watched")
     }
 
-    fn tell(&self, commits: &[Change]) {
+    fn dispatch(&self, commits: &[Change]) {
         let (events, broadcasts) = (self.shared.channels.events(), self.keys.broadcasts());
-        let (mut post, mut channel, mut count) = (Post::new(&self.shared), Vec::new(), 0);
+        let (mut post, mut channel, mut count) = (PushSender::new(&self.shared), Vec::new(), 0);
         for commit in commits {
-            let (revision, mut place) = (commit.revision(), Place::default());
+            let (revision, mut place) = (commit.revision(), EffectCursor::default());
             while let Some(effect) = commit.next_effect(&mut place, |_| true) {
                 match &effect {
                     Effect::Put { key, .. } | Effect::Delete { key, .. } => {
@@ -77,9 +77,9 @@ impl Feed {
     fn missed(&self, revision: Revision) {
         const WHY: &str = "notifications and tracking fell behind the writes by more than watch.retain_bytes";
         warn!("{WHY}: flushing all client-side caches");
-        self.keys.flush(&mut Post::new(&self.shared), None, revision);
+        self.keys.flush(&mut PushSender::new(&self.shared), None, revision);
         if self.shared.channels.events().is_on() {
-            self.shared.channels.event_receivers(|receiver| receiver.mailbox.cut(&self.shared, WHY));
+            self.shared.channels.event_receivers(|receiver| receiver.mailbox.disconnect(&self.shared, WHY));
         }
     }
 }
@@ -94,13 +94,13 @@ async fn follow(feed: Weak<Feed>, mut watch: Watch, mut dropped: oneshot::Receiv
         if let Ok(commits) = commits {
             // An empty batch means that the server is stopping.
             let Some(last) = commits.last() else { return };
-            feed.tell(&commits);
-            watch.saw(last.revision());
+            feed.dispatch(&commits);
+            watch.advance_past(last.revision());
         } else {
             // Restart the watch before flushing, because a client may refill its cache immediately.
             watch = feed.watch();
             feed.missed(watch.place());
         }
-        feed.keys.set_told(watch.place());
+        feed.keys.set_notified_revision(watch.place());
     }
 }

@@ -7,7 +7,7 @@ use kvd_wire::resp::{commands, plain_get};
 
 use super::batch::CHUNK;
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
-use crate::server::door;
+use crate::server::authorize;
 
 /// The request bytes handled on the fast path before switching to the normal path, which yields to other connections.
 const ANSWERED_BYTES_MAX: usize = 16 << 10;
@@ -37,28 +37,29 @@ impl Connection<'_> {
                 break;
             }
         }
-        self.note();
+        self.record_activity();
         answered
     }
 
     /// Returns whether the connection's state allows GETs to use the fast path.
     fn takes_plain_gets(&mut self) -> bool {
-        self.look_again();
-        self.look_at_cluster();
-        let is_usual = !self.is_unusual && !self.is_ending && self.queue.is_none() && !self.login.is_stranger();
-        is_usual && self.has_store && self.session.executor.may_leave(self.unanswered)
+        self.refresh_auth();
+        self.refresh_cluster_state();
+        let is_usual =
+            !self.needs_slow_path && !self.should_close && self.queue.is_none() && !self.login.is_unauthenticated();
+        is_usual && self.has_store && self.session.executor.can_respond(self.pending_position)
     }
 
     /// Looks up keys and writes their responses. Small values are copied only once, from the store to the output.
     pub(super) fn run_gets(&mut self, keys: &[&[u8]]) {
         let session = self.session;
-        let engine = match self.enter(&door::Request::Get(self.database, keys)) {
+        let engine = match self.authorize(&authorize::Permission::Get(self.database, keys)) {
             Ok(inside) => &inside.opened().engine,
             Err(_) if keys.len() > 1 => return keys.chunks(1).for_each(|key| self.run_gets(key)),
-            Err(refusal) => return self.refuse(&refusal),
+            Err(refusal) => return self.write_error(&refusal),
         };
         session.executor.get_many(engine, self.database, keys, |found| {
-            self.begin_answer(Position::NONE);
+            self.begin_response(Position::NONE);
             match found {
                 Some(found) => match found.value() {
                     short if short.len() < LARGE_BYTES => self.output.bulk(short),

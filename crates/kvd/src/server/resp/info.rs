@@ -13,13 +13,13 @@ use kvd_wire::rest::body::StatsAnswer;
 use super::actions::REDIS_VERSION;
 use super::clients::{Listening, locked};
 use super::settings::eviction_policy;
-use crate::server::inside::Inside;
-use crate::server::shared::Shared;
-use crate::server::snapshots::{Asked, Outcome};
+use crate::server::resources::Resources;
+use crate::server::snapshots::{Outcome, SnapshotRequests};
+use crate::server::state::ServerState;
 use crate::server::status;
 
 /// A section's name and the function that writes it.
-type Section = (&'static str, fn(&mut Lines, &About<'_>));
+type Section = (&'static str, fn(&mut Lines, &InfoSource<'_>));
 
 const SECTIONS: [Section; 9] = [
     ("Server", server),
@@ -37,18 +37,18 @@ const SECTIONS: [Section; 9] = [
 const ALL: [&str; 3] = ["all", "default", "everything"];
 
 /// The data from which sections are built.
-struct About<'s> {
-    shared: &'s Shared,
-    entered: &'s Inside,
+struct InfoSource<'s> {
+    shared: &'s ServerState,
+    entered: &'s Resources,
     /// None while the store is loading.
     stats: Option<StatsAnswer>,
 }
 
 /// Returns the INFO text for the wanted sections, or for all if none is given. `whole` has the combined statistics of a
 /// partitioned store.
-pub(super) fn text(shared: &Shared, inside: &Inside, wanted: &[&[u8]], whole: Option<StatsAnswer>) -> String {
+pub(super) fn text(shared: &ServerState, inside: &Resources, wanted: &[&[u8]], whole: Option<StatsAnswer>) -> String {
     let own = || inside.loaded().filter(|_| shared.node().is_none()).map(|engine| status::stats(shared, engine));
-    let about = About { shared, entered: inside, stats: whole.or_else(own) };
+    let about = InfoSource { shared, entered: inside, stats: whole.or_else(own) };
     let is_named = |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     let is_all = wanted.is_empty() || ALL.into_iter().any(is_named);
     let mut lines = Lines(String::new());
@@ -62,17 +62,20 @@ pub(super) fn text(shared: &Shared, inside: &Inside, wanted: &[&[u8]], whole: Op
 }
 
 /// Returns the server mode that HELLO and INFO report.
-pub(super) fn mode(shared: &Shared) -> &'static str {
+pub(super) fn mode(shared: &ServerState) -> &'static str {
     if shared.node().is_some() { "cluster" } else { "standalone" }
 }
 
 /// Returns the outcome of the last snapshot, and whether one is in progress. A partitioned node reports a replica whose
 /// snapshot failed, or else the replica with the oldest snapshot.
-pub(super) fn snapshots(inside: &Inside) -> (Outcome, bool) {
+pub(super) fn snapshots(inside: &Resources) -> (Outcome, bool) {
     let replicas = inside.node().map(|node| node.replicas()).unwrap_or_default();
     let all = replicas.iter().map(|replica| replica.snapshots());
-    let last = all.clone().map(Asked::last).min_by_key(|last| (last.failure.is_none(), last.made_ms));
-    (last.unwrap_or_else(|| inside.snapshots.last()), all.chain([&inside.snapshots]).any(Asked::is_under_way))
+    let last = all.clone().map(SnapshotRequests::last).min_by_key(|last| (last.failure.is_none(), last.made_ms));
+    (
+        last.unwrap_or_else(|| inside.snapshots.last()),
+        all.chain([&inside.snapshots]).any(SnapshotRequests::is_in_progress),
+    )
 }
 
 /// Lines of `name:value`.
@@ -93,7 +96,7 @@ impl Lines {
     }
 }
 
-fn server(lines: &mut Lines, about: &About<'_>) {
+fn server(lines: &mut Lines, about: &InfoSource<'_>) {
     let uptime_s = about.shared.started.elapsed().as_secs();
     lines.field("redis_version", REDIS_VERSION);
     lines.field("kvd_version", env!("CARGO_PKG_VERSION"));
@@ -109,12 +112,12 @@ fn server(lines: &mut Lines, about: &About<'_>) {
 }
 
 /// Returns a 40-digit ID like Redis's. It is derived from the store's epoch.
-fn run_id(inside: &Inside) -> String {
+fn run_id(inside: &Resources) -> String {
     let epoch = inside.loaded().map_or(0, |engine| engine.epoch().0);
     format!("{epoch:040x}")
 }
 
-fn clients(lines: &mut Lines, about: &About<'_>) {
+fn clients(lines: &mut Lines, about: &InfoSource<'_>) {
     lines.field("connected_clients", about.shared.clients.open());
     lines.field("maxclients", about.shared.limits.connections_max);
     lines.field("blocked_clients", 0);
@@ -122,7 +125,7 @@ fn clients(lines: &mut Lines, about: &About<'_>) {
     lines.field("pubsub_clients", about.shared.clients.ids(Listening::is_subscriber).len());
 }
 
-fn memory(lines: &mut Lines, about: &About<'_>) {
+fn memory(lines: &mut Lines, about: &InfoSource<'_>) {
     let Some(stats) = &about.stats else { return };
     let (used, limit) = (stats.memory.used, stats.memory.limit.unwrap_or(0));
     let human = |bytes: u64| ByteSize::b(bytes).display().iec_short().to_string();
@@ -144,7 +147,7 @@ fn memory(lines: &mut Lines, about: &About<'_>) {
     lines.field("mem_allocator", "mimalloc");
 }
 
-fn persistence(lines: &mut Lines, about: &About<'_>) {
+fn persistence(lines: &mut Lines, about: &InfoSource<'_>) {
     let (last, is_under_way) = snapshots(about.entered);
     let durability = about.entered.loaded().and_then(|engine| engine.durability());
     let is_ok = |is_ok: bool| if is_ok { "ok" } else { "err" };
@@ -171,10 +174,10 @@ fn persistence(lines: &mut Lines, about: &About<'_>) {
     }
 }
 
-fn stats(lines: &mut Lines, about: &About<'_>) {
+fn stats(lines: &mut Lines, about: &InfoSource<'_>) {
     let traffic = &about.shared.clients.traffic;
     let totals = traffic.totals();
-    let in_a_second = traffic.in_a_second(totals, Instant::now());
+    let in_a_second = traffic.per_second(totals, Instant::now());
     let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     lines.field("total_connections_received", about.shared.clients.count());
     lines.field("total_commands_processed", totals.requests);
@@ -200,7 +203,7 @@ fn stats(lines: &mut Lines, about: &About<'_>) {
     lines.field("keyspace_misses", stats.misses);
 }
 
-fn replication(lines: &mut Lines, about: &About<'_>) {
+fn replication(lines: &mut Lines, about: &InfoSource<'_>) {
     lines.field("role", "master");
     lines.field("connected_slaves", 0);
     lines.field("master_replid", run_id(about.entered));
@@ -208,7 +211,7 @@ fn replication(lines: &mut Lines, about: &About<'_>) {
 }
 
 /// Writes the CPU time in seconds. Only available on Linux.
-fn cpu(lines: &mut Lines, _: &About<'_>) {
+fn cpu(lines: &mut Lines, _: &InfoSource<'_>) {
     let Ok(stat) = fs::read_to_string("/proc/self/stat") else { return };
     // The process name in parentheses can contain any character. User and system time are the 12th and 13th fields
     // after it.
@@ -220,18 +223,18 @@ fn cpu(lines: &mut Lines, _: &About<'_>) {
 }
 
 /// Returns the error of a partitioned store, if a journal has failed or the key counts are incomplete.
-fn store_error<'a>(about: &'a About<'_>) -> Option<&'a str> {
+fn store_error<'a>(about: &'a InfoSource<'_>) -> Option<&'a str> {
     about.shared.node().and(about.stats.as_ref())?.durability.error.as_deref()
 }
 
-fn cluster(lines: &mut Lines, about: &About<'_>) {
+fn cluster(lines: &mut Lines, about: &InfoSource<'_>) {
     lines.field("cluster_enabled", u8::from(about.shared.node().is_some()));
     if let Some(error) = store_error(about) {
         lines.field("kvd_error", error);
     }
 }
 
-fn keyspace(lines: &mut Lines, about: &About<'_>) {
+fn keyspace(lines: &mut Lines, about: &InfoSource<'_>) {
     let Some(stats) = &about.stats else { return };
     let others = stats.databases.iter().map(|(number, one)| (*number, one.keys, one.expires));
     // The counts for database 0 are the totals minus those of the other databases.

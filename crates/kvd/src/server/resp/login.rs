@@ -4,15 +4,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvd_wire::resp::commands::{Credentials, Flags, Record};
+use kvd_wire::resp::commands::{CommandSpec, Credentials, Flags};
 use kvd_wire::resp::error;
-use kvd_wire::rest::authorization::Claim;
+use kvd_wire::rest::authorization::ClientCredentials;
 use tokio::time::Instant;
 
 use super::clients::Registered;
 use super::connection::Connection;
-use crate::server::door::{Known, Principal};
-use crate::server::gate::{Admitted, Gate};
+use crate::server::authenticate::{Authentication, Authenticator};
+use crate::server::authorize::{AuthenticatedUser, Principal};
 
 /// The refresh interval for a connection without a token, where nothing can expire.
 const FOR_LONG: Duration = Duration::from_secs(60 * 60);
@@ -27,11 +27,17 @@ pub(super) struct Login {
 
 impl Login {
     /// Returns the identity of a client that has not sent AUTH, based on the names in its certificate.
-    pub(super) fn new(gate: &Gate, changes: u64, client: &Registered, names: &[String], now: Instant) -> Login {
-        if let Some(admitted) = gate.certified(names, now) {
+    pub(super) fn new(
+        gate: &Authenticator,
+        changes: u64,
+        client: &Registered,
+        names: &[String],
+        now: Instant,
+    ) -> Login {
+        if let Some(admitted) = gate.find_by_certificate(names, now) {
             return Login::admitted(admitted, changes, client);
         }
-        let principal = if gate.asks() { Principal::Stranger } else { Principal::Anyone };
+        let principal = if gate.requires_auth() { Principal::Unauthenticated } else { Principal::Anyone };
         Login { principal: Rc::new(principal), changes, until: now + FOR_LONG }
     }
 
@@ -40,23 +46,23 @@ impl Login {
         Login { principal: Rc::new(principal), changes: 0, until: now }
     }
 
-    fn admitted(Admitted { token, until }: Admitted, changes: u64, client: &Registered) -> Login {
-        let principal = Rc::new(Principal::Known(Known { token, address: client.address() }));
+    fn admitted(Authentication { token, until }: Authentication, changes: u64, client: &Registered) -> Login {
+        let principal = Rc::new(Principal::Authenticated(AuthenticatedUser { token, address: client.address() }));
         Login { principal, changes, until }
     }
 
     /// Returns whether the client still has to authenticate.
     #[inline]
-    pub(super) fn is_stranger(&self) -> bool {
-        matches!(*self.principal, Principal::Stranger)
+    pub(super) fn is_unauthenticated(&self) -> bool {
+        matches!(*self.principal, Principal::Unauthenticated)
     }
 }
 
 impl Connection<'_> {
     /// Refreshes the client's identity if tokens have changed or it has expired.
     #[inline]
-    pub(super) fn look_again(&mut self) {
-        let changes = self.session.shared.gate.changes();
+    pub(super) fn refresh_auth(&mut self) {
+        let changes = self.session.shared.authenticator.changes();
         if changes != self.login.changes || self.now() >= self.login.until {
             self.renew();
         }
@@ -65,12 +71,13 @@ impl Connection<'_> {
     #[cold]
     fn renew(&mut self) {
         let (session, now) = (self.session, self.now());
-        let login = session.shared.gate.read(&session.gate, |gate, changes| match &*self.login.principal {
-            Principal::Known(Known { token, .. }) if gate.asks() => {
-                gate.again(&token.hash, now).map(|admitted| Login::admitted(admitted, changes, &self.client))
-            }
-            _ => None,
-        });
+        let login =
+            session.shared.authenticator.read(&session.authenticator, |gate, changes| match &*self.login.principal {
+                Principal::Authenticated(AuthenticatedUser { token, .. }) if gate.requires_auth() => {
+                    gate.find_by_hash(&token.hash, now).map(|admitted| Login::admitted(admitted, changes, &self.client))
+                }
+                _ => None,
+            });
         self.set_login(login);
     }
 
@@ -80,16 +87,16 @@ impl Connection<'_> {
         let new = || {
             session
                 .shared
-                .gate
-                .read(&session.gate, |gate, changes| Login::new(gate, changes, &self.client, &self.names, now))
+                .authenticator
+                .read(&session.authenticator, |gate, changes| Login::new(gate, changes, &self.client, &self.names, now))
         };
         self.login = login.unwrap_or_else(new);
-        self.client.about().user = self.login.principal.name().to_owned();
+        self.client.info().user = self.login.principal.name().to_owned();
     }
 
     /// Discards the client's credentials.
     pub(super) fn log_out(&mut self) {
-        self.left.forget();
+        self.proxy_state.forget();
         self.set_login(None);
     }
 
@@ -98,9 +105,9 @@ impl Connection<'_> {
     pub(super) fn authenticate(&mut self, credentials: Credentials<'_>) -> Result<(), &'static str> {
         let Credentials { user, password } = credentials;
         let (session, now) = (self.session, self.now());
-        let claim = Claim { name: user.map(<[u8]>::to_vec), secret: password.to_vec() };
-        let login = session.shared.gate.read(&session.gate, |gate, changes| {
-            if gate.asks() {
+        let claim = ClientCredentials { name: user.map(<[u8]>::to_vec), secret: password.to_vec() };
+        let login = session.shared.authenticator.read(&session.authenticator, |gate, changes| {
+            if gate.requires_auth() {
                 let admitted = gate.find(&claim, now).ok_or(error::WRONG_PASSWORD)?;
                 return Ok(Some(Login::admitted(admitted, changes, &self.client)));
             }
@@ -118,10 +125,10 @@ impl Connection<'_> {
         let login = login?;
         if login.is_some() {
             self.set_login(login);
-            self.timer.is_known();
+            self.timer.set_authenticated();
             if session.shared.member().is_some() {
                 // Save the credentials in case the connection is later proxied to the leader.
-                self.left.note(credentials);
+                self.proxy_state.note(credentials);
             }
         }
         Ok(())
@@ -129,7 +136,7 @@ impl Connection<'_> {
 
     /// Returns whether the client must authenticate before running this command.
     #[inline]
-    pub(super) fn is_refused(&self, record: &Record) -> bool {
-        self.login.is_stranger() && !record.flags.has(Flags::NO_AUTH)
+    pub(super) fn needs_auth(&self, record: &CommandSpec) -> bool {
+        self.login.is_unauthenticated() && !record.flags.has(Flags::NO_AUTH)
     }
 }

@@ -14,7 +14,7 @@ use tracing::warn;
 
 use super::clients::locked;
 use crate::server::body::Counted;
-use crate::server::shared::Shared;
+use crate::server::state::ServerState;
 
 /// The backlog in bytes above which the next message closes the connection. It matches the Redis default.
 const WAITING_BYTES_MAX: usize = 32 << 20;
@@ -38,7 +38,7 @@ pub(super) enum Content {
 }
 
 /// A push message, which is stored and counted once for all its receivers.
-pub(super) struct Letter {
+pub(super) struct PushMessage {
     pub(super) content: Content,
     bytes: usize,
     /// Counts the message in both the server's buffer memory and the push message budget.
@@ -51,7 +51,7 @@ pub(super) struct Mailbox {
     id: u64,
     queue: Mutex<Queue>,
     /// Whether the queue is non-empty. Written under the queue's lock.
-    has_letters: AtomicBool,
+    has_messages: AtomicBool,
     /// Written under the queue's lock.
     is_closed: AtomicBool,
     waker: Waker,
@@ -60,15 +60,15 @@ pub(super) struct Mailbox {
 
 #[derive(Default)]
 struct Queue {
-    letters: VecDeque<Arc<Letter>>,
+    letters: VecDeque<Arc<PushMessage>>,
     /// The total size of the queued messages and the messages being sent.
     bytes: usize,
 }
 
 /// Enqueues push messages, and wakes their receivers when dropped. Deferring the wakeups lets a receiver send many
 /// messages in one write.
-pub(super) struct Post<'s> {
-    pub(super) shared: &'s Shared,
+pub(super) struct PushSender<'s> {
+    pub(super) shared: &'s ServerState,
     to_wake: Vec<Waker>,
     /// The largest backlog among the receivers so far.
     pub(super) backlog_bytes: usize,
@@ -76,11 +76,11 @@ pub(super) struct Post<'s> {
 
 impl Mailbox {
     pub(super) fn new(id: u64, waker: Waker, ending: Option<AbortHandle>) -> Mailbox {
-        Mailbox { id, queue: Mutex::default(), has_letters: false.into(), is_closed: false.into(), waker, ending }
+        Mailbox { id, queue: Mutex::default(), has_messages: false.into(), is_closed: false.into(), waker, ending }
     }
 
-    pub(super) fn has_letters(&self) -> bool {
-        self.has_letters.load(Ordering::Acquire) // pairs with the store in `Post::put`
+    pub(super) fn has_messages(&self) -> bool {
+        self.has_messages.load(Ordering::Acquire) // pairs with the store in `PushSender::put`
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -93,7 +93,7 @@ impl Mailbox {
 
     /// Dequeues the oldest messages until they total at least `bytes_min`. They count toward the backlog until `sent`
     /// is called.
-    pub(super) fn take(&self, bytes_min: usize) -> Vec<Arc<Letter>> {
+    pub(super) fn take(&self, bytes_min: usize) -> Vec<Arc<PushMessage>> {
         let letters = &mut locked(&self.queue).letters;
         let mut bytes = 0;
         let last = letters.iter().position(|letter| {
@@ -103,12 +103,12 @@ impl Mailbox {
         let taken = letters.drain(..last.map_or(letters.len(), |last| last + 1)).collect();
         if letters.is_empty() {
             letters.shrink_to(KEPT_PLACES);
-            self.has_letters.store(false, Ordering::Relaxed); // the queue's lock orders the stores
+            self.has_messages.store(false, Ordering::Relaxed); // the queue's lock orders the stores
         }
         taken
     }
 
-    pub(super) fn sent(&self, letters: &[Arc<Letter>]) {
+    pub(super) fn sent(&self, letters: &[Arc<PushMessage>]) {
         locked(&self.queue).bytes -= letters.iter().map(|letter| letter.bytes).sum::<usize>();
     }
 
@@ -127,7 +127,7 @@ impl Mailbox {
     }
 
     /// Disconnects the client, because it would otherwise miss a message.
-    pub(super) fn cut(&self, shared: &Shared, why: &str) {
+    pub(super) fn disconnect(&self, shared: &ServerState, why: &str) {
         if self.close() {
             warn!(client = self.id, "a subscriber was disconnected: {why}");
             shared.channels.disconnected.fetch_add(1, Ordering::Relaxed); // no partner: a count
@@ -136,41 +136,41 @@ impl Mailbox {
     }
 }
 
-impl<'s> Post<'s> {
-    pub(super) fn new(shared: &'s Shared) -> Post<'s> {
-        Post { shared, to_wake: Vec::new(), backlog_bytes: 0 }
+impl<'s> PushSender<'s> {
+    pub(super) fn new(shared: &'s ServerState) -> PushSender<'s> {
+        PushSender { shared, to_wake: Vec::new(), backlog_bytes: 0 }
     }
 
     /// Creates a push message for up to `receivers` connections.
-    pub(super) fn letter(&self, content: Content, receivers: usize) -> Arc<Letter> {
+    pub(super) fn message(&self, content: Content, receivers: usize) -> Arc<PushMessage> {
         if self.excess_bytes() > 0 {
-            self.cut_slowest();
+            self.disconnect_slowest();
         }
-        let bytes = size_of::<Letter>()
+        let bytes = size_of::<PushMessage>()
             + match &content {
                 Content::Message(push) => push.bytes(),
                 Content::Line(line) => line.capacity(),
                 Content::Invalidation(key, _) | Content::Redirected(key) => key.as_ref().map_or(0, |key| key.len()),
             };
-        let sums = [&self.shared.buffers, &self.shared.channels.letter_bytes];
-        Arc::new(Letter {
+        let sums = [&self.shared.buffers, &self.shared.channels.message_bytes];
+        Arc::new(PushMessage {
             content,
             bytes,
             _counted: sums.map(|sum| Counted::new(sum, bytes + receivers * PLACE_BYTES)),
         })
     }
 
-    pub(super) fn put(&mut self, mailbox: &Mailbox, letter: Arc<Letter>) {
+    pub(super) fn put(&mut self, mailbox: &Mailbox, letter: Arc<PushMessage>) {
         let mut queue = locked(&mailbox.queue);
         if mailbox.is_closed() {
             return;
         }
         if queue.bytes > WAITING_BYTES_MAX {
             drop(queue);
-            return mailbox.cut(self.shared, "its backlog of messages exceeded 32 MiB");
+            return mailbox.disconnect(self.shared, "its backlog of messages exceeded 32 MiB");
         }
         if queue.letters.is_empty() {
-            mailbox.has_letters.store(true, Ordering::Release); // pairs with the load in `has_letters`
+            mailbox.has_messages.store(true, Ordering::Release); // pairs with the load in `has_messages`
             self.to_wake.push(mailbox.waker.clone());
         }
         queue.bytes += letter.bytes;
@@ -180,7 +180,7 @@ impl<'s> Post<'s> {
 
     /// Enqueues a message for a single receiver.
     pub(super) fn send(&mut self, mailbox: &Mailbox, content: Content) {
-        self.put(mailbox, self.letter(content, 1));
+        self.put(mailbox, self.message(content, 1));
     }
 
     /// Wakes the receivers of the messages enqueued so far.
@@ -190,11 +190,11 @@ impl<'s> Post<'s> {
 
     fn excess_bytes(&self) -> usize {
         let channels = &self.shared.channels;
-        (channels.letter_bytes.bytes() as usize).saturating_sub(channels.share_bytes())
+        (channels.message_bytes.bytes() as usize).saturating_sub(channels.share_bytes())
     }
 
     #[cold]
-    fn cut_slowest(&self) {
+    fn disconnect_slowest(&self) {
         let bytes = |mailbox: &Mailbox| locked(&mailbox.queue).bytes;
         let mut mailboxes = self.shared.clients.mailboxes();
         mailboxes.sort_by_cached_key(|mailbox| Reverse((mailbox.is_closed(), bytes(mailbox))));
@@ -205,13 +205,13 @@ impl<'s> Post<'s> {
             if self.excess_bytes() <= soon_free {
                 break;
             }
-            mailbox.cut(self.shared, "the memory for queued messages is full, and it had the largest backlog");
+            mailbox.disconnect(self.shared, "the memory for queued messages is full, and it had the largest backlog");
             soon_free += bytes(mailbox);
         }
     }
 }
 
-impl Drop for Post<'_> {
+impl Drop for PushSender<'_> {
     fn drop(&mut self) {
         self.wake();
     }

@@ -7,17 +7,17 @@
 //! | `batch`, `gets` | Pipelined execution and the GET fast path |
 //! | `transaction` | MULTI, EXEC and WATCH |
 //! | `attempt`, `scripts` | Optimistic transactions and the script cache |
-//! | `walk`, `pages`, `cursors` | KEYS, SCAN and RANDOMKEY |
+//! | `scan`, `pages`, `cursors` | KEYS, SCAN and RANDOMKEY |
 //! | `bits` | Bit reads |
 //! | `sizes` | Response size estimates |
-//! | `login`, `rights` | Authentication and authorization |
+//! | `login`, `permissions` | Authentication and authorization |
 //! | `actions`, `info`, `settings` | Connection and server commands |
 //! | `subscriptions`, `channels` | Pub/sub state, per connection and shared |
 //! | `tracking`, `tracked` | Client-side caching state, per connection and shared |
 //! | `feed`, `notify` | Invalidations and keyspace notifications |
 //! | `configure`, `reply_mode`, `wait`, `monitor` | CONFIG SET, CLIENT REPLY, WAIT and MONITOR |
 //! | `mailbox`, `pushes` | Queuing and delivery of push messages |
-//! | `hand_on` | Proxying from a follower to the leader |
+//! | `proxy` | Proxying from a follower to the leader |
 //! | `routed` | Request routing in a partitioned store |
 //! | `clients`, `traffic` | The connection registry and traffic counters |
 
@@ -32,17 +32,18 @@ mod connection;
 mod cursors;
 mod feed;
 mod gets;
-mod hand_on;
 mod info;
 mod login;
 mod mailbox;
 mod monitor;
 mod notify;
 mod pages;
+mod permissions;
+mod proxy;
 mod pushes;
 mod reply_mode;
-mod rights;
 mod routed;
+mod scan;
 mod scripts;
 mod sending;
 mod settings;
@@ -53,7 +54,6 @@ mod tracking;
 mod traffic;
 mod transaction;
 mod wait;
-mod walk;
 
 use std::cell::{OnceCell, RefCell};
 use std::io;
@@ -66,33 +66,33 @@ use kvd_wire::resp::parse::Requests;
 use tokio::sync::watch;
 use tracing::debug;
 
-use super::caller::Caller;
-use super::current::Held;
+use super::authenticate::Authenticator;
+use super::connection_info::ConnectionInfo;
+use super::current::Cached;
 use super::execute::Executor;
-use super::gate::Gate;
-use super::shared::Shared;
+use super::state::ServerState;
 use super::stream::Stream;
 use super::timeouts::ConnectionTimer;
 
-pub(super) use attempt::{Lanes, Threads};
+pub(super) use attempt::{ContentionQueue, Threads};
 pub(super) use channels::Channels;
 pub(super) use clients::Clients;
-pub(super) use routed::{NextChanges, ScriptOrder, Unit};
+pub(super) use routed::{NextChanges, RespBatch, ScriptCommand};
 pub(super) use scripts::Scripts;
 
 /// The state shared by all RESP connections of one worker.
 pub(super) struct Session {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     executor: Rc<Executor>,
     /// This worker's handle to the authenticator.
-    gate: Held<Gate>,
+    authenticator: Cached<Authenticator>,
     /// This worker's traffic counters.
-    traffic: Arc<traffic::Line>,
+    traffic: Arc<traffic::WorkerCounters>,
     /// A pool of unused connection buffers.
     buffers: RefCell<Vec<Buffers>>,
     jobs: attempt::Jobs,
     /// A placeholder timer and client for executing routed requests, which have no socket.
-    stand_in: OnceCell<(Rc<ConnectionTimer>, Arc<clients::Client>)>,
+    placeholder_client: OnceCell<(Rc<ConnectionTimer>, Arc<clients::Client>)>,
 }
 
 /// The I/O buffers of an active connection. Idle connections have none.
@@ -111,15 +111,15 @@ const BUFFERS_MAX: usize = 64;
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
 impl Session {
-    pub(super) fn new(shared: &Arc<Shared>, executor: &Rc<Executor>) -> Session {
+    pub(super) fn new(shared: &Arc<ServerState>, executor: &Rc<Executor>) -> Session {
         Session {
             shared: Arc::clone(shared),
             executor: Rc::clone(executor),
-            gate: shared.gate.hold(),
+            authenticator: shared.authenticator.cache(),
             traffic: shared.clients.traffic.line(),
             buffers: RefCell::default(),
             jobs: attempt::Jobs::default(),
-            stand_in: OnceCell::new(),
+            placeholder_client: OnceCell::new(),
         }
     }
 
@@ -127,7 +127,7 @@ impl Session {
     pub(super) async fn connection(
         &self,
         socket: Stream,
-        caller: Caller,
+        caller: ConnectionInfo,
         timer: Rc<ConnectionTimer>,
         stopping: watch::Receiver<bool>,
     ) {
@@ -139,7 +139,7 @@ impl Session {
     async fn serve(
         &self,
         mut socket: Stream,
-        caller: Caller,
+        caller: ConnectionInfo,
         timer: &Rc<ConnectionTimer>,
         stopping: watch::Receiver<bool>,
     ) -> io::Result<()> {
@@ -149,22 +149,22 @@ impl Session {
         };
         // The forwarding member believes that this member is the leader. Wait, because it may be about to become the
         // leader.
-        if caller.is_forwarded && member.way(true).await.is_err() {
-            return hand_on::refuse(&mut socket).await;
+        if caller.is_forwarded && member.route(true).await.is_err() {
+            return proxy::refuse(&mut socket).await;
         }
         tokio::select! {
             served = connection::serve(self, socket, caller, timer, stopping) => served,
             // Close the connection when leadership is lost, because its state is valid only for that leadership.
-            () = member.is_deposed() => Ok(()),
+            () = member.wait_leadership_lost() => Ok(()),
         }
     }
 
-    fn lend(&self) -> Buffers {
+    fn acquire_buffers(&self) -> Buffers {
         self.buffers.borrow_mut().pop().unwrap_or_default()
     }
 
     /// Returns empty buffers to the pool.
-    fn take_back(&self, buffers: Buffers) {
+    fn release_buffers(&self, buffers: Buffers) {
         let mut kept = self.buffers.borrow_mut();
         if kept.len() < BUFFERS_MAX
             && buffers.input.capacity() <= KEPT_BYTES_MAX

@@ -10,8 +10,8 @@ use kvd_wire::resp::parse::Request;
 
 use super::clients::{locked, shown};
 use super::connection::Connection;
-use super::mailbox::{Content, Mailbox, Post};
-use crate::server::door;
+use super::mailbox::{Content, Mailbox, PushSender};
+use crate::server::authorize;
 
 /// The length in bytes after which a MONITOR line is truncated.
 const SHOWN_BYTES_MAX: usize = 4 << 10;
@@ -48,12 +48,14 @@ impl Drop for Monitor<'_> {
 
 impl Connection<'_> {
     pub(super) fn monitor(&mut self) {
-        if let Err(refusal) = self.enter(&door::Request::Control("monitor")) {
-            return self.refuse(&refusal);
+        if let Err(refusal) = self.authorize(&authorize::Permission::Control("monitor")) {
+            return self.write_error(&refusal);
         }
         if self.session.shared.node().is_some() {
-            return self.refuse("ERR MONITOR is not available in a partitioned store, because no node sees all \
-                 requests");
+            return self.write_error(
+                "ERR MONITOR is not available in a partitioned store, because no node sees all \
+                 requests",
+            );
         }
         let (monitors, id) = (&self.session.shared.clients.monitors, self.client.id);
         self.listen().monitor = Some(Monitor(monitors, id));
@@ -86,9 +88,9 @@ impl Connection<'_> {
                 break;
             }
         }
-        let mut post = Post::new(&self.session.shared);
+        let mut post = PushSender::new(&self.session.shared);
         let mailboxes = locked(&self.session.shared.clients.monitors.mailboxes);
-        let letter = post.letter(Content::Line(line), mailboxes.len());
+        let letter = post.message(Content::Line(line), mailboxes.len());
         mailboxes.values().for_each(|mailbox| post.put(mailbox, Arc::clone(&letter)));
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the keys for KEYS, SCAN and RANDOMKEY, page by page, and writes the responses.
 
-use kvd_engine::{Attempt, Engine, View, Worker};
+use kvd_engine::{Engine, OptimisticTxn, View, Worker};
 use kvd_types::{Command, Cursor, Database, Error, Key, LIST_ITEMS_MAX, Limits, List, ListValues, Page, Reply};
 use kvd_wire::resp::encode::Output;
 use kvd_wire::resp::glob;
@@ -14,7 +14,7 @@ pub(super) enum Pages<'a> {
     /// Reads all pages at one revision.
     View(&'a Engine, &'a mut Worker, View),
     /// Reads all pages at one revision, including the transaction's own uncommitted writes.
-    Attempt(&'a mut Attempt),
+    Attempt(&'a mut OptimisticTxn),
 }
 
 impl Pages<'_> {
@@ -105,7 +105,7 @@ impl Pages<'_> {
         loop {
             let page = self.list(&list)?;
             let page_keys = page.items.into_iter().map(|item| item.key).collect();
-            let Some(found) = described(pattern, page_keys, &goes_on) else { return Ok(keys) };
+            let Some(found) = filter_by_pattern(pattern, page_keys, &goes_on) else { return Ok(keys) };
             bytes += found.iter().map(|key| key.len()).sum::<usize>();
             keys.extend(found);
             limits.check_batch_bytes(bytes)?;
@@ -141,7 +141,11 @@ impl Pages<'_> {
 }
 
 /// Returns the keys that match a pattern, or `None` if `goes_on` cancels the matching.
-pub(super) fn described<'k>(pattern: &[u8], keys: Vec<Key<'k>>, goes_on: impl Fn() -> bool) -> Option<Vec<Key<'k>>> {
+pub(super) fn filter_by_pattern<'k>(
+    pattern: &[u8],
+    keys: Vec<Key<'k>>,
+    goes_on: impl Fn() -> bool,
+) -> Option<Vec<Key<'k>>> {
     let mut described = Vec::new();
     for key in keys {
         if glob::matches_while(pattern, key.as_bytes(), &goes_on)? {
@@ -151,15 +155,15 @@ pub(super) fn described<'k>(pattern: &[u8], keys: Vec<Key<'k>>, goes_on: impl Fn
     Some(described)
 }
 
-pub(super) fn tell_keys(output: &mut Output, keys: &[Key<'_>]) {
+pub(super) fn write_keys(output: &mut Output, keys: &[Key<'_>]) {
     output.array(keys.len());
     keys.iter().for_each(|key| output.bulk(key.as_bytes()));
 }
 
-pub(super) fn tell_scan(output: &mut Output, cursor: u64, keys: &[Key<'_>]) {
+pub(super) fn write_scan(output: &mut Output, cursor: u64, keys: &[Key<'_>]) {
     output.array(2);
     output.bulk(cursor.to_string().as_bytes());
-    tell_keys(output, keys);
+    write_keys(output, keys);
 }
 
 #[cfg(test)]

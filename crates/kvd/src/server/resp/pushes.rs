@@ -14,7 +14,7 @@ use kvd_wire::resp::parse::Request;
 use super::channels::Receiver;
 use super::clients::Listening;
 use super::connection::Connection;
-use super::mailbox::{Content, Post};
+use super::mailbox::{Content, PushSender};
 use super::monitor::Monitor;
 use super::routed::{Message, OnNode};
 use super::subscriptions::Subscriptions;
@@ -37,14 +37,14 @@ pub(super) struct Listener<'s> {
 }
 
 /// A message or cache invalidation to deliver to other connections.
-pub(super) enum News {
+pub(super) enum Notification {
     Message(Message),
     Changed(Key<'static>, Revision),
     Cleared(Database, Revision),
 }
 
 /// Outgoing notifications, each with a flag that says whether to drop it if the pending commit fails.
-pub(super) type Outbox = Vec<(News, bool)>;
+pub(super) type Outbox = Vec<(Notification, bool)>;
 
 /// How to handle a request from a subscribed or tracking connection.
 pub(super) enum Screened<'r> {
@@ -78,14 +78,14 @@ impl<'s> Connection<'s> {
         self.listener.take_if(|listener| {
             listener.subscriptions.total() == 0 && listener.tracking.is_none() && listener.monitor.is_none()
         });
-        self.client.about().listening = self.listener.as_ref().map_or_else(Listening::default, |listener| Listening {
+        self.client.info().listening = self.listener.as_ref().map_or_else(Listening::default, |listener| Listening {
             channels: listener.subscriptions.count(Naming::Channel),
             patterns: listener.subscriptions.count(Naming::Pattern),
             shard_channels: listener.subscriptions.count(Naming::Shard),
             tracking_flags: listener.tracking.as_ref().map_or("", Tracking::flags),
             redirect: listener.tracking.as_ref().map_or(0, Tracking::redirect_id),
         });
-        self.note_unusual();
+        self.update_slow_path();
     }
 
     /// Ends all subscriptions and tracking for RESET, without sending confirmations.
@@ -104,7 +104,7 @@ impl<'s> Connection<'s> {
 
     fn has_other_rights(&self) -> bool {
         self.listener.as_ref().is_some_and(|listener| {
-            self.login.is_stranger() || listener.receiver.principal.owner() != self.login.principal.owner()
+            self.login.is_unauthenticated() || listener.receiver.principal.owner() != self.login.principal.owner()
         })
     }
 
@@ -138,18 +138,18 @@ impl<'s> Connection<'s> {
         match screened {
             Screened::Run => {}
             Screened::Pong(text) => {
-                self.begin_answer(Position::NONE);
+                self.begin_response(Position::NONE);
                 self.output.array(2);
                 self.output.bulk(b"pong");
                 self.output.bulk(text);
             }
-            Screened::NotNow(name) => self.refuse(&format!(
+            Screened::NotNow(name) => self.write_error(&format!(
                 "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
                  context"
             )),
             Screened::RightsChanged => {
-                self.refuse(if self.login.is_stranger() { NO_AUTH } else { RIGHTS_CHANGED });
-                self.is_ending = true;
+                self.write_error(if self.login.is_unauthenticated() { NO_AUTH } else { RIGHTS_CHANGED });
+                self.should_close = true;
             }
         }
     }
@@ -157,21 +157,23 @@ impl<'s> Connection<'s> {
     /// Queues a message to be published once the current response may be sent. It is dropped if that response's commit
     /// fails.
     pub(super) fn publish_later(&mut self, message: Message) {
-        self.outbox.push((News::Message(message), self.is_waiting()));
+        self.outbox.push((Notification::Message(message), self.is_waiting()));
     }
 
     /// Delivers the outbox to other connections. `is_reached` says whether the pending commits became visible.
     pub(super) async fn release(&mut self, is_reached: bool) {
         let outbox = std::mem::take(&mut self.outbox);
-        let (mut post, keys) = (Post::new(&self.session.shared), self.tracking().map(Tracking::keys));
+        let (mut post, keys) = (PushSender::new(&self.session.shared), self.tracking().map(Tracking::keys));
         for (news, _) in outbox.into_iter().filter(|(_, has_waited)| is_reached || !has_waited) {
             match (news, keys) {
-                (News::Message(message), _) => {
+                (Notification::Message(message), _) => {
                     let Message { channel, text, .. } = &message;
                     post.publish(message.naming(), channel, text, |principal| principal.sees_channel(channel));
                 }
-                (News::Changed(key, revision), Some(keys)) => keys.changed(&mut post, &key, revision),
-                (News::Cleared(database, revision), Some(keys)) => keys.flush(&mut post, Some(database), revision),
+                (Notification::Changed(key, revision), Some(keys)) => keys.changed(&mut post, &key, revision),
+                (Notification::Cleared(database, revision), Some(keys)) => {
+                    keys.flush(&mut post, Some(database), revision)
+                }
                 // This connection no longer tracks keys, and the feed will notify the others.
                 (_, None) => {}
             }
@@ -186,22 +188,22 @@ impl<'s> Connection<'s> {
     /// Sends all responses, then the push messages queued so far. Every tracked read must already have its response in
     /// the output.
     pub(super) async fn deliver(&mut self) -> io::Result<()> {
-        self.reach().await;
+        self.wait_visible().await;
         self.discard_muted();
         // CLIENT REPLY does not mute pushes.
         let was_muted = std::mem::take(&mut self.replies.is_muted);
         // Read this revision before counting the messages, so that the count includes all invalidations up to it.
-        let told = self.tracking().map(|tracking| tracking.keys().told());
+        let told = self.tracking().map(|tracking| tracking.keys().notified_revision());
         let mailbox = self.client.mailbox();
         let mut left = mailbox.count();
         loop {
             let letters = mailbox.take(WRITE_BYTES);
             // The token is checked after the take, so the check sees every revocation that precedes these letters.
-            self.look_again();
-            self.is_ending |= self.has_other_rights() || mailbox.is_closed();
+            self.refresh_auth();
+            self.should_close |= self.has_other_rights() || mailbox.is_closed();
             let session = self.session;
-            let mut post = Post::new(&session.shared);
-            for letter in if self.is_ending { &[][..] } else { &letters } {
+            let mut post = PushSender::new(&session.shared);
+            for letter in if self.should_close { &[][..] } else { &letters } {
                 match &letter.content {
                     Content::Message(push) => self.output.pushed(push),
                     Content::Line(line) => self.output.simple(line),
@@ -213,7 +215,7 @@ impl<'s> Connection<'s> {
             self.send().await?;
             mailbox.sent(&letters);
             left = left.saturating_sub(letters.len());
-            if left == 0 || self.is_ending {
+            if left == 0 || self.should_close {
                 break;
             }
         }
@@ -221,7 +223,7 @@ impl<'s> Connection<'s> {
         if let (Some(tracking), Some(told)) = (self.tracking_mut(), told) {
             tracking.forget_writes(told);
         }
-        if mailbox.has_letters() {
+        if mailbox.has_messages() {
             // Let other connections run.
             tokio::task::yield_now().await;
         }

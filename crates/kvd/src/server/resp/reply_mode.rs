@@ -53,7 +53,7 @@ impl Connection<'_> {
         if self.replies.is_muted != is_muted {
             self.send().await?;
             self.replies.is_muted = is_muted;
-            self.note_unusual();
+            self.update_slow_path();
         }
         Ok(())
     }
@@ -64,7 +64,7 @@ impl Connection<'_> {
         if self.replies.mode != ReplyMode::Off || mode == ReplyMode::On {
             self.replies.mode = mode;
         }
-        self.note_unusual();
+        self.update_slow_path();
         if mode == ReplyMode::On {
             self.set_muted(false).await?;
             self.ok();

@@ -8,9 +8,9 @@ use kvd_types::Error;
 use kvd_wire::resp::error::refusal;
 
 use super::connection::{Connection, socket_of};
-use super::hand_on::NO_LEADER;
+use super::proxy::NO_LEADER;
 use crate::server::body::Counted;
-use crate::server::execute::Withheld;
+use crate::server::execute::BarrierError;
 use crate::server::outbound::FREE_BYTES;
 use crate::server::write_output;
 
@@ -30,13 +30,13 @@ impl Connection<'_> {
 
     /// Registers the next response, which must not be sent before `position` is visible.
     #[inline]
-    pub(super) fn begin_answer(&mut self, position: Position) {
+    pub(super) fn begin_response(&mut self, position: Position) {
         if let Some(waiting) = &mut self.waiting {
             waiting.answers += 1;
         } else if self.is_member || position != Position::NONE && !self.session.executor.is_visible(position) {
             self.waiting = Some(Waiting { begin: self.output.len(), answers: 1 });
         }
-        self.unanswered = self.unanswered.and(position);
+        self.pending_position = self.pending_position.and(position);
     }
 
     /// Sends all buffered responses, after waiting for their commits.
@@ -47,7 +47,7 @@ impl Connection<'_> {
             if self.output.len() >= FREE_BYTES && self.output.own_len() >= FREE_BYTES {
                 charged = Some(self.account().charge(self.output.own_len()));
             }
-            self.reach().await;
+            self.wait_visible().await;
         }
         self.discard_muted();
         // Count the output only if the socket blocks. Output that is sent immediately is not worth updating a shared
@@ -75,25 +75,26 @@ impl Connection<'_> {
 
     /// Waits until the commits behind the buffered responses are visible. If that fails, replaces each waiting response
     /// with an error.
-    pub(super) async fn reach(&mut self) {
+    pub(super) async fn wait_visible(&mut self) {
         let mut is_reached = true;
         if let Some(waiting) = self.waiting.take()
-            && let Err(withheld) = self.session.executor.reached(self.unanswered, self.reads, self.since).await
+            && let Err(withheld) =
+                self.session.executor.try_wait_visible(self.pending_position, self.reads, self.leadership).await
         {
             is_reached = false;
             self.output.truncate(waiting.begin);
             for _ in 0..waiting.answers {
                 match withheld {
-                    Withheld::OutcomeUnknown => self.output.error(&refusal(&Error::OutcomeUnknown)),
-                    Withheld::NoLeader => self.output.error(NO_LEADER),
+                    BarrierError::OutcomeUnknown => self.output.error(&refusal(&Error::OutcomeUnknown)),
+                    BarrierError::NoLeader => self.output.error(NO_LEADER),
                 }
             }
             // Close the connection, so that the client reconnects and reaches the new leader.
-            self.is_ending |= self.is_member;
+            self.should_close |= self.is_member;
             // Close a listener too, because the client cannot know which of its subscriptions and options took effect.
-            self.is_ending |= self.listener.is_some();
+            self.should_close |= self.listener.is_some();
             // The client has received errors, so its later reads need not wait for these commits.
-            self.unanswered = Position::NONE;
+            self.pending_position = Position::NONE;
         }
         if !self.outbox.is_empty() {
             self.release(is_reached).await;

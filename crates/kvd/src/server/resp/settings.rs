@@ -5,17 +5,17 @@ use kvd_cluster::Tokens as Agreed;
 use kvd_engine::{Engine, MemoryPolicy};
 use kvd_types::Database;
 use kvd_wire::resp::encode::Output;
-use kvd_wire::resp::error::{self, Refusal};
+use kvd_wire::resp::error::{self, RespError};
 use kvd_wire::resp::events::Events;
 use kvd_wire::resp::glob;
 
 use super::notify;
-use crate::server::inside::Inside;
 use crate::server::memory_settings::{COMMENT, MAX_ENTRY, POLICY_ENTRY, parse_max, parse_policy};
-use crate::server::shared::Shared;
+use crate::server::resources::Resources;
+use crate::server::state::ServerState;
 
 /// Returns the name of the Redis eviction policy that is closest to kvd's memory policy.
-pub(super) fn eviction_policy(inside: &Inside) -> &'static str {
+pub(super) fn eviction_policy(inside: &Resources) -> &'static str {
     match inside.loaded().map(Engine::memory_policy) {
         Some(MemoryPolicy::Evict) => "allkeys-lfu",
         Some(MemoryPolicy::Reject) | None => "noeviction",
@@ -23,7 +23,7 @@ pub(super) fn eviction_policy(inside: &Inside) -> &'static str {
 }
 
 /// Returns the Redis-compatible settings as name-value pairs, sorted by name.
-fn settings(shared: &Shared, inside: &Inside) -> [(&'static str, String); 12] {
+fn settings(shared: &ServerState, inside: &Resources) -> [(&'static str, String); 12] {
     let is_durable = shared.policy() != "in-memory";
     let text = str::to_owned;
     let append_fsync = match shared.policy() {
@@ -49,12 +49,12 @@ fn settings(shared: &Shared, inside: &Inside) -> [(&'static str, String); 12] {
 }
 
 /// Returns the memory limit in bytes, or 0 if there is none.
-fn memory_max(inside: &Inside) -> u64 {
+fn memory_max(inside: &Resources) -> u64 {
     inside.loaded().and_then(Engine::memory_limit).map_or(0, |(max, _)| max)
 }
 
 /// Executes CONFIG GET.
-pub(super) fn get(output: &mut Output, shared: &Shared, inside: &Inside, patterns: &[&[u8]]) {
+pub(super) fn get(output: &mut Output, shared: &ServerState, inside: &Resources, patterns: &[&[u8]]) {
     let is_wanted =
         |name: &str| patterns.iter().any(|pattern| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes()));
     let found: Vec<_> = settings(shared, inside).into_iter().filter(|(name, _)| is_wanted(name)).collect();
@@ -71,7 +71,7 @@ pub(super) fn get(output: &mut Output, shared: &Shared, inside: &Inside, pattern
 ///
 /// # Errors
 /// A setting is not known, is named twice, cannot change, or has an invalid value.
-pub(super) fn set(shared: &Shared, inside: &Inside, pairs: &[(&[u8], &[u8])]) -> Result<Agreed, Refusal> {
+pub(super) fn set(shared: &ServerState, inside: &Resources, pairs: &[(&[u8], &[u8])]) -> Result<Agreed, RespError> {
     let mut entries = Agreed::new();
     let settings = settings(shared, inside);
     // Members can be configured differently, so only the replicated override shows that a value holds on all of them.
@@ -82,7 +82,7 @@ pub(super) fn set(shared: &Shared, inside: &Inside, pairs: &[(&[u8], &[u8])]) ->
             return Err(format!("ERR Unknown option or number of arguments for CONFIG SET - '{shown}'").into());
         };
         let failed = |why: &str| {
-            Refusal::from(format!("ERR CONFIG SET failed (possibly related to argument '{shown}') - {why}"))
+            RespError::from(format!("ERR CONFIG SET failed (possibly related to argument '{shown}') - {why}"))
         };
         if pairs[..at].iter().any(|(earlier, _)| earlier.eq_ignore_ascii_case(name)) {
             return Err(failed("duplicate parameter"));

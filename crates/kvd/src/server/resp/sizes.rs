@@ -6,7 +6,7 @@ use kvd_wire::resp::commands::{self, Action, Plan};
 use kvd_wire::resp::parse::Request;
 
 use super::connection::Connection;
-use crate::server::door;
+use crate::server::authorize;
 use crate::server::execute::{Executor, stored_bytes};
 
 /// Estimates the response sizes of one client's requests, in order.
@@ -24,8 +24,8 @@ impl<'s> Connection<'s> {
     /// Returns an estimator for this client's next requests. It ignores values of `shared_bytes` or more.
     pub(super) fn sizes(&self, shared_bytes: usize) -> Sizes<'s> {
         // A client that may only write must not cause a logged denial here.
-        let request = door::Request::Transaction;
-        let inside = self.login.principal.may(&request).ok().and_then(|()| self.enter(&request).ok());
+        let request = authorize::Permission::Transaction;
+        let inside = self.login.principal.check_permission(&request).ok().and_then(|()| self.authorize(&request).ok());
         let engine = inside.map(|inside| &inside.opened().engine);
         Sizes { executor: &self.session.executor, engine, database: self.database, shared_bytes }
     }

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvd_engine::Position;
 use kvd_wire::resp::commands::{Messages, Naming};
-use kvd_wire::resp::error::Refusal;
+use kvd_wire::resp::error::RespError;
 use kvd_wire::resp::glob;
 
-use super::channels::{Receiver, hears_events};
+use super::channels::{Receiver, receives_keyspace_events};
 use super::connection::Connection;
 use super::feed::Feed;
 use super::routed::Message;
+use crate::server::authorize;
 use crate::server::body::Counted;
-use crate::server::door;
-use crate::server::shared::Shared;
+use crate::server::state::ServerState;
 
 /// The maximum number of channels per connection. It is high because Celery subscribes to one channel per pending
 /// result.
@@ -39,7 +39,7 @@ pub(super) struct NameMemory {
 }
 
 impl NameMemory {
-    pub(super) fn new(shared: &Shared) -> NameMemory {
+    pub(super) fn new(shared: &ServerState) -> NameMemory {
         NameMemory {
             bytes: 0,
             counted: [&shared.buffers, &shared.channels.subscription_bytes].map(|sum| Counted::new(sum, 0)),
@@ -51,7 +51,7 @@ impl NameMemory {
     }
 
     /// Fails if these names do not fit in the subscription budget.
-    pub(super) fn check<'n>(shared: &Shared, names: impl IntoIterator<Item = &'n [u8]>) -> Result<(), Refusal> {
+    pub(super) fn check<'n>(shared: &ServerState, names: impl IntoIterator<Item = &'n [u8]>) -> Result<(), RespError> {
         let (used, max) = (shared.channels.subscription_bytes.bytes() as usize, shared.channels.share_bytes());
         if names.into_iter().map(NameMemory::of).sum::<usize>() <= max.saturating_sub(used) {
             return Ok(());
@@ -72,7 +72,7 @@ impl NameMemory {
 
 /// The subscriptions of one connection. Dropping this unsubscribes from all of them.
 pub(super) struct Subscriptions<'s> {
-    shared: &'s Shared,
+    shared: &'s ServerState,
     receiver: Arc<Receiver>,
     /// The subscribed names, indexed by `Naming`.
     names: [BTreeSet<Box<[u8]>>; 3],
@@ -82,7 +82,7 @@ pub(super) struct Subscriptions<'s> {
 }
 
 impl<'s> Subscriptions<'s> {
-    pub(super) fn new(shared: &'s Shared, receiver: &Arc<Receiver>) -> Subscriptions<'s> {
+    pub(super) fn new(shared: &'s ServerState, receiver: &Arc<Receiver>) -> Subscriptions<'s> {
         let (receiver, memory) = (Arc::clone(receiver), NameMemory::new(shared));
         Subscriptions { shared, receiver, names: Default::default(), memory, feed: None }
     }
@@ -95,13 +95,15 @@ impl<'s> Subscriptions<'s> {
         self.names.iter().map(BTreeSet::len).sum()
     }
 
-    fn check(&self, naming: Naming, names: &[&[u8]]) -> Result<(), Refusal> {
+    fn check(&self, naming: Naming, names: &[&[u8]]) -> Result<(), RespError> {
         let new: BTreeSet<_> =
             names.iter().copied().filter(|name| !self.names[naming as usize].contains(*name)).collect();
         let (max, what) =
             if naming == Naming::Pattern { (PATTERNS_MAX, "patterns") } else { (CHANNELS_MAX, "channels") };
         if self.count(naming) + new.len() > max {
-            return Err(format!("ERR a connection can subscribe to at most {max} {what}; open another connection").into());
+            return Err(
+                format!("ERR a connection can subscribe to at most {max} {what}; open another connection").into()
+            );
         }
         if naming == Naming::Pattern {
             names.iter().try_for_each(|pattern| check_pattern(pattern))?;
@@ -120,7 +122,7 @@ impl Drop for Subscriptions<'_> {
     }
 }
 
-fn check_pattern(pattern: &[u8]) -> Result<(), Refusal> {
+fn check_pattern(pattern: &[u8]) -> Result<(), RespError> {
     if pattern.len() <= PATTERN_BYTES_MAX {
         return Ok(());
     }
@@ -133,21 +135,21 @@ impl Connection<'_> {
     pub(super) async fn subscribe(&mut self, naming: Naming, names: &[&[u8]]) {
         if !self.outbox.is_empty() {
             // Deliver this client's earlier messages first, so that the new subscriptions do not receive them.
-            self.reach().await;
+            self.wait_visible().await;
         }
         if let Err(refusal) = self.try_subscribe(naming, names) {
-            self.refuse(&refusal);
+            self.write_error(&refusal);
         }
         self.listener_changed();
     }
 
-    fn try_subscribe(&mut self, naming: Naming, names: &[&[u8]]) -> Result<(), Refusal> {
+    fn try_subscribe(&mut self, naming: Naming, names: &[&[u8]]) -> Result<(), RespError> {
         let session = self.session;
-        let engine = &self.enter(&door::Request::Subscribe(naming, names))?.opened().engine;
+        let engine = &self.authorize(&authorize::Permission::Subscribe(naming, names))?.opened().engine;
         self.listen().subscriptions.check(naming, names)?;
         for &name in names {
             let own = &mut self.listen().subscriptions;
-            if own.feed.is_none() && hears_events(naming, name) && session.shared.node().is_none() {
+            if own.feed.is_none() && receives_keyspace_events(naming, name) && session.shared.node().is_none() {
                 own.feed = Some(Feed::join(&session.shared, engine));
             }
             if own.names[naming as usize].insert(name.into()) {
@@ -161,7 +163,7 @@ impl Connection<'_> {
 
     pub(super) async fn unsubscribe(&mut self, naming: Naming, names: &[&[u8]]) -> io::Result<()> {
         if !self.outbox.is_empty() {
-            self.reach().await;
+            self.wait_visible().await;
         }
         let own = &self.listen().subscriptions;
         let names: Vec<Box<[u8]>> = match names {
@@ -170,7 +172,7 @@ impl Connection<'_> {
         };
         names.iter().for_each(|name| own.shared.channels.remove(naming, name, &own.receiver));
         // Deliver queued messages first. A RESP2 client would misread a message after the confirmation as a response.
-        if self.client.has_letters() {
+        if self.client.has_messages() {
             self.deliver().await?;
         }
         let word = ["unsubscribe", "punsubscribe", "sunsubscribe"][naming as usize];
@@ -193,7 +195,7 @@ impl Connection<'_> {
         // Shard channels are counted separately from channels and patterns.
         let shard_channels = own.count(Naming::Shard);
         let total = if naming == Naming::Shard { shard_channels } else { own.total() - shard_channels };
-        self.begin_answer(Position::NONE);
+        self.begin_response(Position::NONE);
         self.output.push(3);
         self.output.bulk(word.as_bytes());
         match name {
@@ -203,9 +205,9 @@ impl Connection<'_> {
         self.output.count(total);
     }
 
-    /// Executes PUBLISH. The caller must have called `begin_answer`.
-    pub(super) fn publish(&mut self, naming: Naming, channel: &[u8], message: &Bytes) -> Result<(), Refusal> {
-        self.enter(&door::Request::Publish(channel))?;
+    /// Executes PUBLISH. The caller must have called `begin_response`.
+    pub(super) fn publish(&mut self, naming: Naming, channel: &[u8], message: &Bytes) -> Result<(), RespError> {
+        self.authorize(&authorize::Permission::Publish(channel))?;
         self.output.count(self.session.shared.channels.receivers(naming, channel));
         // Queue the message even without receivers: a client may subscribe and read the old value before this client's
         // writes are visible.
@@ -213,9 +215,9 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Executes PUBSUB. The caller must have called `begin_answer`.
-    pub(super) fn tell_subscriptions(&mut self, asked: &Messages<'_>) -> Result<(), Refusal> {
-        self.enter(&door::Request::Figures)?;
+    /// Executes PUBSUB. The caller must have called `begin_response`.
+    pub(super) fn write_pubsub(&mut self, asked: &Messages<'_>) -> Result<(), RespError> {
+        self.authorize(&authorize::Permission::Stats)?;
         let (channels, principal) = (&self.session.shared.channels, &self.login.principal);
         match asked {
             Messages::Channels(naming, pattern) => {

@@ -24,7 +24,7 @@ use kvd_types::{Database, Key, Revision};
 
 use super::channels::Receiver;
 use super::clients::locked;
-use super::mailbox::{Content, Post};
+use super::mailbox::{Content, PushSender};
 use crate::server::body::Counted;
 
 const SHARDS: usize = 64;
@@ -51,14 +51,14 @@ pub(super) struct Broadcast {
 }
 
 /// A tracking entry: the cache may hold the key's value from this revision or later.
-struct Note {
+struct TrackingEntry {
     cache: Weak<Cache>,
     revision: Revision,
 }
 
 struct Shard {
     /// Each list is sorted by the cache's address.
-    notes: BTreeMap<Box<[u8]>, Vec<Note>>,
+    notes: BTreeMap<Box<[u8]>, Vec<TrackingEntry>>,
     bytes: usize,
     counted: Counted,
 }
@@ -72,7 +72,7 @@ pub(super) struct TrackedKeys {
     /// The caches in broadcast mode, by client ID.
     broadcasts: Mutex<BTreeMap<u64, Arc<Broadcast>>>,
     /// The feed has queued all invalidations up to this revision.
-    told: AtomicU64,
+    notified_revision: AtomicU64,
 }
 
 impl Cache {
@@ -88,13 +88,13 @@ impl Cache {
         self.no_loop.store(no_loop, Ordering::Release); // pairs with `is_no_loop`
     }
 
-    fn invalidate(&self, post: &mut Post<'_>, key: Option<&[u8]>, revision: Option<Revision>) {
+    fn invalidate(&self, post: &mut PushSender<'_>, key: Option<&[u8]>, revision: Option<Revision>) {
         post.send(&self.receiver.mailbox, Content::Invalidation(key.map(Box::from), revision));
     }
 }
 
 impl Broadcast {
-    pub(super) fn changed(&self, post: &mut Post<'_>, key: &Key<'_>, revision: Revision) {
+    pub(super) fn changed(&self, post: &mut PushSender<'_>, key: &Key<'_>, revision: Revision) {
         let (cache, name) = (&self.cache, key.as_bytes());
         let before = &self.prefixes[..self.prefixes.partition_point(|prefix| **prefix <= *name)];
         let is_wanted = before.last().is_some_and(|prefix| name.starts_with(prefix));
@@ -107,9 +107,9 @@ impl Broadcast {
 
 impl Shard {
     /// Modifies a key's tracking entries, if the key is in the table, and updates the memory accounting.
-    fn change(&mut self, key: &[u8], change: impl FnOnce(&mut Vec<Note>)) {
+    fn change(&mut self, key: &[u8], change: impl FnOnce(&mut Vec<TrackingEntry>)) {
         let Some(notes) = self.notes.get_mut(key) else { return };
-        let bytes = |notes: &Vec<Note>| {
+        let bytes = |notes: &Vec<TrackingEntry>| {
             if notes.is_empty() { 0 } else { KEY_BYTES + key.len() + notes.capacity() * NOTE_BYTES }
         };
         let before = bytes(notes);
@@ -125,7 +125,7 @@ impl Shard {
     }
 
     /// Evicts the next key in sort order, which avoids the need for an LRU list.
-    fn evict_after(&mut self, post: &mut Post<'_>, key: &[u8]) {
+    fn evict_after(&mut self, post: &mut PushSender<'_>, key: &[u8]) {
         let following = self.notes.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
         let evicted = following.chain(&self.notes).next().expect("a shard that uses memory has keys").0.clone();
         self.change(&evicted, |notes| {
@@ -144,7 +144,7 @@ impl TrackedKeys {
             hasher: RandomState::new(),
             caches: Mutex::default(),
             broadcasts: Mutex::default(),
-            told: AtomicU64::new(0),
+            notified_revision: AtomicU64::new(0),
         }
     }
 
@@ -171,14 +171,14 @@ impl TrackedKeys {
     }
 
     /// Tracks a key that a client is about to read. `revision` must already be visible.
-    pub(super) fn note(&self, post: &mut Post<'_>, cache: &Arc<Cache>, key: &[u8], revision: Revision) {
+    pub(super) fn note(&self, post: &mut PushSender<'_>, cache: &Arc<Cache>, key: &[u8], revision: Revision) {
         let mut shard = self.shard(key);
         if !shard.notes.contains_key(key) {
             shard.notes.insert(key.into(), Vec::with_capacity(1));
         }
         shard.change(key, |notes| {
             let Err(at) = notes.binary_search_by_key(&Arc::as_ptr(cache), |note| note.cache.as_ptr()) else { return };
-            notes.insert(at, Note { cache: Arc::downgrade(cache), revision });
+            notes.insert(at, TrackingEntry { cache: Arc::downgrade(cache), revision });
             if notes.len() == notes.capacity() {
                 notes.retain(|note| note.cache.strong_count() > 0);
             }
@@ -194,7 +194,7 @@ impl TrackedKeys {
     }
 
     /// Sends invalidations for a key changed by a visible commit. A change may be reported twice or out of order.
-    pub(super) fn changed(&self, post: &mut Post<'_>, key: &Key<'_>, revision: Revision) {
+    pub(super) fn changed(&self, post: &mut PushSender<'_>, key: &Key<'_>, revision: Revision) {
         let name = key.as_bytes();
         self.shard(name).change(name, |notes| {
             notes.retain(|note| {
@@ -210,7 +210,7 @@ impl TrackedKeys {
 
     /// Invalidates entire caches, because any key of `database` (or of all databases) may have changed up to this
     /// visible revision.
-    pub(super) fn flush(&self, post: &mut Post<'_>, database: Option<Database>, revision: Revision) {
+    pub(super) fn flush(&self, post: &mut PushSender<'_>, database: Option<Database>, revision: Revision) {
         for cache in locked(&self.caches).values() {
             let is_meant = database.is_none_or(|database| cache.receiver.principal.sees_database(database));
             // Relaxed is enough, because `emptied` changes only under the `caches` lock.
@@ -220,12 +220,12 @@ impl TrackedKeys {
         }
     }
 
-    pub(super) fn set_told(&self, revision: Revision) {
-        self.told.store(revision.0, Ordering::Release); // pairs with `told`
+    pub(super) fn set_notified_revision(&self, revision: Revision) {
+        self.notified_revision.store(revision.0, Ordering::Release); // pairs with `notified_revision`
     }
 
-    pub(super) fn told(&self) -> Revision {
-        Revision(self.told.load(Ordering::Acquire)) // pairs with `set_told`
+    pub(super) fn notified_revision(&self) -> Revision {
+        Revision(self.notified_revision.load(Ordering::Acquire)) // pairs with `set_notified_revision`
     }
 
     /// Returns the number of tracked keys.

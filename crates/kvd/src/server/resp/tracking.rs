@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use kvd_engine::Position;
 use kvd_types::{Command, Database, Key, Reply, Revision, Transferred};
-use kvd_wire::resp::commands::{self, Action, Flags, Plan, Record, TrackingMode, TrackingOptions};
+use kvd_wire::resp::commands::{self, Action, CommandSpec, Flags, Plan, TrackingMode, TrackingOptions};
 use kvd_wire::resp::encode::Protocol;
-use kvd_wire::resp::error::{Refusal, shown};
+use kvd_wire::resp::error::{RespError, shown};
 use kvd_wire::resp::events::INVALIDATE_CHANNEL;
 use kvd_wire::resp::parse::Request;
 
 use super::connection::Connection;
 use super::feed::Feed;
-use super::mailbox::{Content, Mailbox, Post};
-use super::pushes::News;
+use super::mailbox::{Content, Mailbox, PushSender};
+use super::pushes::Notification;
 use super::subscriptions::NameMemory;
 use super::tracked::{Broadcast, Cache, TrackedKeys};
-use crate::server::door;
+use crate::server::authorize;
 
 /// A handle for tracking a client's reads from any thread.
 #[derive(Clone)]
@@ -32,11 +32,11 @@ impl Tracker {
     pub(super) fn note(&self, key: &[u8]) {
         let Feed { shared, engine, keys, .. } = &*self.feed;
         if key.len() <= shared.limits.key_bytes_max {
-            keys.note(&mut Post::new(shared), &self.cache, key, engine.revision());
+            keys.note(&mut PushSender::new(shared), &self.cache, key, engine.revision());
         }
     }
 
-    pub(super) fn note_request(&self, record: &Record, request: &Request<'_>) {
+    pub(super) fn note_request(&self, record: &CommandSpec, request: &Request<'_>) {
         if record.flags.has(Flags::READ) {
             record.keys.of(request).for_each(|key| self.note(key));
         }
@@ -127,7 +127,7 @@ impl Drop for Tracking {
     }
 }
 
-fn check_switch(from: TrackingMode, to: TrackingMode) -> Result<(), Refusal> {
+fn check_switch(from: TrackingMode, to: TrackingMode) -> Result<(), RespError> {
     use TrackingMode::{Broadcast, OptIn, OptOut};
     let what = match (from, to) {
         (OptIn, OptOut) | (OptOut, OptIn) => "OPTIN/OPTOUT mode",
@@ -139,7 +139,7 @@ fn check_switch(from: TrackingMode, to: TrackingMode) -> Result<(), Refusal> {
 }
 
 /// Merges and sorts two lists of prefixes. Fails if one prefix starts with another.
-fn merge_prefixes(old: &[Box<[u8]>], new: &[&[u8]]) -> Result<Vec<Box<[u8]>>, Refusal> {
+fn merge_prefixes(old: &[Box<[u8]>], new: &[&[u8]]) -> Result<Vec<Box<[u8]>>, RespError> {
     let mut all: Vec<_> = old.iter().map(|prefix| &**prefix).chain(new.iter().copied()).zip(0..).collect();
     all.sort_unstable();
     if let Some(&[one, other]) = all.windows(2).find(|pair| pair[1].0.starts_with(pair[0].0)) {
@@ -169,7 +169,7 @@ impl Connection<'_> {
     }
 
     /// Tracks the keys that a request is about to read. `record` is `None` for an unknown command.
-    pub(super) fn note_reads(&mut self, record: Option<&Record>, request: &Request<'_>) {
+    pub(super) fn note_reads(&mut self, record: Option<&CommandSpec>, request: &Request<'_>) {
         let Some(tracking) = self.listener.as_mut().and_then(|listener| listener.tracking.as_mut()) else { return };
         tracking.is_noting = tracking.notes_next();
         let name = record.map_or("", |record| record.name);
@@ -205,7 +205,7 @@ impl Connection<'_> {
         if tracking.tracker.cache.is_no_loop() {
             tracking.writes.insert((position.revision(), key.as_bytes().into()));
         }
-        self.outbox.push((News::Changed(key.borrow().into_owned(), position.revision()), true));
+        self.outbox.push((Notification::Changed(key.borrow().into_owned(), position.revision()), true));
     }
 
     /// Calls `wrote` for each key that a command changed.
@@ -213,7 +213,7 @@ impl Connection<'_> {
         if self.tracking().is_none() {
             return;
         }
-        let cleared = |database| (News::Cleared(database, position.revision()), true);
+        let cleared = |database| (Notification::Cleared(database, position.revision()), true);
         match (command, reply) {
             (Command::Set(set), _) => self.wrote(&set.key, position),
             (Command::MultiSet { sets }, _) => sets.iter().for_each(|set| self.wrote(&set.key, position)),
@@ -244,7 +244,7 @@ impl Connection<'_> {
     }
 
     /// Handles an invalidation of this connection's cache.
-    pub(super) fn invalidate(&mut self, post: &mut Post<'_>, key: Option<&[u8]>, revision: Option<Revision>) {
+    pub(super) fn invalidate(&mut self, post: &mut PushSender<'_>, key: Option<&[u8]>, revision: Option<Revision>) {
         let Some(tracking) = self.tracking_mut() else { return };
         if let Some(key) = key.filter(|_| tracking.tracker.cache.is_no_loop()) {
             if revision.is_some_and(|revision| tracking.writes.contains(&(revision, key.into()))) {
@@ -270,7 +270,7 @@ impl Connection<'_> {
     /// Writes an invalidation message. RESP2 can carry one only on a subscribed connection.
     pub(super) fn write_invalidation(&mut self, key: Option<&[u8]>, is_redirected: bool) {
         let head: &[&[u8]] = match self.output.protocol() {
-            _ if self.login.is_stranger() => return,
+            _ if self.login.is_unauthenticated() => return,
             Protocol::Resp3 => &[b"invalidate"],
             Protocol::Resp2 if is_redirected && self.is_subscribed() => &[b"message", INVALIDATE_CHANNEL],
             Protocol::Resp2 => return,
@@ -282,8 +282,8 @@ impl Connection<'_> {
         self.output.bulk(key);
     }
 
-    /// Executes a tracking command. The caller must have called `begin_answer`.
-    pub(super) fn track(&mut self, asked: &commands::Tracking<'_>) -> Result<(), Refusal> {
+    /// Executes a tracking command. The caller must have called `begin_response`.
+    pub(super) fn track(&mut self, asked: &commands::Tracking<'_>) -> Result<(), RespError> {
         match asked {
             commands::Tracking::On(options) => self.track_on(options)?,
             commands::Tracking::Off => {
@@ -292,11 +292,11 @@ impl Connection<'_> {
             }
             commands::Tracking::Caching(is_yes) => self.caching(*is_yes)?,
             commands::Tracking::GetRedirect => {
-                self.tell_redirect();
+                self.write_redirect();
                 return Ok(());
             }
             commands::Tracking::Info => {
-                self.tell_tracking();
+                self.write_tracking_info();
                 return Ok(());
             }
         }
@@ -304,10 +304,10 @@ impl Connection<'_> {
         Ok(())
     }
 
-    fn track_on(&mut self, options: &TrackingOptions<'_>) -> Result<(), Refusal> {
+    fn track_on(&mut self, options: &TrackingOptions<'_>) -> Result<(), RespError> {
         let (session, id, mode) = (self.session, self.client.id, options.mode);
         let shared = &session.shared;
-        let engine = &self.enter(&door::Request::Track)?.opened().engine;
+        let engine = &self.authorize(&authorize::Permission::Track)?.opened().engine;
         let find = |id| {
             let target = shared.clients.mailbox_of(id, self.login.principal.name());
             target.map(|target| (id, target)).ok_or("ERR The client ID you want redirect to does not exist")
@@ -349,7 +349,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    fn caching(&mut self, is_yes: bool) -> Result<(), Refusal> {
+    fn caching(&mut self, is_yes: bool) -> Result<(), RespError> {
         // Inside EXEC, `note_reads` has already applied this command.
         let is_in_exec = self.newest.is_some_and(|record| record.name == "exec");
         let tracking = self.tracking_mut().ok_or(
@@ -365,12 +365,12 @@ impl Connection<'_> {
         Ok(())
     }
 
-    fn tell_redirect(&mut self) {
+    fn write_redirect(&mut self) {
         let id = self.tracking().map_or(-1, Tracking::redirect_id);
         self.output.integer(id);
     }
 
-    fn tell_tracking(&mut self) {
+    fn write_tracking_info(&mut self) {
         let words = self.tracking().map_or(vec!["off"], Tracking::words);
         let prefixes = self.tracking().map_or(Vec::new(), |tracking| tracking.broadcast.prefixes.clone());
         self.output.map(3);
@@ -378,7 +378,7 @@ impl Connection<'_> {
         self.output.set(words.len());
         words.iter().for_each(|word| self.output.bulk(word.as_bytes()));
         self.output.bulk(b"redirect");
-        self.tell_redirect();
+        self.write_redirect();
         self.output.bulk(b"prefixes");
         self.output.array(prefixes.len());
         prefixes.iter().for_each(|prefix| self.output.bulk(prefix));

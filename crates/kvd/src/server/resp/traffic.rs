@@ -10,14 +10,14 @@ const PERIOD_MIN: Duration = Duration::from_secs(1);
 
 /// The traffic counters of all workers.
 pub(in crate::server) struct Traffic {
-    lines: Mutex<Vec<Arc<Line>>>,
+    lines: Mutex<Vec<Arc<WorkerCounters>>>,
     last: Mutex<Speed>,
 }
 
 /// One worker's counters. Only that worker writes to them.
 #[derive(Default)]
 #[repr(align(128))]
-pub(super) struct Line {
+pub(super) struct WorkerCounters {
     pub(super) requests: Counter,
     pub(super) received_bytes: Counter,
     pub(super) sent_bytes: Counter,
@@ -60,8 +60,8 @@ impl Default for Traffic {
 
 impl Traffic {
     /// Registers the counters of a new worker.
-    pub(super) fn line(&self) -> Arc<Line> {
-        let line = Arc::new(Line::default());
+    pub(super) fn line(&self) -> Arc<WorkerCounters> {
+        let line = Arc::new(WorkerCounters::default());
         self.lines.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&line));
         line
     }
@@ -73,7 +73,7 @@ impl Traffic {
 
     /// Returns the rate per second since the last sample. If that sample is less than a second old, returns the
     /// previous rate.
-    pub(super) fn in_a_second(&self, totals: Totals, now: Instant) -> Totals {
+    pub(super) fn per_second(&self, totals: Totals, now: Instant) -> Totals {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let period = now.saturating_duration_since(last.asked);
         if period >= PERIOD_MIN {
@@ -85,7 +85,7 @@ impl Traffic {
     }
 }
 
-impl Line {
+impl WorkerCounters {
     fn totals(&self) -> Totals {
         Totals {
             requests: self.requests.get(),
@@ -123,7 +123,7 @@ mod tests {
         one.requests.add(1_000);
         other.requests.add(1_000);
         other.sent_bytes.add(5_000);
-        let ask = |ms| traffic.in_a_second(traffic.totals(), after(ms));
+        let ask = |ms| traffic.per_second(traffic.totals(), after(ms));
         assert_eq!(ask(999), Totals::default(), "the interval is too short for a rate");
         assert_eq!(ask(2_000), Totals { requests: 1_000, received_bytes: 0, sent_bytes: 2_500 });
         one.requests.add(100);

@@ -8,15 +8,15 @@ use kvd_engine::Position;
 use kvd_types::{
     Check, Command, Condition, Database, Error, Key, Limit, LimitExceeded, Limits, Now, OnFailure, Reply, Transaction,
 };
-use kvd_wire::resp::commands::{Action, Commands, Flags, Plan, Record};
-use kvd_wire::resp::error::{self, Refusal, never_fits, refusal};
+use kvd_wire::resp::commands::{Action, CommandSpec, Commands, Flags, Plan};
+use kvd_wire::resp::error::{self, RespError, never_fits, refusal};
 use kvd_wire::resp::parse::{LARGE_BYTES, Request, Requests};
-use kvd_wire::resp::reply::{self, Shape};
+use kvd_wire::resp::reply::{self, ReplyFormat};
 
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
-use super::rights;
+use super::permissions;
+use crate::server::authorize::{self, Principal};
 use crate::server::body::{Budget, Reserved};
-use crate::server::door::{self, Principal};
 use crate::server::execute::LONG_WORK_BYTES;
 use crate::server::outbound::FREE_BYTES;
 
@@ -26,14 +26,13 @@ const OVER_BUDGET: &str = "ERR the requests of all clients together exceed limit
 
 /// EXEC builds all its responses in memory, so the total size of responses to connection and server commands is
 /// limited.
-const TOO_MUCH_TOLD: &str =
-    "ERR the responses to connection and server commands in this transaction exceed 1 MiB; send these commands \
+const RESPONSES_TOO_LARGE: &str = "ERR the responses to connection and server commands in this transaction exceed 1 MiB; send these commands \
      outside of MULTI";
 
 /// The requests queued since MULTI.
 pub(super) struct Queue<'s> {
     requests: Requests,
-    records: Vec<&'static Record>,
+    records: Vec<&'static CommandSpec>,
     /// The total size of the arguments.
     bytes: usize,
     /// The memory that the queued requests use.
@@ -41,14 +40,14 @@ pub(super) struct Queue<'s> {
     /// The database in which the next request would run. Maintained only if the client's permissions are checked.
     database: Database,
     /// Whether a request was rejected while queuing, which makes EXEC fail.
-    is_spoilt: bool,
+    has_failed: bool,
     /// The queue's reservation in the inbound budget.
     held: Reserved<'s>,
 }
 
 impl Queue<'_> {
     /// Returns the queued requests with their command specifications.
-    pub(super) fn queued(&self) -> impl Iterator<Item = (&'static Record, Request<'_>)> {
+    pub(super) fn queued(&self) -> impl Iterator<Item = (&'static CommandSpec, Request<'_>)> {
         self.records.iter().copied().zip(self.requests.iter())
     }
 }
@@ -68,11 +67,11 @@ impl<'s> Watched<'s> {
     }
 
     /// Checks the limits and reserves memory for one more watched key.
-    fn make_room(&mut self, key: &Key<'_>, limits: &Limits) -> Result<(), Refusal> {
+    fn reserve(&mut self, key: &Key<'_>, limits: &Limits) -> Result<(), RespError> {
         let bytes = self.bytes + key.len();
         let is_within = check_ops(limits, self.conditions.len() + 1).and(limits.check_batch_bytes(bytes));
         is_within.map_err(|error| refusal(&Error::LimitExceeded(error)))?;
-        if !self.held.hold(bytes) {
+        if !self.held.resize(bytes) {
             return Err(OVER_BUDGET.into());
         }
         self.bytes = bytes;
@@ -81,9 +80,9 @@ impl<'s> Watched<'s> {
 
     /// Adds a key with the revision that a partition reported. A key that is already watched keeps its revision. Fails
     /// if a limit is exceeded.
-    pub(super) fn add(&mut self, Check { key, condition }: Check<'static>, limits: &Limits) -> Result<(), Refusal> {
+    pub(super) fn add(&mut self, Check { key, condition }: Check<'static>, limits: &Limits) -> Result<(), RespError> {
         if !self.conditions.contains_key(&key) {
-            self.make_room(&key, limits)?;
+            self.reserve(&key, limits)?;
             self.conditions.insert(key, condition);
         }
         Ok(())
@@ -97,7 +96,7 @@ impl<'s> Watched<'s> {
     /// Removes all conditions and returns them.
     pub(super) fn take(&mut self) -> Vec<Check<'static>> {
         self.bytes = 0;
-        self.held.hold(0);
+        self.held.resize(0);
         let conditions = std::mem::take(&mut self.conditions);
         conditions.into_iter().map(|(key, condition)| Check { key, condition }).collect()
     }
@@ -106,10 +105,10 @@ impl<'s> Watched<'s> {
 /// One element of the EXEC response.
 enum Element<'q> {
     /// A response formatted from the transaction's replies.
-    Data(Shape),
+    Data(ReplyFormat),
     /// A connection or server command, which runs when its response is written.
     Action(Action<'q>),
-    Refused(Refusal),
+    Refused(RespError),
 }
 
 /// Checks the limit on operations per transaction before more is queued. The store checks it again.
@@ -122,24 +121,24 @@ fn check_ops(limits: &Limits, ops: usize) -> Result<(), LimitExceeded> {
 /// Checks the client's permissions when a command is queued, as Redis does. EXEC checks them again.
 fn check_rights(
     principal: &Principal,
-    record: &'static Record,
+    record: &'static CommandSpec,
     request: &Request<'_>,
     database: &mut Database,
-) -> Result<(), Refusal> {
+) -> Result<(), RespError> {
     if matches!(principal, Principal::Anyone) {
         return Ok(());
     }
     // Invalid arguments are reported at EXEC.
     let Ok(plan) = plan_queued(record, request, database) else { return Ok(()) };
-    rights::check(record, &plan, *database, |request| principal.may(request))
+    permissions::check(record, &plan, *database, |request| principal.check_permission(request))
 }
 
 /// Parses a queued request for `database`. A SELECT updates `database` for the requests that follow.
 fn plan_queued<'r>(
-    record: &'static Record,
+    record: &'static CommandSpec,
     request: &Request<'r>,
     database: &mut Database,
-) -> Result<Plan<'r>, Refusal> {
+) -> Result<Plan<'r>, RespError> {
     let plan = record.plan(&request.in_database(*database))?;
     if let Plan::Action(Action::Select(selected)) = plan {
         *database = selected;
@@ -169,47 +168,47 @@ fn needs_attempt(action: &Action<'_>) -> bool {
 impl<'s> Connection<'s> {
     pub(super) fn multi(&mut self) {
         if self.queue.is_some() {
-            return self.refuse(error::NESTED_MULTI);
+            return self.write_error(error::NESTED_MULTI);
         }
         let held = self.session.shared.inbound.reserve();
         let (requests, records) = (Requests::default(), Vec::new());
         let queue =
-            Queue { requests, records, bytes: 0, kept_bytes: 0, database: self.database, is_spoilt: false, held };
+            Queue { requests, records, bytes: 0, kept_bytes: 0, database: self.database, has_failed: false, held };
         self.queue = Some(queue);
-        self.client.about().queued = Some(0);
+        self.client.info().queued = Some(0);
         self.ok();
     }
 
     /// Marks the open transaction as failed, so that EXEC aborts.
-    pub(super) fn spoil_queue(&mut self) {
+    pub(super) fn fail_queue(&mut self) {
         if let Some(queue) = &mut self.queue {
-            queue.is_spoilt = true;
+            queue.has_failed = true;
         }
     }
 
-    pub(super) fn enqueue(&mut self, record: &'static Record, request: &Request<'_>) {
+    pub(super) fn enqueue(&mut self, record: &'static CommandSpec, request: &Request<'_>) {
         if record.flags.has(Flags::NO_MULTI) {
-            self.spoil_queue();
+            self.fail_queue();
             let is_of_data = record.flags.has(Flags::READ) || record.flags.has(Flags::WRITE);
-            return self.refuse(&error::not_in_multi(record.name, is_of_data));
+            return self.write_error(&error::not_in_multi(record.name, is_of_data));
         }
         match self.add(record, request) {
             Ok(()) => {
-                self.begin_answer(Position::NONE);
+                self.begin_response(Position::NONE);
                 self.output.simple("QUEUED");
             }
             Err(text) => {
-                self.spoil_queue();
-                self.refuse(&text);
+                self.fail_queue();
+                self.write_error(&text);
             }
         }
     }
 
-    fn add(&mut self, record: &'static Record, request: &Request<'_>) -> Result<(), Refusal> {
+    fn add(&mut self, record: &'static CommandSpec, request: &Request<'_>) -> Result<(), RespError> {
         let limits = &self.session.shared.resp_limits;
         let over = |error: LimitExceeded| refusal(&Error::LimitExceeded(error));
         let Some(queue) = &mut self.queue else { unreachable!("only called between MULTI and EXEC") };
-        if queue.is_spoilt {
+        if queue.has_failed {
             // The transaction will never run, so do not store the request.
             return Ok(());
         }
@@ -218,7 +217,7 @@ impl<'s> Connection<'s> {
         let bytes = queue.bytes + request.bytes();
         limits.check_batch_bytes(bytes).map_err(over)?;
         let kept_bytes = queue.kept_bytes + request.kept_bytes();
-        if !queue.held.hold(kept_bytes) {
+        if !queue.held.resize(kept_bytes) {
             let inbound = &self.session.shared.inbound;
             let most = inbound.bytes_max().saturating_sub(queue.kept_bytes);
             let is_final = inbound.never_fits(kept_bytes as u64);
@@ -227,20 +226,20 @@ impl<'s> Connection<'s> {
         (queue.bytes, queue.kept_bytes) = (bytes, kept_bytes);
         queue.requests.push(request);
         queue.records.push(record);
-        self.client.about().queued = Some(queue.records.len());
+        self.client.info().queued = Some(queue.records.len());
         Ok(())
     }
 
     /// Ends the transaction, clears the watched keys, and returns the queue.
     fn end_transaction(&mut self) -> Option<Queue<'s>> {
-        self.client.about().queued = None;
+        self.client.info().queued = None;
         self.watched.take();
         self.queue.take()
     }
 
     pub(super) fn discard(&mut self) {
         if self.queue.is_none() {
-            return self.refuse(error::DISCARD_WITHOUT_MULTI);
+            return self.write_error(error::DISCARD_WITHOUT_MULTI);
         }
         self.end_transaction();
         self.ok();
@@ -249,7 +248,7 @@ impl<'s> Connection<'s> {
     /// Rejects an invalid EXEC, which still ends the transaction.
     pub(super) fn abort_exec(&mut self, reason: &str) {
         self.end_transaction();
-        self.refuse(&error::exec_abort(reason));
+        self.write_error(&error::exec_abort(reason));
     }
 
     /// Discards the queue and the watched keys.
@@ -270,25 +269,25 @@ impl<'s> Connection<'s> {
     /// Records the current revision of each key. A key that is already watched keeps its earlier revision.
     pub(super) fn watch(&mut self, keys: Vec<Key<'_>>) {
         if self.queue.is_some() {
-            return self.refuse(error::WATCH_IN_MULTI);
+            return self.write_error(error::WATCH_IN_MULTI);
         }
         let session = self.session;
         if !self.has_store {
-            return self.refuse(error::LOADING);
+            return self.write_error(error::LOADING);
         }
-        let mut position = self.unanswered;
+        let mut position = self.pending_position;
         for key in keys {
             let key = key.into_owned();
             if self.watched.conditions.contains_key(&key) {
                 continue;
             }
-            if let Err(refusal) = self.watched.make_room(&key, &session.shared.resp_limits) {
-                return self.refuse(&refusal);
+            if let Err(refusal) = self.watched.reserve(&key, &session.shared.resp_limits) {
+                return self.write_error(&refusal);
             }
             let peek = [Command::Peek { key: key.borrow() }];
-            let engine = match self.enter(&door::Request::Run(&peek)) {
+            let engine = match self.authorize(&authorize::Permission::Run(&peek)) {
                 Ok(inside) => &inside.opened().engine,
-                Err(refusal) => return self.refuse(&refusal),
+                Err(refusal) => return self.write_error(&refusal),
             };
             let mut version = None;
             session.executor.run_many(engine, &peek, position, |result, waits_for| {
@@ -298,12 +297,12 @@ impl<'s> Connection<'s> {
             let condition = match version {
                 Some(Ok(Reply::Got { entry: Some(entry), .. })) => Condition::Revision(entry.revision),
                 Some(Ok(_)) => Condition::Absent,
-                Some(Err(error)) => return self.refuse(&refusal(&error)),
+                Some(Err(error)) => return self.write_error(&refusal(&error)),
                 None => unreachable!("every command has a result"),
             };
             self.watched.conditions.insert(key.clone(), condition);
         }
-        self.begin_answer(position);
+        self.begin_response(position);
         self.output.simple("OK");
     }
 
@@ -312,13 +311,13 @@ impl<'s> Connection<'s> {
     pub(super) fn begin_exec(&mut self) -> Option<(Queue<'s>, Vec<Check<'static>>)> {
         // An EXEC without MULTI keeps the watched keys.
         if self.queue.is_none() {
-            self.refuse(error::EXEC_WITHOUT_MULTI);
+            self.write_error(error::EXEC_WITHOUT_MULTI);
             return None;
         }
         let checks = self.watched.take();
-        let queue = self.end_transaction().filter(|queue| !queue.is_spoilt);
+        let queue = self.end_transaction().filter(|queue| !queue.has_failed);
         if queue.is_none() {
-            self.refuse(error::EXEC_ABORT);
+            self.write_error(error::EXEC_ABORT);
         }
         Some((queue?, checks))
     }
@@ -327,7 +326,7 @@ impl<'s> Connection<'s> {
     pub(super) async fn exec(&mut self) {
         let Some((mut queue, checks)) = self.begin_exec() else { return };
         if !self.has_store {
-            return self.refuse(error::LOADING);
+            return self.write_error(error::LOADING);
         }
         if self.session.shared.outbound.is_full() {
             let mut sizes = self.sizes(LARGE_BYTES);
@@ -335,7 +334,7 @@ impl<'s> Connection<'s> {
             if bytes >= FREE_BYTES {
                 // `send` charges the real size.
                 drop(Box::pin(self.account().reserve(bytes)).await);
-                self.look_again();
+                self.refresh_auth();
             }
         }
         self.run_queued(&queue.records, &queue.requests, checks, Some(&mut queue.held)).await;
@@ -345,7 +344,7 @@ impl<'s> Connection<'s> {
     /// budget.
     pub(super) async fn run_queued(
         &mut self,
-        records: &[&'static Record],
+        records: &[&'static CommandSpec],
         requests: &Requests,
         checks: Vec<Check<'static>>,
         held: Option<&mut Reserved<'_>>,
@@ -355,7 +354,7 @@ impl<'s> Connection<'s> {
         let mut elements = Vec::with_capacity(records.len());
         for (record, request) in records.iter().zip(requests.iter()) {
             let (planned, shape) = match plan_queued(record, &request, &mut database) {
-                Ok(Plan::Get(key)) => (vec![Command::Get { key }], Shape::Value),
+                Ok(Plan::Get(key)) => (vec![Command::Get { key }], ReplyFormat::Value),
                 Ok(Plan::Data(Commands::One(command), shape)) => (vec![command], shape),
                 Ok(Plan::Data(Commands::Several(several), shape)) => (several, shape),
                 Ok(Plan::Action(action)) => {
@@ -388,7 +387,7 @@ impl<'s> Connection<'s> {
         // From here on, large values count as store memory. The optimistic path above keeps its reservation, because it
         // may wait a long time.
         if let Some(held) = held {
-            held.hold(0);
+            held.resize(0);
         }
         let is_long = requests.iter().map(|request| request.short_bytes()).sum::<usize>() >= LONG_WORK_BYTES;
         let command = if clears {
@@ -396,35 +395,37 @@ impl<'s> Connection<'s> {
         } else {
             Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
         };
-        let engine = match self.enter(&door::Request::Run(slice::from_ref(&command))) {
+        let engine = match self.authorize(&authorize::Permission::Run(slice::from_ref(&command))) {
             Ok(inside) => &inside.opened().engine,
-            Err(refusal) => return self.refuse(&refusal),
+            Err(refusal) => return self.write_error(&refusal),
         };
         let tracked = self.tracking().map(|_| Box::new(command.clone()));
         let (result, position) = if is_long {
-            match session.executor.run_long(engine, command.into_owned(), self.unanswered).await {
+            match session.executor.run_long(engine, command.into_owned(), self.pending_position).await {
                 Ok(ran) => ran,
-                Err(failed) => return self.refuse(&Refusal::from(failed)),
+                Err(failed) => return self.write_error(&RespError::from(failed)),
             }
         } else {
             let mut ran = None;
             let answer = |result, position| ran = Some((result, position));
-            session.executor.run_many(engine, &[command], self.unanswered, answer);
+            session.executor.run_many(engine, &[command], self.pending_position, answer);
             ran.expect("every command has a result")
         };
-        self.begin_answer(position);
+        self.begin_response(position);
         if let (Some(command), Ok(reply)) = (tracked, &result) {
             self.note_writes(&command, reply, position);
         }
         match result {
-            Ok(Reply::Transaction { replies, .. }) => self.tell(elements, replies, self.session.executor.now()),
-            Ok(cleared) => self.tell(elements, vec![Ok(cleared)], self.session.executor.now()),
+            Ok(Reply::Transaction { replies, .. }) => {
+                self.write_exec_response(elements, replies, self.session.executor.now())
+            }
+            Ok(cleared) => self.write_exec_response(elements, vec![Ok(cleared)], self.session.executor.now()),
             Err(Error::PreconditionFailed { .. }) => self.output.null_array(),
             Err(error) => self.output.error(&refusal(&error)),
         }
     }
 
-    fn tell(&mut self, elements: Vec<Element<'_>>, replies: Vec<Result<Reply, Error>>, now: Now) {
+    fn write_exec_response(&mut self, elements: Vec<Element<'_>>, replies: Vec<Result<Reply, Error>>, now: Now) {
         let mut replies = replies.into_iter();
         self.output.array(elements.len());
         let mut told_bytes = 0;
@@ -434,20 +435,20 @@ impl<'s> Connection<'s> {
                     let next = || replies.next().expect("a transaction has a reply to each of its commands");
                     reply::write(&mut self.output, shape, now, next);
                 }
-                Element::Action(action) => self.tell_queued(&action, &mut told_bytes),
+                Element::Action(action) => self.execute_queued_action(&action, &mut told_bytes),
                 Element::Refused(refusal) => self.output.error(&refusal),
             }
         }
     }
 
     /// Executes an action inside EXEC. `told_bytes` accumulates the size of such responses.
-    pub(super) fn tell_queued(&mut self, action: &Action<'_>, told_bytes: &mut usize) {
+    pub(super) fn execute_queued_action(&mut self, action: &Action<'_>, told_bytes: &mut usize) {
         // SELECT must always succeed, because later commands have already run in its database.
         if *told_bytes >= OUTPUT_BYTES_MAX && !matches!(action, Action::Select(_)) {
-            return self.output.error(TOO_MUCH_TOLD);
+            return self.output.error(RESPONSES_TOO_LARGE);
         }
         let before = self.output.len();
-        self.tell_action(action);
+        self.execute_immediate(action);
         *told_bytes += self.output.len() - before;
     }
 }

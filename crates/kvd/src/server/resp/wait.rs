@@ -9,7 +9,7 @@ use kvd_wire::resp::commands::Wait;
 use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
-use crate::server::shared::{Shared, State};
+use crate::server::state::{ServerState, State};
 use crate::server::stream::Stream;
 
 /// How long WAIT blocks before it checks for a closed connection, a server shutdown and pending pushes.
@@ -32,7 +32,7 @@ impl Deadline {
 
 /// Returns the reply of WAIT inside MULTI or a script, where it cannot block. That reply is sent only after the commit, so the
 /// followers of a quorum have the writes by then. With partitions, earlier writes may belong to Raft groups of other sizes.
-pub(super) fn guaranteed_followers(shared: &Shared) -> usize {
+pub(super) fn guaranteed_followers(shared: &ServerState) -> usize {
     let is_partitioned = shared.partition.is_some() || shared.node().is_some();
     shared.member().filter(|_| !is_partitioned).map_or(0, |member| member.cluster().quorum_followers())
 }
@@ -58,17 +58,17 @@ impl Connection<'_> {
                 break count;
             }
         };
-        self.begin_answer(Position::NONE);
+        self.begin_response(Position::NONE);
         self.output.count(count);
         Ok(())
     }
 
     /// Sends pending pushes, and returns whether WAIT should block again.
     pub(super) async fn keeps_waiting(&mut self, deadline: Deadline) -> io::Result<bool> {
-        if self.client.has_letters() {
+        if self.client.has_messages() {
             self.deliver().await?;
         }
-        let is_closing = self.is_ending || self.socket.as_ref().is_some_and(Stream::is_read_closed);
+        let is_closing = self.should_close || self.socket.as_ref().is_some_and(Stream::is_read_closed);
         Ok(!is_closing && self.session.shared.state() != State::Stopping && !deadline.next_interval().is_zero())
     }
 }

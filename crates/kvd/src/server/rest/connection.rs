@@ -8,11 +8,11 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
-use super::gets::Left;
+use super::gets::Remaining;
 use super::session::Session;
 use super::socket::Socket;
-use crate::server::caller::Caller;
-use crate::server::stopping::told_to_stop;
+use crate::server::connection_info::ConnectionInfo;
+use crate::server::stopping::stop_requested;
 use crate::server::stream::Stream;
 use crate::server::timeouts::ConnectionTimer;
 
@@ -23,14 +23,14 @@ use crate::server::timeouts::ConnectionTimer;
 pub(in crate::server) async fn serve(
     session: Rc<Session>,
     stream: Stream,
-    caller: Caller,
+    caller: ConnectionInfo,
     is_private: bool,
     timer: Rc<ConnectionTimer>,
     stopping: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
-    let visitor = session.visitor(caller, is_private);
+    let visitor = session.client_state(caller, is_private);
     let socket = Socket::new(stream, &timer, &session.spare, &session.shared.buffers);
-    let mut told_to_stop = pin!(told_to_stop(&stopping).fuse());
+    let mut told_to_stop = pin!(stop_requested(&stopping).fuse());
     // Received bytes of requests that have not been handled yet.
     let mut read = Bytes::new();
     loop {
@@ -46,11 +46,11 @@ pub(in crate::server) async fn serve(
             }
         }
         read = match session.gets(&socket, &visitor, &timer, read).await? {
-            Left::Nothing => Bytes::new(),
-            Left::End => return Ok(()),
+            Remaining::Nothing => Bytes::new(),
+            Remaining::End => return Ok(()),
             // Boxed, because most connections never need this large future.
-            Left::Other(read) => {
-                let others = Box::pin(session.others(&socket, &visitor, &timer, read, told_to_stop.as_mut()));
+            Remaining::Other(read) => {
+                let others = Box::pin(session.serve_with_hyper(&socket, &visitor, &timer, read, told_to_stop.as_mut()));
                 match others.await? {
                     Some(read) => read,
                     None => return Ok(()),

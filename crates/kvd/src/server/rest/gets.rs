@@ -11,15 +11,15 @@ use http::HeaderValue;
 use kvd_engine::{Engine, Found};
 use kvd_types::{Database, Key};
 use kvd_wire::output::Output;
-use kvd_wire::rest::plain_get::{Heads, Next, Value};
+use kvd_wire::rest::plain_get::{HeadWriter, Next, Value};
 use tokio::time::Instant;
 
 use super::session::Session;
 use super::socket::Socket;
-use crate::server::door::{self, Principal};
+use crate::server::authorize::{self, Principal};
+use crate::server::http_client::HttpClientState;
 use crate::server::member::NoLeader;
 use crate::server::timeouts::ConnectionTimer;
-use crate::server::visitor::Visitor;
 
 /// The buffer space reserved for each socket read, in bytes.
 const READ_BYTES: usize = 16 << 10;
@@ -34,7 +34,7 @@ const OUTPUT_BYTES_MAX: usize = 1 << 20;
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
 /// The input that remains after the fast path has served all plain GETs.
-pub(super) enum Left {
+pub(super) enum Remaining {
     Nothing,
     /// A request that the fast path cannot serve, or an incomplete request.
     Other(Bytes),
@@ -51,7 +51,7 @@ pub(super) struct Buffers {
 }
 
 /// The kind of input that follows a chunk of GETs.
-enum Follows {
+enum NextInput {
     /// More plain GETs may follow.
     Any,
     /// No input, or an incomplete request.
@@ -66,10 +66,10 @@ impl Session {
     pub(super) async fn gets(
         &self,
         socket: &Socket,
-        visitor: &Visitor,
+        visitor: &HttpClientState,
         timer: &ConnectionTimer,
         read: Bytes,
-    ) -> io::Result<Left> {
+    ) -> io::Result<Remaining> {
         let mut buffers = self.buffers.take();
         let Buffers { input, output } = &mut buffers;
         input.extend_from_slice(&read);
@@ -77,21 +77,21 @@ impl Session {
             if input.is_empty() {
                 input.reserve(READ_BYTES);
                 match socket.read(input).await? {
-                    Some(0) => break Left::End,
+                    Some(0) => break Remaining::End,
                     Some(_) => {}
-                    None => break Left::Nothing,
+                    None => break Remaining::Nothing,
                 }
             }
             timer.request_begins();
             let is_part = self.answer_gets(socket, visitor, timer, input, output).await?;
             timer.request_ends();
             if input.is_empty() {
-                break Left::Nothing;
+                break Remaining::Nothing;
             }
             // The rest of an incomplete request may have arrived by now. If not, let hyper wait for it.
             input.reserve(READ_BYTES);
             if !is_part || self.is_stopping() || !matches!(socket.read(input).await?, Some(1..)) {
-                break Left::Other(Bytes::copy_from_slice(input));
+                break Remaining::Other(Bytes::copy_from_slice(input));
             }
             // Let other connections run.
             tokio::task::yield_now().await;
@@ -108,40 +108,40 @@ impl Session {
     async fn answer_gets(
         &self,
         socket: &Socket,
-        visitor: &Visitor,
+        visitor: &HttpClientState,
         timer: &ConnectionTimer,
         input: &mut Vec<u8>,
         output: &mut Output,
     ) -> io::Result<bool> {
         let (mut answered, mut sent) = (0, 0);
-        let (since, mut is_newest) = (self.executor.reign(), false);
+        let (since, mut is_newest) = (self.executor.leadership(), false);
         let is_part = loop {
             let (length, follows) = self.look_up(&input[answered..], is_newest, visitor, timer, output);
             answered += length;
             match follows {
-                Follows::Any if output.len() < OUTPUT_BYTES_MAX => {}
+                NextInput::Any if output.len() < OUTPUT_BYTES_MAX => {}
                 // If leadership cannot be confirmed, leave the requests to the normal path in `others`.
-                Follows::Any if !is_newest && !self.executor.is_confirmed(since).await => break false,
-                Follows::Any => {
+                NextInput::Any if !is_newest && !self.executor.confirm_read(since).await => break false,
+                NextInput::Any => {
                     socket.send(output, &self.shared.buffers).await?;
                     sent = answered;
                 }
                 // This member just lost leadership, and the responses that it buffered as leader still need
                 // confirmation.
-                Follows::Late if answered > sent && !is_newest => break false,
-                Follows::Late => match self.executor.catches_up().await {
+                NextInput::Late if answered > sent && !is_newest => break false,
+                NextInput::Late => match self.executor.wait_read_index().await {
                     Ok(true) => is_newest = true,
                     Ok(false) => break false,
                     Err(NoLeader) => {
-                        visitor.has_waited();
+                        visitor.set_leader_timed_out();
                         break false;
                     }
                 },
-                Follows::Part => break true,
-                Follows::Other => break false,
+                NextInput::Part => break true,
+                NextInput::Other => break false,
             }
         };
-        if answered > sent && !is_newest && !self.executor.is_confirmed(since).await {
+        if answered > sent && !is_newest && !self.executor.confirm_read(since).await {
             output.truncate(0);
             input.drain(..sent);
             return Ok(false);
@@ -156,42 +156,43 @@ impl Session {
         &self,
         input: &[u8],
         is_newest: bool,
-        visitor: &Visitor,
+        visitor: &HttpClientState,
         timer: &ConnectionTimer,
         output: &mut Output,
-    ) -> (usize, Follows) {
-        if !is_newest && !self.executor.answers_gets() {
+    ) -> (usize, NextInput) {
+        if !is_newest && !self.executor.serves_gets() {
             // An unauthenticated client must not cause work on other members.
-            let may_ask =
-                self.executor.is_loaded() && self.shared.node().is_none() && (visitor.is_known() || !self.asks());
+            let may_ask = self.executor.is_loaded()
+                && self.shared.node().is_none()
+                && (visitor.is_authenticated() || !self.requires_auth());
             let is_get = || {
-                self.shared.gate.read(&self.gate, |gate, changes| {
+                self.shared.authenticator.read(&self.authenticator, |gate, changes| {
                     matches!(visitor.reader(changes).read(input, &gate.hosts), Next::Get(..))
                 })
             };
-            return (0, if may_ask && is_get() { Follows::Late } else { Follows::Other });
+            return (0, if may_ask && is_get() { NextInput::Late } else { NextInput::Other });
         }
         let mut keys = [const { Key::empty() }; CHUNK];
-        let (mut count, mut length, mut follows) = (0, 0, Follows::Any);
+        let (mut count, mut length, mut follows) = (0, 0, NextInput::Any);
         let mut known: Option<Rc<Principal>> = None;
-        self.shared.gate.read(&self.gate, |gate, changes| {
+        self.shared.authenticator.read(&self.authenticator, |gate, changes| {
             let mut reader = visitor.reader(changes);
             while count < CHUNK {
                 let (key, bytes, said) = match reader.read(&input[length..], &gate.hosts) {
                     Next::Get(key, bytes, said) => (key, bytes, said),
-                    Next::Part => return follows = Follows::Part,
-                    Next::Other => return follows = Follows::Other,
+                    Next::Incomplete => return follows = NextInput::Part,
+                    Next::Other => return follows = NextInput::Other,
                 };
-                if gate.asks() {
+                if gate.requires_auth() {
                     match visitor.identify(gate, changes, said, timer.now()) {
                         // A chunk has a single identity, but a proxy may send requests of several clients on one
                         // connection.
                         Ok(own) if known.as_ref().is_none_or(|before| Rc::ptr_eq(before, &own)) => {
-                            timer.is_known();
+                            timer.set_authenticated();
                             known = Some(own);
                         }
                         Ok(_) => return,
-                        Err(_) => return follows = Follows::Other,
+                        Err(_) => return follows = NextInput::Other,
                     }
                 }
                 keys[count] = key;
@@ -202,7 +203,7 @@ impl Session {
         let principal = known.as_deref().unwrap_or(visitor.anyone());
         if count > 0 && !self.answer_keys(principal, &keys[..count], timer.now(), output) {
             // The normal path in `others` produces the error response.
-            return (0, Follows::Other);
+            return (0, NextInput::Other);
         }
         (length, follows)
     }
@@ -212,7 +213,7 @@ impl Session {
         let mut bytes: [&[u8]; CHUNK] = [&[]; CHUNK];
         bytes.iter_mut().zip(keys).for_each(|(bytes, key)| *bytes = key.as_bytes());
         let bytes = &bytes[..keys.len()];
-        let Ok(inside) = self.shared.enter(principal, &door::Request::Get(Database::ZERO, bytes)) else {
+        let Ok(inside) = self.shared.authorize(principal, &authorize::Permission::Get(Database::ZERO, bytes)) else {
             return false;
         };
         let engine = &inside.opened().engine;
@@ -228,7 +229,7 @@ impl Session {
     }
 }
 
-fn answer_value(engine: &Engine, found: Found<'_>, heads: &Heads, output: &mut Output) {
+fn answer_value(engine: &Engine, found: Found<'_>, heads: &HeadWriter, output: &mut Output) {
     let value = Value {
         revision: found.revision(),
         len: found.value().len(),
@@ -244,19 +245,19 @@ fn answer_value(engine: &Engine, found: Found<'_>, heads: &Heads, output: &mut O
 
 /// A cache of preformatted response headers.
 #[derive(Default)]
-pub(super) struct CurrentHeads(RefCell<Option<(Instant, Heads)>>);
+pub(super) struct CurrentHeads(RefCell<Option<(Instant, HeadWriter)>>);
 
 impl CurrentHeads {
     /// Calls `see` with the cached headers, rebuilding them if `now` has changed. The coarse connection clock advances
     /// at least once a second, so the `Date` header stays current without a clock read per request.
-    fn see(&self, engine: &Engine, now: Instant, see: impl FnOnce(&Heads)) {
+    fn see(&self, engine: &Engine, now: Instant, see: impl FnOnce(&HeadWriter)) {
         let mut heads = self.0.borrow_mut();
         match &*heads {
             Some((as_of, heads)) if *as_of == now => see(heads),
             _ => {
                 let date = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now()));
                 let date = date.expect("an HTTP date is a valid header value");
-                see(&heads.insert((now, Heads::new(engine.epoch(), date))).1);
+                see(&heads.insert((now, HeadWriter::new(engine.epoch(), date))).1);
             }
         }
     }

@@ -5,20 +5,20 @@
 //! |---|---|
 //! | `connection` | The I/O loop, which switches between the fast path and hyper |
 //! | `gets` | The fast path for plain GETs |
-//! | `hand_on` | Proxying from a follower to the leader |
+//! | `proxy` | Proxying from a follower to the leader |
 //! | `session` | All other requests, served through hyper |
-//! | `about` | Status and administration endpoints |
+//! | `admin` | Status and administration endpoints |
 //! | `routed` | Request routing in a partitioned store |
 //! | `socket` | The socket shared by the fast path and hyper |
 
-mod about;
+mod admin;
 mod connection;
 mod gets;
-mod hand_on;
+mod proxy;
 pub(super) mod routed;
 mod session;
 mod socket;
 
 pub(super) use connection::serve;
-pub(super) use hand_on::Upstream;
+pub(super) use proxy::Upstream;
 pub(super) use session::Session;

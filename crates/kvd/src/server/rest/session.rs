@@ -25,34 +25,34 @@ use kvd_wire::rest::export::Export;
 use kvd_wire::rest::origin::Admission;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::request::{self, Operation, is_open};
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::request::{self, Operation, is_public};
+use kvd_wire::rest::response::ResponseBuilder;
 use kvd_wire::rest::watch as wire_watch;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::gets::{Buffers, CurrentHeads};
-use super::hand_on::{NOBODY_LEADS, Relayed, Way};
-use super::routed::{Asker, Merged};
-use super::socket::{Socket, Spare, Turn};
-use crate::server::body::{self, Allowance, Pieces, Reserved};
-use crate::server::caller::Caller;
-use crate::server::current::Held;
-use crate::server::door::{self, Principal};
+use super::proxy::{NO_LEADER_HEADER, Relayed, RequestRoute};
+use super::routed::{Merged, RequestContext};
+use super::socket::{Handoff, Socket, Spare};
+use crate::server::authenticate::Authenticator;
+use crate::server::authorize::{self, Principal};
+use crate::server::body::{self, Allowance, ChunkedBody, Reserved};
+use crate::server::connection_info::ConnectionInfo;
+use crate::server::current::Cached;
 use crate::server::execute::Executor;
-use crate::server::export::{self, Exported, Exporter};
-use crate::server::gate::Gate;
+use crate::server::export::{self, ExportBody, Exporter};
+use crate::server::http_client::HttpClientState;
 use crate::server::import::import;
-use crate::server::shared::{Shared, State};
+use crate::server::state::{ServerState, State};
 use crate::server::timeouts::{ConnectionTimer, Streaming};
-use crate::server::visitor::Visitor;
-use crate::server::watch::{Events, Shown, Watches};
+use crate::server::watch::{Events, WatchOptions, Watches};
 use crate::server::watch_guard::Guards;
 use crate::server::{blocking, status};
 
 /// A response body: buffered bytes, a watch, an export, a proxied response or a multi-partition stream. The rare, large
 /// variants are boxed because hyper moves this value often.
-pub(super) type Outgoing = Either<Pieces, Pin<Box<Either<Either<Events, Exported>, Either<Relayed, Merged>>>>>;
+pub(super) type Outgoing = Either<ChunkedBody, Pin<Box<Either<Either<Events, ExportBody>, Either<Relayed, Merged>>>>>;
 
 /// An export in progress.
 struct Streamed {
@@ -64,10 +64,10 @@ struct Streamed {
 /// The state shared by all REST connections of one worker.
 pub(in crate::server) struct Session {
     index: usize,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<ServerState>,
     pub(super) executor: Rc<Executor>,
     /// This worker's handle to the authenticator.
-    pub(super) gate: Held<Gate>,
+    pub(super) authenticator: Cached<Authenticator>,
     /// The identity of clients when no token is required. `owner` is the identity of clients on the private socket.
     anyone: Rc<Principal>,
     owner: Rc<Principal>,
@@ -86,11 +86,11 @@ pub(in crate::server) struct Session {
 }
 
 impl Session {
-    pub(in crate::server) fn new(index: usize, shared: &Arc<Shared>, executor: &Rc<Executor>) -> Session {
+    pub(in crate::server) fn new(index: usize, shared: &Arc<ServerState>, executor: &Rc<Executor>) -> Session {
         Session {
             index,
             executor: Rc::clone(executor),
-            gate: shared.gate.hold(),
+            authenticator: shared.authenticator.cache(),
             anyone: Rc::new(Principal::Anyone),
             owner: Rc::new(Principal::Owner),
             streams: RefCell::default(),
@@ -107,13 +107,13 @@ impl Session {
     }
 
     /// Returns whether clients must authenticate.
-    pub(in crate::server) fn asks(&self) -> bool {
-        self.shared.gate.read(&self.gate, |gate, _| gate.asks())
+    pub(in crate::server) fn requires_auth(&self) -> bool {
+        self.shared.authenticator.read(&self.authenticator, |gate, _| gate.requires_auth())
     }
 
     /// Creates the state for a newly connected client.
-    pub(super) fn visitor(&self, caller: Caller, is_private: bool) -> Visitor {
-        Visitor::new(caller, &self.anyone, is_private.then_some(&self.owner))
+    pub(super) fn client_state(&self, caller: ConnectionInfo, is_private: bool) -> HttpClientState {
+        HttpClientState::new(caller, &self.anyone, is_private.then_some(&self.owner))
     }
 
     /// Performs periodic maintenance: sends keepalives on quiet watches, and ends streams whose tokens are no longer
@@ -125,12 +125,12 @@ impl Session {
             self.shared.bindings.sweep(&self.shared.limits, now);
         }
         // A deposed leader may be isolated and stall forever, so abort its streams and let the clients reconnect.
-        let decides = self.shared.member().is_none_or(|member| member.leader() == Leader::Here);
+        let decides = self.shared.member().is_none_or(|member| member.leader() == Leader::Local);
         self.streams.borrow_mut().retain(|Streamed { timer, principal, reads }| {
             let Some(timer) = timer.upgrade().filter(|timer| timer.is_streaming()) else { return false };
             // Abort the stream if the client's permissions changed, so that it reconnects with the new ones.
             let goes_on = (decides || reads.is_local())
-                && self.shared.renewed(principal).is_ok_and(|now| now.owner() == principal.owner());
+                && self.shared.refresh_principal(principal).is_ok_and(|now| now.owner() == principal.owner());
             if !goes_on {
                 timer.ending().iter().for_each(AbortHandle::abort);
             }
@@ -157,10 +157,10 @@ impl Session {
 
     /// Lets hyper serve a connection, starting with the buffered input `read`, until it is about to read the next
     /// request. Returns hyper's unconsumed input, or `None` if the connection has ended.
-    pub(super) async fn others(
+    pub(super) async fn serve_with_hyper(
         self: &Rc<Self>,
         socket: &Socket,
-        visitor: &Visitor,
+        visitor: &HttpClientState,
         timer: &Rc<ConnectionTimer>,
         read: Bytes,
         mut told_to_stop: Pin<&mut impl FusedFuture>,
@@ -177,7 +177,7 @@ impl Session {
                 Ok::<_, Infallible>(response)
             })
         };
-        socket.hand_over(read);
+        socket.pass_to_hyper(read);
         let mut connection = self.http.serve_connection(socket.clone(), service_fn(serve));
         let turn = poll_fn(|context| {
             let mut ended = Pin::new(&mut connection).poll(context);
@@ -190,8 +190,8 @@ impl Session {
         let turn = turn.await;
         socket.send_rest().await?;
         Ok(match turn? {
-            Turn::Ours => Some(connection.into_parts().read_buf),
-            Turn::Nobodys => None,
+            Handoff::FastPath => Some(connection.into_parts().read_buf),
+            Handoff::Closed => None,
         })
     }
 
@@ -200,55 +200,56 @@ impl Session {
         &self,
         request: Request<Incoming>,
         socket: &Socket,
-        visitor: &Visitor,
+        visitor: &HttpClientState,
         connection: &Rc<ConnectionTimer>,
     ) -> (Response<Outgoing>, bool) {
         let (head, mut body) = request.into_parts();
-        let handed_on = |answer: Result<Response<Relayed>, Problem>| {
-            let answer =
-                answer.map(|answer| answer.map(|body| Either::Right(Box::pin(Either::Right(Either::Left(body))))));
-            answer.unwrap_or_else(|problem| self.whole(problem.respond(&self.next_problem_id())))
+        let handed_on = |response_builder: Result<Response<Relayed>, Problem>| {
+            let response_builder = response_builder.map(|response_builder| {
+                response_builder.map(|body| Either::Right(Box::pin(Either::Right(Either::Left(body)))))
+            });
+            response_builder.unwrap_or_else(|problem| self.buffered(problem.respond(&self.next_problem_id())))
         };
-        let answer = match self.upstream(&head, visitor, connection).await {
-            Ok(Way::Here { is_newest }) => {
+        let response_builder = match self.upstream(&head, visitor, connection).await {
+            Ok(RequestRoute::Here { is_newest }) => {
                 match self.answer(&head, &mut body, is_newest, socket, visitor, connection).await {
                     // Leadership moved during the request, so proxy it to the new leader.
                     Err(problem)
                         if problem.is_no_leader()
                             && head.method.is_safe()
-                            && visitor.may_be_handed_on()
+                            && visitor.may_be_proxied()
                             && !request::is_local(&head.method, &head.uri)
                             && !self.is_routed(&head) =>
                     {
                         return (
-                            handed_on(Box::pin(self.hand_on(head, None, None, visitor, connection)).await),
+                            handed_on(Box::pin(self.proxy(head, None, None, visitor, connection)).await),
                             body.is_end_stream(),
                         );
                     }
-                    answer => answer,
+                    response_builder => response_builder,
                 }
             }
-            Ok(Way::There(leading)) => {
+            Ok(RequestRoute::There(leading)) => {
                 let is_read = body.is_end_stream();
-                let answer = Box::pin(self.hand_on(head, Some(body), Some(leading), visitor, connection)).await;
-                return (handed_on(answer), is_read);
+                let response_builder = Box::pin(self.proxy(head, Some(body), Some(leading), visitor, connection)).await;
+                return (handed_on(response_builder), is_read);
             }
             Err(problem) => Err(problem),
         };
         let is_read = body.is_end_stream();
-        let mut response = answer.unwrap_or_else(|problem| {
+        let mut response = response_builder.unwrap_or_else(|problem| {
             let mut response = problem.respond(&self.next_problem_id());
             if visitor.is_forwarded() && problem.is_no_leader() {
-                response.headers_mut().insert(NOBODY_LEADS, HeaderValue::from_static("true"));
+                response.headers_mut().insert(NO_LEADER_HEADER, HeaderValue::from_static("true"));
             }
             if !is_read {
                 // Drain the body instead of closing, because closing with unread input could discard the response.
                 response.headers_mut().remove(CONNECTION);
                 tokio::task::spawn_local(body::discard(body, self.shared.limits.clone()));
             }
-            self.whole(response)
+            self.buffered(response)
         });
-        caching::complete(&head.method, &head.headers, response.headers_mut());
+        caching::set_cache_control(&head.method, &head.headers, response.headers_mut());
         (response, is_read)
     }
 
@@ -257,11 +258,11 @@ impl Session {
     pub(super) fn identify(
         &self,
         head: &Parts,
-        visitor: &Visitor,
+        visitor: &HttpClientState,
         timer: &ConnectionTimer,
     ) -> Result<Rc<Principal>, Problem> {
         let Parts { version, method, uri, headers, .. } = head;
-        let identified = self.shared.gate.read(&self.gate, |gate, changes| {
+        let identified = self.shared.authenticator.read(&self.authenticator, |gate, changes| {
             // Skip the host check for a forwarded request, because the forwarding member has checked it against its own
             // names.
             if !visitor.is_forwarded() && gate.hosts.check(*version, method, uri, headers)? == Admission::ProbeOnly {
@@ -270,13 +271,13 @@ impl Session {
             let said = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
             Ok::<_, Problem>(Some(visitor.identify(gate, changes, said, timer.now())))
         });
-        let Some(identified) = identified? else { return Ok(Rc::new(Principal::Stranger)) };
+        let Some(identified) = identified? else { return Ok(Rc::new(Principal::Unauthenticated)) };
         match identified {
             Ok(principal) => {
-                timer.is_known();
+                timer.set_authenticated();
                 Ok(principal)
             }
-            Err(_) if is_open(method, uri) => Ok(Rc::new(Principal::Stranger)),
+            Err(_) if is_public(method, uri) => Ok(Rc::new(Principal::Unauthenticated)),
             Err(problem) => {
                 self.shared.failures.add(visitor.address());
                 Err(problem)
@@ -290,76 +291,81 @@ impl Session {
         body: &mut Incoming,
         is_newest: bool,
         socket: &Socket,
-        visitor: &Visitor,
+        visitor: &HttpClientState,
         connection: &Rc<ConnectionTimer>,
     ) -> Result<Response<Outgoing>, Problem> {
         let shared = &*self.shared;
-        let changes = shared.gate.changes();
+        let changes = shared.authenticator.changes();
         let mut principal = self.identify(head, visitor, connection)?;
         // The order matters: whether the store is partitioned is known only once it has loaded.
         let (is_loaded, is_node) = (self.executor.is_loaded(), shared.node().is_some());
         let request =
             request::parse_for(&head.method, &head.uri, &head.headers, &shared.limits, is_node || !is_loaded)?;
-        if request.has_idle_body {
-            request::check_idle_body(&body::read_short(body, request::IDLE_BODY_BYTES_MAX, &shared.limits).await?)?;
+        if request.has_unused_body {
+            request::check_unused_body(&body::read_short(body, request::UNUSED_BODY_BYTES_MAX, &shared.limits).await?)?;
         }
         if (is_node || !is_loaded) && request::is_about_keys(&head.method, &head.uri) {
             if !is_node || shared.state() == State::Loading {
-                return Err(Problem::loading(shared.enter(&principal, &door::Request::Figures)?.progress()));
+                return Err(Problem::loading(shared.authorize(&principal, &authorize::Permission::Stats)?.progress()));
             }
-            let asker = Asker { head, principal, changes, socket, connection };
+            let asker = RequestContext { head, principal, changes, socket, connection };
             // Boxed so that this future does not add to the size of other requests.
             return Box::pin(self.routed(request, body, asker)).await;
         }
-        let (operation, mut answer, transaction) = (request.operation, request.answer, request.transaction);
+        let (operation, mut response_builder, transaction) =
+            (request.operation, request.response_builder, request.transaction);
         if is_newest {
-            answer.read_as_it_is();
+            response_builder.use_local_read();
         }
 
         // Each arm keeps the body's memory reservation until its command has run. Rare operations are boxed, because
         // this future is copied for every request.
         let response: Result<Response<Bytes>, Problem> = match operation {
-            Operation::Watch(watch) => return self.watch(&principal, watch, &answer, is_newest, connection),
+            Operation::Watch(watch) => return self.watch(&principal, watch, &response_builder, is_newest, connection),
             Operation::Export(export) => {
-                let export = Box::pin(self.export(&principal, export, answer, connection));
-                return socket.while_there(head.version == Version::HTTP_11, export).await;
+                let export = Box::pin(self.export(&principal, export, response_builder, connection));
+                return socket.while_connected(head.version == Version::HTTP_11, export).await;
             }
             Operation::Import(file, db) => {
-                Box::pin(import(&self.shared, &self.executor, &principal, file, db, &answer, body)).await
+                Box::pin(import(&self.shared, &self.executor, &principal, file, db, &response_builder, body)).await
             }
             Operation::Put(put) => {
                 let (value, reserved) = self.read_body(body, Limit::ValueBytes, &mut principal, changes).await?;
                 // A large value is not copied, so from here on it counts as store memory instead.
                 let _reserved = (value.len() < SHARED_BYTES).then_some(reserved);
-                self.executor.run(&principal, put.command(value), answer, transaction).await
+                self.executor.run(&principal, put.command(value), response_builder, transaction).await
             }
             Operation::Batch(batch) => {
                 let (items, _reserved) = self.read_body(body, Limit::BatchBytes, &mut principal, changes).await?;
                 let run = async || {
-                    self.executor.run_batch(&principal, batch.clone(), items.clone(), answer.clone(), transaction).await
+                    self.executor
+                        .run_batch(&principal, batch.clone(), items.clone(), response_builder.clone(), transaction)
+                        .await
                 };
                 Box::pin(self.bounded(connection, run)).await
             }
             Operation::Rollback(rollback) => {
                 let (to, _reserved) = self.read_body(body, Limit::BatchBytes, &mut principal, changes).await?;
-                self.executor.run(&principal, rollback.command(&to)?, answer, None).await
+                self.executor.run(&principal, rollback.command(&to)?, response_builder, None).await
             }
             Operation::Begin(begin) => {
                 let (mode, _reserved) = self.read_body(body, Limit::BatchBytes, &mut principal, changes).await?;
-                self.executor.begin(&principal, begin, mode, answer).await
+                self.executor.begin(&principal, begin, mode, response_builder).await
             }
             Operation::Run(command @ (Command::List(_) | Command::ListSorted(_))) => {
-                let run = async || self.executor.run(&principal, command.clone(), answer.clone(), transaction).await;
+                let run = async || {
+                    self.executor.run(&principal, command.clone(), response_builder.clone(), transaction).await
+                };
                 let list = Box::pin(self.bounded(connection, run));
-                socket.while_there(head.version == Version::HTTP_11, list).await
+                socket.while_connected(head.version == Version::HTTP_11, list).await
             }
-            Operation::Run(command) => self.executor.run(&principal, command, answer, transaction).await,
-            Operation::DeletePrefix(prefix) => self.executor.delete_prefix(&principal, prefix, answer).await,
-            Operation::Commit(id) => self.executor.commit(&principal, id, answer).await,
-            Operation::RollBack(id) => self.executor.roll_back(&principal, id, &answer),
-            other => Box::pin(self.about(other, &answer, body, principal, changes)).await,
+            Operation::Run(command) => self.executor.run(&principal, command, response_builder, transaction).await,
+            Operation::DeletePrefix(prefix) => self.executor.delete_prefix(&principal, prefix, response_builder).await,
+            Operation::Commit(id) => self.executor.commit(&principal, id, response_builder).await,
+            Operation::RollBack(id) => self.executor.roll_back(&principal, id, &response_builder),
+            other => Box::pin(self.about(other, &response_builder, body, principal, changes)).await,
         };
-        response.map(|response| self.whole(response))
+        response.map(|response| self.buffered(response))
     }
 
     /// Runs a request whose response may be a large copy, within the response budget. It may run again if it has changed nothing.
@@ -383,8 +389,8 @@ impl Session {
         changes: u64,
     ) -> Result<(Bytes, Reserved<'_>), Problem> {
         let read = body::read(body, limit, &self.shared.limits, &self.shared.inbound, &self.allowance).await?;
-        if self.shared.gate.changes() != changes {
-            *principal = Rc::new(self.shared.renewed(principal)?);
+        if self.shared.authenticator.changes() != changes {
+            *principal = Rc::new(self.shared.refresh_principal(principal)?);
         }
         Ok(read)
     }
@@ -394,21 +400,21 @@ impl Session {
         &self,
         principal: &Rc<Principal>,
         watch: wire_watch::Watch<'_>,
-        answer: &Answer,
+        response_builder: &ResponseBuilder,
         is_follower: bool,
         connection: &Rc<ConnectionTimer>,
     ) -> Result<Response<Outgoing>, Problem> {
-        let engine = self.shared.enter(principal, &door::Request::Watch(&watch.filter))?.engine()?;
+        let engine = self.shared.authorize(principal, &authorize::Permission::Watch(&watch.filter))?.engine()?;
         let watched = engine.watch(watch.from).map_err(|gone| match is_follower {
             // The leader may retain older commits than this follower. This error makes `serve` forward the request.
             true => Problem::no_leader(),
             false => Problem::commits_not_kept(gone.to_string()),
         })?;
         let head = wire_watch::head(engine.epoch(), watched.place());
-        if answer.is_head() {
-            return Ok(self.whole(head.map(|()| Bytes::new())));
+        if response_builder.is_head() {
+            return Ok(self.buffered(head.map(|()| Bytes::new())));
         }
-        let shown = Shown { filter: watch.filter.into_owned(), base64: watch.base64, epoch: engine.epoch() };
+        let shown = WatchOptions { filter: watch.filter.into_owned(), base64: watch.base64, epoch: engine.epoch() };
         let (guard, streaming) = (self.guards.add(principal), connection.stream_begins(true));
         let events = self.watches.begin(watched, shown, guard, &self.shared.buffers, streaming);
         Ok(head.map(|()| Either::Right(Box::pin(Either::Left(Either::Left(events))))))
@@ -419,24 +425,24 @@ impl Session {
         &self,
         principal: &Rc<Principal>,
         export: Export<'_>,
-        answer: Answer,
+        response_builder: ResponseBuilder,
         connection: &Rc<ConnectionTimer>,
     ) -> Result<Response<Outgoing>, Problem> {
-        let reads = answer.reads(self.shared.reads);
-        self.executor.has(reads).await?;
-        let since = self.executor.reign();
+        let reads = response_builder.reads(self.shared.reads);
+        self.executor.wait_for_revision(reads).await?;
+        let since = self.executor.leadership();
         let engine = export::enter(&self.shared, principal, &export)?;
-        let view = engine.view().map_err(|error| answer.refuse_whole(error))?;
+        let view = engine.view().map_err(|error| response_builder.request_error(error))?;
         let head = export.head(engine.epoch(), view.revision(), status::used_databases(engine));
-        if answer.is_head() {
-            return Ok(self.whole(head.map(|()| Bytes::new())));
+        if response_builder.is_head() {
+            return Ok(self.buffered(head.map(|()| Bytes::new())));
         }
         let exporter = Exporter::new(engine, view, export.into_owned(), &self.shared.buffers);
-        let first = blocking::run(move |awaited| exporter.piece(&awaited)).await?;
-        let first = first.map_err(|error| answer.refuse_whole(error))?;
-        self.executor.reach(Position::NONE, reads, since).await?;
+        let first = blocking::run(move |awaited| exporter.next_chunk(&awaited)).await?;
+        let first = first.map_err(|error| response_builder.request_error(error))?;
+        self.executor.wait_visible(Position::NONE, reads, since).await?;
         let streaming = self.export_begins(principal, connection, reads);
-        let exported = Exported::new(first, &self.shared.buffers, streaming);
+        let exported = ExportBody::new(first, &self.shared.buffers, streaming);
         Ok(head.map(|()| Either::Right(Box::pin(Either::Left(Either::Right(exported))))))
     }
 
@@ -447,8 +453,8 @@ impl Session {
         format!("{}-{}-{number}", self.shared.epoch(), self.index)
     }
 
-    pub(super) fn whole(&self, response: Response<Bytes>) -> Response<Outgoing> {
-        response.map(|body| Either::Left(Pieces::new(body, &self.shared.buffers)))
+    pub(super) fn buffered(&self, response: Response<Bytes>) -> Response<Outgoing> {
+        response.map(|body| Either::Left(ChunkedBody::new(body, &self.shared.buffers)))
     }
 }
 

@@ -24,7 +24,7 @@ use tokio::time::interval;
 
 use crate::server::body::Counted;
 use crate::server::stream::Stream;
-use crate::server::timeouts::{ConnectionTimer, LOOK_PERIOD};
+use crate::server::timeouts::{ConnectionTimer, DISCONNECT_CHECK_PERIOD};
 use crate::server::write_output;
 
 /// The largest write, in bytes, that is copied to the buffer. A larger write goes directly to the socket, after any
@@ -36,17 +36,17 @@ const WAITING_BYTES_MAX: usize = 64 << 10;
 
 /// An interim response that probes whether a half-closed client is still reading. Clients ignore it, while a closed
 /// socket replies with a reset that the next check detects.
-const LOOK: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+const PROBE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// A write buffer shared by a worker's connections, so that idle connections need none.
 pub(super) type Spare = Rc<Cell<Vec<u8>>>;
 
 /// The state of a connection when hyper is done with it.
-pub(super) enum Turn {
+pub(super) enum Handoff {
     /// All requests have been served, and the fast path reads the next one.
-    Ours,
+    FastPath,
     /// The connection has ended.
-    Nobodys,
+    Closed,
 }
 
 /// hyper's progress on the connection.
@@ -136,16 +136,16 @@ impl Socket {
     }
 
     /// Passes the connection to hyper, together with the input that was already received.
-    pub(super) fn hand_over(&self, read: Bytes) {
+    pub(super) fn pass_to_hyper(&self, read: Bytes) {
         let mut shared = self.borrow();
         (shared.read, shared.stage) = (read, Stage::Request);
     }
 
     /// Runs slow work while checking that the client is still connected. If it disconnects, the connection ends and the
     /// work is dropped. `may_ask` says whether the client supports interim (1xx) responses.
-    pub(super) async fn while_there<T>(&self, may_ask: bool, work: impl Future<Output = T>) -> T {
+    pub(super) async fn while_connected<T>(&self, may_ask: bool, work: impl Future<Output = T>) -> T {
         let gone = async {
-            let mut looks = interval(LOOK_PERIOD);
+            let mut looks = interval(DISCONNECT_CHECK_PERIOD);
             looks.tick().await; // the first tick completes immediately
             loop {
                 looks.tick().await;
@@ -185,15 +185,15 @@ impl Socket {
         &self,
         context: &mut Context<'_>,
         ended: Poll<hyper::Result<()>>,
-    ) -> Poll<anyhow::Result<Turn>> {
+    ) -> Poll<anyhow::Result<Handoff>> {
         let mut shared = self.borrow();
         match shared.poll_send(context) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error.into())),
-            _ if shared.is_left(context) => Poll::Ready(Ok(Turn::Nobodys)),
+            _ if shared.is_left(context) => Poll::Ready(Ok(Handoff::Closed)),
             Poll::Ready(Ok(())) if ended.is_pending() && shared.stage == Stage::Through && !shared.is_blocked => {
-                Poll::Ready(Ok(Turn::Ours))
+                Poll::Ready(Ok(Handoff::FastPath))
             }
-            _ => ended.map_ok(|()| Turn::Nobodys).map_err(anyhow::Error::from),
+            _ => ended.map_ok(|()| Handoff::Closed).map_err(anyhow::Error::from),
         }
     }
 
@@ -232,7 +232,7 @@ impl Shared {
                 self.spare.set(std::mem::take(&mut self.waiting));
             }
         }
-        if self.stream.inner().holds_back() {
+        if self.stream.inner().has_buffered_output() {
             let flushed = Pin::new(&mut self.stream).poll_flush(context);
             self.is_full = flushed.is_pending();
             ready!(self.after_write(flushed.map_ok(|()| 0)))?;
@@ -258,8 +258,8 @@ impl Shared {
             Poll::Pending | Poll::Ready(Ok(1..)) => false,
             Poll::Ready(Err(_)) => true,
             Poll::Ready(Ok(0)) if !may_ask || self.is_blocked || !self.waiting.is_empty() => false,
-            Poll::Ready(Ok(0)) => match self.stream.inner_mut().try_write(LOOK) {
-                Ok(written) => written < LOOK.len(),
+            Poll::Ready(Ok(0)) => match self.stream.inner_mut().try_write(PROBE) {
+                Ok(written) => written < PROBE.len(),
                 Err(error) => error.kind() != ErrorKind::WouldBlock,
             },
         }
@@ -374,7 +374,7 @@ mod tests {
 
     /// Runs endless work until the client is detected as disconnected.
     async fn left(socket: &Socket) {
-        let mut work = pin!(socket.while_there(true, pending::<()>()));
+        let mut work = pin!(socket.while_connected(true, pending::<()>()));
         poll_fn(|context| {
             assert!(work.as_mut().poll(context).is_pending());
             if socket.borrow().is_left(context) { Poll::Ready(()) } else { Poll::Pending }
@@ -395,12 +395,12 @@ mod tests {
         client.shutdown(Shutdown::Write).unwrap();
         let client = spawn_blocking(move || {
             // The connection survives repeated probes.
-            let mut asked = [0; 2 * LOOK.len()];
+            let mut asked = [0; 2 * PROBE.len()];
             client.read_exact(&mut asked).unwrap();
-            assert_eq!(asked, [LOOK, LOOK].concat()[..]);
+            assert_eq!(asked, [PROBE, PROBE].concat()[..]);
             client
         });
-        let client = socket.while_there(true, client).await.unwrap();
+        let client = socket.while_connected(true, client).await.unwrap();
         assert!(!socket.borrow().is_left(&mut Context::from_waker(Waker::noop())));
         drop(client);
         left(&socket).await;
@@ -411,13 +411,13 @@ mod tests {
         let (socket, mut client) = connection().await;
         client.write_all(b"GET").unwrap();
         client.shutdown(Shutdown::Write).unwrap();
-        let mut looks = interval(LOOK_PERIOD);
+        let mut looks = interval(DISCONNECT_CHECK_PERIOD);
         let some = async {
             for _ in 0..4 {
                 looks.tick().await;
             }
         };
-        socket.while_there(true, some).await;
+        socket.while_connected(true, some).await;
         drop(socket);
         let mut answer = Vec::new();
         // The server closes with unread input, so the client may see a reset instead of EOF.

@@ -5,7 +5,7 @@ use kvd_engine::Config;
 use super::*;
 
 /// Opens and commits `count` transactions in sequence.
-fn commit(transactions: &Arc<Transactions>, engine: &Engine, count: usize) -> Vec<Name> {
+fn commit(transactions: &Arc<Transactions>, engine: &Engine, count: usize) -> Vec<TransactionKey> {
     let mut worker = engine.worker();
     let mut commit = || {
         let name = transactions.begin(engine, Mode::ReadWrite, None, Owner::default()).unwrap().name;

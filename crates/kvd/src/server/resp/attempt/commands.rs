@@ -7,27 +7,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::{BufMut, Bytes};
-use kvd_engine::{Abort, Attempt, Engine, Position, Scope};
+use kvd_engine::{Abort, Engine, OptimisticTxn, Position, Scope};
 use kvd_script::{Halt, Host};
 use kvd_types::{Command, Condition, Database, Delete, Error, Key, Modify, Reply, Rule, Set};
 use kvd_wire::resp::bits::{Bits, Operator, Patch};
-use kvd_wire::resp::commands::{self, Action, Commands, Conditional, Flags, Plan, Record};
+use kvd_wire::resp::commands::{self, Action, CommandSpec, Commands, Conditional, Flags, Plan};
 use kvd_wire::resp::docs;
 use kvd_wire::resp::encode::{Output, Protocol};
-use kvd_wire::resp::error::{self, Refusal, refusal};
+use kvd_wire::resp::error::{self, RespError, refusal};
 use kvd_wire::resp::parse::{Request, Requests};
-use kvd_wire::resp::reply::{self, Shape};
+use kvd_wire::resp::reply::{self, ReplyFormat};
 use tracing::{debug, info, warn};
 
-use super::job::{Asker, Job, Stop};
-use crate::server::door::{self, Principal};
-use crate::server::execute::goes_by_time;
-use crate::server::inside::Inside;
+use super::job::{ClientContext, Job, Stop};
+use crate::server::authorize::{self, Principal};
+use crate::server::execute::uses_ttl;
 use crate::server::outbound::FREE_BYTES;
+use crate::server::resources::Resources;
 use crate::server::resp::cursors::Cursors;
 use crate::server::resp::pages::{self, Pages};
-use crate::server::resp::{actions, info, rights, routed, wait};
-use crate::server::shared::Shared;
+use crate::server::resp::{actions, info, permissions, routed, wait};
+use crate::server::state::ServerState;
 
 /// The memory overhead in bytes of a published message that is waiting for the commit.
 const MESSAGE_BYTES: usize = 96;
@@ -42,7 +42,7 @@ const LOGGED_LINES_MAX: usize = 100;
 const COPIES: usize = 2;
 
 /// Looks up a request's command and parses its arguments.
-pub(super) fn plan<'r>(request: &Request<'r>) -> Result<(&'static Record, Plan<'r>), Refusal> {
+pub(super) fn plan<'r>(request: &Request<'r>) -> Result<(&'static CommandSpec, Plan<'r>), RespError> {
     let record = commands::find(request)?;
     Ok((record, record.plan(request)?))
 }
@@ -68,10 +68,10 @@ impl Limit {
 
 /// The state shared by all commands of one run.
 pub(super) struct Context {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     engine: Engine,
-    pub(super) attempt: Attempt,
-    pub(super) asker: Asker,
+    pub(super) attempt: OptimisticTxn,
+    pub(super) asker: ClientContext,
     pub(super) limit: Limit,
     /// The messages to publish after the commit.
     pub(super) messages: Vec<routed::Message>,
@@ -85,7 +85,7 @@ pub(super) struct Context {
     /// The first result of TIME, which stays fixed for the rest of the run.
     time: Option<Duration>,
     /// Whether any command in this run depends on the TTL clock.
-    goes_by_time: bool,
+    uses_ttl: bool,
     /// The number of lines that this run has logged.
     logged: usize,
     /// A random number generator: a keyed hash and the counter that it hashes.
@@ -95,13 +95,13 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub(super) fn new(shared: &Arc<Shared>, engine: &Engine, stop: Option<Arc<AtomicBool>>) -> Context {
-        let (principal, protocol) = (Principal::Stranger, Protocol::Resp2);
+    pub(super) fn new(shared: &Arc<ServerState>, engine: &Engine, stop: Option<Arc<AtomicBool>>) -> Context {
+        let (principal, protocol) = (Principal::Unauthenticated, Protocol::Resp2);
         Context {
             shared: Arc::clone(shared),
             engine: engine.clone(),
             attempt: engine.attempt(),
-            asker: Asker {
+            asker: ClientContext {
                 principal,
                 protocol,
                 database: Database::ZERO,
@@ -116,7 +116,7 @@ impl Context {
             has_keys: false,
             halted: None,
             time: None,
-            goes_by_time: false,
+            uses_ttl: false,
             logged: 0,
             random: Default::default(),
             call: Default::default(),
@@ -124,7 +124,7 @@ impl Context {
     }
 
     /// Starts a run. Returns whether the job's preconditions hold.
-    pub(super) fn begin(&mut self, job: &Job<'_>, asker: Asker) -> Result<bool, Stop> {
+    pub(super) fn begin(&mut self, job: &Job<'_>, asker: ClientContext) -> Result<bool, Stop> {
         (self.asker, self.limit.deadline) = (asker, job.deadline);
         self.entered()?.opened().clock.tick(&self.engine);
         match &job.given {
@@ -135,9 +135,9 @@ impl Context {
     }
 
     pub(super) fn commit(&mut self) -> Result<Position, Stop> {
-        if self.goes_by_time {
+        if self.uses_ttl {
             // Advance the clock, because a TTL starts at the commit.
-            self.entered()?.opened().clock.tick_for(&self.engine);
+            self.entered()?.opened().clock.tick_for_ttl(&self.engine);
         }
         if self.asker.is_tracking {
             // Validate the reads too. A key that changed after it was read but before it was tracked would cause no
@@ -151,7 +151,7 @@ impl Context {
     pub(super) fn end(&mut self) {
         self.attempt.discard();
         self.messages.clear();
-        (self.messages_bytes, self.logged, self.goes_by_time) = (0, 0, false);
+        (self.messages_bytes, self.logged, self.uses_ttl) = (0, 0, false);
         (self.time, self.asker.tracker, self.asker.claims) = (None, None, None);
     }
 
@@ -182,29 +182,29 @@ impl Context {
     }
 
     /// Authorizes access to the server's clock and statistics.
-    fn entered(&self) -> Result<&Inside, Stop> {
-        let entered = self.shared.enter(&self.asker.principal, &door::Request::Figures);
-        entered.map_err(|denied| Stop::Refused(denied.refusal("info", false)))
+    fn entered(&self) -> Result<&Resources, Stop> {
+        let entered = self.shared.authorize(&self.asker.principal, &authorize::Permission::Stats);
+        entered.map_err(|denied| Stop::Refused(denied.to_resp_error("info", false)))
     }
 
     /// Checks that the client may run a command.
-    pub(super) fn enter(&self, record: &Record, plan: &Plan<'_>) -> Result<(), Refusal> {
-        let Asker { principal, database, .. } = &self.asker;
-        rights::check(record, plan, *database, |request| match request {
+    pub(super) fn authorize(&self, record: &CommandSpec, plan: &Plan<'_>) -> Result<(), RespError> {
+        let ClientContext { principal, database, .. } = &self.asker;
+        permissions::check(record, plan, *database, |request| match request {
             // These commands are rerun on a blocking thread. Skip the audit log now so that they are logged only once.
-            door::Request::Swap(_) | door::Request::Run([Command::ClearDatabases(_)])
-                if self.limit.scope() == Scope::Brief && principal.may(request).is_ok() =>
+            authorize::Permission::Swap(_) | authorize::Permission::Run([Command::ClearDatabases(_)])
+                if self.limit.scope() == Scope::Brief && principal.check_permission(request).is_ok() =>
             {
                 Ok(())
             }
-            _ => self.shared.enter(principal, request).map(drop),
+            _ => self.shared.authorize(principal, request).map(drop),
         })
     }
 
     /// Executes an authorized command. Returns false if the connection must execute it instead.
     pub(super) fn run(&mut self, plan: Plan<'_>, output: &mut Output) -> Result<bool, Stop> {
         match plan {
-            Plan::Get(key) => self.answer(&Command::Get { key }, Shape::Value, output)?,
+            Plan::Get(key) => self.answer(&Command::Get { key }, ReplyFormat::Value, output)?,
             Plan::Data(Commands::One(command), shape) => self.answer(&command, shape, output)?,
             Plan::Data(Commands::Several(commands), shape) => {
                 let replies: Result<Vec<_>, _> = commands.iter().map(|command| self.execute(command)).collect();
@@ -217,11 +217,11 @@ impl Context {
     }
 
     fn execute(&mut self, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
-        self.goes_by_time |= goes_by_time(command, self.shared.default_ttl_ms.is_some());
+        self.uses_ttl |= uses_ttl(command, self.shared.default_ttl_ms.is_some());
         self.attempt.execute(&self.engine, command)
     }
 
-    fn answer(&mut self, command: &Command<'_>, shape: Shape, output: &mut Output) -> Result<(), Abort> {
+    fn answer(&mut self, command: &Command<'_>, shape: ReplyFormat, output: &mut Output) -> Result<(), Abort> {
         let mut result = Some(self.execute(command)?);
         reply::write(output, shape, self.attempt.now(), || result.take().expect("this format uses exactly one reply"));
         Ok(())
@@ -233,7 +233,7 @@ impl Context {
             Action::Ping(Some(text)) | Action::Echo(text) => output.bulk(text),
             Action::Time => {
                 let time = self.time.get_or_insert_with(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
-                actions::tell_time(output, *time);
+                actions::write_time(output, *time);
             }
             Action::Info(sections) => output.verbatim(&info::text(&self.shared, self.entered()?, &sections, None)),
             Action::Select(database) => {
@@ -265,7 +265,7 @@ impl Context {
             Action::Conditional(conditional) => self.write_if(*conditional, output)?,
             Action::Bits(key, bits) => self.bits(key, &bits, output)?,
             Action::BitOp(operator, target, sources) => self.combine(operator, target, sources, output)?,
-            Action::Keys(_) | Action::Scan(_) | Action::RandomKey => self.walk(&action, output)?,
+            Action::Keys(_) | Action::Scan(_) | Action::RandomKey => self.scan(&action, output)?,
             _ => return Ok(false),
         }
         Ok(true)
@@ -304,7 +304,7 @@ impl Context {
     fn write_if(&mut self, conditional: Conditional<'_>, output: &mut Output) -> Result<(), Abort> {
         let Conditional { key, comparison, write, shape } = conditional;
         let read =
-            self.execute(&if shape == Shape::Previous { Command::Get { key } } else { Command::Peek { key } })?;
+            self.execute(&if shape == ReplyFormat::Previous { Command::Get { key } } else { Command::Peek { key } })?;
         let value = if let Ok(Reply::Got { entry: Some(entry), .. }) = &read { Some(&entry.value[..]) } else { None };
         self.attempt.check_work(value.map_or(0, <[u8]>::len))?;
         let written = match (&read, comparison.holds(value)) {
@@ -316,7 +316,7 @@ impl Context {
                 return Ok(());
             }
         };
-        let mut replies = (shape == Shape::Previous).then_some(read).into_iter().chain([written]);
+        let mut replies = (shape == ReplyFormat::Previous).then_some(read).into_iter().chain([written]);
         reply::write(output, shape, self.attempt.now(), || {
             replies.next().expect("the shape decides the number of replies")
         });
@@ -348,22 +348,22 @@ impl Context {
     }
 
     /// Executes KEYS, SCAN or RANDOMKEY.
-    fn walk(&mut self, action: &Action<'_>, output: &mut Output) -> Result<(), Stop> {
+    fn scan(&mut self, action: &Action<'_>, output: &mut Output) -> Result<(), Stop> {
         let (database, hash) = (self.asker.database, self.random());
         self.attempt.check_long()?;
         let (mut pages, goes_on) = (Pages::Attempt(&mut self.attempt), || self.limit.check().is_ok());
         match action {
             Action::Keys(pattern) => {
-                pages::tell_keys(output, &pages.matching(database, &self.shared.limits, pattern, goes_on)?);
+                pages::write_keys(output, &pages.matching(database, &self.shared.limits, pattern, goes_on)?);
             }
             Action::Scan(scan) => {
                 let (next, keys) = pages.scan(database, scan.cursor, scan.count, Cursors::of(&self.shared))?;
                 let keys = match scan.pattern {
                     _ if scan.is_of_other_type => Vec::new(),
-                    Some(pattern) => pages::described(pattern, keys, goes_on).ok_or(Stop::Time)?,
+                    Some(pattern) => pages::filter_by_pattern(pattern, keys, goes_on).ok_or(Stop::Time)?,
                     None => keys,
                 };
-                pages::tell_scan(output, next, &keys);
+                pages::write_scan(output, next, &keys);
             }
             _ => match pages.random(database, hash)? {
                 Some(key) => output.bulk(key.as_bytes()),
@@ -375,7 +375,7 @@ impl Context {
     }
 
     /// Parses a command called by a script, and checks that the script may run it.
-    fn plan_call<'r>(&self, request: &Request<'r>) -> Result<(&'static Record, Plan<'r>), Refusal> {
+    fn plan_call<'r>(&self, request: &Request<'r>) -> Result<(&'static CommandSpec, Plan<'r>), RespError> {
         let record = commands::find(request).map_err(error::in_script)?;
         if record.flags.has(Flags::NOSCRIPT) {
             return Err(error::NOT_IN_SCRIPT.into());
@@ -384,7 +384,7 @@ impl Context {
             return Err(error::READ_ONLY_SCRIPT.into());
         }
         let plan = record.plan(request)?;
-        self.enter(record, &plan).map(|()| (record, plan))
+        self.authorize(record, &plan).map(|()| (record, plan))
     }
 
     fn answer_call(&mut self, request: &Request<'_>, output: &mut Output) -> Result<(), Stop> {
@@ -426,11 +426,13 @@ impl Host for Context {
     }
 
     fn allows(&mut self, arguments: &[&[u8]]) -> Result<bool, String> {
-        let Asker { principal, database, .. } = &self.asker;
+        let ClientContext { principal, database, .. } = &self.asker;
         let planned = plan(&self.call.0.only(arguments).in_database(*database));
         let (record, plan) = planned.map_err(|_| "ERR Invalid command passed to redis.acl_check_cmd()")?;
-        let is_allowed = !record.flags.has(Flags::ADMIN) || principal.may(&door::Request::Settings).is_ok();
-        Ok(is_allowed && rights::check(record, &plan, *database, |request| principal.may(request)).is_ok())
+        let is_allowed =
+            !record.flags.has(Flags::ADMIN) || principal.check_permission(&authorize::Permission::Settings).is_ok();
+        Ok(is_allowed
+            && permissions::check(record, &plan, *database, |request| principal.check_permission(request)).is_ok())
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {

@@ -7,22 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use kvd_engine::{Abort, Draft, Engine, Given, Position, Scope};
+use kvd_engine::{Abort, Engine, Position, Scope, SuppliedKeys, WriteSet};
 use kvd_script::{Digest, Failure, Interpreter, Run, Script};
 use kvd_types::{Check, Database, Error, Key};
 use kvd_wire::resp::commands::{Action, Eval, Group, Plan, find};
 use kvd_wire::resp::encode::{Output, Protocol};
-use kvd_wire::resp::error::{NO_SCRIPT, Refusal};
+use kvd_wire::resp::error::{NO_SCRIPT, RespError};
 use kvd_wire::resp::parse::Request;
 
 use super::commands::{Context, plan};
-use crate::server::door::Principal;
+use crate::server::authorize::Principal;
 use crate::server::outbound::{Claims, FREE_BYTES};
 use crate::server::resp::KEPT_BYTES_MAX;
 use crate::server::resp::routed::Message;
 use crate::server::resp::scripts::{Cache, Handle};
 use crate::server::resp::tracking::Tracker;
-use crate::server::shared::Shared;
+use crate::server::state::ServerState;
 
 /// The Lua memory limit on a worker thread, in bytes. It is small enough that no single instruction can take long.
 const BRIEF_MEMORY_BYTES: usize = 1 << 20;
@@ -36,11 +36,11 @@ pub(super) struct Job<'a> {
     pub(super) checks: &'a [Check<'static>],
     pub(super) deadline: Instant,
     /// The prefetched keys of a cross-partition job. Such a job produces a write set instead of committing.
-    pub(super) given: Option<Arc<Given>>,
+    pub(super) given: Option<Arc<SuppliedKeys>>,
 }
 
 /// The client state that a job needs.
-pub(super) struct Asker {
+pub(super) struct ClientContext {
     pub(super) principal: Principal,
     pub(super) protocol: Protocol,
     pub(super) database: Database,
@@ -53,11 +53,11 @@ pub(super) struct Asker {
 }
 
 /// The result of a successful job.
-pub(super) struct Done {
+pub(super) struct JobResult {
     /// The commit position that must be visible before the responses are sent.
     pub(super) position: Position,
     /// The uncommitted write set of a cross-partition job.
-    pub(super) draft: Option<Draft>,
+    pub(super) draft: Option<WriteSet>,
     /// The modified keys. Collected only if client-side caching is enabled.
     pub(super) written: Vec<Key<'static>>,
     /// Whether the preconditions held. If not, no request was executed.
@@ -79,7 +79,7 @@ pub(super) enum Stop {
     /// The response budget has no capacity. The job needs this many bytes of it.
     Budget(usize),
     /// The run failed with this error for the client.
-    Refused(Refusal),
+    Refused(RespError),
 }
 
 impl From<Abort> for Stop {
@@ -101,7 +101,7 @@ pub(super) fn has_script(requests: &[Request<'_>]) -> bool {
 
 /// Runs the jobs of one thread.
 pub(super) struct Runner {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     /// Shared with the interpreter, which calls back into it to run commands.
     context: Rc<RefCell<Context>>,
     /// Created when the first script runs.
@@ -115,7 +115,7 @@ pub(super) struct Runner {
 
 impl Runner {
     /// Creates a runner. `stop` is the cancellation flag on a blocking thread, and `None` on a worker thread.
-    pub(super) fn new(shared: &Arc<Shared>, engine: &Engine, stop: Option<Arc<AtomicBool>>) -> Runner {
+    pub(super) fn new(shared: &Arc<ServerState>, engine: &Engine, stop: Option<Arc<AtomicBool>>) -> Runner {
         Runner {
             shared: Arc::clone(shared),
             context: Rc::new(RefCell::new(Context::new(shared, engine, stop))),
@@ -134,13 +134,23 @@ impl Runner {
     }
 
     /// Runs a job once, and calls `may_commit` just before committing. On error, nothing is committed.
-    pub(super) fn run(&mut self, job: &Job<'_>, asker: Asker, may_commit: impl FnOnce() -> bool) -> Result<Done, Stop> {
+    pub(super) fn run(
+        &mut self,
+        job: &Job<'_>,
+        asker: ClientContext,
+        may_commit: impl FnOnce() -> bool,
+    ) -> Result<JobResult, Stop> {
         let done = self.try_run(job, asker, may_commit);
         self.context.borrow_mut().end();
         done
     }
 
-    fn try_run(&mut self, job: &Job<'_>, asker: Asker, may_commit: impl FnOnce() -> bool) -> Result<Done, Stop> {
+    fn try_run(
+        &mut self,
+        job: &Job<'_>,
+        asker: ClientContext,
+        may_commit: impl FnOnce() -> bool,
+    ) -> Result<JobResult, Stop> {
         let (mut output, mut left) = (std::mem::take(&mut self.output), Vec::new());
         output.set_protocol(asker.protocol);
         let checks_hold = self.context.borrow_mut().begin(job, asker)?;
@@ -164,11 +174,11 @@ impl Runner {
         let mut context = self.context.borrow_mut();
         let written = if context.asker.is_tracking { context.attempt.written().cloned().collect() } else { Vec::new() };
         let (position, draft) = match job.given {
-            Some(_) => (Position::NONE, Some(context.attempt.draft()?)),
+            Some(_) => (Position::NONE, Some(context.attempt.take_write_set()?)),
             None => (context.commit()?, None),
         };
         let (messages, database) = (std::mem::take(&mut context.messages), context.asker.database);
-        Ok(Done { position, draft, written, checks_hold, output, left, messages, database })
+        Ok(JobResult { position, draft, written, checks_hold, output, left, messages, database })
     }
 
     /// Executes one request. Returns false if the connection must execute it instead.
@@ -176,7 +186,7 @@ impl Runner {
         let mut context = self.context.borrow_mut();
         context.attempt.check_work(request.kept_bytes())?;
         let planned = plan(&request.in_database(context.asker.database));
-        let ran = match planned.and_then(|(record, plan)| context.enter(record, &plan).map(|()| plan)) {
+        let ran = match planned.and_then(|(record, plan)| context.authorize(record, &plan).map(|()| plan)) {
             Ok(Plan::Action(Action::Eval(eval))) => {
                 drop(context);
                 self.eval(&eval, output)
@@ -253,7 +263,7 @@ impl Runner {
     ) -> Result<(), Failure> {
         let mut context = self.context.borrow_mut();
         let (database, messages) = (context.asker.database, context.messages.len());
-        context.attempt.mark();
+        context.attempt.savepoint();
         context.is_read_only = eval.is_read_only || script.is_read_only();
         context.has_keys = !eval.keys().is_empty();
         let run = Run {
@@ -278,7 +288,7 @@ impl Runner {
         // A SELECT inside a script does not affect the client.
         context.asker.database = database;
         if ran.is_err() {
-            context.attempt.back_to_mark();
+            context.attempt.rollback_to_savepoint();
             context.messages.truncate(messages);
         }
         ran

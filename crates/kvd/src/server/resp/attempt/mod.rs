@@ -5,8 +5,8 @@
 //! starts on the worker thread, and moves to a blocking thread if it takes too long.
 
 mod commands;
+mod contention;
 mod job;
-mod lanes;
 mod threads;
 
 use std::cell::{Cell, RefCell};
@@ -14,20 +14,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
-use kvd_engine::{Abort, Draft, Engine, Given, Scope};
+use kvd_engine::{Abort, Engine, Scope, SuppliedKeys, WriteSet};
 use kvd_script::{Digest, Failure, Script};
 use kvd_types::{Check, Error};
 use kvd_wire::resp::commands::Plan;
-use kvd_wire::resp::error::{Refusal, refusal};
+use kvd_wire::resp::error::{RespError, refusal};
 use kvd_wire::resp::parse::Request;
 use tokio::time::timeout;
 
-use self::job::{Asker, Done, Job, Runner, Stop};
-pub(in crate::server) use self::lanes::Lanes;
+pub(in crate::server) use self::contention::ContentionQueue;
+use self::job::{ClientContext, Job, JobResult, Runner, Stop};
 pub(in crate::server) use self::threads::Threads;
 use super::connection::Connection;
 use super::routed::Message;
-use crate::server::door;
+use crate::server::authorize;
 use crate::server::outbound::{self, Claims};
 
 /// How long a job may block a worker thread.
@@ -56,7 +56,7 @@ pub(super) struct Jobs {
 }
 
 /// The responses of a cross-partition job that has not committed yet.
-pub(super) struct Drafted {
+pub(super) struct UncommittedResponses {
     /// Whether the preconditions held. If not, no request was executed.
     pub(super) checks_hold: bool,
     pub(super) answers: Bytes,
@@ -71,15 +71,20 @@ impl Connection<'_> {
         &mut self,
         requests: &[Request<'_>],
         checks: &[Check<'static>],
-        given: Arc<Given>,
-    ) -> Result<(Drafted, Draft), Refusal> {
-        let Done { draft, checks_hold, mut output, left, messages, .. } =
+        given: Arc<SuppliedKeys>,
+    ) -> Result<(UncommittedResponses, WriteSet), RespError> {
+        let JobResult { draft, checks_hold, mut output, left, messages, .. } =
             self.finish(requests, checks, Some(given)).await?;
         assert!(left.is_empty(), "every command with keys runs in the transaction");
         let len = output.len();
         let answers = output.copy_to_bytes(len);
-        Ok((Drafted { checks_hold, answers, messages }, draft.expect("a job with prefetched keys produces a write \
-             set")))
+        Ok((
+            UncommittedResponses { checks_hold, answers, messages },
+            draft.expect(
+                "a job with prefetched keys produces a write \
+             set",
+            ),
+        ))
     }
 
     /// Runs one request in an optimistic transaction, and writes its response.
@@ -97,7 +102,7 @@ impl Connection<'_> {
             let account = self.account();
             let run = async || {
                 // The client's permissions may have changed while it waited for memory.
-                self.look_again();
+                self.refresh_auth();
                 self.finish(requests, checks, None).await
             };
             let (finished, claims) = account.bounded(run).await;
@@ -109,9 +114,9 @@ impl Connection<'_> {
             Ok(done) => done,
             // On a partition, the client's node waits for memory and sends the request again.
             Err(_) if outbound::is_refused() => return,
-            Err(refusal) => return self.refuse(&refusal),
+            Err(refusal) => return self.write_error(&refusal),
         };
-        self.begin_answer(done.position);
+        self.begin_response(done.position);
         done.written.iter().for_each(|key| self.wrote(key, done.position));
         if !done.checks_hold {
             return self.output.null_array();
@@ -126,7 +131,7 @@ impl Connection<'_> {
             let Ok((_, Plan::Action(action))) = commands::plan(&requests[index]) else {
                 unreachable!("only actions are left to the connection")
             };
-            self.tell_queued(&action, &mut told_bytes);
+            self.execute_queued_action(&action, &mut told_bytes);
         }
         let rest = done.output.len();
         self.output.take_from(&mut done.output, rest);
@@ -144,16 +149,18 @@ impl Connection<'_> {
         &mut self,
         requests: &[Request<'_>],
         checks: &[Check<'static>],
-        given: Option<Arc<Given>>,
-    ) -> Result<Done, Refusal> {
-        let engine = &self.enter(&door::Request::Transaction)?.opened().engine;
+        given: Option<Arc<SuppliedKeys>>,
+    ) -> Result<JobResult, RespError> {
+        let engine = &self.authorize(&authorize::Permission::Transaction)?.opened().engine;
         let (shared, jobs) = (&self.session.shared, &self.session.jobs);
         let time_max = time_limit(shared.script.time_max, requests);
         let (mut end, mut lane) = (None, None);
-        if shared.lanes.any_taken() {
+        if shared.contention.any_taken() {
             end = Some(Instant::now() + time_max);
             // Stop waiting for other jobs after half of the time limit.
-            Box::pin(timeout(time_max / 2, shared.lanes.give_way(self.database, requests))).await.unwrap_or(());
+            Box::pin(timeout(time_max / 2, shared.contention.wait_for_holders(self.database, requests)))
+                .await
+                .unwrap_or(());
         }
         let (mut scope, mut conflicts, mut brief_runs) = (Scope::Brief, 0, 0);
         loop {
@@ -164,7 +171,7 @@ impl Connection<'_> {
             let begun = Instant::now();
             let end = *end.get_or_insert(begun + time_max);
             let (principal, protocol) = ((*self.login.principal).clone(), self.output.protocol());
-            let asker = Asker {
+            let asker = ClientContext {
                 principal,
                 protocol,
                 database: self.database,
@@ -195,23 +202,23 @@ impl Connection<'_> {
                     }
                     let is_due = scope == Scope::Long || conflicts >= CONFLICTS_BEFORE_LANE;
                     if let Some(key) = key.filter(|_| is_due && lane.is_none()) {
-                        lane = Box::pin(shared.lanes.take(&key, took, end)).await;
+                        lane = Box::pin(shared.contention.take(&key, took, end)).await;
                     }
                 }
                 Err(Stop::Time) if scope == Scope::Brief => {
                     brief_runs += 1;
-                    if brief_runs >= BRIEF_RUNS_MAX || shared.threads.has_room() {
+                    if brief_runs >= BRIEF_RUNS_MAX || shared.threads.has_capacity() {
                         scope = Scope::Long;
                     }
                 }
                 Err(Stop::Abort(Abort::NotBrief)) => scope = Scope::Long,
-                Err(Stop::Time) => return Err(too_late(requests, time_max, conflicts)),
-                Err(Stop::Abort(Abort::Refused(Error::LimitExceeded(over)))) => {
+                Err(Stop::Time) => return Err(timeout_error(requests, time_max, conflicts)),
+                Err(Stop::Abort(Abort::Rejected(Error::LimitExceeded(over)))) => {
                     return Err(
                         format!("ERR {over}; nothing has changed. Use smaller requests, or raise that limit").into()
                     );
                 }
-                Err(Stop::Abort(Abort::Refused(error))) => return Err(refusal(&error)),
+                Err(Stop::Abort(Abort::Rejected(error))) => return Err(refusal(&error)),
                 Err(Stop::Refused(refusal)) => return Err(refusal),
                 Err(Stop::Budget(bytes)) => {
                     // Record this here rather than on the job's thread, which can outlive a request that has timed out.
@@ -224,8 +231,9 @@ impl Connection<'_> {
 
     /// Adds a script to this server's cache without running it. `is_loaded` is true for SCRIPT LOAD. Fails if the
     /// client is not authorized or the script is invalid.
-    pub(super) fn learn(&self, text: &[u8], is_loaded: bool) -> Result<Digest, Refusal> {
-        let (shared, engine) = (&self.session.shared, &self.enter(&door::Request::Transaction)?.opened().engine);
+    pub(super) fn cache_script(&self, text: &[u8], is_loaded: bool) -> Result<Digest, RespError> {
+        let (shared, engine) =
+            (&self.session.shared, &self.authorize(&authorize::Permission::Transaction)?.opened().engine);
         let mut runner = self.session.jobs.runner.borrow_mut();
         match runner.get_or_insert_with(|| Runner::new(shared, engine, None)).load(text, is_loaded) {
             Ok(script) => Ok(script.digest()),
@@ -239,7 +247,7 @@ impl Connection<'_> {
         }
     }
 
-    fn run_here(&self, engine: &Engine, job: &Job<'_>, asker: Asker) -> Result<Done, Stop> {
+    fn run_here(&self, engine: &Engine, job: &Job<'_>, asker: ClientContext) -> Result<JobResult, Stop> {
         let mut runner = self.session.jobs.runner.borrow_mut();
         let runner = runner.get_or_insert_with(|| Runner::new(&self.session.shared, engine, None));
         runner.run(job, asker, || true)
@@ -253,16 +261,16 @@ fn time_limit(time_max: Duration, requests: &[Request<'_>]) -> Duration {
 }
 
 /// Returns the error for a job that exceeded its time limit.
-fn too_late(requests: &[Request<'_>], time_max: Duration, conflicts: u32) -> Refusal {
+fn timeout_error(requests: &[Request<'_>], time_max: Duration, conflicts: u32) -> RespError {
     let what = if job::has_script(requests) { "script" } else { "request" };
     let ended =
         format!("ERR the {what} ran for more than {} s and was stopped; nothing has changed", time_max.as_secs_f64());
     match conflicts {
         0 => format!("{ended}. Process less data per call, or raise script.time_max").into(),
-        _ => {
-            format!("{ended}. Other clients changed its keys {conflicts} times while it ran: retry when there is \
-                 less contention")
-                .into()
-        }
+        _ => format!(
+            "{ended}. Other clients changed its keys {conflicts} times while it ran: retry when there is \
+                 less contention"
+        )
+        .into(),
     }
 }

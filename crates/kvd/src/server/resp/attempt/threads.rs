@@ -14,10 +14,10 @@ use kvd_wire::resp::parse::Requests;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout_at;
 
-use super::job::{self, Asker, Done, Job, Runner, Stop};
-use super::lanes::Lane;
+use super::contention::ContentionGuard;
+use super::job::{self, ClientContext, Job, JobResult, Runner, Stop};
 use crate::server::blocking;
-use crate::server::shared::Shared;
+use crate::server::state::ServerState;
 
 /// The maximum number of concurrent long jobs, counted separately for jobs with and without scripts. It bounds their
 /// memory use.
@@ -43,7 +43,7 @@ impl Default for Threads {
 
 impl Threads {
     /// Returns whether a long script could start immediately.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.with_scripts.available_permits() > 0
     }
 
@@ -54,16 +54,16 @@ impl Threads {
 }
 
 /// A handle to the commit-or-cancel flag. Dropping it sets the flag, which stops the script of a closed connection.
-struct Verdict(Arc<AtomicBool>);
+struct CommitFlag(Arc<AtomicBool>);
 
-impl Verdict {
+impl CommitFlag {
     /// Sets the flag, and returns whether this side set it first.
     fn claim(&self) -> bool {
         !self.0.swap(true, Ordering::Relaxed) // no partner: only the order of the two swaps matters
     }
 }
 
-impl Drop for Verdict {
+impl Drop for CommitFlag {
     fn drop(&mut self) {
         self.claim();
     }
@@ -71,17 +71,17 @@ impl Drop for Verdict {
 
 /// Runs a job once on a blocking thread, holding its lane while it runs.
 pub(super) async fn run(
-    shared: &Arc<Shared>,
+    shared: &Arc<ServerState>,
     engine: &Engine,
     job: &Job<'_>,
-    asker: Asker,
-    lane: Option<Lane<'_>>,
-) -> Result<Done, Stop> {
+    asker: ClientContext,
+    lane: Option<ContentionGuard<'_>>,
+) -> Result<JobResult, Stop> {
     let (threads, has_script, deadline) = (&shared.threads, job::has_script(job.requests), job.deadline);
     let room = Arc::clone(if has_script { &threads.with_scripts } else { &threads.others });
     let mut kills = has_script.then(|| threads.kills.subscribe());
-    let verdict = Verdict(Arc::default());
-    let on_thread = Verdict(Arc::clone(&verdict.0));
+    let verdict = CommitFlag(Arc::default());
+    let on_thread = CommitFlag(Arc::clone(&verdict.0));
     let (shared, engine, checks) = (Arc::clone(shared), engine.clone(), job.checks.to_vec());
     let given = job.given.clone();
     let mut ran = pin!(async {
@@ -99,7 +99,7 @@ pub(super) async fn run(
     });
     let stop = tokio::select! {
         biased;
-        ran = timeout_at(deadline.into(), Lane::keep(lane, &mut ran)) => match ran {
+        ran = timeout_at(deadline.into(), ContentionGuard::keep(lane, &mut ran)) => match ran {
             Ok(ran) => return ran,
             Err(_) => Stop::Time,
         },

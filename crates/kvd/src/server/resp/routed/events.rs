@@ -10,21 +10,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use kvd_atomic::cbor::SentKey;
-use kvd_engine::Place;
+use kvd_atomic::cbor::WireKey;
+use kvd_engine::EffectCursor;
 use kvd_types::{Effect, Reason, Revision};
 use kvd_wire::resp::commands::Naming;
-use kvd_wire::resp::error::Refusal;
+use kvd_wire::resp::error::RespError;
 use minicbor::{Decode, Encode};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::parts::failure;
 use crate::server::execute::Executor;
-use crate::server::partitions::{Group, Kind, Needs, Sessions, Work};
+use crate::server::partitions::{Group, Kind, Rpc, RpcTarget, Sessions};
 use crate::server::resp::connection::OUTPUT_BYTES_MAX;
-use crate::server::resp::mailbox::Post;
-use crate::server::shared::Shared;
+use crate::server::resp::mailbox::PushSender;
+use crate::server::state::ServerState;
 
 /// How long a replica waits for a commit before responding. A stopping node waits for that response.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -57,7 +57,7 @@ pub(in crate::server) struct Changes {
 #[cfg_attr(test, derive(Debug))]
 struct Change {
     #[n(0)]
-    key: SentKey,
+    key: WireKey,
     #[n(1)]
     event: Event,
 }
@@ -85,12 +85,12 @@ impl Change {
             Effect::Delete { key, reason: Reason::Evicted } => (key, Event::Evicted),
             Effect::Clear(_) => return None,
         };
-        Some(Change { key: SentKey(key.into_owned()), event })
+        Some(Change { key: WireKey(key.into_owned()), event })
     }
 
     /// Converts the change to an effect with only the fields that notifications use.
     fn effect(self) -> Effect<'static> {
-        let Change { key: SentKey(key), event } = self;
+        let Change { key: WireKey(key), event } = self;
         match event {
             Event::Set => Effect::Put { key, value: Bytes::new(), content_type: None, expires_at_ms: None },
             Event::Deleted => Effect::Delete { key, reason: Reason::Asked },
@@ -100,14 +100,14 @@ impl Change {
     }
 }
 
-impl Work for NextChanges {
+impl Rpc for NextChanges {
     const KIND: Kind = Kind::RespChanges;
-    type Done = Changes;
+    type Response = Changes;
 
-    fn needs(&self) -> Needs {
+    fn needs(&self) -> RpcTarget {
         // Get the starting revision from the leader. A lagging follower would replay commits from before the
         // subscription.
-        if self.0.is_none() { Needs::Leader } else { Needs::Any }
+        if self.0.is_none() { RpcTarget::Leader } else { RpcTarget::Any }
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Changes> {
@@ -118,7 +118,7 @@ impl Work for NextChanges {
         };
         let next = timeout(POLL_TIMEOUT, async {
             while engine.revision().0 < place {
-                member.shows(Revision(place)).await;
+                member.wait_for_revision(Revision(place)).await;
             }
             let mut watch = engine.watch(Some(Revision(place + 1)))?;
             poll_fn(|context| watch.poll_commits(context, COMMITS_AT_ONCE)).await
@@ -132,7 +132,7 @@ impl Work for NextChanges {
         };
         let mut bytes = 0;
         for commit in commits {
-            let mut at = Place::default();
+            let mut at = EffectCursor::default();
             while let Some(effect) = commit.next_effect(&mut at, |_| true) {
                 changes.extend(Change::of(effect).inspect(|change| bytes += change.key.0.len()));
             }
@@ -153,14 +153,14 @@ pub(in crate::server::resp) struct Relay {
 impl Relay {
     /// Returns the running relay, or starts one. It sees every commit after this call. Fails if a partition has no
     /// leader.
-    pub(super) async fn join(shared: &Arc<Shared>, executor: &Rc<Executor>) -> Result<Arc<Relay>, Refusal> {
+    pub(super) async fn join(shared: &Arc<ServerState>, executor: &Rc<Executor>) -> Result<Arc<Relay>, RespError> {
         let router = executor.router();
         let mut current = shared.channels.relay.lock().await;
         if let Some(relay) = current.upgrade() {
             return Ok(relay);
         }
         let groups = (0..router.node().partitions.count()).map(Group::Partition);
-        let begins = try_join_all(groups.clone().map(|group| router.ask(group, &NextChanges(None))));
+        let begins = try_join_all(groups.clone().map(|group| router.execute(group, &NextChanges(None))));
         let mut tasks = JoinSet::new();
         for (group, begin) in groups.zip(begins.await.map_err(failure)?) {
             tasks.spawn_local(follow(Arc::clone(shared), Rc::clone(executor), group, begin.place));
@@ -171,23 +171,23 @@ impl Relay {
     }
 }
 
-async fn follow(shared: Arc<Shared>, executor: Rc<Executor>, group: Group, mut place: u64) {
+async fn follow(shared: Arc<ServerState>, executor: Rc<Executor>, group: Group, mut place: u64) {
     let mut channel = Vec::new();
     loop {
         // Just retry. A partition without a leader makes no commits, so nothing is missed.
-        let Ok(next) = executor.router().ask(group, &NextChanges(Some(place))).await else { continue };
+        let Ok(next) = executor.router().execute(group, &NextChanges(Some(place))).await else { continue };
         place = next.place;
         let events = shared.channels.events();
         if next.changes.is_none() && events.is_on() {
-            shared.channels.event_receivers(|receiver| receiver.mailbox.cut(&shared, MISSED));
+            shared.channels.event_receivers(|receiver| receiver.mailbox.disconnect(&shared, MISSED));
         }
         let mut changes = next.changes.unwrap_or_default().into_iter();
-        if changes.len() > 0 && events.is_on() && shared.gate.newest().asks() {
+        if changes.len() > 0 && events.is_on() && shared.authenticator.newest().requires_auth() {
             // The subscribers' tokens must be checked against every revocation that precedes these changes.
             executor.sync().await;
         }
         while changes.len() > 0 {
-            let mut post = Post::new(&shared);
+            let mut post = PushSender::new(&shared);
             for change in changes.by_ref().take(CHANGES_AT_ONCE) {
                 events.of(&change.effect(), &mut channel, |key, channel, message| {
                     post.publish(Naming::Channel, channel, message, |principal| principal.sees_key(key));

@@ -8,13 +8,13 @@ use std::ops::RangeInclusive;
 
 use kvd_cluster::Leader;
 use kvd_types::SLOTS;
-use kvd_wire::resp::commands::{Cluster, Record};
+use kvd_wire::resp::commands::{Cluster, CommandSpec};
 use kvd_wire::resp::encode::Output;
-use kvd_wire::resp::error::Refusal;
+use kvd_wire::resp::error::RespError;
 
-use super::unit::is_plain_read;
+use super::resp_batch::is_plain_read;
 use crate::config::Address;
-use crate::server::door;
+use crate::server::authorize;
 use crate::server::partitions::{Map, Node, Viewpoint};
 use crate::server::resp::connection::Connection;
 
@@ -86,7 +86,7 @@ impl<'s> Connection<'s> {
     }
 
     /// Returns a MOVED error if redirects are enabled and another node leads the partition.
-    pub(super) fn check_led(&self, partition: u16, slot: u16, record: &Record) -> Result<(), Refusal> {
+    pub(super) fn check_led(&self, partition: u16, slot: u16, record: &CommandSpec) -> Result<(), RespError> {
         if !self.redirects() {
             return Ok(());
         }
@@ -96,7 +96,7 @@ impl<'s> Connection<'s> {
             if let Some(replica) = node.replica(partition) {
                 // Trust the local replica, which learns of a new leader before the node reports do. With stale reports,
                 // two nodes could redirect to each other.
-                let Leader::There(peer) = replica.member().leader() else { return None };
+                let Leader::Remote(peer) = replica.member().leader() else { return None };
                 if self.reads.is_local() && is_plain_read(record) {
                     return None;
                 }
@@ -108,8 +108,8 @@ impl<'s> Connection<'s> {
         moved.map_or(Ok(()), |moved| Err(moved.into()))
     }
 
-    pub(super) fn tell_layout(&mut self, asked: Cluster) -> Result<(), Refusal> {
-        self.enter(&door::Request::Figures)?;
+    pub(super) fn write_layout(&mut self, asked: Cluster) -> Result<(), RespError> {
+        self.authorize(&authorize::Permission::Stats)?;
         let (router, client, output) = (self.router(), self.viewpoint(), &mut self.output);
         let node = router.node();
         router.map(|map| match asked {

@@ -7,22 +7,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvd_cluster::Leader;
 use kvd_wire::resp::answers;
-use kvd_wire::resp::commands::{self, Naming, Record};
-use kvd_wire::resp::error::Refusal;
+use kvd_wire::resp::commands::{self, CommandSpec, Naming};
+use kvd_wire::resp::error::RespError;
 use kvd_wire::resp::parse::{Request, Requests};
 use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::events::Relay;
-use super::unit::Message;
-use crate::server::door;
+use super::resp_batch::Message;
+use crate::server::authorize;
 use crate::server::partitions::Group;
-use crate::server::resp::channels::hears_events;
+use crate::server::resp::channels::receives_keyspace_events;
 use crate::server::resp::connection::Connection;
 
 /// Subscribing may proxy the connection to another node, which would lose its WATCH state.
-const WATCHES: &str =
-    "ERR cannot subscribe while watching keys in a partitioned store; send UNWATCH first";
+const WATCHES: &str = "ERR cannot subscribe while watching keys in a partitioned store; send UNWATCH first";
 
 /// A subscriber's state on the leader of the node group.
 #[derive(Default)]
@@ -35,7 +34,11 @@ pub(in crate::server::resp) struct OnNode {
 
 impl Connection<'_> {
     /// Forwards a request to the leader of the node group, and writes its response.
-    pub(super) async fn ask_nodes_leader(&mut self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
+    pub(super) async fn ask_nodes_leader(
+        &mut self,
+        record: &CommandSpec,
+        request: &Request<'_>,
+    ) -> Result<(), RespError> {
         let answer = self.part(Group::Nodes, record, request).answer(self.session).await?;
         self.pass(answer);
         Ok(())
@@ -66,17 +69,17 @@ impl Connection<'_> {
         naming: Naming,
         names: &[&[u8]],
         request: &Request<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RespError> {
         let shared = &self.session.shared;
-        self.enter(&door::Request::Subscribe(naming, names))?;
+        self.authorize(&authorize::Permission::Subscribe(naming, names))?;
         if self.watched.first().is_some() {
             return Err(WATCHES.into());
         }
-        if shared.member().is_some_and(|member| member.leader() != Leader::Here) {
-            self.left.push(request);
+        if shared.member().is_some_and(|member| member.leader() != Leader::Local) {
+            self.proxy_state.push(request);
             return Ok(());
         }
-        let is_needed = names.iter().any(|name| hears_events(naming, name));
+        let is_needed = names.iter().any(|name| receives_keyspace_events(naming, name));
         let relay = if is_needed { Some(Relay::join(shared, &self.session.executor).await?) } else { None };
         self.subscribe(naming, names).await;
         let Some(own) = self.listener.as_mut().map(|listener| &mut listener.on_node) else { return Ok(()) };
@@ -85,7 +88,7 @@ impl Connection<'_> {
             let (shared, ending) = (Arc::clone(shared), self.timer.ending());
             own.ending.spawn_local(async move {
                 if let (Some(member), Some(ending)) = (shared.member(), ending) {
-                    member.is_over(None).await;
+                    member.wait_leader_change(None).await;
                     ending.abort();
                 }
             });

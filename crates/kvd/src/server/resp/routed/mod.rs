@@ -3,36 +3,36 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `unit` | Request batches as RPCs, and their execution on a replica |
+//! | `resp_batch` | Request batches as RPCs, and their execution on a replica |
 //! | `parts` | Splitting a pipeline by partition, and ordering the responses |
-//! | `places` | Finding a request's partition |
-//! | `across` | Cross-partition requests |
-//! | `older` | Fallbacks while some node runs an older version |
-//! | `whole` | Scans and counts over all partitions |
+//! | `placement` | Finding a request's partition |
+//! | `cross_partition` | Cross-partition requests |
+//! | `legacy` | Fallbacks while some node runs an older version |
+//! | `keyspace` | Scans and counts over all partitions |
 //! | `transaction` | WATCH and EXEC |
 //! | `scripts` | Sharing scripts between nodes |
 //! | `messages`, `events` | Pub/sub and keyspace notifications |
 //! | `wait` | WAIT |
 //! | `layout` | CLUSTER and MOVED |
 
-mod across;
+mod cross_partition;
 mod events;
+mod keyspace;
 mod layout;
+mod legacy;
 mod messages;
-mod older;
 mod parts;
-mod places;
+mod placement;
+mod resp_batch;
 mod scripts;
 mod transaction;
-mod unit;
 mod wait;
-mod whole;
 
 use std::io;
 use std::rc::Rc;
 
-use kvd_wire::resp::commands::{self, Action, Flags, Messages, Plan, Record, Tracking};
-use kvd_wire::resp::error::{NO_AUTH, Refusal};
+use kvd_wire::resp::commands::{self, Action, CommandSpec, Flags, Messages, Plan, Tracking};
+use kvd_wire::resp::error::{NO_AUTH, RespError};
 use kvd_wire::resp::parse::{Request, Requests};
 use kvd_wire::rest::reads::Reads;
 
@@ -40,20 +40,19 @@ pub(in crate::server) use self::events::NextChanges;
 pub(super) use self::events::Relay;
 pub(super) use self::messages::OnNode;
 use self::parts::Pending;
-use self::places::Place;
-pub(super) use self::places::check_call;
-pub(in crate::server) use self::scripts::ScriptOrder;
-pub(super) use self::unit::Message;
-pub(in crate::server) use self::unit::Unit;
+use self::placement::Placement;
+pub(super) use self::placement::check_call;
+pub(super) use self::resp_batch::Message;
+pub(in crate::server) use self::resp_batch::RespBatch;
+pub(in crate::server) use self::scripts::ScriptCommand;
 pub(super) use self::wait::Written;
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
 use super::info;
 use super::pushes::Screened;
-use crate::server::door;
+use crate::server::authorize;
 use crate::server::partitions::{Group, Router};
 
-const NO_TRACKING: &str =
-    "ERR CLIENT TRACKING is not available in a partitioned store; disable client-side caching";
+const NO_TRACKING: &str = "ERR CLIENT TRACKING is not available in a partitioned store; disable client-side caching";
 
 impl<'s> Connection<'s> {
     fn router(&self) -> &'s Rc<Router> {
@@ -66,8 +65,8 @@ impl<'s> Connection<'s> {
         self.session.traffic.requests.add(requests.len());
         let mut pending = Pending::default();
         for request in requests.iter() {
-            if !self.left.is_empty() {
-                self.left.push(&request);
+            if !self.proxy_state.is_empty() {
+                self.proxy_state.push(&request);
                 continue;
             }
             let is_muted = self.replies.mutes(&request);
@@ -75,54 +74,54 @@ impl<'s> Connection<'s> {
                 Box::pin(self.answer_pending(&mut pending)).await?;
                 Box::pin(self.set_muted(is_muted)).await?;
             }
-            let screened = if self.is_unusual { self.screen(&request) } else { Screened::Run };
-            let way = if matches!(screened, Screened::Run) { self.way(&request) } else { Ok(None) };
+            let screened = if self.needs_slow_path { self.screen(&request) } else { Screened::Run };
+            let way = if matches!(screened, Screened::Run) { self.route(&request) } else { Ok(None) };
             if !matches!(way, Ok(Some((group, _))) if pending.takes(group)) {
                 Box::pin(self.answer_pending(&mut pending)).await?;
             }
             match (screened, way) {
                 (_, Ok(Some((group, record)))) => pending.push(group, record, &request, || self.empty_part(group)),
-                (_, Err(refusal)) => self.refuse(&refusal),
+                (_, Err(refusal)) => self.write_error(&refusal),
                 (Screened::Run, Ok(None)) => {
                     Box::pin(self.run_alone(request)).await?;
-                    self.look_again();
+                    self.refresh_auth();
                 }
                 (screened, Ok(None)) => self.answer_screened(&screened),
             }
-            if self.is_ending {
+            if self.should_close {
                 break;
             }
         }
         self.answer_pending(&mut pending).await?;
-        self.note();
+        self.record_activity();
         Ok(())
     }
 
     /// Returns the Raft group that can execute a request unchanged, or `None` if this node must handle it. Fails if the
     /// request is rejected or redirected.
-    fn way(&mut self, request: &Request<'_>) -> Result<Option<(Group, &'static Record)>, Refusal> {
+    fn route(&mut self, request: &Request<'_>) -> Result<Option<(Group, &'static CommandSpec)>, RespError> {
         let Ok(record) = commands::find(request) else { return Ok(None) };
         self.newest = Some(record);
-        let place = Place::of(self.router().node().partitions, record, request);
+        let place = Placement::of(self.router().node().partitions, record, request);
         if record.flags.has(Flags::WRITE) || record.flags.has(Flags::MOVABLE_KEYS) {
             // After a write, switch to linearizable reads so that the client reads its own writes.
             self.reads = Reads::Linearizable;
             self.written.add(place);
         }
-        if self.queue.is_some() || self.is_refused(record) || record.flags.has(Flags::NOW) {
+        if self.queue.is_some() || self.needs_auth(record) || record.flags.has(Flags::NOW) {
             return Ok(None);
         }
         let partition = match place {
-            Place::One { partition, slot } => self.check_led(partition, slot, record).map(|()| partition)?,
-            Place::Several if !self.redirects() || older::is_merged(record) => {
+            Placement::One { partition, slot } => self.check_led(partition, slot, record).map(|()| partition)?,
+            Placement::Several if !self.redirects() || legacy::is_merged(record) => {
                 return Ok(None);
             }
             // Report invalid arguments in preference to CROSSSLOT.
-            Place::Several => return record.plan(request).and(Err(places::crossing(record))),
-            Place::Nowhere if record.flags.has(Flags::MOVABLE_KEYS) => self.any_partition(),
-            Place::Nowhere => return Ok(record.publishes().then_some((Group::Nodes, record))),
+            Placement::Several => return record.plan(request).and(Err(placement::cross_slot_error(record))),
+            Placement::Nowhere if record.flags.has(Flags::MOVABLE_KEYS) => self.any_partition(),
+            Placement::Nowhere => return Ok(record.publishes().then_some((Group::Nodes, record))),
         };
-        self.learn_of(record, request)?;
+        self.cache_script_of(record, request)?;
         Ok(Some((Group::Partition(partition), record)))
     }
 
@@ -130,13 +129,13 @@ impl<'s> Connection<'s> {
     async fn run_alone(&mut self, request: Request<'_>) -> io::Result<()> {
         match commands::find(&request) {
             Err(refusal) => self.refuse_unknown(&request, &refusal),
-            Ok(record) if self.is_refused(record) => self.refuse(NO_AUTH),
+            Ok(record) if self.needs_auth(record) => self.write_error(NO_AUTH),
             Ok(record) if self.queue.is_some() && !record.flags.has(Flags::NOW) => {
                 self.enqueue_routed(record, &request)
             }
             Ok(record) => {
                 if let Err(refusal) = self.plan_alone(record, request.in_database(self.database)).await? {
-                    self.refuse(&refusal);
+                    self.write_error(&refusal);
                 }
             }
         }
@@ -148,7 +147,11 @@ impl<'s> Connection<'s> {
 
     /// Parses and executes one request. The outer error is an I/O failure, and the inner error is a response that the
     /// caller must write.
-    async fn plan_alone(&mut self, record: &'static Record, request: Request<'_>) -> io::Result<Result<(), Refusal>> {
+    async fn plan_alone(
+        &mut self,
+        record: &'static CommandSpec,
+        request: Request<'_>,
+    ) -> io::Result<Result<(), RespError>> {
         let action = match record.plan(&request) {
             Err(refusal) => return Ok(Err(refusal)),
             // These span several partitions, because `way` has already routed the single-partition ones.
@@ -166,7 +169,7 @@ impl<'s> Connection<'s> {
             Action::Scan(scan) => self.scan_all(record, &request, &scan).await,
             Action::RandomKey => self.any_key(record, &request).await,
             Action::DbSize => self.count_all(record, &request).await,
-            Action::SwapDb(..) => Err(places::NO_SWAP.into()),
+            Action::SwapDb(..) => Err(placement::NO_SWAP.into()),
             Action::Messages(Messages::Subscribe(naming, names)) => {
                 self.subscribe_routed(naming, &names, &request).await
             }
@@ -177,7 +180,7 @@ impl<'s> Connection<'s> {
                 asked
             }
             Action::Wait(wait) => Box::pin(self.wait_routed(record, wait)).await?,
-            Action::Cluster(asked) => self.tell_layout(asked),
+            Action::Cluster(asked) => self.write_layout(asked),
             Action::Tracking(Tracking::On(_)) => Err(NO_TRACKING.into()),
             action => match self.act_with_nodes(record, &request, &action).await {
                 Some(answered) => answered,
@@ -190,27 +193,27 @@ impl<'s> Connection<'s> {
     /// `None` for other actions.
     async fn act_with_nodes(
         &mut self,
-        record: &'static Record,
+        record: &'static CommandSpec,
         request: &Request<'_>,
         action: &Action<'_>,
-    ) -> Option<Result<(), Refusal>> {
+    ) -> Option<Result<(), RespError>> {
         Some(match action {
-            Action::Info(sections) => self.tell_info(sections).await,
+            Action::Info(sections) => self.write_info(sections).await,
             Action::Messages(Messages::Channels(..) | Messages::CountSubscribers(..) | Messages::CountPatterns) => {
                 self.ask_nodes_leader(record, request).await
             }
             Action::ScriptLoad(text) => {
-                self.learn(text, true).map(|digest| self.output.bulk(digest.to_string().as_bytes()))
+                self.cache_script(text, true).map(|digest| self.output.bulk(digest.to_string().as_bytes()))
             }
-            Action::ScriptExists(digests) => self.tell_known(digests),
-            Action::ScriptFlush => self.order(ScriptOrder::Flush).await,
-            Action::ScriptKill => self.order(ScriptOrder::Kill).await,
+            Action::ScriptExists(digests) => self.script_exists(digests),
+            Action::ScriptFlush => self.order(ScriptCommand::Flush).await,
+            Action::ScriptKill => self.order(ScriptCommand::Kill).await,
             _ => return None,
         })
     }
 
-    async fn tell_info(&mut self, sections: &[&[u8]]) -> Result<(), Refusal> {
-        let (shared, inside) = (&self.session.shared, self.enter(&door::Request::Figures)?);
+    async fn write_info(&mut self, sections: &[&[u8]]) -> Result<(), RespError> {
+        let (shared, inside) = (&self.session.shared, self.authorize(&authorize::Permission::Stats)?);
         let whole = self.router().stats(shared).await;
         self.output.verbatim(&info::text(shared, inside, sections, Some(whole)));
         Ok(())

@@ -8,25 +8,25 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use kvd_types::Error;
 use kvd_wire::resp::answers;
-use kvd_wire::resp::commands::Record;
-use kvd_wire::resp::error::{Refusal, refusal};
+use kvd_wire::resp::commands::CommandSpec;
+use kvd_wire::resp::error::{RespError, refusal};
 use kvd_wire::resp::parse::{LARGE_BYTES, Request};
 
+use super::resp_batch::{BatchResponse, RespBatch};
 use super::scripts;
-use super::unit::{Done, Unit};
 use crate::server::outbound::{self, Account, FREE_BYTES};
 use crate::server::partitions::{Failed, Group};
 use crate::server::resp::Session;
 use crate::server::resp::connection::{Connection, OUTPUT_BYTES_MAX};
-use crate::server::resp::hand_on::NO_LEADER;
+use crate::server::resp::proxy::NO_LEADER;
 
 /// The share of a pipeline that goes to one Raft group.
 pub(super) struct Part {
     group: Group,
     /// The requests that have not run yet.
-    pub(super) unit: Unit,
+    pub(super) unit: RespBatch,
     /// The responses that have not been passed to the client yet.
-    pub(super) done: Done,
+    pub(super) done: BatchResponse,
     /// The client's account in the response budget.
     account: Arc<Account>,
 }
@@ -40,7 +40,7 @@ pub(super) struct Pending {
 }
 
 /// Converts an RPC failure into a Redis error.
-pub(super) fn failure(failed: Failed) -> Refusal {
+pub(super) fn failure(failed: Failed) -> RespError {
     match failed {
         Failed::NoLeader => NO_LEADER.into(),
         Failed::OutcomeUnknown => refusal(&Error::OutcomeUnknown),
@@ -49,13 +49,13 @@ pub(super) fn failure(failed: Failed) -> Refusal {
 
 impl Part {
     /// Runs the remaining requests once.
-    async fn run(&self, session: &Session) -> Done {
-        let done = session.executor.router().ask(self.group, &self.unit).await;
+    async fn run(&self, session: &Session) -> BatchResponse {
+        let done = session.executor.router().execute(self.group, &self.unit).await;
         done.unwrap_or_else(|failed| self.unit.refused(self.unit.requests.len(), &failure(failed)))
     }
 
-    fn accept(&mut self, done: Done, session: &Session) {
-        self.done = Done { answers: self.account.track(done.answers), ..done };
+    fn accept(&mut self, done: BatchResponse, session: &Session) {
+        self.done = BatchResponse { answers: self.account.track(done.answers), ..done };
         self.unit.requests.remove_first(self.done.count);
         if self.done.answers.is_empty() {
             self.unit.scripts = Some(scripts::texts(&session.shared.scripts, &self.unit.requests));
@@ -79,7 +79,7 @@ impl Part {
     }
 
     /// Returns the response to the next request. An error response is returned as `Err`.
-    pub(super) async fn answer(&mut self, session: &Session) -> Result<Bytes, Refusal> {
+    pub(super) async fn answer(&mut self, session: &Session) -> Result<Bytes, RespError> {
         // Boxed to keep the futures of the many callers small. None of them is on a hot path.
         Box::pin(self.ask(session)).await;
         let answer = answers::take(&mut self.done.answers);
@@ -94,7 +94,13 @@ impl Pending {
         self.parts.first().is_none_or(|part| (part.group == Group::Nodes) == (group == Group::Nodes))
     }
 
-    pub(super) fn push(&mut self, group: Group, record: &Record, request: &Request<'_>, part: impl FnOnce() -> Part) {
+    pub(super) fn push(
+        &mut self,
+        group: Group,
+        record: &CommandSpec,
+        request: &Request<'_>,
+        part: impl FnOnce() -> Part,
+    ) {
         let index = self.parts.iter().position(|part| part.group == group).unwrap_or_else(|| {
             self.parts.push(part());
             self.parts.len() - 1
@@ -110,11 +116,11 @@ impl Pending {
 impl Connection<'_> {
     /// Creates an empty part for this client.
     pub(super) fn empty_part(&self, group: Group) -> Part {
-        Part { group, unit: self.unit(), done: Done::default(), account: Arc::clone(self.account()) }
+        Part { group, unit: self.unit(), done: BatchResponse::default(), account: Arc::clone(self.account()) }
     }
 
     /// Creates a part with a single request.
-    pub(super) fn part(&self, group: Group, record: &Record, request: &Request<'_>) -> Part {
+    pub(super) fn part(&self, group: Group, record: &CommandSpec, request: &Request<'_>) -> Part {
         let mut part = self.empty_part(group);
         part.unit.push(record, request);
         part

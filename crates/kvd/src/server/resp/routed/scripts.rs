@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kvd_script::Script;
-use kvd_wire::resp::commands::Record;
-use kvd_wire::resp::error::{NOT_BUSY, Refusal};
+use kvd_wire::resp::commands::CommandSpec;
+use kvd_wire::resp::error::{NOT_BUSY, RespError};
 use kvd_wire::resp::parse::{Request, Requests};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-use crate::server::door;
-use crate::server::partitions::{Kind, Needs, Sessions, Work};
+use crate::server::authorize;
+use crate::server::partitions::{Kind, Rpc, RpcTarget, Sessions};
 use crate::server::resp::Scripts;
 use crate::server::resp::connection::Connection;
 
@@ -20,27 +20,27 @@ use crate::server::resp::connection::Connection;
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 #[cbor(index_only)]
-pub(in crate::server) enum ScriptOrder {
+pub(in crate::server) enum ScriptCommand {
     #[n(0)]
     Flush,
     #[n(1)]
     Kill,
 }
 
-impl Work for ScriptOrder {
+impl Rpc for ScriptCommand {
     const KIND: Kind = Kind::RespScripts;
     /// Whether the command had any effect.
-    type Done = bool;
+    type Response = bool;
 
-    fn needs(&self) -> Needs {
-        Needs::Any
+    fn needs(&self) -> RpcTarget {
+        RpcTarget::Any
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<bool> {
-        if *self == ScriptOrder::Flush {
+        if *self == ScriptCommand::Flush {
             sessions.shared.scripts.flush();
         }
-        Some(*self == ScriptOrder::Flush || sessions.shared.threads.kill())
+        Some(*self == ScriptCommand::Flush || sessions.shared.threads.kill())
     }
 }
 
@@ -64,27 +64,28 @@ pub(super) fn adopt(known: &Scripts, texts: &[ByteVec]) -> Result<(), String> {
 impl Connection<'_> {
     /// Caches the script contained in a request, if any. Fails if the client is not authorized or the script is
     /// invalid.
-    pub(super) fn learn_of(&self, record: &Record, request: &Request<'_>) -> Result<(), Refusal> {
+    pub(super) fn cache_script_of(&self, record: &CommandSpec, request: &Request<'_>) -> Result<(), RespError> {
         match record.name {
-            "eval" | "eval_ro" => self.learn(request.get(1), false).map(drop),
-            "script|load" => self.learn(request.get(2), true).map(drop),
+            "eval" | "eval_ro" => self.cache_script(request.get(1), false).map(drop),
+            "script|load" => self.cache_script(request.get(2), true).map(drop),
             _ => Ok(()),
         }
     }
 
     /// Executes SCRIPT EXISTS.
-    pub(super) fn tell_known(&mut self, digests: &[&[u8]]) -> Result<(), Refusal> {
-        self.enter(&door::Request::Transaction)?;
+    pub(super) fn script_exists(&mut self, digests: &[&[u8]]) -> Result<(), RespError> {
+        self.authorize(&authorize::Permission::Transaction)?;
         self.output.array(digests.len());
         digests.iter().for_each(|digest| self.output.integer(self.session.shared.scripts.has(digest).into()));
         Ok(())
     }
 
     /// Broadcasts SCRIPT FLUSH or SCRIPT KILL to all nodes.
-    pub(super) async fn order(&mut self, order: ScriptOrder) -> Result<(), Refusal> {
-        let name = if order == ScriptOrder::Flush { "script flush" } else { "script kill" };
-        self.enter(&door::Request::Control(name))?;
-        let (nodes, answers) = (self.router().node().addresses().len(), self.router().ask_nodes(&order).await);
+    pub(super) async fn order(&mut self, order: ScriptCommand) -> Result<(), RespError> {
+        let name = if order == ScriptCommand::Flush { "script flush" } else { "script kill" };
+        self.authorize(&authorize::Permission::Control(name))?;
+        let (nodes, answers) =
+            (self.router().node().addresses().len(), self.router().execute_on_all_nodes(&order).await);
         if answers.len() < nodes {
             let (name, reached) = (name.to_ascii_uppercase(), answers.len());
             return Err(

@@ -4,35 +4,40 @@
 use futures_util::future::try_join_all;
 use kvd_types::Check;
 use kvd_wire::resp::answers;
-use kvd_wire::resp::commands::{Action, Flags, Plan, Record};
-use kvd_wire::resp::error::Refusal;
+use kvd_wire::resp::commands::{Action, CommandSpec, Flags, Plan};
+use kvd_wire::resp::error::RespError;
 use kvd_wire::resp::parse::Request;
 
-use super::places::{self, Place};
+use super::placement::{self, Placement};
 use crate::server::partitions::Group;
-use crate::server::resp::attempt::Drafted;
+use crate::server::resp::attempt::UncommittedResponses;
 use crate::server::resp::connection::{Connection, OUTPUT_BYTES_MAX};
 
 /// Returns whether a queued command runs on the partition. This includes SELECT, which affects later keys, and PUBLISH,
 /// which must stay in order.
-fn is_for_partition(record: &Record) -> bool {
+fn is_for_partition(record: &CommandSpec) -> bool {
     record.keys.first != 0 || record.flags.has(Flags::MOVABLE_KEYS) || record.name == "select" || record.publishes()
 }
 
 impl Connection<'_> {
-    pub(super) fn enqueue_routed(&mut self, record: &'static Record, request: &Request<'_>) {
-        match places::check_inside(record, "MULTI") {
+    pub(super) fn enqueue_routed(&mut self, record: &'static CommandSpec, request: &Request<'_>) {
+        match placement::check_inside(record, "MULTI") {
             Ok(()) => self.enqueue(record, request),
             Err(refusal) => self.refuse_unknown(request, &refusal),
         }
     }
 
-    pub(super) async fn watch_routed(&mut self, record: &'static Record, request: &Request<'_>) -> Result<(), Refusal> {
+    pub(super) async fn watch_routed(
+        &mut self,
+        record: &'static CommandSpec,
+        request: &Request<'_>,
+    ) -> Result<(), RespError> {
         let partitions = self.router().node().partitions;
-        let before = self.watched.first().map_or(Place::Nowhere, |key| Place::Nowhere.with(partitions, key.as_bytes()));
+        let before =
+            self.watched.first().map_or(Placement::Nowhere, |key| Placement::Nowhere.with(partitions, key.as_bytes()));
         match before.with_request(partitions, record, request) {
-            Place::One { partition, slot } => self.check_led(partition, slot, record)?,
-            _ if self.redirects() => return Err(places::crossing(record)),
+            Placement::One { partition, slot } => self.check_led(partition, slot, record)?,
+            _ if self.redirects() => return Err(placement::cross_slot_error(record)),
             _ => {}
         }
         let (mut parts, session) = (self.split(record, request), self.session);
@@ -43,26 +48,26 @@ impl Connection<'_> {
         Ok(())
     }
 
-    pub(super) async fn exec_routed(&mut self, exec: &Record) -> Result<(), Refusal> {
+    pub(super) async fn exec_routed(&mut self, exec: &CommandSpec) -> Result<(), RespError> {
         let Some((queue, checks)) = self.begin_exec() else { return Ok(()) };
         let partitions = self.router().node().partitions;
-        let mut place = checks.iter().fold(Place::Nowhere, |place, one| place.with(partitions, one.key.as_bytes()));
+        let mut place = checks.iter().fold(Placement::Nowhere, |place, one| place.with(partitions, one.key.as_bytes()));
         for (record, request) in queue.queued() {
             // It may have been queued while the node was loading.
-            places::check_inside(record, "MULTI")?;
+            placement::check_inside(record, "MULTI")?;
             place = place.with_request(partitions, record, &request);
             // Cache scripts before they run. An invalid script reports its error later, in its own response.
-            let _ = self.learn_of(record, &request);
+            let _ = self.cache_script_of(record, &request);
         }
         let requests: Vec<_> = queue.queued().filter(|(record, _)| is_for_partition(record)).collect();
-        let Drafted { checks_hold, answers: mut rest, messages } = match place {
-            Place::One { partition, slot } => {
+        let UncommittedResponses { checks_hold, answers: mut rest, messages } = match place {
+            Placement::One { partition, slot } => {
                 self.check_led(partition, slot, exec)?;
                 self.run_in(partition, &requests, checks).await?
             }
-            Place::Nowhere => self.run_in(self.any_partition(), &requests, checks).await?,
-            Place::Several if self.redirects() => return Err(places::crossing(exec)),
-            Place::Several => self.run_across(&requests, &checks, true).await?,
+            Placement::Nowhere => self.run_in(self.any_partition(), &requests, checks).await?,
+            Placement::Several if self.redirects() => return Err(placement::cross_slot_error(exec)),
+            Placement::Several => self.run_across(&requests, &checks, true).await?,
         };
         if !checks_hold {
             self.output.null_array();
@@ -73,7 +78,7 @@ impl Connection<'_> {
         let mut told_bytes = 0;
         for (record, request) in queue.queued() {
             if !is_for_partition(record) {
-                self.tell_beside(record, &request, &mut told_bytes).await;
+                self.execute_keyless(record, &request, &mut told_bytes).await;
                 continue;
             }
             let answer = answers::take(&mut rest);
@@ -96,18 +101,22 @@ impl Connection<'_> {
     async fn run_in(
         &self,
         partition: u16,
-        requests: &[(&'static Record, Request<'_>)],
+        requests: &[(&'static CommandSpec, Request<'_>)],
         checks: Vec<Check<'static>>,
-    ) -> Result<Drafted, Refusal> {
+    ) -> Result<UncommittedResponses, RespError> {
         let mut part = self.empty_part(Group::Partition(partition));
         requests.iter().for_each(|(record, request)| part.unit.push(record, request));
         part.unit.set_watched(checks);
         let mut answers = part.answer(self.session).await?;
-        Ok(Drafted { checks_hold: answers::open(&mut answers).is_some(), answers, messages: part.done.messages })
+        Ok(UncommittedResponses {
+            checks_hold: answers::open(&mut answers).is_some(),
+            answers,
+            messages: part.done.messages,
+        })
     }
 
     /// Executes a queued command that has no keys. `told_bytes` accumulates the size of such responses.
-    async fn tell_beside(&mut self, record: &'static Record, request: &Request<'_>, told_bytes: &mut usize) {
+    async fn execute_keyless(&mut self, record: &'static CommandSpec, request: &Request<'_>, told_bytes: &mut usize) {
         let action = match record.plan(request) {
             Ok(Plan::Action(action)) => action,
             Ok(_) => unreachable!("flushes are not queued, and all other store commands have keys"),
@@ -120,7 +129,7 @@ impl Connection<'_> {
         match told {
             Some(Ok(())) => {}
             Some(Err(refusal)) => self.output.error(&refusal),
-            None => self.tell_queued(&action, told_bytes),
+            None => self.execute_queued_action(&action, told_bytes),
         }
     }
 }

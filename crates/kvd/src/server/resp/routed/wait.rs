@@ -6,12 +6,12 @@ use std::io;
 
 use futures_util::future::try_join_all;
 use kvd_wire::resp::answers;
-use kvd_wire::resp::commands::{Record, Wait};
-use kvd_wire::resp::error::Refusal;
+use kvd_wire::resp::commands::{CommandSpec, Wait};
+use kvd_wire::resp::error::RespError;
 use kvd_wire::resp::parse::Requests;
 
-use super::places::Place;
-use super::whole::OTHER_SHAPE;
+use super::keyspace::UNKNOWN_FORMAT;
+use super::placement::Placement;
 use crate::server::resp::connection::Connection;
 use crate::server::resp::wait::Deadline;
 
@@ -24,10 +24,10 @@ pub(in crate::server::resp) struct Written {
 }
 
 impl Written {
-    pub(super) fn add(&mut self, place: Place) {
+    pub(super) fn add(&mut self, place: Placement) {
         match place {
-            Place::One { partition, .. } => self.partitions.extend([partition]),
-            Place::Nowhere | Place::Several => self.is_anywhere = true,
+            Placement::One { partition, .. } => self.partitions.extend([partition]),
+            Placement::Nowhere | Placement::Several => self.is_anywhere = true,
         }
     }
 }
@@ -35,7 +35,7 @@ impl Written {
 impl Connection<'_> {
     /// Executes WAIT across partitions. The outer error is an I/O failure, and the inner error is the reply if a
     /// partition could not be queried.
-    pub(super) async fn wait_routed(&mut self, record: &Record, wait: Wait) -> io::Result<Result<(), Refusal>> {
+    pub(super) async fn wait_routed(&mut self, record: &CommandSpec, wait: Wait) -> io::Result<Result<(), RespError>> {
         let deadline = Deadline::of(wait);
         self.send().await?;
         // A forwarded connection may have written through its first node.
@@ -67,17 +67,17 @@ impl Connection<'_> {
     /// Sends a short WAIT to each partition. A long WAIT would delay a transfer of that partition's leadership.
     async fn count_followers(
         &self,
-        record: &Record,
+        record: &CommandSpec,
         partitions: &[u16],
         wanted: usize,
         deadline: Deadline,
-    ) -> Result<Vec<usize>, Refusal> {
+    ) -> Result<Vec<usize>, RespError> {
         let (wanted, timeout_ms) = (wanted.to_string(), deadline.next_interval().as_millis().max(1).to_string());
         let mut requests = Requests::default();
         let request = requests.only(&[b"wait", wanted.as_bytes(), timeout_ms.as_bytes()]);
         let mut parts = self.parts(partitions.iter().copied(), record, &request);
         let replies = try_join_all(parts.iter_mut().map(|part| part.answer(self.session))).await?;
         let count = |reply: &[u8]| answers::integer(reply)?.try_into().ok();
-        replies.iter().map(|reply| count(reply).ok_or(OTHER_SHAPE.into())).collect()
+        replies.iter().map(|reply| count(reply).ok_or(UNKNOWN_FORMAT.into())).collect()
     }
 }

@@ -5,15 +5,15 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use kvd_atomic::Parts;
+use kvd_atomic::PerPartition;
 use kvd_types::{Database, Error, Limits, Revision};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::transaction::Mode;
 use tokio::time::Instant;
 
 use super::Placed;
-use super::sent::SentId;
-use crate::server::transactions::{Name, OUTCOME_KEPT};
+use super::wire::WireId;
+use crate::server::transactions::{OUTCOME_KEPT, TransactionKey};
 
 /// The memory limit for retained commit outcomes. Above it, the oldest are discarded early.
 const OUTCOME_BYTES_MAX: usize = 16 << 20;
@@ -30,10 +30,10 @@ pub(in crate::server) struct Bindings(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    open: HashMap<Name, Binding>,
-    outcomes: HashMap<Name, Outcome>,
+    open: HashMap<TransactionKey, Binding>,
+    outcomes: HashMap<TransactionKey, Outcome>,
     /// When each outcome was recorded, oldest first.
-    ended: VecDeque<(Instant, Name)>,
+    ended: VecDeque<(Instant, TransactionKey)>,
     outcome_bytes: usize,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Binding {
     /// The first key used and its partition. `None` until a key is used.
     pub(super) first: Option<Placed>,
     /// The subtransaction ID on each partition's leader. Clients never see these IDs.
-    pub(super) parts: Parts<SentId>,
+    pub(super) parts: PerPartition<WireId>,
     /// Whether a cross-partition commit is collecting the subtransactions.
     is_committing: bool,
     /// The batch that is currently writing to the subtransactions. A commit now would include only some of its writes.
@@ -62,14 +62,14 @@ pub(super) enum Ending {
     /// The transaction has already ended with this outcome.
     Ended(Outcome),
     /// These subtransactions must be committed or rolled back.
-    At(Parts<SentId>),
+    At(PerPartition<WireId>),
 }
 
 impl Bindings {
     /// Opens a transaction. Fails if the limit on open transactions is reached.
     pub(super) fn begin(
         &self,
-        name: Name,
+        name: TransactionKey,
         mode: Mode,
         database: Option<Database>,
         limits: &Limits,
@@ -93,8 +93,8 @@ impl Bindings {
     /// unless the transaction cannot grow or already has one in that partition.
     pub(super) fn used(
         &self,
-        name: Name,
-        begun: Option<(Placed, SentId)>,
+        name: TransactionKey,
+        begun: Option<(Placed, WireId)>,
         limits: &Limits,
     ) -> Result<Binding, Problem> {
         let mut table = self.table();
@@ -110,7 +110,7 @@ impl Bindings {
     /// writing.
     pub(super) fn set_writing(
         &self,
-        name: Name,
+        name: TransactionKey,
         (batch, is_writing): (u64, bool),
         limits: &Limits,
     ) -> Result<(), Problem> {
@@ -125,7 +125,7 @@ impl Bindings {
 
     /// Returns whether to send a keepalive to all subtransactions now. They need one because a request reaches only
     /// some of them.
-    pub(super) fn is_to_touch(&self, name: Name, limits: &Limits) -> bool {
+    pub(super) fn is_to_touch(&self, name: TransactionKey, limits: &Limits) -> bool {
         let (mut table, now) = (self.table(), Instant::now());
         let is_due =
             |one: &&mut Binding| one.parts.len() > 1 && now - one.touched > limits.transaction_idle_timeout / 10;
@@ -134,7 +134,7 @@ impl Bindings {
 
     /// Starts a commit or rollback. A transaction that has used no key ends immediately. Fails if the transaction is
     /// not open, unless this repeats an earlier commit.
-    pub(super) fn end(&self, name: Name, commits: bool, limits: &Limits) -> Result<Ending, Problem> {
+    pub(super) fn end(&self, name: TransactionKey, commits: bool, limits: &Limits) -> Result<Ending, Problem> {
         let mut table = self.table();
         if let Some(outcome) = table.outcomes.get(&name).filter(|_| commits) {
             return Ok(Ending::Ended(outcome.clone()));
@@ -155,7 +155,7 @@ impl Bindings {
     }
 
     /// Closes a transaction, and retains its commit outcome if there is one.
-    pub(super) fn ended(&self, name: Name, outcome: Option<Outcome>) {
+    pub(super) fn ended(&self, name: TransactionKey, outcome: Option<Outcome>) {
         self.table().ended(name, outcome);
     }
 
@@ -189,7 +189,7 @@ impl Binding {
 }
 
 impl Table {
-    fn used(&mut self, name: Name, limits: &Limits) -> Result<&mut Binding, Problem> {
+    fn used(&mut self, name: TransactionKey, limits: &Limits) -> Result<&mut Binding, Problem> {
         let now = Instant::now();
         let binding = self.open.get_mut(&name).filter(|binding| !binding.is_overdue(limits, now));
         let binding = binding.ok_or_else(Problem::transaction_ended)?;
@@ -200,7 +200,7 @@ impl Table {
         Ok(binding)
     }
 
-    fn ended(&mut self, name: Name, outcome: Option<Outcome>) {
+    fn ended(&mut self, name: TransactionKey, outcome: Option<Outcome>) {
         self.open.remove(&name);
         let Some(outcome) = outcome.filter(|_| !self.outcomes.contains_key(&name)) else { return };
         self.outcome_bytes += bytes_of(&outcome);
@@ -228,12 +228,12 @@ mod tests {
     use kvd_wire::rest::transaction::TransactionId;
 
     use super::*;
-    use crate::server::door::Owner;
+    use crate::server::authorize::Owner;
 
     #[test]
     fn commit_is_rejected_while_a_batch_writes() {
         let (bindings, limits) = (Bindings::default(), Limits::DEFAULT);
-        let name = Name { id: TransactionId(1), owner: Owner::default() };
+        let name = TransactionKey { id: TransactionId(1), owner: Owner::default() };
         bindings.begin(name, Mode::ReadWrite, None, &limits).unwrap();
         bindings.set_writing(name, (7, true), &limits).unwrap();
         assert!(bindings.end(name, true, &limits).is_err() && bindings.set_writing(name, (8, false), &limits).is_err());
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn open_transactions_and_outcomes_are_bounded_and_expire() {
         let (bindings, limits) = (Bindings::default(), Limits { transactions_max: 1, ..Limits::DEFAULT });
-        let name = |number| Name { id: TransactionId(number), owner: Owner::default() };
+        let name = |number| TransactionKey { id: TransactionId(number), owner: Owner::default() };
         let begin = |number| bindings.begin(name(number), Mode::ReadWrite, None, &limits);
         let commits = |number| bindings.end(name(number), true, &limits).is_ok();
         begin(0).unwrap();

@@ -5,24 +5,24 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_atomic::cbor::SentKey;
+use kvd_atomic::cbor::WireKey;
 use kvd_cluster::Leader;
-use kvd_engine::{Change, Place, Position};
+use kvd_engine::{Change, EffectCursor, Position};
 use kvd_types::{Epoch, Etag, Revision};
 use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::watch::{CommitText, Filter};
+use kvd_wire::rest::watch::{CommitEncoder, Filter};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use super::judged;
-use super::sent::{Done, unless_moved};
+use super::preauthorized;
+use super::wire::{RpcResult, unless_moved};
+use crate::server::authorize::Permission;
 use crate::server::blocking;
-use crate::server::door::Request;
 use crate::server::execute::LONG_WORK_BYTES;
 use crate::server::outbound;
-use crate::server::partitions::{Kind, Needs, Sessions, Work};
+use crate::server::partitions::{Kind, Rpc, RpcTarget, Sessions};
 
 /// How long a poll waits for commits. A stopping node may wait this long for the response.
 const WAIT: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ pub(in crate::server) struct Commits {
     #[n(1)]
     pub(super) after: u64,
     #[n(2)]
-    pub(super) key: SentKey,
+    pub(super) key: WireKey,
     /// Whether `key` is a prefix rather than a single key.
     #[n(3)]
     pub(super) is_prefix: bool,
@@ -71,28 +71,28 @@ pub(in crate::server) enum Polled {
     Gone(#[n(0)] u64),
 }
 
-impl Work for Newest {
+impl Rpc for Newest {
     const KIND: Kind = Kind::Newest;
-    type Done = Done<u64>;
+    type Response = RpcResult<u64>;
 
-    async fn run(&self, sessions: &Sessions) -> Option<Done<u64>> {
-        let engine = judged(&sessions.shared, &Request::Figures).ok()?.loaded()?;
-        let (since, revision) = (sessions.executor.reign(), engine.revision());
-        let confirmed = sessions.executor.reach(Position::NONE, Reads::Linearizable, since).await;
+    async fn run(&self, sessions: &Sessions) -> Option<RpcResult<u64>> {
+        let engine = preauthorized(&sessions.shared, &Permission::Stats).ok()?.loaded()?;
+        let (since, revision) = (sessions.executor.leadership(), engine.revision());
+        let confirmed = sessions.executor.wait_visible(Position::NONE, Reads::Linearizable, since).await;
         unless_moved(sessions, confirmed.map(|()| revision.0))
     }
 }
 
-impl Work for Commits {
+impl Rpc for Commits {
     const KIND: Kind = Kind::Commits;
-    type Done = Polled;
+    type Response = Polled;
 
     fn is_read(&self) -> bool {
         true
     }
 
-    fn needs(&self) -> Needs {
-        Needs::Any
+    fn needs(&self) -> RpcTarget {
+        RpcTarget::Any
     }
 
     async fn run(&self, sessions: &Sessions) -> Option<Polled> {
@@ -100,14 +100,14 @@ impl Work for Commits {
             Some(node) => Arc::clone(&node.replica(self.partition)?.shared),
             None => Arc::clone(&sessions.shared),
         };
-        let engine = judged(&shared, &Request::Watch(&self.filter())).ok()?.loaded()?;
+        let engine = preauthorized(&shared, &Permission::Watch(&self.filter())).ok()?.loaded()?;
         let (member, after) = (shared.member()?, Revision(self.after));
         // A replica without a leader may be isolated and never see new commits, so let another replica serve the poll.
         if self.waits && member.leader() == Leader::Unknown {
             return None;
         }
         let until = Instant::now() + if self.waits { WAIT } else { Duration::ZERO };
-        if after > engine.revision() && timeout_at(until, member.shows(after)).await != Ok(true) {
+        if after > engine.revision() && timeout_at(until, member.wait_for_revision(after)).await != Ok(true) {
             return None;
         }
         let mut watch = match engine.watch(Some(Revision(after.0 + 1))) {
@@ -130,13 +130,14 @@ impl Work for Commits {
                     self.event(&commit, epoch)
                 } else {
                     let (asked, filter) = (self.clone(), self.filter());
-                    let is_shown = commit.next_effect(&mut Place::default(), |key| filter.matches(key)).is_some();
+                    let is_shown =
+                        commit.next_effect(&mut EffectCursor::default(), |key| filter.matches(key)).is_some();
                     if is_shown && !outbound::claim(outbound::encoded_bytes(commit.bytes() as usize)) {
                         return None;
                     }
                     blocking::run(move |_| asked.event(&commit, epoch)).await.ok()?
                 };
-                watch.saw(revision);
+                watch.advance_past(revision);
                 bytes += event.len();
                 events.extend((!event.is_empty()).then(|| (revision.0, event.into())));
                 if bytes >= ANSWER_BYTES {
@@ -161,8 +162,8 @@ impl Commits {
     fn event(&self, commit: &Change, epoch: Epoch) -> Vec<u8> {
         let filter = self.filter();
         let etag = Etag { epoch, revision: commit.revision() };
-        let mut text = CommitText::new(etag, self.base64).in_partition(self.partition);
-        let (mut place, mut event) = (Place::default(), Vec::new());
+        let mut text = CommitEncoder::new(etag, self.base64).in_partition(self.partition);
+        let (mut place, mut event) = (EffectCursor::default(), Vec::new());
         while let Some(effect) = commit.next_effect(&mut place, |key| filter.matches(key)) {
             while filter.has_database_of(&effect) && !text.write(&effect, &mut event) {}
         }

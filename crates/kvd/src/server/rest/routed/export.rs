@@ -12,22 +12,22 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::Response;
 use kvd_atomic::Failure;
-use kvd_atomic::cbor::SentKey;
+use kvd_atomic::cbor::WireKey;
 use kvd_types::{Database, Databases, Revision};
 use kvd_wire::rest::body::Format;
-use kvd_wire::rest::export::{Export, ExportText};
+use kvd_wire::rest::export::{Export, ExportEncoder};
 use kvd_wire::rest::partitions::Revisions;
 use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 use tokio::time::{Instant, interval_at};
 use tracing::debug;
 
 use super::merged::Writer;
-use super::records::{HoldExport, OpenExport, Record, Records};
-use super::sent::{SentId, ask};
-use super::{Asker, spanned};
+use super::records::{KeepAlive, OpenExport, Record, Records};
+use super::wire::{WireId, ask};
+use super::{RequestContext, spanned};
 use crate::server::export::enter;
-use crate::server::partitions::{Router, Who};
+use crate::server::partitions::{Router, WirePrincipal};
 use crate::server::rest::session::{Outgoing, Session};
 
 /// The bytes of records requested at a time, divided among the partitions being merged.
@@ -39,7 +39,7 @@ const FRAME_BYTES: usize = 256 << 10;
 /// The per-partition exports that are still open.
 struct Parts {
     router: Rc<Router>,
-    open: RefCell<BTreeMap<u16, SentId>>,
+    open: RefCell<BTreeMap<u16, WireId>>,
 }
 
 impl Session {
@@ -47,27 +47,32 @@ impl Session {
     pub(super) async fn export_all(
         &self,
         export: Export<'_>,
-        answer: &Answer,
-        asker: &Asker<'_>,
+        answer: &ResponseBuilder,
+        asker: &RequestContext<'_>,
     ) -> Result<Response<Outgoing>, Problem> {
         let epoch = enter(&self.shared, &asker.principal, &export)?.epoch();
         let (export, router) = (export.into_owned(), self.router());
         let partitions = spanned(self.partitions(), &export.prefix);
         let open = OpenExport {
-            prefix: SentKey(export.prefix.clone()),
+            prefix: WireKey(export.prefix.clone()),
             all_databases: export.all_databases,
             sorted: export.sorted,
             is_cbor: export.format == Format::Cbor,
             reads: self.reads_of(answer, partitions.len())?,
-            who: Some(Who::of(&asker.principal)),
-            is_held: partitions.len() > 1 && router.node().has_holds() && !answer.reads(self.shared.reads).is_local(),
+            who: Some(WirePrincipal::of(&asker.principal)),
+            is_held: partitions.len() > 1
+                && router.node().supports_prepared_locks()
+                && !answer.reads(self.shared.reads).is_local(),
         };
         let parts = Parts { router: Rc::clone(router), open: RefCell::default() };
         let opened = match open.is_held {
             true => {
-                let holding = router.with_all_held(Who::of(&asker.principal), partitions.clone(), None, async || {
-                    parts.open(partitions.clone(), &open).await
-                });
+                let holding = router.with_partitions_locked(
+                    WirePrincipal::of(&asker.principal),
+                    partitions.clone(),
+                    None,
+                    async || parts.open(partitions.clone(), &open).await,
+                );
                 Box::pin(holding)
                     .await
                     .map_err(|failure| match failure {
@@ -90,7 +95,7 @@ impl Session {
         revisions.add_to(head.headers_mut());
         if answer.is_head() {
             parts.hold(false).await;
-            return Ok(self.whole(head.map(|()| Bytes::new())));
+            return Ok(self.buffered(head.map(|()| Bytes::new())));
         }
         let (response, writer) = self.merged(head, asker, false);
         let period = self.shared.limits.transaction_idle_timeout / 3;
@@ -134,7 +139,7 @@ impl Parts {
             never = holding => never,
         };
         if let Err(problem) = written {
-            writer.break_off(problem).await;
+            writer.abort(problem).await;
         }
         drop(writer);
         self.hold(false).await;
@@ -142,7 +147,7 @@ impl Parts {
 
     async fn write(&self, export: &Export<'_>, revision: Revision, writer: &Writer) -> Result<(), Problem> {
         let mut to = Vec::new();
-        let mut text = ExportText::begin(export, revision, &mut to);
+        let mut text = ExportEncoder::begin(export, revision, &mut to);
         let partitions: Vec<u16> = self.open.borrow().keys().copied().collect();
         for merged in partitions.chunks(if export.sorted { partitions.len() } else { 1 }) {
             let bytes = RECORDS_BYTES / merged.len();
@@ -186,7 +191,7 @@ impl Parts {
     /// out, and its next read fails.
     async fn hold(&self, is_needed: bool) {
         let hold = async |(partition, id)| {
-            if let Err(problem) = ask(&self.router, partition, &HoldExport { id, is_needed }).await {
+            if let Err(problem) = ask(&self.router, partition, &KeepAlive { id, is_needed }).await {
                 debug!(partition, "cannot reach a partition of an export: {}", problem.detail());
             }
         };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri};
-use kvd_atomic::Footprint;
+use kvd_atomic::LockSet;
 use kvd_atomic::cbor::bytes as as_bytes;
 use kvd_types::Command;
 use kvd_wire::rest::body::{Format, Message};
@@ -18,10 +18,10 @@ use minicbor::encode::{self, Write};
 use minicbor::{Decode, Decoder, Encode, Encoder, decode};
 use tracing::error;
 
-use super::sent::{has_moved, text, unanswered};
-use crate::server::door::Principal;
+use super::wire::{has_moved, rpc_problem, text};
+use crate::server::authorize::Principal;
 use crate::server::execute::is_read;
-use crate::server::partitions::{Group, Kind, Needs, Router, Sessions, Who, Work};
+use crate::server::partitions::{Group, Kind, Router, Rpc, RpcTarget, Sessions, WirePrincipal};
 
 const CBOR: HeaderValue = HeaderValue::from_static(Format::Cbor.content_type());
 
@@ -31,7 +31,7 @@ const CBOR: HeaderValue = HeaderValue::from_static(Format::Cbor.content_type());
 pub(in crate::server) struct Forwarded {
     /// The client's identity. `None` inside a transaction, where the sending node has already checked permissions.
     #[n(0)]
-    pub(super) who: Option<Who>,
+    pub(super) who: Option<WirePrincipal>,
     #[cbor(n(1), with = "text")]
     method: Method,
     #[cbor(n(2), with = "text")]
@@ -41,20 +41,20 @@ pub(in crate::server) struct Forwarded {
     #[cbor(n(4), with = "as_bytes")]
     body: Bytes,
     #[n(5)]
-    manner: Manner,
+    manner: AccessKind,
     /// The keys to latch. `None` if the sender's version predates prepared locks.
     #[n(6)]
-    pub(super) footprint: Option<Footprint>,
+    pub(super) footprint: Option<LockSet>,
     /// The client's identity inside a transaction, used to check that its token is still valid.
     #[n(7)]
-    pub(super) sender: Option<Who>,
+    pub(super) sender: Option<WirePrincipal>,
 }
 
 /// The kind of access that a request needs, which determines how it is routed.
 #[derive(Clone, Copy, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 #[cbor(index_only)]
-pub(super) enum Manner {
+pub(super) enum AccessKind {
     #[n(0)]
     Read,
     #[n(1)]
@@ -69,7 +69,7 @@ pub(super) enum Manner {
 /// A replica's HTTP response.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
-pub(in crate::server) struct Answered {
+pub(in crate::server) struct ForwardedResponse {
     #[cbor(n(0), with = "status")]
     status: StatusCode,
     #[n(1)]
@@ -82,28 +82,28 @@ pub(in crate::server) struct Answered {
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct Headers(pub(super) HeaderMap);
 
-impl Manner {
-    pub(super) fn of(command: &Command<'_>, reads: Reads) -> Manner {
+impl AccessKind {
+    pub(super) fn of(command: &Command<'_>, reads: Reads) -> AccessKind {
         match command {
-            _ if !is_read(command) => Manner::Write,
+            _ if !is_read(command) => AccessKind::Write,
             // Only the leader evaluates the checks of a transaction.
-            Command::Transaction(_) => Manner::Read,
-            _ => Manner::of_read(reads),
+            Command::Transaction(_) => AccessKind::Read,
+            _ => AccessKind::of_read(reads),
         }
     }
 
     pub(super) fn is_read(self) -> bool {
-        matches!(self, Manner::Read | Manner::LocalRead)
+        matches!(self, AccessKind::Read | AccessKind::LocalRead)
     }
 
-    pub(super) fn of_read(reads: Reads) -> Manner {
-        if reads.is_local() { Manner::LocalRead } else { Manner::Read }
+    pub(super) fn of_read(reads: Reads) -> AccessKind {
+        if reads.is_local() { AccessKind::LocalRead } else { AccessKind::Read }
     }
 }
 
 impl Forwarded {
     /// Wraps a client's request, keeping only the headers that affect its meaning. The client's token is not forwarded.
-    pub(super) fn of(head: &Parts, body: Bytes, manner: Manner, footprint: Footprint) -> Forwarded {
+    pub(super) fn of(head: &Parts, body: Bytes, manner: AccessKind, footprint: LockSet) -> Forwarded {
         let matters = |name: &str| {
             matches!(name, "accept" | "content-type" | "prefer" | "range")
                 || name.starts_with("if-")
@@ -124,20 +124,20 @@ impl Forwarded {
     }
 
     /// Creates a request that originates on this node, with a CBOR body.
-    pub(super) fn own(method: Method, url: String, body: Vec<u8>, manner: Manner) -> Forwarded {
+    pub(super) fn own(method: Method, url: String, body: Vec<u8>, manner: AccessKind) -> Forwarded {
         let uri = url.try_into().expect("this node built a valid URL");
         let headers = Headers(HeaderMap::from_iter([(CONTENT_TYPE, CBOR)]));
         // Latch the whole partition for a begin, which pins all keys, and for a commit, whose keys only the leader
         // knows. A rollback needs no latch.
-        let footprint = Some(if method == Method::DELETE { Footprint::NONE } else { Footprint::Whole });
+        let footprint = Some(if method == Method::DELETE { LockSet::NONE } else { LockSet::Whole });
         Forwarded { who: None, method, uri, headers, body: body.into(), manner, footprint, sender: None }
     }
 
     /// Sends the request and returns the partition's response unchanged, even an error response. Fails only if there is
     /// no response.
     pub(super) async fn send(&self, router: &Rc<Router>, partition: u16) -> Result<Response<Bytes>, Problem> {
-        let answered = router.ask(Group::Partition(partition), self).await;
-        let Answered { status, headers, body } = answered.map_err(|failed| unanswered(partition, failed))?;
+        let answered = router.execute(Group::Partition(partition), self).await;
+        let ForwardedResponse { status, headers, body } = answered.map_err(|failed| rpc_problem(partition, failed))?;
         let mut response = Response::new(body);
         (*response.status_mut(), *response.headers_mut()) = (status, headers.0);
         Ok(response)
@@ -161,18 +161,20 @@ impl Forwarded {
     async fn answer(&self, sessions: &Sessions) -> Result<Response<Bytes>, Problem> {
         self.sender.iter().try_for_each(|who| who.check(sessions))?;
         let principal = &self.who.as_ref().map_or(Principal::Anyone, |who| who.principal(sessions));
-        let Request { operation, answer, transaction, .. } =
+        let Request { operation, response_builder, transaction, .. } =
             request::parse(&self.method, &self.uri, &self.headers.0, &sessions.shared.limits)?;
         let (executor, body) = (&sessions.executor, self.body.clone());
         match operation {
-            Operation::Run(command) => executor.run(principal, command, answer, transaction).await,
-            Operation::Put(put) => executor.run(principal, put.command(body), answer, transaction).await,
-            Operation::Batch(batch) => executor.run_batch(principal, batch, body, answer, transaction).await,
-            Operation::Rollback(rollback) => executor.run(principal, rollback.command(&body)?, answer, None).await,
-            Operation::DeletePrefix(prefix) => executor.delete_prefix(principal, prefix, answer).await,
-            Operation::Begin(begin) => executor.begin(principal, begin, body, answer).await,
-            Operation::Commit(id) => executor.commit(principal, id, answer).await,
-            Operation::RollBack(id) => executor.roll_back(principal, id, &answer),
+            Operation::Run(command) => executor.run(principal, command, response_builder, transaction).await,
+            Operation::Put(put) => executor.run(principal, put.command(body), response_builder, transaction).await,
+            Operation::Batch(batch) => executor.run_batch(principal, batch, body, response_builder, transaction).await,
+            Operation::Rollback(rollback) => {
+                executor.run(principal, rollback.command(&body)?, response_builder, None).await
+            }
+            Operation::DeletePrefix(prefix) => executor.delete_prefix(principal, prefix, response_builder).await,
+            Operation::Begin(begin) => executor.begin(principal, begin, body, response_builder).await,
+            Operation::Commit(id) => executor.commit(principal, id, response_builder).await,
+            Operation::RollBack(id) => executor.roll_back(principal, id, &response_builder),
             other => {
                 error!("another node forwarded a request that a partition cannot serve: {other:?}");
                 Err(Problem::internal())
@@ -188,25 +190,25 @@ pub(super) fn read_as<M: Message>(format: Format, body: &[u8]) -> Result<M, Prob
     })
 }
 
-impl Work for Forwarded {
+impl Rpc for Forwarded {
     const KIND: Kind = Kind::Forwarded;
-    type Done = Answered;
+    type Response = ForwardedResponse;
 
-    fn needs(&self) -> Needs {
+    fn needs(&self) -> RpcTarget {
         match self.manner {
-            Manner::LocalRead => Needs::Any,
-            Manner::Read | Manner::Write => Needs::Leader,
-            Manner::Begin => Needs::LeaderForLong,
+            AccessKind::LocalRead => RpcTarget::Any,
+            AccessKind::Read | AccessKind::Write => RpcTarget::Leader,
+            AccessKind::Begin => RpcTarget::LeaderForTransaction,
         }
     }
 
-    fn footprint(&self) -> Footprint {
-        self.footprint.clone().unwrap_or(Footprint::Whole)
+    fn footprint(&self) -> LockSet {
+        self.footprint.clone().unwrap_or(LockSet::Whole)
     }
 
     fn is_repeatable(&self) -> bool {
         // A begin can be repeated, because an unused transaction times out.
-        !matches!(self.manner, Manner::Write)
+        !matches!(self.manner, AccessKind::Write)
     }
 
     fn is_read(&self) -> bool {
@@ -214,17 +216,17 @@ impl Work for Forwarded {
     }
 
     fn asks_for_admission(&self) -> bool {
-        matches!(self.manner, Manner::Write)
+        matches!(self.manner, AccessKind::Write)
     }
 
-    async fn run(&self, sessions: &Sessions) -> Option<Answered> {
+    async fn run(&self, sessions: &Sessions) -> Option<ForwardedResponse> {
         let response = match self.answer(sessions).await {
             Ok(response) => response,
             Err(problem) if has_moved(sessions, &problem) => return None,
             Err(problem) => problem.respond(&sessions.rest.next_problem_id()),
         };
         let (head, body) = response.into_parts();
-        Some(Answered { status: head.status, headers: Headers(head.headers), body })
+        Some(ForwardedResponse { status: head.status, headers: Headers(head.headers), body })
     }
 }
 

@@ -9,35 +9,35 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::Response;
 use hyper::body::Incoming;
-use kvd_atomic::Footprint;
+use kvd_atomic::LockSet;
 use kvd_atomic::cbor::bytes as as_bytes;
 use kvd_engine::Position;
 use kvd_types::{Command, Database, Partitions};
 use kvd_wire::rest::body::ImportAnswer;
-use kvd_wire::rest::import::{Import, ImportReader, Read, pack, unpack};
+use kvd_wire::rest::import::{Import, ImportChunk, ImportReader, pack, unpack};
 use kvd_wire::rest::partitions::Revisions;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 use minicbor::{Decode, Encode};
 
-use super::judged;
-use super::sent::{Done, Sent, ask, unless_moved};
+use super::preauthorized;
+use super::wire::{RpcResult, Wire, ask, unless_moved};
+use crate::server::authorize::{Permission, Principal};
 use crate::server::blocking;
-use crate::server::door::{Principal, Request};
-use crate::server::import::{Pending, Setter, alive, commit, read_all};
-use crate::server::partitions::{Kind, Sessions, Who, Work};
+use crate::server::import::{ImportSink, Pending, commit, read_all, unexpired_commands};
+use crate::server::partitions::{Kind, Rpc, Sessions, WirePrincipal};
 use crate::server::rest::Session;
-use crate::server::shared::Shared;
+use crate::server::state::ServerState;
 
 /// The number of items in an import batch. It equals the default batch limit, because all items may belong to one
 /// partition.
-const ROUND_ITEMS: usize = 10_000;
+const BATCH_ITEMS: usize = 10_000;
 
 /// One partition's items from an import batch. They are written in a single commit.
 #[derive(Clone, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
-pub(in crate::server) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<Who>);
+pub(in crate::server) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<WirePrincipal>);
 
 #[derive(Clone, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
@@ -55,7 +55,7 @@ struct Splitter<'s> {
 }
 
 /// One batch of parsed items, grouped by partition.
-struct Round {
+struct ImportBatch {
     /// The number of input bytes that the batch consumed.
     bytes: usize,
     sets: BTreeMap<u16, Sets>,
@@ -70,10 +70,10 @@ impl Session {
         principal: &Principal,
         import: Import,
         target: Option<Database>,
-        answer: &Answer,
+        answer: &ResponseBuilder,
         body: &mut Incoming,
     ) -> Result<Response<Bytes>, Problem> {
-        self.shared.enter(principal, &Request::Import)?;
+        self.shared.authorize(principal, &Permission::Import)?;
         let (reader, (done, revisions)) = (ImportReader::new(import).with_target(target), Default::default());
         let mut splitter = Splitter { session: self, principal: principal.clone(), reader, done, revisions };
         let outcome = read_all(&self.shared, body, &mut splitter).await;
@@ -81,22 +81,22 @@ impl Session {
         let (revision, skipped) = (revisions.highest(), done.items - done.created - done.replaced);
         match outcome {
             Ok(()) => Ok(answer.merged(&revisions, &ImportAnswer { revision, skipped, ..done })),
-            Err(problem) if reader.can_go_on() => Err(problem.after_items(done.items)),
+            Err(problem) if reader.can_resume() => Err(problem.after_items(done.items)),
             Err(problem) => Err(problem),
         }
     }
 }
 
-impl Setter for Splitter<'_> {
-    async fn work_on(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem> {
+impl ImportSink for Splitter<'_> {
+    async fn consume(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem> {
         loop {
             // The client's token may have changed since the upload began.
-            self.principal = self.session.shared.renewed(&self.principal)?;
+            self.principal = self.session.shared.refresh_principal(&self.principal)?;
             let (shared, partitions) = (Arc::clone(&self.session.shared), self.session.partitions());
             let (principal, mut reader, mut bytes) =
                 (self.principal.clone(), self.reader.clone(), std::mem::take(&mut read.bytes));
             let splitting = blocking::run(move |_| {
-                let round = split(&shared, partitions, &principal, reader.read(&bytes, is_end, ROUND_ITEMS))?;
+                let round = split(&shared, partitions, &principal, reader.read(&bytes, is_end, BATCH_ITEMS))?;
                 bytes.drain(..round.bytes);
                 Ok::<_, Problem>((round, reader, bytes))
             });
@@ -115,7 +115,7 @@ impl Splitter<'_> {
     async fn set(&mut self, sets: &BTreeMap<u16, Sets>) -> Result<(), Problem> {
         let setting = sets.iter().map(|(partition, sets)| ask(self.session.router(), *partition, sets));
         for (partition, outcome) in sets.keys().zip(join_all(setting).await) {
-            let Sent(part) = outcome.map_err(|problem| {
+            let Wire(part) = outcome.map_err(|problem| {
                 let detail = format!("{}; other partitions may have stored later items", problem.detail());
                 if sets.len() > 1 { problem.with_detail(detail) } else { problem }
             })?;
@@ -128,38 +128,43 @@ impl Splitter<'_> {
 }
 
 /// Checks permissions for the parsed items, and groups them by partition.
-fn split(shared: &Shared, partitions: Partitions, principal: &Principal, read: Read<'_>) -> Result<Round, Problem> {
+fn split(
+    shared: &ServerState,
+    partitions: Partitions,
+    principal: &Principal,
+    read: ImportChunk<'_>,
+) -> Result<ImportBatch, Problem> {
     let mut sets: BTreeMap<u16, Sets> = BTreeMap::new();
     for set in &read.sets {
         sets.entry(partitions.of(set.key.as_bytes()))
-            .or_insert_with(|| Sets(Vec::new(), Some(Who::of(principal))))
+            .or_insert_with(|| Sets(Vec::new(), Some(WirePrincipal::of(principal))))
             .0
             .push(Packed(pack(set).into()));
     }
-    shared.enter(principal, &Request::Run(&read.sets.into_iter().map(Command::Set).collect::<Vec<_>>()))?;
-    Ok(Round { bytes: read.bytes, sets, refusal: read.refusal })
+    shared.authorize(principal, &Permission::Run(&read.sets.into_iter().map(Command::Set).collect::<Vec<_>>()))?;
+    Ok(ImportBatch { bytes: read.bytes, sets, refusal: read.decode_error })
 }
 
-impl Work for Sets {
+impl Rpc for Sets {
     const KIND: Kind = Kind::Sets;
-    type Done = Done<Sent<ImportAnswer>>;
+    type Response = RpcResult<Wire<ImportAnswer>>;
 
-    fn footprint(&self) -> Footprint {
-        Footprint::Whole
+    fn footprint(&self) -> LockSet {
+        LockSet::Whole
     }
 
     fn is_repeatable(&self) -> bool {
         false
     }
 
-    async fn run(&self, sessions: &Sessions) -> Option<Self::Done> {
-        sessions.executor.has_time().await;
-        let (since, shared, sets) = (sessions.executor.reign(), Arc::clone(&sessions.shared), self.clone());
+    async fn run(&self, sessions: &Sessions) -> Option<Self::Response> {
+        sessions.executor.wait_for_clock().await;
+        let (since, shared, sets) = (sessions.executor.leadership(), Arc::clone(&sessions.shared), self.clone());
         let setting = async {
             self.1.iter().try_for_each(|who| who.check(sessions))?;
             let (done, position) = blocking::run(move |_| sets.commit(&shared)).await??;
-            sessions.executor.reach(position, Reads::Linearizable, since).await?;
-            done.map(Sent)
+            sessions.executor.wait_visible(position, Reads::Linearizable, since).await?;
+            done.map(Wire)
         };
         unless_moved(sessions, setting.await)
     }
@@ -168,12 +173,13 @@ impl Work for Sets {
 impl Sets {
     /// Commits the items. Returns the result and the position that must be visible before it is sent. Call this on a
     /// blocking thread.
-    fn commit(&self, shared: &Shared) -> Result<(Result<ImportAnswer, Problem>, Position), Problem> {
+    fn commit(&self, shared: &ServerState) -> Result<(Result<ImportAnswer, Problem>, Position), Problem> {
         let sets = self.0.iter().map(|Packed(set)| unpack(set)).collect::<Result<_, _>>()?;
-        let (engine, commands) = (judged(shared, &Request::Import)?.engine()?, alive(shared, sets));
+        let (engine, commands) =
+            (preauthorized(shared, &Permission::Import)?.engine()?, unexpired_commands(shared, sets));
         let (mut worker, mut done) =
             (engine.worker(), ImportAnswer { revision: engine.revision(), ..Default::default() });
         let outcome = if commands.is_empty() { Ok(()) } else { commit(engine, &mut worker, commands, &mut done) };
-        Ok((outcome.map(|()| done).map_err(|error| Answer::default().refuse_whole(error)), worker.position()))
+        Ok((outcome.map(|()| done).map_err(|error| ResponseBuilder::default().request_error(error)), worker.position()))
     }
 }

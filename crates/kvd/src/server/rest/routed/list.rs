@@ -8,21 +8,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::Response;
-use kvd_atomic::cbor::SentKey;
+use kvd_atomic::cbor::WireKey;
 use kvd_types::{Command, Key, List, ListSorted, ListValues};
 use kvd_wire::rest::body::{ListAnswer, ListItem};
 use kvd_wire::rest::partitions::{ListCursor, Revisions};
 use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 use tokio::time::Instant;
 
 use super::page::{Page, Part};
-use super::sent::{Sent, ask};
-use super::{Asker, spanned};
+use super::wire::{Wire, ask};
+use super::{RequestContext, spanned};
 use crate::server::blocking;
 use crate::server::execute::LONG_WORK_BYTES;
 use crate::server::outbound;
-use crate::server::partitions::Who;
+use crate::server::partitions::WirePrincipal;
 use crate::server::rest::Session;
 
 /// The size of keys and values, in bytes, at which a page is full. The per-partition results buffered for it take about
@@ -37,7 +37,7 @@ const PAGE_TIME: Duration = Duration::from_secs(1);
 const SPARE_NAMES: usize = 8;
 
 /// A page that is being filled.
-struct Filling<'s> {
+struct PageBuilder<'s> {
     session: &'s Session,
     /// The request template for all partitions, with the limit of the whole page.
     asked: Page,
@@ -61,9 +61,9 @@ impl Session {
     /// Serves a sorted or unsorted list request.
     pub(super) async fn list_all(
         &self,
-        Asker { head, principal, .. }: &Asker<'_>,
+        RequestContext { head, principal, .. }: &RequestContext<'_>,
         command: Command<'static>,
-        answer: Answer,
+        answer: ResponseBuilder,
     ) -> Result<Response<Bytes>, Problem> {
         let is_sorted = matches!(command, Command::ListSorted(_));
         let (prefix, delimiter, limit, values) = match command {
@@ -77,9 +77,9 @@ impl Session {
             ListCursor::of_request(&head.uri, &head.headers, self.partitions(), is_sorted)?.unwrap_or_default();
         let partitions = spanned(self.partitions(), &prefix);
         let asked = Page {
-            prefix: SentKey(prefix),
-            delimiter: delimiter.map(SentKey),
-            who: Some(Who::of(principal)),
+            prefix: WireKey(prefix),
+            delimiter: delimiter.map(WireKey),
+            who: Some(WirePrincipal::of(principal)),
             after: None,
             rest: None,
             limit,
@@ -89,12 +89,12 @@ impl Session {
             reads: self.reads_of(&answer, partitions.len())?,
         };
         let (items, prefixes, revisions) = Default::default();
-        let mut page = Filling { session: self, asked, items, prefixes, bytes: 0, revisions };
+        let mut page = PageBuilder { session: self, asked, items, prefixes, bytes: 0, revisions };
         let cursor = match is_sorted {
             true => page.merge(partitions, cursor).await?,
             false => page.one_by_one(partitions, cursor).await?,
         };
-        let Filling { asked, items, prefixes, bytes, revisions, .. } = page;
+        let PageBuilder { asked, items, prefixes, bytes, revisions, .. } = page;
         let (prefixes, cursor) = (asked.delimiter.map(|_| prefixes), cursor.map(|cursor| cursor.to_string()));
         let page = ListAnswer { revision: revisions.highest(), items, prefixes, cursor };
         if !outbound::claim(outbound::encoded_bytes(bytes)) {
@@ -105,12 +105,12 @@ impl Session {
     }
 }
 
-impl Filling<'_> {
+impl PageBuilder<'_> {
     /// Fills the page from one partition after another. Returns the next cursor, or `None` at the end.
     async fn one_by_one(&mut self, all: Range<u16>, mut from: ListCursor) -> Result<Option<ListCursor>, Problem> {
         let (until, first) = (Instant::now() + PAGE_TIME, from.partition.unwrap_or(0).max(all.start));
         for partition in first..all.end {
-            if partition > first && (self.room() == 0 || Instant::now() >= until) {
+            if partition > first && (self.remaining() == 0 || Instant::now() >= until) {
                 return Ok(Some(ListCursor { partition: Some(partition), ..ListCursor::default() }));
             }
             if let Some(cursor) = self.merge(partition..partition + 1, std::mem::take(&mut from)).await? {
@@ -126,11 +126,11 @@ impl Filling<'_> {
         let rests = from.rests.into_iter().chain(std::iter::repeat(None));
         let source = |(partition, rest)| Source { partition, names: VecDeque::new(), rest, is_last: false };
         let mut sources: Vec<Source> = partitions.zip(rests).map(source).collect();
-        let mut limit = 2 * self.room() / count + SPARE_NAMES;
-        while self.room() > 0 {
+        let mut limit = 2 * self.remaining() / count + SPARE_NAMES;
+        while self.remaining() > 0 {
             if sources.iter().any(Source::is_used_up) {
-                let (after, bytes_max) = (after.clone().map(SentKey), (PAGE_BYTES - self.bytes) / count);
-                let asked = Page { after, limit: limit.min(self.room()), bytes_max, ..self.asked.clone() };
+                let (after, bytes_max) = (after.clone().map(WireKey), (PAGE_BYTES - self.bytes) / count);
+                let asked = Page { after, limit: limit.min(self.remaining()), bytes_max, ..self.asked.clone() };
                 self.refill(&mut sources, &asked).await?;
                 // Double the limit, because a partition that needs another request may hold most of the keys.
                 limit = self.asked.limit.min(2 * limit);
@@ -162,7 +162,7 @@ impl Filling<'_> {
         let router = self.session.router();
         let refill = async |source: &mut Source| {
             let asked = Page { rest: source.rest, ..asked.clone() };
-            let Part { page: Sent(page), rest, is_last } = ask(router, source.partition, &asked).await?;
+            let Part { page: Wire(page), rest, is_last } = ask(router, source.partition, &asked).await?;
             // Normalize the database, so that local and remote results compare consistently.
             let name = |key: Key<'static>| key.in_database(asked.prefix.0.database());
             let items = page.items.into_iter().map(|item| (name(item.key.clone()), Some(item)));
@@ -179,7 +179,7 @@ impl Filling<'_> {
     }
 
     /// Returns how many more items and prefixes fit in the page.
-    fn room(&self) -> usize {
+    fn remaining(&self) -> usize {
         if self.bytes < PAGE_BYTES { self.asked.limit - self.items.len() - self.prefixes.len() } else { 0 }
     }
 }

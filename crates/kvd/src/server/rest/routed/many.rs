@@ -6,28 +6,28 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::Response;
 use kvd_atomic::{Change, Failure};
-use kvd_engine::fill_in;
+use kvd_engine::fill_in_revision;
 use kvd_types::{Command, Error, Key, Reply, Revision};
 use kvd_wire::rest::body::{DeletePrefixAnswer, Format};
-use kvd_wire::rest::partitions::{Across, Revisions};
+use kvd_wire::rest::partitions::{CrossPartitionContext, Revisions};
 use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 
-use super::Asker;
+use super::RequestContext;
 use super::forwarded::read_as;
-use super::sent::unanswered;
+use super::wire::rpc_problem;
 use crate::server::blocking;
 use crate::server::execute::{LONG_WORK_BYTES, batch_bytes, is_read};
-use crate::server::partitions::{Access, Failed, Ran, Runnable, Who};
+use crate::server::partitions::{Access, Executed, Failed, Runnable, WirePrincipal};
 use crate::server::rest::Session;
 
 impl Session {
     /// Executes a cross-partition multi-get, multi-set, multi-delete or transaction.
     pub(super) async fn run_across(
         &self,
-        who: Who,
+        who: WirePrincipal,
         command: Command<'static>,
-        answer: Answer,
+        answer: ResponseBuilder,
     ) -> Result<Response<Bytes>, Problem> {
         let access = match &command {
             Command::MultiGet { .. } if self.reads_of(&answer, 2)?.is_local() => Access::LocalRead,
@@ -44,10 +44,10 @@ impl Session {
     pub(super) async fn respond_across(
         &self,
         command: Arc<Command<'static>>,
-        ran: Ran<Result<Result<Reply, Error>, blocking::Failed>>,
-        answer: Answer,
+        ran: Executed<Result<Result<Reply, Error>, blocking::Failed>>,
+        answer: ResponseBuilder,
     ) -> Result<Response<Bytes>, Problem> {
-        let (node, revisions, Ran { outcome, now, written, .. }) =
+        let (node, revisions, Executed { outcome, now, written, .. }) =
             (Arc::clone(self.router().node()), ran.revisions(), ran);
         let mut result = outcome?;
         let is_short = result.as_ref().map_or(0, batch_bytes) < LONG_WORK_BYTES;
@@ -61,9 +61,13 @@ impl Session {
             {
                 let keys = asked.branch(failed_checks.is_empty()).iter().map(Command::single_key);
                 keys.zip(replies)
-                    .for_each(|(key, reply)| fill_in(reply, key.map(|key| place(key).1).unwrap_or_default()));
+                    .for_each(|(key, reply)| fill_in_revision(reply, key.map(|key| place(key).1).unwrap_or_default()));
             }
-            answer.respond_across(&Across { now, revisions: &revisions, place: &place }, &command, result)
+            answer.respond_cross_partition(
+                &CrossPartitionContext { now, revisions: &revisions, place: &place },
+                &command,
+                result,
+            )
         };
         if is_short { respond() } else { blocking::run(move |_| respond()).await? }
     }
@@ -71,16 +75,20 @@ impl Session {
     /// Executes an already authorized deletion on these partitions.
     pub(super) async fn delete_all(
         &self,
-        asker: &Asker<'_>,
+        asker: &RequestContext<'_>,
         partitions: Range<u16>,
         change: Change,
-        answer: &Answer,
+        answer: &ResponseBuilder,
     ) -> Result<Response<Bytes>, Problem> {
-        if !self.router().node().has_holds() {
+        if !self.router().node().supports_prepared_locks() {
             return self.delete_each(asker.head, partitions, answer).await;
         }
-        let deleting =
-            self.router().with_all_held(Who::of(&asker.principal), partitions.clone(), Some(change), async || ());
+        let deleting = self.router().with_partitions_locked(
+            WirePrincipal::of(&asker.principal),
+            partitions.clone(),
+            Some(change),
+            async || (),
+        );
         let ((), applied) = Box::pin(deleting).await.map_err(|failure| self.failed(failure))?;
         if let Some(late) = partitions.into_iter().find(|partition| !applied.contains_key(partition)) {
             return Err(Problem::outcome_unknown().with_detail(format!(
@@ -98,10 +106,17 @@ impl Session {
     pub(super) fn failed(&self, failure: Failure) -> Problem {
         match failure {
             Failure::Busy => Problem::keys_held(),
-            Failure::NoLeader(partition) => unanswered(partition, Failed::NoLeader),
+            Failure::NoLeader(partition) => rpc_problem(partition, Failed::NoLeader),
             Failure::Refused(refusal) => read_as(Format::Cbor, &refusal.problem).unwrap_or_else(|problem| problem),
-            Failure::TooLarge(bytes) => self.shared.limits.check_batch_bytes(bytes).expect_err("the size exceeds \
-                 the limit").into(),
+            Failure::TooLarge(bytes) => self
+                .shared
+                .limits
+                .check_batch_bytes(bytes)
+                .expect_err(
+                    "the size exceeds \
+                 the limit",
+                )
+                .into(),
             Failure::OutcomeUnknown => Problem::decision_unknown(),
         }
     }

@@ -15,7 +15,7 @@ use kvd_wire::rest::reads::Reads;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tracing::warn;
 
-use super::Asker;
+use super::RequestContext;
 use crate::server::body::counted;
 use crate::server::outbound::Account;
 use crate::server::rest::session::{Outgoing, Session};
@@ -26,14 +26,14 @@ const USUAL_FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// A streaming response body that ends when its writer is dropped.
 pub(in crate::server::rest) struct Merged {
-    frames: Receiver<Result<Bytes, BrokenOff>>,
+    frames: Receiver<Result<Bytes, StreamAborted>>,
     /// Prevents the connection from being treated as idle.
     _streaming: Streaming,
 }
 
 /// The producer side of a `Merged` body.
 pub(super) struct Writer {
-    frames: Sender<Result<Bytes, BrokenOff>>,
+    frames: Sender<Result<Bytes, StreamAborted>>,
     buffers: Buffers,
     pub(super) account: Arc<Account>,
 }
@@ -42,14 +42,14 @@ pub(super) struct Writer {
 /// complete.
 #[derive(Debug, thiserror::Error)]
 #[error("aborted a response from several partitions: {}", .0.detail())]
-pub(in crate::server::rest) struct BrokenOff(Problem);
+pub(in crate::server::rest) struct StreamAborted(Problem);
 
 impl Session {
     /// Creates a streaming response with this head, and the writer for its body.
     pub(super) fn merged(
         &self,
         head: Response<()>,
-        asker: &Asker<'_>,
+        asker: &RequestContext<'_>,
         is_endless: bool,
     ) -> (Response<Outgoing>, Writer) {
         let _streaming = match is_endless {
@@ -79,8 +79,8 @@ impl Writer {
     }
 
     /// Aborts the response with an error.
-    pub(super) async fn break_off(&self, problem: Problem) {
-        let broken = BrokenOff(problem);
+    pub(super) async fn abort(&self, problem: Problem) {
+        let broken = StreamAborted(problem);
         warn!("{broken}");
         if let Ok(room) = self.frames.reserve().await {
             room.send(Err(broken));
@@ -99,12 +99,12 @@ impl Writer {
 
 impl Body for Merged {
     type Data = Bytes;
-    type Error = BrokenOff;
+    type Error = StreamAborted;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BrokenOff>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, StreamAborted>>> {
         self.frames.poll_recv(context).map(|frame| frame.map(|frame| frame.map(Frame::data)))
     }
 }

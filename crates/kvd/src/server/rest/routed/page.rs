@@ -1,31 +1,31 @@
 //! Lists one partition's share of a page. The result is always sorted, because a position in key order is valid on
 //! every replica, while a position in hash order is valid on only one.
 
-use kvd_atomic::cbor::SentKey;
+use kvd_atomic::cbor::WireKey;
 use kvd_engine::{Awaited, Engine, Position};
 use kvd_types::{Command, ListSorted, ListValues, Reply, SortedPage};
 use kvd_wire::rest::body::ListAnswer;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::response::{Answer, Store};
+use kvd_wire::rest::response::{ResponseBuilder, StoreContext};
 use minicbor::{Decode, Encode};
 
-use super::judged;
-use super::sent::{Done, Sent, text, unless_moved};
+use super::preauthorized;
+use super::wire::{RpcResult, Wire, text, unless_moved};
+use crate::server::authorize::Permission;
 use crate::server::blocking;
-use crate::server::door::Request;
-use crate::server::partitions::{Kind, Needs, Sessions, Who, Work};
+use crate::server::partitions::{Kind, Rpc, RpcTarget, Sessions, WirePrincipal};
 
 /// A request for one partition's share of a page. The fields match those of a sorted list.
 #[derive(Clone, Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Page {
     #[n(0)]
-    pub(super) prefix: SentKey,
+    pub(super) prefix: WireKey,
     #[n(1)]
-    pub(super) delimiter: Option<SentKey>,
+    pub(super) delimiter: Option<WireKey>,
     #[n(2)]
-    pub(super) after: Option<SentKey>,
+    pub(super) after: Option<WireKey>,
     #[n(3)]
     pub(super) rest: Option<u64>,
     #[n(4)]
@@ -40,7 +40,7 @@ pub(in crate::server) struct Page {
     #[cbor(n(8), with = "text")]
     pub(super) reads: Reads,
     #[n(9)]
-    pub(super) who: Option<Who>,
+    pub(super) who: Option<WirePrincipal>,
 }
 
 /// One partition's share of a page.
@@ -48,7 +48,7 @@ pub(in crate::server) struct Page {
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Part {
     #[n(0)]
-    pub(super) page: Sent<ListAnswer>,
+    pub(super) page: Wire<ListAnswer>,
     /// A continuation ID that is valid for resuming after any name in the page.
     #[n(1)]
     pub(super) rest: Option<u64>,
@@ -56,28 +56,29 @@ pub(in crate::server) struct Part {
     pub(super) is_last: bool,
 }
 
-impl Work for Page {
+impl Rpc for Page {
     const KIND: Kind = Kind::Page;
-    type Done = Done<Part>;
+    type Response = RpcResult<Part>;
 
-    fn needs(&self) -> Needs {
-        if self.reads.is_local() { Needs::Any } else { Needs::LeaderAfterHolds }
+    fn needs(&self) -> RpcTarget {
+        if self.reads.is_local() { RpcTarget::Any } else { RpcTarget::LeaderAfterLocks }
     }
 
     fn is_read(&self) -> bool {
         true
     }
 
-    async fn run(&self, sessions: &Sessions) -> Option<Done<Part>> {
-        let (executor, SentKey(prefix)) = (&sessions.executor, &self.prefix);
+    async fn run(&self, sessions: &Sessions) -> Option<RpcResult<Part>> {
+        let (executor, WireKey(prefix)) = (&sessions.executor, &self.prefix);
         let reading = async {
             self.who.iter().try_for_each(|who| who.check(sessions))?;
-            let opened = judged(&sessions.shared, &Request::Walk(prefix.database(), prefix.as_bytes()))?.opened();
-            executor.has(self.reads).await?;
-            let (since, asked, engine) = (executor.reign(), self.clone(), opened.engine.clone());
-            let store = Store { epoch: engine.epoch(), now: opened.now() };
+            let opened =
+                preauthorized(&sessions.shared, &Permission::Scan(prefix.database(), prefix.as_bytes()))?.opened();
+            executor.wait_for_revision(self.reads).await?;
+            let (since, asked, engine) = (executor.leadership(), self.clone(), opened.engine.clone());
+            let store = StoreContext { epoch: engine.epoch(), now: opened.now() };
             let part = blocking::run(move |awaited| asked.read(&engine, store, awaited)).await??;
-            executor.reach(Position::NONE, self.reads, since).await?;
+            executor.wait_visible(Position::NONE, self.reads, since).await?;
             Ok(part)
         };
         unless_moved(sessions, reading.await)
@@ -85,7 +86,7 @@ impl Work for Page {
 }
 
 impl Page {
-    fn read(self, engine: &Engine, store: Store, awaited: Awaited) -> Result<Part, Problem> {
+    fn read(self, engine: &Engine, store: StoreContext, awaited: Awaited) -> Result<Part, Problem> {
         let values = match (self.has_meta, self.has_values) {
             (_, true) => ListValues::Full,
             (true, false) => ListValues::Meta,
@@ -98,15 +99,16 @@ impl Page {
         let (database, rest) = (self.prefix.0.database(), self.rest.and_then(|rest| rest.checked_sub(own)));
         let (delimiter, after) = (self.delimiter.map(|key| key.0), self.after.map(|key| key.0.in_database(database)));
         let list = ListSorted { prefix: self.prefix.0, delimiter, limit: self.limit, after, rest, values };
-        worker.walk_while(awaited);
+        worker.scan_while(awaited);
         worker.keep_shown_names();
         let reply = engine.execute(&mut worker, &Command::ListSorted(list));
-        let Reply::SortedPage(mut page) = reply.map_err(|error| Answer::default().refuse_whole(error))? else {
+        let Reply::SortedPage(mut page) = reply.map_err(|error| ResponseBuilder::default().request_error(error))?
+        else {
             unreachable!("ListSorted returns SortedPage");
         };
         let is_cut = cut(&mut page, self.has_values, self.bytes_max);
         let (rest, is_last) = (page.rest.map(|rest| rest + own), page.after.is_none() && !is_cut);
-        Ok(Part { page: Sent(ListAnswer::of_partition(store, values, page)), rest, is_last })
+        Ok(Part { page: Wire(ListAnswer::of_partition(store, values, page)), rest, is_last })
     }
 }
 

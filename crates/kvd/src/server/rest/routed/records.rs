@@ -1,25 +1,25 @@
 //! Exports one partition. The export lives in a read-only transaction on the leader, which defers leadership transfers
 //! until the last record is read. The transaction times out if the requesting node disappears.
 
-use kvd_atomic::Footprint;
-use kvd_atomic::cbor::SentKey;
+use kvd_atomic::LockSet;
+use kvd_atomic::cbor::WireKey;
 use kvd_engine::Position;
 use kvd_types::Database;
 use kvd_wire::rest::body::Format;
 use kvd_wire::rest::export::Export;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::response::Answer;
+use kvd_wire::rest::response::ResponseBuilder;
 use kvd_wire::rest::transaction::Mode;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-use super::judged;
-use super::sent::{Done, SentId, text, unless_moved};
-use crate::server::door::{Owner, Request};
+use super::preauthorized;
+use super::wire::{RpcResult, WireId, text, unless_moved};
+use crate::server::authorize::{Owner, Permission};
 use crate::server::export::Exporter;
-use crate::server::partitions::{Kind, Needs, Sessions, Who, Work};
-use crate::server::transactions::Name;
+use crate::server::partitions::{Kind, Rpc, RpcTarget, Sessions, WirePrincipal};
+use crate::server::transactions::TransactionKey;
 use crate::server::{blocking, status};
 
 /// A request to open one partition's export. The fields match those of an export request.
@@ -27,7 +27,7 @@ use crate::server::{blocking, status};
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct OpenExport {
     #[n(0)]
-    pub(super) prefix: SentKey,
+    pub(super) prefix: WireKey,
     #[n(1)]
     pub(super) all_databases: bool,
     #[n(2)]
@@ -37,7 +37,7 @@ pub(in crate::server) struct OpenExport {
     #[cbor(n(4), with = "text")]
     pub(super) reads: Reads,
     #[n(5)]
-    pub(super) who: Option<Who>,
+    pub(super) who: Option<WirePrincipal>,
     /// Whether the sender has locked the whole partition.
     #[n(6)]
     #[cbor(default)]
@@ -49,7 +49,7 @@ pub(in crate::server) struct OpenExport {
 #[cfg_attr(test, derive(Debug))]
 pub(in crate::server) struct Opened {
     #[n(0)]
-    pub(super) id: SentId,
+    pub(super) id: WireId,
     /// The revision at which all records are read.
     #[n(1)]
     pub(super) revision: u64,
@@ -61,40 +61,40 @@ pub(in crate::server) struct Opened {
 /// A request for about this many bytes of the next records. The export is closed after its last record.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
-pub(in crate::server) struct Records(#[n(0)] pub(super) SentId, #[n(1)] pub(super) usize);
+pub(in crate::server) struct Records(#[n(0)] pub(super) WireId, #[n(1)] pub(super) usize);
 
 /// A key and its encoded export record.
-pub(super) type Record = (SentKey, ByteVec);
+pub(super) type Record = (WireKey, ByteVec);
 
 /// A request to keep a partition's export or subtransaction alive, or to close it.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
-pub(in crate::server) struct HoldExport {
+pub(in crate::server) struct KeepAlive {
     #[n(0)]
-    pub(super) id: SentId,
+    pub(super) id: WireId,
     #[n(1)]
     pub(super) is_needed: bool,
 }
 
-pub(super) fn name_of(SentId(id): SentId) -> Name {
-    Name { id, owner: Owner::default() }
+pub(super) fn name_of(WireId(id): WireId) -> TransactionKey {
+    TransactionKey { id, owner: Owner::default() }
 }
 
-impl Work for OpenExport {
+impl Rpc for OpenExport {
     const KIND: Kind = Kind::OpenExport;
-    type Done = Done<Opened>;
+    type Response = RpcResult<Opened>;
 
-    fn needs(&self) -> Needs {
+    fn needs(&self) -> RpcTarget {
         // While all keys are locked, waiting for a leadership transfer could deadlock, because the transfer may wait
         // for a commit of those keys.
-        if self.is_held { Needs::Leader } else { Needs::LeaderForLong }
+        if self.is_held { RpcTarget::Leader } else { RpcTarget::LeaderForTransaction }
     }
 
-    fn footprint(&self) -> Footprint {
-        if self.is_held { Footprint::NONE } else { Footprint::Whole }
+    fn footprint(&self) -> LockSet {
+        if self.is_held { LockSet::NONE } else { LockSet::Whole }
     }
 
-    async fn run(&self, sessions: &Sessions) -> Option<Done<Opened>> {
+    async fn run(&self, sessions: &Sessions) -> Option<RpcResult<Opened>> {
         unless_moved(sessions, self.open(sessions).await)
     }
 }
@@ -102,32 +102,32 @@ impl Work for OpenExport {
 impl OpenExport {
     async fn open(&self, sessions @ Sessions { shared, executor, .. }: &Sessions) -> Result<Opened, Problem> {
         self.who.iter().try_for_each(|who| who.check(sessions))?;
-        let refuse = |error| Answer::default().refuse_whole(error);
-        let inside = judged(shared, &Request::Export(&self.prefix.0))?;
-        executor.has(self.reads).await?;
-        let (since, engine, transactions) = (executor.reign(), inside.engine()?, &inside.transactions);
+        let refuse = |error| ResponseBuilder::default().request_error(error);
+        let inside = preauthorized(shared, &Permission::Export(&self.prefix.0))?;
+        executor.wait_for_revision(self.reads).await?;
+        let (since, engine, transactions) = (executor.leadership(), inside.engine()?, &inside.transactions);
         let view = engine.view().map_err(refuse)?;
-        executor.reach(Position::NONE, self.reads, since).await?;
+        executor.wait_visible(Position::NONE, self.reads, since).await?;
         let name = transactions.begin(engine, Mode::ReadOnly, None, Owner::default()).map_err(refuse)?.name;
         let (prefix, format) = (self.prefix.0.clone(), if self.is_cbor { Format::Cbor } else { Format::Json });
         let export = Export { prefix, all_databases: self.all_databases, sorted: self.sorted, format };
         let (revision, databases) = (view.revision().0, status::used_databases(engine).iter().map(Database::number));
         *transactions.lease(name, 0)?.exporter() = Some(Box::new(Exporter::new(engine, view, export, &shared.buffers)));
-        Ok(Opened { id: SentId(name.id), revision, databases: databases.collect() })
+        Ok(Opened { id: WireId(name.id), revision, databases: databases.collect() })
     }
 }
 
-impl Work for Records {
+impl Rpc for Records {
     const KIND: Kind = Kind::Records;
     /// The records, and whether they are the last ones.
-    type Done = Done<(Vec<Record>, bool)>;
+    type Response = RpcResult<(Vec<Record>, bool)>;
 
     fn is_repeatable(&self) -> bool {
         false
     }
 
-    async fn run(&self, sessions: &Sessions) -> Option<Self::Done> {
-        let inside = judged(&sessions.shared, &Request::Transaction);
+    async fn run(&self, sessions: &Sessions) -> Option<Self::Response> {
+        let inside = preauthorized(&sessions.shared, &Permission::Transaction);
         let (lease, bytes_max) = (inside.and_then(|inside| inside.transactions.lease(name_of(self.0), 0)), self.1);
         let reading = blocking::run(move |awaited| {
             let mut lease = lease?;
@@ -136,19 +136,19 @@ impl Work for Records {
             if !matches!(read, Ok((_, false))) {
                 lease.end();
             }
-            let (records, is_last) = read.map_err(|error| Answer::default().refuse_whole(error))?;
-            Ok((records.into_iter().map(|(key, record)| (SentKey(key), record.into())).collect(), is_last))
+            let (records, is_last) = read.map_err(|error| ResponseBuilder::default().request_error(error))?;
+            Ok((records.into_iter().map(|(key, record)| (WireKey(key), record.into())).collect(), is_last))
         });
         unless_moved(sessions, reading.await.unwrap_or_else(|failed| Err(failed.into())))
     }
 }
 
-impl Work for HoldExport {
+impl Rpc for KeepAlive {
     const KIND: Kind = Kind::HoldExport;
-    type Done = Done<()>;
+    type Response = RpcResult<()>;
 
-    async fn run(&self, sessions: &Sessions) -> Option<Done<()>> {
-        let held = judged(&sessions.shared, &Request::Transaction).and_then(|inside| {
+    async fn run(&self, sessions: &Sessions) -> Option<RpcResult<()>> {
+        let held = preauthorized(&sessions.shared, &Permission::Transaction).and_then(|inside| {
             inside.transactions.touch(name_of(self.id));
             if self.is_needed { Ok(()) } else { inside.transactions.roll_back(name_of(self.id)) }
         });

@@ -11,28 +11,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::Response;
-use kvd_atomic::cbor::SentKey;
-use kvd_engine::NotKept;
+use kvd_atomic::cbor::WireKey;
+use kvd_engine::NotRetained;
 use kvd_types::Revision;
 use kvd_wire::rest::body::WatchLagged;
 use kvd_wire::rest::partitions::{EventId, Revisions};
 use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::response::Answer;
-use kvd_wire::rest::watch::{self, Filter, Watch, write_event, write_lagged_in, write_place};
+use kvd_wire::rest::response::ResponseBuilder;
+use kvd_wire::rest::watch::{self, Filter, Watch, write_event, write_lagged_in, write_position};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::error;
 
 use super::commits::{Commits, Newest, Polled};
 use super::merged::Writer;
-use super::sent::{ask, unanswered};
-use super::{Asker, only, spanned};
-use crate::server::door::Request;
+use super::wire::{ask, rpc_problem};
+use super::{RequestContext, only, spanned};
+use crate::server::authorize::Permission;
 use crate::server::execute::Executor;
 use crate::server::outbound::Claims;
 use crate::server::partitions::{Failed, Group, Router};
 use crate::server::rest::session::{Outgoing, Session};
-use crate::server::watch::QUIET_MAX;
+use crate::server::watch::KEEP_ALIVE_INTERVAL;
 use crate::server::watch_guard::{Guard, STOPPING};
 
 /// How soon a client is sent its updated position after commits that did not match its filter.
@@ -63,10 +63,10 @@ impl Session {
     pub(super) async fn watch_all(
         &self,
         Watch { filter, from, base64 }: Watch<'_>,
-        answer: &Answer,
-        asker: &Asker<'_>,
+        answer: &ResponseBuilder,
+        asker: &RequestContext<'_>,
     ) -> Result<Response<Outgoing>, Problem> {
-        let epoch = self.shared.enter(&asker.principal, &Request::Watch(&filter))?.engine()?.epoch();
+        let epoch = self.shared.authorize(&asker.principal, &Permission::Watch(&filter))?.engine()?.epoch();
         let (partitions, is_prefix, key) = match filter.into_owned() {
             Filter::Prefix(prefix) => (spanned(self.partitions(), &prefix), true, prefix),
             Filter::Key(key) => (only(self.partitions(), &key), false, key),
@@ -78,7 +78,7 @@ impl Session {
             (seen, _) => seen,
         };
         let asked =
-            Commits { partition: partitions.start, after: 0, key: SentKey(key), is_prefix, base64, waits: false };
+            Commits { partition: partitions.start, after: 0, key: WireKey(key), is_prefix, base64, waits: false };
         let begin = |(at, partition)| {
             let seen = seen.as_ref().map(|seen: &EventId| seen.0[at]);
             begin(router, Commits { partition, ..asked.clone() }, seen)
@@ -89,7 +89,7 @@ impl Session {
         let mut head = watch::head(epoch, revisions.highest());
         revisions.add_to(head.headers_mut());
         if answer.is_head() {
-            return Ok(self.whole(head.map(|()| Bytes::new())));
+            return Ok(self.buffered(head.map(|()| Bytes::new())));
         }
         let (response, writer) = self.merged(head, asker, true);
         let (executor, guard) = (Rc::clone(&self.executor), self.guards.add(&asker.principal));
@@ -119,22 +119,22 @@ async fn begin(router: &Rc<Router>, asked: Commits, seen: Option<Revision>) -> R
         true => match next(router, &Commits { after: seen.0, ..asked }).await {
             Ok(Polled::Events(..)) => return Ok(seen),
             Ok(Polled::Gone(oldest)) => Revision(oldest),
-            Err(failed) => return Err(unanswered(partition, failed)),
+            Err(failed) => return Err(rpc_problem(partition, failed)),
         },
         false => newest,
     };
-    let gone = NotKept { wanted: Revision(seen.0.saturating_add(1)), oldest, newest };
+    let gone = NotRetained { wanted: Revision(seen.0.saturating_add(1)), oldest, newest };
     Err(Problem::commits_not_kept(format!("partition {partition}: {gone}")))
 }
 
 /// Polls a partition for its next commits. Reports them as lost only if no replica has them, because a newly copied
 /// replica has no earlier commits.
 async fn next(router: &Rc<Router>, asked: &Commits) -> Result<Polled, Failed> {
-    let mut oldest = match router.ask(Group::Partition(asked.partition), asked).await? {
+    let mut oldest = match router.execute(Group::Partition(asked.partition), asked).await? {
         Polled::Gone(oldest) => oldest,
         events => return Ok(events),
     };
-    for (_, polled) in router.ask_nodes(&Commits { waits: false, ..asked.clone() }).await {
+    for (_, polled) in router.execute_on_all_nodes(&Commits { waits: false, ..asked.clone() }).await {
         match polled {
             Polled::Gone(own) => oldest = oldest.min(own),
             events => return Ok(events),
@@ -152,7 +152,7 @@ impl Watching {
         (0..self.place.0.len()).for_each(|at| self.poll(at, &mut polls));
         let (mut told, mut has_passed) = (Instant::now(), false);
         loop {
-            let due = told + if has_passed { PASSED_MAX } else { QUIET_MAX };
+            let due = told + if has_passed { PASSED_MAX } else { KEEP_ALIVE_INTERVAL };
             let polled = tokio::select! {
                 () = self.writer.is_left() => return,
                 () = &mut stops => return self.comment(STOPPING).await,
@@ -184,7 +184,7 @@ impl Watching {
                 Err(_) => {}
             }
             if frame.is_empty() && Instant::now() >= due {
-                write_place(if has_passed { "nothing for this watch" } else { "quiet" }, &self.place, &mut frame);
+                write_position(if has_passed { "nothing for this watch" } else { "quiet" }, &self.place, &mut frame);
                 has_passed = false;
             }
             if !frame.is_empty() {
@@ -222,7 +222,7 @@ impl Watching {
 
     async fn comment(&self, comment: &str) {
         let mut frame = Vec::new();
-        write_place(comment, &self.place, &mut frame);
+        write_position(comment, &self.place, &mut frame);
         self.writer.write(frame).await;
     }
 }

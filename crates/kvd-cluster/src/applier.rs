@@ -1,0 +1,454 @@
+//! Applies committed Raft entries to the store, and switches the store between leader and follower mode. A switch
+//! always happens between two log entries.
+//!
+//! A leader executes writes first and replicates them afterwards in batches. A follower applies the writes from the
+//! log.
+//!
+//! A **leadership** starts with a dedicated entry, whose index is the leadership ID. Every member ignores a batch from
+//! an earlier leadership. A batch from the current leadership that does not start at the next revision proves that this
+//! member's store differs from the leader's, and halts the member.
+//!
+//! | Entry | On the leader | On a follower |
+//! |---|---|---|
+//! | starts a leadership | uncommitted writes are discarded | |
+//! | batch of the current leadership | its writes, already executed, become visible | its writes are applied |
+
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use kvd_engine::{Batch, Engine, NotApplied, Worker};
+use kvd_journal::SharedState;
+use kvd_types::{Now, Revision};
+use minicbor::bytes::ByteVec;
+use openraft::EntryPayload;
+use tokio::sync::watch;
+use tracing::{Span, error, info};
+
+use crate::checksums::Checksums;
+use crate::control::{
+    ClusterMetadata, ControlEntry, DATABASES_LEVEL, LeadershipStart, LogPosition, Members, RaftBatch, Tokens,
+};
+use crate::failpoints::{self, Fault};
+use crate::halt::{Halt, check_opening};
+use crate::layout::Layout;
+use crate::peer_clocks::Clocks;
+use crate::records;
+use crate::timekeeper::Timekeeper;
+use crate::types::{Entry, Outcome, Proposal};
+
+/// The size in bytes above which a batch is split into several log entries.
+const ENTRY_BYTES: usize = 1 << 20;
+
+/// A period during which this member is the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Leadership {
+    /// The leadership ID, which is the index of the log entry that started the leadership.
+    pub(crate) number: u64,
+    /// The term in which this member was elected.
+    pub(crate) term: u64,
+    pub(crate) began: Instant,
+}
+
+/// The last applied log entry, and the revision that is visible to readers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VisibleState {
+    pub(crate) at: LogPosition,
+    pub(crate) revision: u64,
+}
+
+/// Applies the Raft log to the store and tracks this member's leadership.
+pub(crate) struct LogApplier {
+    engine: Engine,
+    pub(crate) time: Timekeeper,
+    pub(crate) checksums: Checksums,
+    state: Mutex<State>,
+    /// Notified when an entry is applied or leadership ends. Used with the `state` mutex.
+    moved: Condvar,
+    /// This member's current leadership, or `None` on a follower.
+    leadership: watch::Sender<Option<Leadership>>,
+    shown: watch::Sender<VisibleState>,
+    members: watch::Sender<Arc<Members>>,
+    layout: watch::Sender<Option<Arc<Layout>>>,
+    on_tokens: OnTokens,
+    /// Counts unfinished leader operations: each [`LeadershipGuard`](crate::LeadershipGuard) holds a clone.
+    pub(crate) unfinished: Arc<()>,
+    /// The tracing span that adds the partition to log lines.
+    pub(crate) span: Span,
+}
+
+/// A callback that receives all accumulated token changes whenever one is added.
+pub type OnTokens = Box<dyn Fn(&Tokens) + Send + Sync>;
+
+struct State {
+    worker: Worker,
+    /// The index of the last applied entry. `revision` is the last commit up to that entry.
+    index: u64,
+    revision: u64,
+    metadata: ClusterMetadata,
+    /// The random number that identifies the entry with which this member proposed to start its leadership.
+    awaited: Option<u64>,
+    /// Set while this member is the leader.
+    own: Option<LeaderState>,
+    is_ending: bool,
+}
+
+/// State that exists only on the leader.
+struct LeaderState {
+    leadership_id: u64,
+    /// The commits that are being replicated.
+    sealed: Vec<Batch>,
+}
+
+impl LogApplier {
+    pub(crate) fn new(
+        engine: Engine,
+        clocks: Arc<Clocks>,
+        at: Revision,
+        shared: &SharedState,
+        metadata: ClusterMetadata,
+        on_tokens: OnTokens,
+    ) -> LogApplier {
+        on_tokens(&metadata.tokens);
+        engine.allow_databases(metadata.level >= DATABASES_LEVEL);
+        let (worker, revision) = (engine.worker(), shared.revision.0);
+        let shown = VisibleState { at: LogPosition { term: metadata.term, index: at.0 }, revision };
+        let (shown, members) = (watch::Sender::new(shown), watch::Sender::new(Arc::new(metadata.members.clone())));
+        let layout = watch::Sender::new(metadata.layout.clone().map(Arc::new));
+        let time = Timekeeper::new(engine.clone(), clocks, members.subscribe(), (metadata.now_ms, metadata.until_ms));
+        let state = State { worker, index: at.0, revision, metadata, awaited: None, own: None, is_ending: false };
+        let (state, leadership_id) = (Mutex::new(state), watch::Sender::new(None));
+        LogApplier {
+            engine,
+            time,
+            checksums: Checksums::default(),
+            state,
+            moved: Condvar::new(),
+            leadership,
+            shown,
+            members,
+            layout,
+            on_tokens,
+            unfinished: Arc::default(),
+            span: Span::current(),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the index of the last applied entry.
+    pub(crate) fn applied(&self) -> u64 {
+        self.state().index
+    }
+
+    /// Returns the feature level that all members support.
+    pub(crate) fn level(&self) -> u32 {
+        self.state().metadata.level
+    }
+
+    pub(crate) fn voters_count(&self) -> usize {
+        self.members.borrow().voters_count()
+    }
+
+    /// Returns the index of the last applied entry and the cluster metadata at that index.
+    pub(crate) fn metadata(&self) -> (u64, ClusterMetadata) {
+        let state = self.state();
+        (state.index, state.metadata.clone())
+    }
+
+    /// Applies the next committed entry. An error means that the store cannot continue, for example because it has
+    /// diverged.
+    pub(crate) fn apply(&self, entry: &Entry) -> io::Result<Outcome> {
+        let mut state = self.state();
+        let at = LogPosition::from(&entry.log_id);
+        let outcome = match &entry.payload {
+            EntryPayload::Blank => Outcome::Done,
+            EntryPayload::Membership(membership) => {
+                (state.metadata.members, state.metadata.members_at) = (Members::from(membership), Some(at));
+                self.members.send_replace(Arc::new(state.metadata.members.clone()));
+                self.change_layout(&mut state.metadata, |_| {});
+                Outcome::Done
+            }
+            EntryPayload::Normal(proposal) => match ControlEntry::of(&proposal.encoded)? {
+                ControlEntry::StartLeadership(awaited, previous) => {
+                    check_opening(state.metadata.opening, previous).map_err(io::Error::other)?;
+                    self.begin_leadership(&mut state, at, awaited)?
+                }
+                ControlEntry::Round(round) => self.apply_batch(&mut state, round, &[], proposal)?,
+                ControlEntry::MarkedBatch(round, marks) => self.apply_batch(&mut state, round, &marks, proposal)?,
+                ControlEntry::AllocateId => Outcome::Done,
+                ControlEntry::Checkpoint => {
+                    self.checksums.start(&self.engine, at.index, state.revision);
+                    Outcome::Done
+                }
+                ControlEntry::Places(places) => {
+                    self.change_layout(&mut state.metadata, |layout| layout.places = places)
+                }
+                ControlEntry::Leaves(id) => {
+                    self.change_layout(&mut state.metadata, |layout| layout.leaving.extend([id]))
+                }
+                ControlEntry::Tokens(tokens) => {
+                    state.metadata.tokens.extend(tokens);
+                    (self.on_tokens)(&state.metadata.tokens);
+                    Outcome::Done
+                }
+                ControlEntry::Level(level) => {
+                    state.metadata.level = state.metadata.level.max(level);
+                    self.engine.allow_databases(state.metadata.level >= DATABASES_LEVEL);
+                    info!(parent: &self.span, level, "all members support a new feature level");
+                    Outcome::Done
+                }
+                #[cfg(feature = "next")]
+                ControlEntry::MadeUp => {
+                    info!("applied a test entry of the next version");
+                    Outcome::Done
+                }
+                ControlEntry::Blank | ControlEntry::Members(_) => {
+                    return Err(io::Error::other(
+                        "the entry's payload does not match \
+                     its type",
+                    ));
+                }
+            },
+        };
+        let last_index = std::mem::replace(&mut state.index, at.index);
+        state.metadata.enter_term(at.term, last_index);
+        let shown = VisibleState { at, revision: state.revision };
+        drop(state);
+        self.moved.notify_all();
+        self.shown.send_replace(shown);
+        Ok(outcome)
+    }
+
+    fn change_layout(&self, metadata: &mut ClusterMetadata, change: impl FnOnce(&mut Layout)) -> Outcome {
+        let Some(layout) = &mut metadata.layout else { return Outcome::Void };
+        change(layout);
+        layout.leaving.retain(|id| metadata.members.peer(*id).is_some());
+        self.layout.send_replace(Some(Arc::new(layout.clone())));
+        Outcome::Done
+    }
+
+    /// Returns the desired replica placement, or `None` if the cluster has no partitions.
+    pub(crate) fn layout(&self) -> Option<Arc<Layout>> {
+        self.layout.borrow().clone()
+    }
+
+    fn begin_leadership(&self, state: &mut State, at: LogPosition, awaited: u64) -> io::Result<Outcome> {
+        self.end_leadership(state)?;
+        let leadership_id = at.index;
+        (state.metadata.leadership_id, state.metadata.opening) =
+            (leadership_id, Some(LeadershipStart { index: leadership_id, random: awaited }));
+        // The previous leader's last grant may have been applied only just now. Then `proposer` waits, and tries again.
+        if state.awaited.take_if(|own| *own == awaited).is_some() && !state.is_ending && self.time.may_lead() {
+            self.time.lead();
+            state.own = Some(LeaderState { leadership_id, sealed: Vec::new() });
+            self.engine.become_leader();
+            self.leadership.send_replace(Some(Leadership {
+                number: leadership_id,
+                term: at.term,
+                began: Instant::now(),
+            }));
+            info!(parent: &self.span, leadership_id, revision = state.revision, "this member is now the leader");
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn apply_batch(
+        &self,
+        state: &mut State,
+        round: RaftBatch,
+        marks: &[ByteVec],
+        proposal: &Proposal,
+    ) -> io::Result<Outcome> {
+        // A deposed leader's batch may arrive after its successor's first entry.
+        if round.leadership_id < state.metadata.leadership_id {
+            return Ok(Outcome::Void);
+        }
+        if round.leadership_id != state.metadata.leadership_id || round.first != state.revision + 1 {
+            let (own, leaders) = (state.revision, round.first - 1);
+            return Err(Halt::diverged(format!("it is at revision {own}, where the leader was at revision {leaders}")));
+        }
+        marks.iter().try_for_each(|mark| records::apply(&mut state.metadata.records, mark))?;
+        if let Some(own) = state.own.as_mut().filter(|own| own.leadership_id == round.leadership_id) {
+            if own.sealed.last().is_some_and(|newest| newest.revision.0 == round.last) {
+                self.engine.publish_committed(std::mem::take(&mut own.sealed));
+            }
+        } else {
+            // The batch is not from a leadership that this member currently holds, so apply its commits.
+            self.end_leadership(state)?;
+            for commit in proposal.encoded.commits() {
+                // A leader without history records no time. The entry's time is also the same on every member.
+                let time_ms = commit.time_ms.or(Some(round.now_ms));
+                let applied = self.engine.apply_at(&mut state.worker, commit.revision, time_ms, &commit.effects);
+                applied.map_err(|error| diverged(commit.revision, &error))?;
+            }
+            // Advance the clock only after applying, so that readers see the time and the data change together.
+            self.engine.tick_to(Now::at(round.now_ms));
+            self.engine.publish_committed(self.engine.seal().1);
+        }
+        (state.revision, state.metadata.now_ms, state.metadata.until_ms) = (round.last, round.now_ms, round.until_ms);
+        self.time.applied(round.now_ms, round.until_ms);
+        Ok(Outcome::Done)
+    }
+
+    /// Ends this member's leadership, if any, and rolls the store back to the committed state.
+    fn end_leadership(&self, state: &mut State) -> io::Result<()> {
+        let Some(own) = state.own.take() else { return Ok(()) };
+        self.leadership.send_replace(None);
+        self.time.follow();
+        if failpoints::is(Fault::UncommittedKept) {
+            return Ok(());
+        }
+        self.engine.discard_uncommitted(&mut state.worker, &own.sealed);
+        // If a batch was split into several entries, some may be committed but not yet visible. Apply those again.
+        for batch in own.sealed.iter().take_while(|batch| batch.revision.0 <= state.revision) {
+            let time_ms = batch.encoded().time_ms();
+            let applied = self.engine.apply_at(&mut state.worker, batch.revision, time_ms, &batch.effects());
+            applied.map_err(|error| diverged(batch.revision, &error))?;
+        }
+        self.engine.publish_committed(self.engine.seal().1);
+        info!(parent: &self.span, leadership_id = own.leadership_id, revision = state.revision, "this member is no longer the leader");
+        Ok(())
+    }
+
+    /// Returns the control entry that starts a leadership, and remembers its random number to recognize the entry
+    /// later.
+    pub(crate) fn prepare_leadership(&self, awaited: u64) -> ControlEntry {
+        let mut state = self.state();
+        state.awaited = Some(awaited);
+        ControlEntry::StartLeadership(awaited, state.metadata.opening)
+    }
+
+    /// Returns this member's current leadership, or `None` on a follower.
+    pub(crate) fn current_leadership(&self) -> Option<Leadership> {
+        *self.leadership.borrow()
+    }
+
+    /// Subscribes to changes of this member's leadership.
+    pub(crate) fn watch_leadership(&self) -> watch::Receiver<Option<Leadership>> {
+        self.leadership.subscribe()
+    }
+
+    /// Waits until `revision` is visible to readers on this member.
+    pub(crate) async fn wait_visible(&self, revision: Revision) {
+        // Cannot fail, because `self` holds the sender.
+        let _ = self.shown.subscribe().wait_for(|shown| shown.revision >= revision.0).await;
+    }
+
+    /// Waits up to `within` for the entry at `index`, if given, to be applied. Returns the last applied entry.
+    pub(crate) async fn wait_applied(&self, index: Option<u64>, within: Duration) -> LogPosition {
+        let mut shown = self.shown.subscribe();
+        let is_there = shown.wait_for(|shown| index.is_none_or(|index| shown.at.index >= index));
+        let _ = tokio::time::timeout(within, is_there).await;
+        self.shown.borrow().at
+    }
+
+    /// Subscribes to changes of the last applied entry and the visible revision.
+    pub(crate) fn shown(&self) -> watch::Receiver<VisibleState> {
+        self.shown.subscribe()
+    }
+
+    /// Returns the membership as of the last applied entry.
+    pub(crate) fn members(&self) -> Arc<Members> {
+        Arc::clone(&self.members.borrow())
+    }
+
+    /// Steps down as leader, for example after losing the quorum.
+    pub(crate) fn step_down(&self) {
+        let mut state = self.state();
+        state.awaited = None;
+        if let Err(error) = self.end_leadership(&mut state) {
+            error!(parent: &self.span, "{error}");
+        }
+        drop(state);
+        self.moved.notify_all();
+    }
+
+    pub(crate) fn is_ending(&self) -> bool {
+        self.state().is_ending
+    }
+
+    /// Shuts the applier down and wakes all waiters.
+    pub(crate) fn shutdown(&self) {
+        self.state().is_ending = true;
+        self.checksums.end();
+        self.step_down();
+        // Wake the tasks that wait for a leadership change.
+        self.leadership.send_replace(None);
+    }
+
+    /// Waits until `commit` is committed, and returns the applied index and the shared state for a snapshot. Unlike
+    /// [`kvd_engine::ReplicatedLog::decided`], it does not wait for the local fsync.
+    pub(crate) fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)> {
+        let mut state = self.state();
+        while state.revision < commit.0 {
+            // On a follower no writes are in flight, so do not wait for a commit that the store lacks.
+            if state.is_ending || state.own.is_none() && self.engine.last() < commit {
+                return None;
+            }
+            state = self.moved.wait(state).unwrap_or_else(PoisonError::into_inner);
+        }
+        let shared = SharedState { revision: Revision(state.revision), note: state.metadata.to_bytes() };
+        Some((Revision(state.index), shared))
+    }
+
+    /// Collects the commits made since the previous batch, which must be committed by now, into proposals. Returns
+    /// `None` on a follower or if there is nothing to replicate.
+    pub(crate) fn next_batch(&self) -> Option<Vec<Proposal>> {
+        let mut state = self.state();
+        let State { own, revision, .. } = &mut *state;
+        let own = own.as_mut()?;
+        assert!(own.sealed.is_empty(), "only one batch may be in flight");
+        self.engine.set_history_time(self.time.agreed_ms().unwrap_or(0));
+        let (_, mut batches) = self.engine.seal();
+        if batches.is_empty() && !self.time.needs_entry() {
+            return None;
+        }
+        let (now_ms, until_ms) = (self.engine.now().wall_ms(), self.time.propose()?);
+        let mut round =
+            RaftBatch { leadership_id: own.leadership_id, first: *revision + 1, last: *revision, now_ms, until_ms };
+        let mut proposals = Vec::new();
+        let mut rest = &mut batches[..];
+        loop {
+            let mut bytes = 0;
+            let fits = |batch: &&Batch| {
+                let is_first = bytes == 0;
+                bytes += batch.encoded().size().bytes() + batch.mark().map_or(0, <[u8]>::len);
+                is_first || bytes <= ENTRY_BYTES
+            };
+            let count = rest.iter().take_while(fits).count();
+            let (some, others) = rest.split_at_mut(count);
+            round.last = round.first + count as u64 - 1;
+            let mut room = None;
+            for taken in some.iter_mut().filter_map(Batch::take_reservation) {
+                match &mut room {
+                    None => room = Some(taken),
+                    Some(room) => room.join(taken),
+                }
+            }
+            let marks: Vec<ByteVec> = some.iter().filter_map(|batch| Some(batch.mark()?.to_vec().into())).collect();
+            let note =
+                if marks.is_empty() { ControlEntry::Round(round) } else { ControlEntry::MarkedBatch(round, marks) };
+            let encoded = note.entry(some.iter().map(|batch| (batch.revision, batch.encoded())));
+            proposals.push(Proposal::new(encoded, room));
+            round.first = round.last + 1;
+            rest = others;
+            if rest.is_empty() {
+                break;
+            }
+        }
+        own.sealed = batches;
+        if failpoints::is(Fault::VisibleBeforeQuorum) {
+            self.engine.publish_committed(std::mem::take(&mut own.sealed));
+        }
+        Some(proposals)
+    }
+}
+
+fn diverged(revision: Revision, error: &NotApplied) -> io::Error {
+    let reason = format!("commit {revision} of the log cannot be applied: {error}");
+    // The other errors also occur in a store that is closing, and a restart fixes them.
+    if *error == NotApplied::Diverged { Halt::diverged(reason) } else { io::Error::other(reason) }
+}

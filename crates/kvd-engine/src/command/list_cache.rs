@@ -1,0 +1,262 @@
+//! Caches the names that a sorted listing has found for its later pages, and bounds their memory and lifetime. A cache
+//! miss costs another scan of all keys.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kvd_types::{Database, Key, ListSorted, Now, Revision};
+
+use crate::memory::buffers::Buffers;
+use crate::sync::{Mutex, lock};
+use crate::txn::pinned::Pinned;
+
+/// The base memory budget for the cached names of all listings, in bytes.
+const BYTES_MIN: u64 = 64 << 20;
+
+/// The budget grows to the store's size divided by this number, so a listing needs only a few scans at any size.
+const STORE_SHARE: u64 = 16;
+
+/// The budget never exceeds the memory limit divided by this number.
+const LIMIT_SHARE: u64 = 16;
+
+/// The fixed memory overhead of a cached listing, in bytes.
+const REMAINDER_OVERHEAD_BYTES: usize = 256;
+
+/// The fixed memory overhead of a cached name, in bytes.
+const NAME_OVERHEAD_BYTES: usize = 64;
+
+/// The state of the store that a listing reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum State {
+    /// Each page reads the latest visible revision.
+    Newest,
+    /// All pages read the revision and time of a read-only transaction.
+    Of { revision: Revision, now: Now },
+}
+
+impl State {
+    pub(crate) fn of_view(pinned: &Pinned) -> State {
+        State::Of { revision: pinned.revision, now: pinned.now }
+    }
+}
+
+/// A listed name and, if it is a folder, a sample key from that folder.
+pub(crate) type Name = (Box<[u8]>, Option<Box<[u8]>>);
+
+/// The next names of a sorted listing, as found by one scan.
+pub(crate) struct Names {
+    /// Maps each name to a sample key if it is a folder. The folder exists at least as long as that key does.
+    pub(crate) found: BTreeMap<Box<[u8]>, Option<Box<[u8]>>>,
+    /// The memory used by `found`, in bytes.
+    pub(crate) bytes: usize,
+    /// Whether `found` reaches the end of the listing.
+    pub(crate) is_complete: bool,
+    /// The memory budget that the scan requested, in bytes.
+    pub(crate) budget: u64,
+    pub(crate) held: NameReservation,
+}
+
+impl Names {
+    /// Returns whether all names are consumed and another scan is needed.
+    pub(crate) fn are_used_up(&self) -> bool {
+        self.found.is_empty() && !self.is_complete
+    }
+
+    /// Returns whether all names are consumed and the listing is complete.
+    pub(crate) fn are_last(&self) -> bool {
+        self.found.is_empty() && self.is_complete
+    }
+
+    /// Returns the first name, the key to look up for it, and whether the name is a folder.
+    pub(crate) fn first(&self) -> Option<(&[u8], &[u8], bool)> {
+        let (name, within) = self.found.first_key_value()?;
+        Some((name, within.as_ref().unwrap_or(name), within.is_some()))
+    }
+
+    /// Returns the key to look up for each remaining name.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.found.iter().map(|(name, within)| &**within.as_ref().unwrap_or(name))
+    }
+
+    /// Removes the first name and returns it as a key in `database`.
+    pub(crate) fn take_first(&mut self, database: Database) -> Option<Key<'static>> {
+        let (name, within) = self.found.pop_first()?;
+        self.bytes -= cost(&name, within.as_deref());
+        Some(Key::new(name.into_vec()).expect("a prefix of a valid key is a valid key").in_database(database))
+    }
+
+    pub(crate) fn put_back(&mut self, taken: Vec<Name>) {
+        self.bytes += taken.iter().map(|(name, within)| cost(name, within.as_deref())).sum::<usize>();
+        self.found.extend(taken);
+    }
+
+    /// Drops all names up to and including `place`.
+    fn skip_through(&mut self, place: &[u8]) {
+        while let Some(first) = self.found.first_entry().filter(|first| **first.key() <= *place) {
+            let (name, within) = first.remove_entry();
+            self.bytes -= cost(&name, within.as_deref());
+        }
+    }
+
+    /// Drops all names, which forces a new scan.
+    pub(crate) fn forget(&mut self) {
+        self.found.clear();
+        (self.bytes, self.is_complete) = (0, false);
+    }
+
+    /// Resizes the memory reservation to the remaining names plus `beside` bytes of overhead.
+    pub(crate) fn count(&mut self, beside: usize) {
+        self.held.set((self.bytes + beside) as u64);
+    }
+
+    /// Releases the memory reservation before the names are dropped.
+    pub(crate) fn uncount(&mut self) {
+        self.held.set(0);
+    }
+}
+
+pub(crate) fn cost(name: &[u8], within: Option<&[u8]>) -> usize {
+    name.len() + within.map_or(0, <[u8]>::len) + NAME_OVERHEAD_BYTES
+}
+
+/// A memory reservation for cached names, released on drop.
+pub(crate) struct NameReservation {
+    all: Buffers,
+    buffers: Buffers,
+    bytes: u64,
+}
+
+impl NameReservation {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn set(&mut self, bytes: u64) {
+        for counter in [&self.all, &self.buffers] {
+            counter.add(bytes);
+            counter.remove(self.bytes);
+        }
+        self.bytes = bytes;
+    }
+}
+
+impl Drop for NameReservation {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// The cached names of all sorted listings.
+pub(crate) struct ListCache {
+    kept: Mutex<Kept>,
+    /// The memory used by cached names or reserved by running scans.
+    bytes: Buffers,
+    /// The store-wide buffer counter, which also includes `bytes`.
+    buffers: Buffers,
+    /// The total number of keys examined by scans.
+    looked_at: AtomicU64,
+}
+
+#[derive(Default)]
+struct Kept {
+    /// The cached listings by ID, oldest first.
+    lists: BTreeMap<u64, CachedListing>,
+    next_number: u64,
+}
+
+/// The cached names of one listing.
+struct CachedListing {
+    prefix: Key<'static>,
+    delimiter: Option<Box<[u8]>>,
+    /// The position after which the cached names start.
+    after: Box<[u8]>,
+    state: State,
+    names: Names,
+    /// Whether the entry has gone unused since the last call to `forget_idle`.
+    is_idle: bool,
+}
+
+impl CachedListing {
+    /// Returns whether `list` continues this listing at its saved position or, with `may_pass`, at any later position.
+    fn is_of(&self, list: &ListSorted<'_>, state: State, may_pass: bool) -> bool {
+        let fits = |after: &[u8]| *self.after == *after || may_pass && *self.after < *after;
+        self.state == state
+            && list.after.as_ref().is_some_and(|after| fits(after.as_bytes()))
+            && self.prefix == list.prefix
+            && self.delimiter.as_deref() == list.delimiter.as_ref().map(|delimiter| delimiter.as_bytes())
+    }
+}
+
+impl ListCache {
+    pub(crate) fn new(buffers: Buffers) -> ListCache {
+        let (kept, looked_at) = (Mutex::new(Kept::default()), AtomicU64::new(0));
+        ListCache { kept, bytes: Buffers::default(), buffers, looked_at }
+    }
+
+    /// Removes and returns the cached names that continue `list`. A repeated request for the same page misses the
+    /// cache, and so sees keys created in the meantime.
+    pub(crate) fn take(&self, list: &ListSorted<'_>, state: State, may_pass: bool) -> Option<Names> {
+        let number = list.rest?;
+        let mut kept = lock(&self.kept);
+        kept.lists.get(&number).filter(|remainder| remainder.is_of(list, state, may_pass))?;
+        let mut names = kept.lists.remove(&number)?.names;
+        drop(kept);
+        names.skip_through(list.after.as_ref()?.as_bytes());
+        Some(names)
+    }
+
+    /// Caches `names` for the page that follows `after`, and returns the ID of the cache entry.
+    pub(crate) fn keep(&self, list: &ListSorted<'_>, after: &[u8], state: State, mut names: Names) -> u64 {
+        let (prefix, after): (_, Box<[u8]>) = (list.prefix.borrow().into_owned(), after.into());
+        let delimiter: Option<Box<[u8]>> = list.delimiter.as_ref().map(|delimiter| delimiter.as_bytes().into());
+        let texts = prefix.len() + after.len() + delimiter.as_ref().map_or(0, |delimiter| delimiter.len());
+        names.count(REMAINDER_OVERHEAD_BYTES + texts);
+        let mut kept = lock(&self.kept);
+        let number = kept.next_number;
+        kept.next_number += 1;
+        kept.lists.insert(number, CachedListing { prefix, delimiter, after, state, names, is_idle: false });
+        number
+    }
+
+    /// Reserves up to `wanted` bytes for a scan, evicting the oldest cached listings if the budget is exhausted.
+    pub(crate) fn reserve(&self, wanted: u64, used_bytes: u64, limit: u64) -> NameReservation {
+        let bytes_max = BYTES_MIN.max(used_bytes / STORE_SHARE).min(limit / LIMIT_SHARE);
+        let wanted = wanted.min(bytes_max);
+        let mut kept = lock(&self.kept);
+        let mut gone = Vec::new();
+        while self.bytes.bytes() + wanted > bytes_max {
+            let Some((_, mut oldest)) = kept.lists.pop_first() else { break };
+            oldest.names.uncount();
+            gone.push(oldest);
+        }
+        let mut held = NameReservation { all: self.bytes.clone(), buffers: self.buffers.clone(), bytes: 0 };
+        held.set(wanted.min(bytes_max.saturating_sub(self.bytes.bytes())));
+        drop(kept);
+        // Free the memory outside the lock.
+        drop(gone);
+        held
+    }
+
+    /// Drops all cached names to free memory. Returns whether there were any.
+    pub(crate) fn forget(&self) -> bool {
+        let gone = std::mem::take(&mut lock(&self.kept).lists);
+        !gone.is_empty()
+    }
+
+    pub(crate) fn forget_idle(&self) {
+        let mut kept = lock(&self.kept);
+        let idle: Vec<_> =
+            kept.lists.extract_if(.., |_, remainder| std::mem::replace(&mut remainder.is_idle, true)).collect();
+        drop(kept);
+        // Free the memory outside the lock.
+        drop(idle);
+    }
+
+    pub(crate) fn count_examined(&self, keys: usize) {
+        self.looked_at.fetch_add(keys as u64, Ordering::Relaxed); // no partner: statistics only
+    }
+
+    pub(crate) fn examined(&self) -> u64 {
+        self.looked_at.load(Ordering::Relaxed) // no partner: statistics only
+    }
+}

@@ -1,0 +1,73 @@
+//! Removes the versions and clears of discarded commits from the index. These commits have a revision but were never
+//! visible.
+
+use kvd_types::Revision;
+
+use super::record::Record;
+use super::version::{self, Newest, ReadPoints};
+use super::{Index, Target, root};
+use crate::memory::reclaim::{Guard, Trash};
+use crate::stats::Totals;
+use crate::sync::{Ordering, lock};
+
+/// The result of discarding a key's invisible versions.
+pub(crate) struct Restored<'g> {
+    /// The newest record before the discard.
+    pub(crate) gone: Option<Record<'g>>,
+    /// The newest record after the discard.
+    pub(crate) back: Option<Record<'g>>,
+    /// The key's newest revision, if the key must be pruned again later.
+    pub(crate) waits: Option<Revision>,
+}
+
+impl Index {
+    /// Discards the clears above `visible`. `data_bytes` is the current data size. Returns the sizes from before the
+    /// earliest discarded clear, if there was one.
+    pub(crate) fn discard_clears(
+        &self,
+        visible: Revision,
+        data_bytes: u64,
+        guard: &Guard<'_>,
+        trash: &mut Trash,
+    ) -> Option<Totals> {
+        let _change = lock(&self.change);
+        let mut sizes = None;
+        while self.newest(guard).since() > visible {
+            let bytes = if sizes.is_none() { data_bytes } else { 0 };
+            sizes = Some(root::discard_clear(&self.root, bytes, guard, |root| trash.retire(root)));
+        }
+        self.pruned_at.store(u64::MAX, Ordering::Relaxed); // see `is_pruning_due`
+        sizes
+    }
+}
+
+impl<'g> Target<'g> {
+    /// Discards the key's invisible versions. The key's home bucket must be locked.
+    pub(crate) fn discard_uncommitted(
+        &self,
+        points: &ReadPoints,
+        guard: &'g Guard<'_>,
+        trash: &mut Trash,
+    ) -> Restored<'g> {
+        let before = self.slot.word();
+        let gone = version::resolve(before, Newest, guard).map(|version| version.record);
+        let mut freed_bytes = 0;
+        let left = version::discard_uncommitted(before, points.visible, &mut freed_bytes, guard, trash);
+        let back = version::resolve(left, Newest, guard).map(|version| version.record);
+        let settled = version::prune(left, points, guard, trash);
+        self.slot.store(settled.word);
+
+        // The newest version counts as data, and all older versions count as held bytes.
+        let bytes = |record: Option<Record<'_>>| record.map_or(0, |record| record.bytes());
+        self.root.count_held(bytes(gone), freed_bytes + bytes(back) + settled.freed_bytes);
+        let header = self.segment.header(guard);
+        if settled.word.is_empty() {
+            header.keys.fetch_sub(1, Ordering::Relaxed); // a counter that is exact under the segment's bucket locks
+        }
+        if let Some(expiry) = back.and_then(|record| record.expiry()) {
+            header.earliest.lower(expiry);
+        }
+        let waits = settled.waits.then(|| Revision(version::head_revision(settled.word, guard)));
+        Restored { gone, back, waits }
+    }
+}

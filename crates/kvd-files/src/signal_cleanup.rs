@@ -1,0 +1,101 @@
+//! Removes incomplete files when SIGINT, SIGTERM or SIGHUP arrives, then runs the signal's default action.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread;
+
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use signal_hook::low_level::emulate_default_handler;
+
+/// A guard that registers a path for removal on a fatal signal. Dropping it unregisters the path without removing it.
+#[derive(Debug)]
+pub struct SignalCleanup {
+    path: PathBuf,
+}
+
+/// A function that removes a registered path.
+pub(crate) type Remove = fn(&Path) -> io::Result<()>;
+
+/// The paths to remove on a fatal signal.
+struct Registry {
+    /// Whether the signal thread has been started.
+    is_watched: bool,
+    paths: Vec<(PathBuf, Remove)>,
+}
+
+static REGISTRY: Mutex<Registry> = Mutex::new(Registry { is_watched: false, paths: Vec::new() });
+
+/// Limits signal cleanup to SIGTERM and SIGHUP, for programs that handle Ctrl-C themselves. Must be called before any
+/// path is registered.
+pub fn skip_cleanup_on_sigint() -> io::Result<()> {
+    registry().watch(&[SIGTERM, SIGHUP])
+}
+
+impl SignalCleanup {
+    /// Registers the files in `directory` for removal on a fatal signal. The directory itself is kept.
+    pub fn files_in(directory: &Path) -> io::Result<SignalCleanup> {
+        let remove = |directory: &Path| fs::read_dir(directory)?.try_for_each(|entry| fs::remove_file(entry?.path()));
+        let ((), unfinished) = SignalCleanup::create(remove, || Ok(((), directory.to_owned())))?;
+        Ok(unfinished)
+    }
+
+    /// Calls `make` to create a file or directory, and registers the path that it returns. The registry lock is held
+    /// throughout, so signal cleanup cannot run between the two steps.
+    pub(crate) fn create<T>(
+        remove: Remove,
+        make: impl FnOnce() -> io::Result<(T, PathBuf)>,
+    ) -> io::Result<(T, SignalCleanup)> {
+        let mut registry = registry();
+        registry.watch(&[SIGINT, SIGTERM, SIGHUP])?;
+        let (made, path) = make()?;
+        registry.paths.push((path.clone(), remove));
+        Ok((made, SignalCleanup { path }))
+    }
+}
+
+impl Drop for SignalCleanup {
+    fn drop(&mut self) {
+        registry().paths.retain(|(path, _)| *path != self.path);
+    }
+}
+
+fn registry() -> MutexGuard<'static, Registry> {
+    // A panic cannot leave the path list inconsistent, so poisoning is ignored.
+    REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Registry {
+    /// Starts the signal thread on the first call; later calls have no effect. The thread runs until the process exits,
+    /// because removing a handler would not restore the default action.
+    fn watch(&mut self, ending: &[i32]) -> io::Result<()> {
+        if self.is_watched {
+            return Ok(());
+        }
+        // Do not handle signals that the process ignores, or `nohup` would stop working.
+        let ignored = ignored();
+        let mut signals = Signals::new(ending.iter().filter(|signal| ignored & (1 << (**signal - 1)) == 0))?;
+        let wait = move || {
+            if let Some(signal) = signals.forever().next() {
+                let registry = registry();
+                // The process is terminating, so errors cannot be reported.
+                registry.paths.iter().for_each(|(path, remove)| drop(remove(path)));
+                drop(emulate_default_handler(signal));
+            }
+        };
+        thread::Builder::new().name("signals".into()).spawn(wait)?;
+        self.is_watched = true;
+        Ok(())
+    }
+}
+
+/// Returns the mask of ignored signals, in which bit 0 is signal 1. A process can inherit ignored signals from its
+/// parent.
+fn ignored() -> u64 {
+    // Without /proc, assume that no signal is ignored.
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
+}

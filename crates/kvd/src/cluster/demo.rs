@@ -1,0 +1,108 @@
+//! `kvd cluster try`: runs a three-member demo cluster on this machine, with one server process per member.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::{env, fs};
+
+use anyhow::{Context, bail};
+use kvd_types::Partitions;
+
+use crate::server::{PARTITIONS_DIR, SECRET_FILE};
+use crate::{note, print_line};
+
+/// The directory that holds the members' data directories.
+const DIR: &str = "kvd-try";
+
+const MEMBERS: [Member; 3] = [Member(0), Member(1), Member(2)];
+
+/// A member of the demo cluster. Its zero-based index determines its ports.
+#[derive(Clone, Copy)]
+struct Member(u16);
+
+impl Member {
+    fn dir(self) -> PathBuf {
+        Path::new(DIR).join((self.0 + 1).to_string())
+    }
+
+    fn rest(self) -> String {
+        format!("127.0.0.1:{}", 7480 + self.0)
+    }
+
+    fn resp(self) -> String {
+        format!("127.0.0.1:{}", 6679 + self.0)
+    }
+
+    fn peers(self) -> String {
+        format!("127.0.0.1:{}", 7490 + self.0)
+    }
+}
+
+/// Starts the members that are not running, and prints the addresses of all members.
+pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
+    let first = MEMBERS[0];
+    let secret = first.dir().join(SECRET_FILE);
+    if !secret.exists() {
+        let (address, split) =
+            (first.peers(), partitions.map(|partitions| format!("--partitions={}", partitions.count())));
+        kvd(first, &["cluster", "init", &address].into_iter().chain(split.as_deref()).collect::<Vec<_>>())?;
+    } else if partitions.is_some() && !first.dir().join(PARTITIONS_DIR).exists() {
+        bail!("{DIR} holds a cluster without partitions: run `kvd cluster try --stop`, remove {DIR}, and try again");
+    } else if partitions.is_some() {
+        note(&format!("{DIR} already exists, so its number of partitions is unchanged"));
+    }
+    for member in MEMBERS {
+        let (rest, resp, peers, join) = (member.rest(), member.resp(), member.peers(), first.peers());
+        let mut arguments = vec!["start", "--listen", &rest, "--resp", &resp];
+        if member.0 > 0 {
+            let dir = member.dir();
+            fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+            fs::copy(&secret, dir.join(SECRET_FILE)).context("cannot copy the cluster secret")?;
+            arguments.extend(["--cluster", &peers, "--join", &join]);
+        }
+        if kvd(member, &["status"]).is_err() {
+            kvd(member, &arguments)?;
+        }
+        print_line(&format!("http://{rest}  redis://{resp}  data in {}", member.dir().display()))?;
+    }
+    print_line(
+        "\nYou can send any request to any member:
+  kvcli set greeting=hello
+  kvcli --url http://127.0.0.1:7482 get greeting
+  kvcli status
+Stop the cluster with `kvd cluster try --stop`",
+    )?;
+    if first.dir().join(PARTITIONS_DIR).exists() {
+        print_line(
+            "The cluster tolerates a node failure once all replicas are copied; `kvcli status --wait` waits for that",
+        )?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Stops all members and keeps their data.
+pub(crate) fn stop_demo() -> anyhow::Result<ExitCode> {
+    if !Path::new(DIR).exists() {
+        bail!("no {DIR} in this directory: change to the directory where you ran `kvd cluster try`");
+    }
+    for member in MEMBERS.into_iter().rev().filter(|member| member.dir().exists()) {
+        kvd(member, &["stop"])?;
+    }
+    print_line(&format!("the cluster is stopped; its data is in {DIR}"))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs a `kvd` subcommand on a member's data directory.
+fn kvd(member: Member, arguments: &[&str]) -> anyhow::Result<()> {
+    let mut command = Command::new(env::current_exe().context("cannot find the kvd executable")?);
+    // Ignore the user's configuration files, so that the demo behaves the same everywhere.
+    command.args(arguments).args(["--config", "/dev/null", "--data-dir"]).arg(member.dir());
+    let output = command.output().context("cannot run the kvd executable")?;
+    if !output.status.success() {
+        let error = String::from_utf8_lossy(&output.stderr);
+        bail!(
+            "{}\nStop any running members with `kvd cluster try --stop`",
+            error.trim_end().trim_start_matches("kvd: ")
+        );
+    }
+    Ok(())
+}

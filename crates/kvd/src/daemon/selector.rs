@@ -1,0 +1,158 @@
+//! Selects the server that a command applies to, by data directory or listen address. If several in-memory servers in
+//! one directory match, the command fails and lists them.
+
+use std::iter;
+
+use anyhow::bail;
+use rustix::process::Pid;
+
+use super::admin_client::is_listened_on;
+use super::running::ready_servers;
+use super::{Instance, Ready, pidfile};
+use crate::config::{Address, Config};
+
+/// The command-line criteria that select a server.
+pub(crate) struct ServerSelector {
+    /// The `--listen` addresses, of which the server must use one. Empty if none were given.
+    pub(crate) listen: Vec<Address>,
+    /// Whether `--data-dir` was given, which restricts the search to that directory.
+    pub(crate) is_dir_named: bool,
+    /// Whether `--in-memory` was given.
+    pub(crate) is_in_memory_named: bool,
+}
+
+impl ServerSelector {
+    /// Returns the matching servers: several if the selection is ambiguous, none if no server uses the given address.
+    /// If no running server in the directory matches, returns a killed instance or the next free one.
+    pub(super) fn find(&self, config: &Config) -> anyhow::Result<Vec<Instance>> {
+        let here = Instance::all_in(&config.data_dir);
+        let running: Vec<Instance> = running(&here)?.into_iter().map(|(home, _)| home).collect();
+        let is_killed = |home: &Instance| !running.contains(home) && home.recorded_launch().is_some();
+        let killed: Vec<Instance> = here.into_iter().filter(is_killed).collect();
+        if self.listen.is_empty() {
+            return Ok(self.of_directory(config, &running, &killed));
+        }
+        let elsewhere = ready_servers().map(|(home, _)| home).filter(|_| !self.is_dir_named);
+        // Prefer running servers to killed ones.
+        for home in running.iter().cloned().chain(elsewhere).chain(killed) {
+            if Ready::read(&home)?.is_some_and(|ready| ready.serves_one_of(&self.listen)) {
+                return Ok(vec![home]);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Returns the matching servers when no listen address was given.
+    fn of_directory(&self, config: &Config, running: &[Instance], killed: &[Instance]) -> Vec<Instance> {
+        let fits = |home: &&Instance| home.is_in_memory() == config.durability.is_none();
+        let mut meant: Vec<Instance> = running.iter().filter(fits).cloned().collect();
+        if meant.is_empty() {
+            if let Some(killed) = killed.iter().find(fits) {
+                return vec![killed.clone()];
+            }
+            // Without `--in-memory`, fall back to a server with the other persistence mode, unless it was started
+            // alongside the intended server.
+            let first = Instance::new(&config.data_dir);
+            let is_alone = killed.is_empty() && !first.has_data();
+            let may_be_meant = |home: &&Instance| !self.is_in_memory_named && (is_alone || **home == first);
+            meant = running.iter().filter(may_be_meant).cloned().collect();
+        }
+        if meant.is_empty() {
+            let mut numbers = iter::successors(Some(Instance::new(&config.data_dir)), |home| Some(home.next()));
+            let absent = killed.first().cloned().or_else(|| numbers.find(|home| !running.contains(home)));
+            return absent.into_iter().collect();
+        }
+        narrow(&mut meant, config);
+        meant
+    }
+
+    /// Returns the selected server, or `None` if no server uses the given address. Fails if several servers match.
+    pub(super) fn find_one(&self, config: &Config) -> anyhow::Result<Option<Instance>> {
+        one_of(self.find(config)?, config)
+    }
+
+    /// Like [`find_one`](ServerSelector::find_one), but also considers killed in-memory servers. The user may mean one of those,
+    /// and restarting a running server by accident would erase its data.
+    pub(super) fn find_to_restart(&self, config: &Config) -> anyhow::Result<Option<Instance>> {
+        let mut found = self.find(config)?;
+        if self.listen.is_empty() && found.iter().all(Instance::is_in_memory) {
+            let here = Instance::all_in(&config.data_dir).into_iter();
+            let killed = here.filter(|home| home.is_in_memory() && home.recorded_launch().is_some());
+            let others: Vec<Instance> = killed.filter(|home| !found.contains(home)).collect();
+            found.extend(others);
+            narrow(&mut found, config);
+        }
+        one_of(found, config)
+    }
+
+    /// Fails if a server may be using one of the addresses without being found, because it is still starting or belongs
+    /// to another user.
+    pub(super) fn check_unused(&self, config: &Config) -> anyhow::Result<()> {
+        if self.listen.is_empty() {
+            return Ok(());
+        }
+        let mut starting = running(&Instance::all_in(&config.data_dir))?;
+        starting.retain(|(home, _)| !home.ready_file().exists());
+        let starting = starting.iter().map(|(home, pid)| home.running_message(*pid));
+        let taken = self.listen.iter().filter(|address| is_listened_on(address)).map(|address| {
+            format!(
+                "{address} is in use by another program, or by a kvd that is still starting or belongs to \
+                 another user"
+            )
+        });
+        let reasons: Vec<String> = taken.chain(starting).collect();
+        if !reasons.is_empty() {
+            bail!("{}\n{}\nnothing was done", self.not_found(config)?, reasons.join("\n"));
+        }
+        Ok(())
+    }
+
+    /// Returns the message that no server listens on the given addresses.
+    pub(super) fn not_found(&self, config: &Config) -> anyhow::Result<String> {
+        let addresses: Vec<String> = self.listen.iter().map(Address::to_string).collect();
+        let (addresses, here) = (addresses.join(" or "), list_running(&Instance::all_in(&config.data_dir))?);
+        let hint = if here.is_empty() { String::new() } else { format!("; running servers:\n{here}") };
+        Ok(format!("no ready kvd is listening on {addresses}{hint}"))
+    }
+}
+
+/// Narrows `found` to the server that uses the configured listen address, if exactly one does.
+fn narrow(found: &mut Vec<Instance>, config: &Config) {
+    let ready = |home: &Instance| Ready::read(home).ok().flatten();
+    let serves = |home: &Instance| ready(home).is_some_and(|ready| ready.serves_one_of(&config.listen));
+    if config.is_listen_set && found.iter().filter(|home| serves(home)).count() == 1 {
+        found.retain(serves);
+    }
+}
+
+/// Returns the only server in `found`, if any. Fails with a list of the candidates if there are several.
+fn one_of(mut found: Vec<Instance>, config: &Config) -> anyhow::Result<Option<Instance>> {
+    if found.len() > 1 {
+        let (count, dir) = (found.len(), config.data_dir.display());
+        let lines: anyhow::Result<Vec<String>> = found.iter().map(|home| line(home, pidfile::holder(home)?)).collect();
+        bail!("{count} servers in {dir} match, so nothing was done; select one with:\n{}", lines?.join("\n"));
+    }
+    Ok(found.pop())
+}
+
+/// Lists the running servers, one per line, each with the flag that selects it.
+pub(super) fn list_running(homes: &[Instance]) -> anyhow::Result<String> {
+    let lines = running(homes)?.into_iter().map(|(home, pid)| line(&home, Some(pid)));
+    Ok(lines.collect::<anyhow::Result<Vec<String>>>()?.join("\n"))
+}
+
+fn line(home: &Instance, pid: Option<Pid>) -> anyhow::Result<String> {
+    let state = pid.map_or("was killed".to_owned(), |pid| format!("pid {}", pid.as_raw_nonzero()));
+    let address = Ready::read(home)?.and_then(|ready| ready.listen.into_iter().next());
+    Ok(match address {
+        // `--listen` alone finds only running servers. A killed one also needs `--in-memory` to locate its directory.
+        Some(address) if pid.is_none() && home.is_in_memory() => format!("  --in-memory --listen {address}  ({state})"),
+        Some(address) => format!("  --listen {address}  ({state})"),
+        None => format!("  {state}, not ready yet"),
+    })
+}
+
+fn running(homes: &[Instance]) -> anyhow::Result<Vec<(Instance, Pid)>> {
+    let held = |home: &Instance| Ok(pidfile::holder(home)?.map(|pid| (home.clone(), pid)));
+    homes.iter().filter_map(|home| held(home).transpose()).collect()
+}

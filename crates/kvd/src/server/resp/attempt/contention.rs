@@ -1,0 +1,94 @@
+//! Gives priority to a job that conflicts repeatedly. The job takes a lane, which is a striped lock for the contended
+//! key, and new jobs on that key wait. Lanes only prevent starvation: correctness does not depend on them, and ordinary
+//! commands ignore them.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use kvd_types::{Database, Key};
+use kvd_wire::resp::commands::{Action, Plan};
+use kvd_wire::resp::parse::Request;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::{timeout, timeout_at};
+
+use super::commands::plan;
+
+/// The number of lock stripes, large enough that two hot keys rarely share one.
+const LANES: usize = 1_024;
+
+/// A lease lasts twice as long as the job's previous run, plus this margin.
+const LEASE_SLACK: Duration = Duration::from_millis(10);
+
+#[derive(Default)]
+pub(in crate::server) struct ContentionQueue {
+    /// Allocated on first use, because a node has one set per replica.
+    lanes: OnceLock<Box<[Mutex<()>]>>,
+    hasher: RandomState,
+    /// The number of jobs that hold or await a lane. While it is 0, jobs skip the shared locks entirely.
+    takers: AtomicUsize,
+}
+
+/// A guard that holds a lane until it is dropped.
+pub(super) struct ContentionGuard<'s> {
+    takers: &'s AtomicUsize,
+    held: Option<MutexGuard<'s, ()>>,
+    /// How long a run on a blocking thread may hold the lane, so that a hung script cannot block other jobs.
+    lease: Duration,
+}
+
+impl ContentionQueue {
+    fn of(&self, database: Database, key: &[u8]) -> &Mutex<()> {
+        let lanes = self.lanes.get_or_init(|| (0..LANES).map(|_| Mutex::new(())).collect());
+        &lanes[self.hasher.hash_one((database, key)) as usize % LANES]
+    }
+
+    pub(super) fn any_taken(&self) -> bool {
+        self.takers.load(Ordering::Relaxed) > 0 // no partner: a hint
+    }
+
+    /// Waits for any jobs that hold the lanes of the keys that these requests declare.
+    pub(super) async fn wait_for_holders(&self, database: Database, requests: &[Request<'_>]) {
+        for request in requests {
+            match plan(request) {
+                Ok((_, Plan::Action(Action::Eval(eval)))) if !eval.is_read_only => {
+                    for key in eval.keys() {
+                        drop(self.of(database, key).lock().await);
+                    }
+                }
+                Ok((_, Plan::Action(Action::Bits(key, _) | Action::BitOp(_, key, _)))) => {
+                    drop(self.of(database, key.as_bytes()).lock().await);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Acquires the lane of a key for a job whose previous run lasted `took`. Returns `None` if the deadline passes
+    /// first.
+    pub(super) async fn take(&self, key: &Key<'_>, took: Duration, end: Instant) -> Option<ContentionGuard<'_>> {
+        self.takers.fetch_add(1, Ordering::Relaxed); // no partner: a hint
+        let mut lane = ContentionGuard { takers: &self.takers, held: None, lease: 2 * took + LEASE_SLACK };
+        lane.held = Some(timeout_at(end.into(), self.of(key.database(), key.as_bytes()).lock()).await.ok()?);
+        Some(lane)
+    }
+}
+
+impl ContentionGuard<'_> {
+    /// Awaits a run, holding the lane until the run finishes or the lease expires.
+    pub(super) async fn keep<T>(lane: Option<ContentionGuard<'_>>, mut run: impl Future<Output = T> + Unpin) -> T {
+        if let Some(lane) = lane
+            && let Ok(ran) = timeout(lane.lease, &mut run).await
+        {
+            return ran;
+        }
+        run.await
+    }
+}
+
+impl Drop for ContentionGuard<'_> {
+    fn drop(&mut self) {
+        self.takers.fetch_sub(1, Ordering::Relaxed); // no partner: a hint
+    }
+}

@@ -1,0 +1,319 @@
+//! Proxies REST requests from a follower to the leader. Each client connection has its own upstream connection, which
+//! lives as long as the client's.
+
+use std::cell::RefCell;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, EXPECT, HeaderName, TE, TRANSFER_ENCODING, UPGRADE};
+use http::request::Parts;
+use http::{HeaderMap, Request, Response, StatusCode, Version};
+use http_body_util::{Either, Empty};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use kvd_cluster::{Leader, Outgoing, Peer, Purpose};
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::reads::{self, Reads};
+use kvd_wire::rest::request::is_local;
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::session::Session;
+use crate::server::http_client::HttpClientState;
+use crate::server::member::{LEADER_TIMEOUT, Member, NoLeader};
+use crate::server::state::ServerState;
+use crate::server::timeouts::{ConnectionTimer, Streaming};
+use crate::server::watch_guard::STOPPING;
+
+/// The hop-by-hop headers, which a proxy must not forward.
+const HOP_BY_HOP_HEADERS: [HeaderName; 4] = [CONNECTION, HeaderName::from_static("keep-alive"), TE, UPGRADE];
+
+/// A client's cached connection to the leader, opened by its first proxied request.
+#[derive(Default)]
+pub(in crate::server) struct Upstream(RefCell<Option<LeaderConnection>>);
+
+/// The leader and a connection to it.
+pub(super) type LeaderConnection = (Peer, SendRequest<Sent>);
+
+/// Where a request is executed.
+pub(super) enum RequestRoute {
+    /// On this member. `is_newest` is true if the member has already reached the read index.
+    Here {
+        is_newest: bool,
+    },
+    There(LeaderConnection),
+}
+
+const HERE: RequestRoute = RequestRoute::Here { is_newest: false };
+
+/// The body of a proxied request: the client's body, or an empty one.
+type Sent = Either<Incoming, Empty<Bytes>>;
+
+/// How long a request for the member list waits for a leader before it is served locally.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The response header that signals to a forwarding member that there is no leader and that nothing was done.
+pub(super) const NO_LEADER_HEADER: HeaderName = HeaderName::from_static("kvd-nobody-leads");
+
+const LEADER_LOST: &str = "the watch has ended: this member lost its connection to the leader; reconnect to resume";
+
+/// The body of a response that is being relayed from the leader.
+pub(super) struct Relayed {
+    body: Incoming,
+    /// `None` unless the response is a watch.
+    watch: Option<RelayedWatch>,
+    /// Prevents the connection from being treated as idle.
+    _streaming: Streaming,
+}
+
+/// Tracks the event boundaries of a forwarded watch, so that this member can end it with a reason.
+struct RelayedWatch {
+    /// Completes when this server stops. `None` after that.
+    stopping: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    /// The last two bytes that were relayed.
+    tail: [u8; 2],
+    has_ended: bool,
+}
+
+/// The bytes that end a server-sent event. They never occur inside of one.
+const EVENT_END: [u8; 2] = *b"\n\n";
+
+impl Session {
+    /// Decides whether to execute a request locally or proxy it. Fails if there is no leader or the client is rejected.
+    pub(super) async fn upstream(
+        &self,
+        head: &Parts,
+        visitor: &HttpClientState,
+        timer: &ConnectionTimer,
+    ) -> Result<RequestRoute, Problem> {
+        let Some(member) = self.shared.member() else { return Ok(HERE) };
+        // Always consume the flag, because it applies only to this request.
+        let is_late = visitor.take_leader_timed_out();
+        if visitor.is_owner() || is_local(&head.method, &head.uri) || member.leader() == Leader::Local {
+            return Ok(HERE);
+        }
+        if self.is_routed(head) {
+            return Ok(HERE);
+        }
+        // Boxed so that this future does not add to the size of every request.
+        Box::pin(self.route_on_follower(member, head, is_late, visitor, timer)).await
+    }
+
+    /// Decides whether a follower executes a request locally or proxies it.
+    async fn route_on_follower(
+        &self,
+        member: &Member,
+        head: &Parts,
+        is_late: bool,
+        visitor: &HttpClientState,
+        timer: &ConnectionTimer,
+    ) -> Result<RequestRoute, Problem> {
+        // An unauthenticated client must not cause work on other members. An unknown token is still forwarded, because
+        // it may not be replicated here yet.
+        let reads = reads::requested_consistency(&head.method, &head.uri, &head.headers, self.shared.reads);
+        match self.identify(head, visitor, timer) {
+            Ok(_) if reads.is_some_and(Reads::is_local) => return Ok(HERE),
+            Ok(_) if is_late => return Err(Problem::no_leader()),
+            // Every member has the same commits, so a watch that is served here survives a change of leader.
+            Ok(_)
+                if reads::is_member_independent(&head.method, &head.uri, &head.headers)
+                    || head.uri.path() == "/v1/watch" =>
+            {
+                match self.executor.wait_read_index().await {
+                    Ok(true) => return Ok(RequestRoute::Here { is_newest: true }),
+                    Ok(false) => {}
+                    Err(NoLeader) => return Err(Problem::no_leader()),
+                }
+            }
+            Err(problem)
+                if problem.status() != StatusCode::UNAUTHORIZED || !head.headers.contains_key(AUTHORIZATION) =>
+            {
+                return Err(problem);
+            }
+            _ => {}
+        }
+        if let Some((peer, mut sender)) = visitor.upstream().0.take()
+            && matches!(member.leader(), Leader::Remote(leader) if leader == peer)
+            && sender.ready().await.is_ok()
+        {
+            return Ok(RequestRoute::There((peer, sender)));
+        }
+        // Without a leader, the member list can still be served locally.
+        let is_about_members = head.uri.path() == "/v1/cluster";
+        let (is_forwarded, purpose) = (visitor.is_forwarded(), Purpose::Rest(visitor.client()));
+        let connecting = member.connect(is_forwarded, &purpose);
+        let connected = match is_about_members {
+            true => tokio::time::timeout(MEMBERS_TIMEOUT, connecting).await.unwrap_or(Err(NoLeader)),
+            false => connecting.await,
+        };
+        match connected {
+            Ok(None) => Ok(HERE),
+            Ok(Some((peer, stream))) => {
+                let sender = begin(&self.shared, stream, &peer).await?;
+                Ok(RequestRoute::There((peer, sender)))
+            }
+            Err(NoLeader) if is_about_members => Ok(HERE),
+            Err(NoLeader) => Err(Problem::no_leader()),
+        }
+    }
+
+    /// Proxies a request to the leader, using the connection `leading` if there is one. `body` is `None` if it was
+    /// empty or already consumed. A read that finds no leader waits for the next one.
+    ///
+    /// Fails if no leader is found in time. If the leader is lost during a write, the outcome is unknown.
+    pub(super) async fn proxy(
+        &self,
+        mut head: Parts,
+        body: Option<Incoming>,
+        mut leading: Option<LeaderConnection>,
+        visitor: &HttpClientState,
+        timer: &Rc<ConnectionTimer>,
+    ) -> Result<Response<Relayed>, Problem> {
+        let Some(member) = self.shared.member() else { return Err(Problem::no_leader()) };
+        let (until, may_wait) = (Instant::now() + LEADER_TIMEOUT, head.method.is_safe() && !visitor.is_forwarded());
+        head.version = Version::HTTP_11;
+        remove_hops(&mut head.headers);
+        head.headers.remove(EXPECT);
+        let again = || Request::from_parts(head.clone(), Either::Right(Empty::new()));
+        let mut request = body.map_or_else(again, |body| Request::from_parts(head.clone(), Either::Left(body)));
+        loop {
+            let (peer, mut sender) = match leading.take() {
+                Some(leading) => leading,
+                None => {
+                    let purpose = Purpose::Rest(visitor.client());
+                    let connected = tokio::time::timeout_at(until, member.connect_anywhere(&purpose)).await;
+                    let (peer, stream) = connected.ok().and_then(Result::ok).ok_or_else(Problem::no_leader)?;
+                    let sender = begin(&self.shared, stream, &peer).await?;
+                    (peer, sender)
+                }
+            };
+            let may_wait = may_wait && Instant::now() < until;
+            request = match sender.try_send_request(request).await {
+                Ok(response) if may_wait && response.headers().contains_key(NO_LEADER_HEADER) => again(),
+                Ok(response) => {
+                    // A 401 or 503 response does not show that the client's token is valid.
+                    if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::SERVICE_UNAVAILABLE) {
+                        timer.set_authenticated();
+                    }
+                    visitor.upstream().0.replace(Some((peer, sender)));
+                    return Ok(relay(response, timer, &self.shared));
+                }
+                Err(mut error) => match error.take_message() {
+                    Some(unsent) if Instant::now() < until => unsent,
+                    None if may_wait => again(),
+                    None if !head.method.is_safe() => return Err(Problem::outcome_unknown()),
+                    _ => return Err(Problem::no_leader()),
+                },
+            };
+            member.wait_leader_change_briefly(&peer).await;
+        }
+    }
+}
+
+/// Starts an HTTP client on a connection to the leader. The connection is dropped when that member loses leadership,
+/// because a crashed machine never closes it.
+async fn begin(shared: &Arc<ServerState>, stream: Outgoing, leader: &Peer) -> Result<SendRequest<Sent>, Problem> {
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|_| Problem::no_leader())?;
+    let (shared, leader) = (Arc::clone(shared), leader.clone());
+    tokio::task::spawn_local(async move {
+        let Some(member) = shared.member() else { return };
+        let leader_is_lost = async {
+            member.wait_leader_change_with_grace(&leader).await;
+            // After a late heartbeat, that member is often the leader again by now.
+            while matches!(member.leader(), Leader::Remote(current) if current == leader) {
+                member.wait_leader_change_with_grace(&leader).await;
+            }
+        };
+        tokio::select! {
+            ended = connection => {
+                if let Err(error) = ended {
+                    debug!(%error, "connection to the leader failed");
+                }
+            }
+            () = leader_is_lost => {}
+        }
+    });
+    Ok(sender)
+}
+
+fn relay(response: Response<Incoming>, timer: &Rc<ConnectionTimer>, shared: &Arc<ServerState>) -> Response<Relayed> {
+    let (mut head, body) = response.into_parts();
+    remove_hops(&mut head.headers);
+    head.headers.remove(TRANSFER_ENCODING);
+    head.headers.remove(NO_LEADER_HEADER);
+    let is_endless = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
+    let shared = Arc::clone(shared);
+    let stopping = async move {
+        if let Some(member) = shared.member() {
+            member.watches_end().await;
+        }
+    };
+    let watch =
+        is_endless.then(|| RelayedWatch { stopping: Some(Box::pin(stopping)), tail: EVENT_END, has_ended: false });
+    Response::from_parts(head, Relayed { body, watch, _streaming: timer.stream_begins(is_endless) })
+}
+
+fn remove_hops(headers: &mut HeaderMap) {
+    for name in &HOP_BY_HOP_HEADERS {
+        headers.remove(name);
+    }
+}
+
+impl RelayedWatch {
+    fn poll_frame(
+        &mut self,
+        body: &mut Incoming,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        self.stopping.take_if(|stopping| stopping.as_mut().poll(context).is_ready());
+        let is_between_events = self.tail == EVENT_END;
+        let reason = if self.stopping.is_none() && is_between_events {
+            STOPPING
+        } else {
+            match ready!(Pin::new(body).poll_frame(context)) {
+                Some(Ok(frame)) => {
+                    let data = frame.data_ref().map_or(&[][..], |data| &data[data.len().saturating_sub(2)..]);
+                    self.tail = data.iter().fold(self.tail, |[_, last], byte| [last, *byte]);
+                    return Poll::Ready(Some(Ok(frame)));
+                }
+                Some(Err(_)) if is_between_events => LEADER_LOST,
+                // Either the leader has given its own reason, or the client must discard an incomplete event.
+                end => return Poll::Ready(end),
+            }
+        };
+        self.has_ended = true;
+        Poll::Ready(Some(Ok(Frame::data(format!(": {reason}\n\n").into()))))
+    }
+}
+
+impl Body for Relayed {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let Relayed { body, watch, .. } = &mut *self;
+        match watch {
+            Some(watch) => watch.poll_frame(body, context),
+            None => Pin::new(body).poll_frame(context),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,190 @@
+//! The storage that `kvd token` reads and changes: either the server's token file or a running cluster.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use http::Method;
+use kvd_files::make_shared_dir;
+use rustix::process::geteuid;
+
+use super::Token;
+use super::copy::UNCONFIRMED;
+use super::file::{parse, read, to_text, write};
+use crate::config::{Config, Loaded};
+use crate::daemon::{Instance, RunningServer, ServerSelector};
+use crate::server::SECRET_FILE;
+
+/// The name of the token file when `security.tokens` is not set.
+const FILE: &str = "tokens.toml";
+
+const ROUTE: &str = "/v1/admin/tokens";
+
+/// The location of the authoritative tokens.
+pub(super) enum TokenStorage {
+    File {
+        path: PathBuf,
+        usage: Usage,
+        /// A lock that prevents concurrent commands from overwriting each other's changes.
+        _lock: Option<File>,
+    },
+    /// A running cluster. A change sent to one member is replicated to all.
+    Cluster {
+        member: Box<RunningServer>,
+        /// The member's tokens.toml.
+        path: PathBuf,
+    },
+}
+
+/// How the server relates to a token file.
+pub(super) enum Usage {
+    /// `security.tokens` names the file.
+    Configured,
+    /// The file belongs to a cluster member that is not running, and can differ from the cluster's tokens.
+    StoppedMember,
+    /// Nothing names the file yet.
+    Unconfigured {
+        /// The configuration file that should name it. `None` for a server without one.
+        config_file: Option<PathBuf>,
+    },
+}
+
+/// The kind of access that a command needs to the tokens.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    List,
+    Export,
+    Change,
+}
+
+/// The tokens read from a file or a cluster.
+pub(super) struct Listing {
+    pub(super) tokens: Vec<Token>,
+    /// False if a member could not reach a quorum, and may have missed changes.
+    pub(super) is_confirmed: bool,
+}
+
+impl TokenStorage {
+    /// Locates the selected server's tokens, and locks the token file for a change. For a stopped cluster member, only
+    /// listing is allowed.
+    pub(super) fn find(loaded: &Loaded, which: &ServerSelector, access: Access) -> anyhow::Result<TokenStorage> {
+        let config = &loaded.config;
+        let is_named = which.is_dir_named || !which.listen.is_empty();
+        let running = if is_named || config.tokens.is_some() { RunningServer::find(config, which)? } else { None };
+        // A running server may have been started with other flags, or another configuration file, than this command.
+        let configured = match running.as_ref().and_then(RunningServer::sources) {
+            Some(sources) => sources.tokens_file(),
+            None => config.tokens.clone(),
+        };
+        let is_stopped_member = running.is_none() && is_member(config);
+        let (path, usage) = match (configured, running) {
+            (Some(path), Some(member)) if member.is_member() => {
+                return Ok(TokenStorage::Cluster { member: Box::new(member), path });
+            }
+            (Some(path), _) if is_stopped_member => (path, Usage::StoppedMember),
+            (Some(path), _) => (path, Usage::Configured),
+            (None, running) => unconfigured(loaded, which, running.as_ref(), access)?,
+        };
+        ensure!(
+            access == Access::List || !matches!(usage, Usage::StoppedMember),
+            "this command needs a running member of the cluster, but no server is running with {}: start it, \
+             specify its directory with --data-dir, or run the command on another member",
+            config.data_dir.display()
+        );
+        let _lock = (access == Access::Change).then(|| lock(&path)).transpose()?;
+        Ok(TokenStorage::File { path, usage, _lock })
+    }
+
+    /// Reads all tokens.
+    pub(super) fn tokens(&self) -> anyhow::Result<Listing> {
+        match self {
+            // A missing file counts as empty, but any other read failure is an error.
+            TokenStorage::File { path, .. } => {
+                Ok(Listing { tokens: if path.exists() { read(path)? } else { Vec::new() }, is_confirmed: true })
+            }
+            TokenStorage::Cluster { member, .. } => {
+                let body = member.request(Method::GET, ROUTE, String::new())?;
+                let text = str::from_utf8(&body)?;
+                Ok(Listing { tokens: parse(text)?, is_confirmed: !text.starts_with(UNCONFIRMED) })
+            }
+        }
+    }
+
+    /// Adds `token`. `tokens` is the current list, which is needed to rewrite a file.
+    pub(super) fn add(&self, mut tokens: Vec<Token>, token: Token) -> anyhow::Result<()> {
+        match self {
+            TokenStorage::File { path, .. } => {
+                tokens.push(token);
+                write(path, &tokens)
+            }
+            TokenStorage::Cluster { member, .. } => member.request(Method::POST, ROUTE, to_text([&token])).map(drop),
+        }
+    }
+
+    /// Removes the token `name`. `tokens` is the current list, which is needed to rewrite a file.
+    pub(super) fn remove(&self, mut tokens: Vec<Token>, name: &str) -> anyhow::Result<()> {
+        match self {
+            TokenStorage::File { path, .. } => {
+                tokens.retain(|token| token.name != name);
+                write(path, &tokens)
+            }
+            TokenStorage::Cluster { member, .. } => {
+                // The name belongs to an existing token, so it contains no characters that need URL escaping.
+                member.request(Method::DELETE, &format!("{ROUTE}?name={name}"), String::new()).map(drop)
+            }
+        }
+    }
+}
+
+impl Listing {
+    /// Returns the tokens, or fails if the member could not confirm with a quorum that they are current.
+    pub(super) fn confirmed(self) -> anyhow::Result<Vec<Token>> {
+        ensure!(
+            self.is_confirmed,
+            "this member cannot reach a quorum, so its tokens may be out of date: try again, or use another member"
+        );
+        Ok(self.tokens)
+    }
+}
+
+/// Chooses the token file when `security.tokens` is not set. It is next to the server's configuration file. If a server that was
+/// named has no such file, it is in that server's data directory.
+fn unconfigured(
+    loaded: &Loaded,
+    which: &ServerSelector,
+    running: Option<&RunningServer>,
+    access: Access,
+) -> anyhow::Result<(PathBuf, Usage)> {
+    let config_file = match running.and_then(RunningServer::sources) {
+        Some(sources) => sources.config_file(),
+        None => loaded.file.as_deref().filter(|file| file.is_file()),
+    };
+    let data_dir = running.map(RunningServer::data_dir).or(which.is_dir_named.then_some(&*loaded.config.data_dir));
+    if let (None, Some(dir)) = (config_file, data_dir) {
+        let path = dir.join(FILE);
+        // A member that was started with `--set security.tokens=` has left this file behind.
+        if running.is_none() && path.exists() && is_member(&loaded.config) {
+            return Ok((path, Usage::StoppedMember));
+        }
+        if access == Access::Change {
+            Instance::create(dir, "choose another directory with --data-dir")?;
+        }
+        return Ok((path, Usage::Unconfigured { config_file: None }));
+    }
+    let usual = if geteuid().is_root() { "/etc/kvd/kvd.toml" } else { "kvd.toml" };
+    let config_file = std::path::absolute(config_file.unwrap_or(Path::new(usual)))?;
+    Ok((config_file.with_file_name(FILE), Usage::Unconfigured { config_file: Some(config_file) }))
+}
+
+/// Returns whether the server is a cluster member, based on the presence of the cluster secret.
+fn is_member(config: &Config) -> bool {
+    let default = config.data_dir.join(SECRET_FILE);
+    config.cluster.secret_file.as_deref().unwrap_or(&default).exists()
+}
+
+/// Locks the directory of a token file until the result is dropped.
+pub(super) fn lock(path: &Path) -> anyhow::Result<File> {
+    let dir = path.parent().context("security.tokens is not a file path")?;
+    let locked = make_shared_dir(dir).and_then(|()| File::open(dir)).and_then(|dir| dir.lock().map(|()| dir));
+    locked.with_context(|| format!("cannot use the directory {}", dir.display()))
+}
