@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# A page of another site, in Chromium on the server's machine, tries to read and to change the server's keys.
-# browser.sh BIN WORK: where kvd and kvcli are, and a directory of its own.
+# Checks that a cross-site page, loaded in Chromium on the server's machine, can neither read nor change keys.
+# Usage: browser.sh BIN WORK. BIN contains kvd and kvcli, and WORK is a scratch directory.
 set -euo pipefail
 bin=$(realpath "$1") work=$2
 rm -rf "$work"
@@ -40,7 +40,7 @@ trap 'kill $server; "$bin/kvd" stop --data-dir data >/dev/null' EXIT
 until site=$(grep -o 'port [0-9]*' server.txt); do kill -0 $server; done
 
 flags=(--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update --disable-sync)
-# As root Chromium does not start with its sandbox.
+# Chromium cannot use its sandbox when it runs as root.
 if [ "$(id -u)" = 0 ]; then flags+=(--no-sandbox); fi
 seen=$(chromium "${flags[@]}" --user-data-dir="$PWD/profile" --virtual-time-budget=10000 --dump-dom "http://localhost:${site#port }/" 2>chromium.txt)
 [[ $seen == *'<li>done</li>'* ]] || { echo "error: the page did not run: $seen" >&2; exit 1; }

@@ -1,5 +1,5 @@
-"""Scripted sessions of redis-py against a running kvd, in RESP2 and RESP3: redis_py.py URL. Ends with an error where an answer is
-not what it is in Redis."""
+"""Runs redis-py sessions in RESP2 and RESP3 against a running kvd, and fails if a reply differs from that of Redis.
+Usage: redis_py.py URL."""
 
 import os
 import sys
@@ -171,7 +171,7 @@ def main():
         r.flushall()
         for session in (strings, keys, pipelines, lambda r: transactions(r, other), server):
             session(r)
-        print(f"redis-py {redis.__version__}, RESP{protocol}: all as in Redis")
+        print(f"redis-py {redis.__version__}, RESP{protocol}: all replies match Redis")
 
 
 main()

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# redis-cli, redis-py, curl and openssl against a server with TLS and tokens, as docs/SECURITY.md has them.
-# secure.sh BIN WORK PYTHON: where kvd and kvcli are, a directory of its own, and a Python that has redis-py.
+# Tests redis-cli, redis-py, curl and openssl against a server with TLS and tokens, as described in docs/SECURITY.md.
+# Usage: secure.sh BIN WORK PYTHON. BIN contains kvd and kvcli, WORK is a scratch directory, and PYTHON has redis-py.
 set -euo pipefail
 bin=$(realpath "$1") work=$2 python=$(realpath -s "$3") sessions=$(dirname "$(realpath "$0")")
 rm -rf "$work"
@@ -14,7 +14,7 @@ fail() {
     exit 1
 }
 
-# What the command prints must contain $1.
+# Runs a command and checks that its output contains $1.
 shows() {
     local expected=$1 printed
     shift
@@ -23,7 +23,7 @@ shows() {
 }
 
 "$bin/kvd" cert new tls --host localhost 2>cert.txt >/dev/null
-# What it says to write is what works.
+# Use the settings that `kvd cert new` printed, to check that they work.
 {
     echo 'server.listen = ["127.0.0.1:0", "tls:127.0.0.1:0"]'
     echo 'resp.listen = "tls:127.0.0.1:0"'
@@ -54,12 +54,12 @@ unset REDISCLI_AUTH
 
 "${cli[@]}" --no-auth-warning -a "$admin" SET a 1 >/dev/null
 curl=(curl --silent --show-error --cacert tls/ca.pem)
-[ "$("${curl[@]}" -u "reader:$reader" "$url/v1/keys/a")" = 1 ] || fail "curl -u reads no value"
-[ "$("${curl[@]}" -H "Authorization: Bearer $reader" "$url/v1/keys/a")" = 1 ] || fail "curl reads no value by Bearer"
+[ "$("${curl[@]}" -u "reader:$reader" "$url/v1/keys/a")" = 1 ] || fail "curl cannot read a value with basic authentication"
+[ "$("${curl[@]}" -H "Authorization: Bearer $reader" "$url/v1/keys/a")" = 1 ] || fail "curl cannot read a value with a bearer token"
 shows '"code":"forbidden"' "${curl[@]}" -u "reader:$reader" -X PUT -d 2 "$url/v1/keys/a"
 shows '"code":"unauthenticated"' "${curl[@]}" "$url/v1/keys/a"
 shows '"code":"tls-required"' curl --silent "http://localhost:$rest/v1/keys/a"
-shows 'this port speaks TLS' redis-cli -h localhost -p "$resp" GET a
+shows 'this port requires TLS' redis-cli -h localhost -p "$resp" GET a
 
 serial() {
     openssl s_client -connect "localhost:$rest" -CAfile tls/ca.pem -verify_return_error "$1" </dev/null 2>/dev/null |
@@ -69,16 +69,16 @@ before=$(serial -tls1_3)
 [ "$(serial -tls1_2)" = "$before" ] || fail 'openssl finds no certificate over TLS 1.2'
 "$bin/kvd" cert new tls >/dev/null 2>&1
 "$bin/kvd" reload >/dev/null
-[ "$(serial -tls1_3)" != "$before" ] || fail 'kvd reload shows the old certificate'
+[ "$(serial -tls1_3)" != "$before" ] || fail 'the old certificate is served after kvd reload'
 
-# From here on a client needs a certificate, which stands for the secret.
+# From here on, clients must present a certificate, which replaces the token.
 "$bin/kvd" cert client tls reader >/dev/null 2>&1
 printf 'client_ca = "%s/tls/ca.pem"\n' "$PWD" >>kvd.toml
 "$bin/kvd" reload >/dev/null
 shows '"name":"reader"' "${curl[@]}" --cert tls/reader.pem --key tls/reader.key "$url/v1/whoami"
-if "${curl[@]}" -u "reader:$reader" "$url/v1/whoami" >/dev/null 2>&1; then fail 'a client without a certificate comes in'; fi
+if "${curl[@]}" -u "reader:$reader" "$url/v1/whoami" >/dev/null 2>&1; then fail 'a client without a certificate was accepted'; fi
 
 for secret in "$admin" "$reader"; do
     if grep -rqF -- "$secret" data/kvd.log tokens.toml; then fail 'a secret is in the log or in tokens.toml'; fi
 done
-echo 'redis-cli --tls, redis-py by rediss://, curl and openssl found no difference'
+echo 'redis-cli --tls, redis-py over rediss://, curl and openssl all work'

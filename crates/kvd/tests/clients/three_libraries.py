@@ -1,5 +1,5 @@
-"""A lock of redis-py, a limiter of `limits` and a subscriber of coredis against a running kvd: three_libraries.py URL.
-libraries/ runs whole test suites, which takes minutes."""
+"""Tests a redis-py lock, a `limits` rate limiter and a coredis subscriber against a running kvd.
+Usage: three_libraries.py URL. The full test suites, which take minutes, are in libraries/."""
 
 import asyncio
 import faulthandler
@@ -20,7 +20,7 @@ def in_threads(count, call):
 
 def lock(client):
     with client.lock("lock", timeout=1_000) as held:
-        assert not client.lock("lock").acquire(blocking=False), "a lock was given twice"
+        assert not client.lock("lock").acquire(blocking=False), "a lock was acquired twice"
         held.extend(1_000)
         assert client.ttl("lock") > 1_000, "a lock was not extended"
     assert not client.exists("lock"), "a lock was not released"
@@ -30,7 +30,7 @@ def lock(client):
             client.set("sum", int(client.get("sum") or 0) + 1)
 
     in_threads(100, add)
-    assert client.get("sum") == b"100", f"100 additions under a lock came to {client.get('sum')}"
+    assert client.get("sum") == b"100", f"100 increments under a lock resulted in {client.get('sum')}"
 
 
 def limiter():
@@ -54,7 +54,7 @@ async def subscriber(publisher, protocol):
 
 
 def main():
-    # A lost message would be awaited for ever.
+    # Without a timeout, a lost message would hang the test.
     faulthandler.dump_traceback_later(120, exit=True)
     client = redis.Redis.from_url(URL)
     client.flushdb()
@@ -62,7 +62,7 @@ def main():
     limiter()
     for protocol in (2, 3):
         asyncio.run(subscriber(client, protocol))
-    print("a lock of redis-py, a limiter of limits and a subscriber of coredis work")
+    print("the redis-py lock, the limits rate limiter and the coredis subscriber work")
 
 
 main()

@@ -97,12 +97,12 @@ fn the_health_of_a_cluster_follows_failures_and_recovery() {
 }
 
 #[test]
-fn the_health_of_a_store_with_partitions_follows_failures_and_recovery() {
+fn partitioned_store_health_follows_failures_and_recovery() {
     follows_failures_and_recovery(Nodes::start(2, 3), 3);
 }
 
 #[test]
-fn waiting_ends_with_two_nodes_but_not_while_a_replica_is_stuck() {
+fn status_wait_returns_with_two_nodes_but_not_while_a_replica_is_stuck() {
     let mut nodes = Nodes::start(2, 2);
     let text = status(&nodes[1], &["--wait"]);
     assert!(text.contains("healthy, but NO FAILURE IS TOLERATED: 2 up-to-date copies"), "{text}");

@@ -1,4 +1,4 @@
-//! A store with partitions, on the real binaries: any node serves any key, and no request fails while replicas move.
+//! Tests a partitioned store with the real binaries: any node serves any key, and no request fails while replicas move.
 
 mod health;
 mod nodes;

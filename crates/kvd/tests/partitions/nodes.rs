@@ -1,4 +1,4 @@
-//! How a store with partitions begins, grows, shrinks and starts again, as its operator sees it.
+//! Tests creating, growing, shrinking and restarting a partitioned store with the operator's commands.
 
 use std::fs;
 use std::process::Output;
@@ -27,14 +27,14 @@ fn replicas(server: &Server) -> usize {
 }
 
 #[test]
-fn replicas_go_to_new_nodes_and_away_from_those_that_leave() {
+fn replicas_move_to_new_nodes_and_off_removed_nodes() {
     let mut nodes = Nodes::start(4, 3);
     assert_eq!(nodes.iter().map(replicas).collect::<Vec<_>>(), [4, 4, 4]);
     nodes.add();
     said(kvcli(&nodes[3], &["status", "--wait"]));
     assert!(nodes.places(3)["nodes"].as_array().unwrap().iter().all(|node| node["replicas"] == 3));
 
-    // The first node leads the nodes' own group too.
+    // The first node is also the leader of the Raft group that contains all nodes.
     said(kvcli(&nodes[1], &["member", "remove", nodes.peer_address(0)]));
     assert!(nodes[0].wait().success());
     assert_eq!(replicas(&nodes[0]), 0);
@@ -48,19 +48,19 @@ fn replicas_go_to_new_nodes_and_away_from_those_that_leave() {
     nodes.settle();
     assert_eq!(nodes[2..].iter().map(replicas).collect::<Vec<_>>(), [4, 4, 4]);
 
-    // By its old layout the removed node is to hold replicas, and it has lost them.
+    // The removed node's outdated layout still assigns replicas to it. It must not copy them again after losing them.
     fs::remove_dir_all(nodes[1].data_dir().join("partitions")).unwrap();
     refused(nodes[1].failing_start());
     let copies = fs::read_dir(nodes[1].data_dir().join("partitions")).map_or(0, Iterator::count);
-    assert_eq!(copies, 0, "it has copied a replica");
+    assert_eq!(copies, 0, "the removed node copied a replica");
 }
 
 #[test]
-fn a_replica_that_is_far_behind_starts_again_with_a_snapshot() {
+fn lagging_replica_restarts_from_a_snapshot() {
     let mut nodes = Nodes::start(2, 3);
     nodes[2].kill();
     let mut client = RespConnection::open(nodes[0].resp_address());
-    // A debug build keeps 200 entries behind a snapshot, and each write is an entry.
+    // A debug build retains 200 log entries from before a snapshot, and each write adds one entry.
     for _ in 0..2 {
         (0..220).for_each(|_| assert!(client.tell("INCR a").starts_with("(integer)")));
         nodes[..2].iter().for_each(|node| drop(said(kvcli(node, &["snapshot"]))));
@@ -69,7 +69,7 @@ fn a_replica_that_is_far_behind_starts_again_with_a_snapshot() {
     nodes.until(2, |places| places["nodes"][2]["bytes"] == 4);
     nodes.settle();
     assert_eq!(said(kvcli(&nodes[2], &["--read", "local", "get", "a"])), "440");
-    assert!(nodes[2].log().contains("starting again with the data that another node has sent"));
+    assert!(nodes[2].log().contains("restarting the replica with a snapshot from another node"));
 
     let mut scraper = RawConnection::open(nodes[2].address());
     scraper.send(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n");
@@ -82,7 +82,7 @@ fn a_replica_that_is_far_behind_starts_again_with_a_snapshot() {
 }
 
 #[test]
-fn the_first_time_to_live_of_an_idle_store_counts_from_now() {
+fn first_ttl_on_an_idle_store_counts_from_the_current_time() {
     let (nodes, mut member) = (Nodes::start(4, 1), Server::start());
     member.stop();
     let address = nodes.peer_address(0).replace(":17", ":18");
@@ -96,10 +96,10 @@ fn the_first_time_to_live_of_an_idle_store_counts_from_now() {
     );
     member.restart();
     let wall_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
-    // Time passes, well beyond what was granted.
+    // Stay idle until the wall clock is well ahead of the store's replicated time.
     let idle_until = wall_ms() + 4_000;
     nodes.until(0, |_| wall_ms() > idle_until);
-    // The keys are in three partitions.
+    // The keys `a`, `b` and `c` are in three different partitions.
     said(kvcli(&nodes[0], &["set", "a=1", "--ttl", "100s"]));
     let clients = [&nodes[0], &member].map(|server| RespConnection::open(server.resp_address()));
     for (mut client, keys) in clients.into_iter().zip([&["a", "b", "c"][..], &["b"]]) {
@@ -109,7 +109,7 @@ fn the_first_time_to_live_of_an_idle_store_counts_from_now() {
             let Answer::Integer(end_ms) = client.ask(&["PEXPIRETIME", key]) else { panic!("{key}") };
             assert!(
                 end_ms as u64 > idle_until + 99_000,
-                "{key} ends {} ms early",
+                "{key} expires {} ms early",
                 idle_until + 100_000 - end_ms as u64
             );
         }
@@ -117,7 +117,7 @@ fn the_first_time_to_live_of_an_idle_store_counts_from_now() {
 }
 
 #[test]
-fn a_damaged_replica_is_named_and_is_copied_again_once_it_is_moved_away() {
+fn damaged_replica_is_reported_and_copied_again_after_removal() {
     let mut nodes = Nodes::start(2, 3);
     assert!(nodes[2].stop().success());
     let dir = nodes[2].data_dir().join("partitions/1");
@@ -125,7 +125,7 @@ fn a_damaged_replica_is_named_and_is_copied_again_once_it_is_moved_away() {
         fs::write(file.unwrap().path(), vec![7; 8_192]).unwrap();
     }
     let error = refused(nodes[2].failing_start());
-    assert!(error.contains("partition 1 can't start") && error.contains("move its directory away"), "{error}");
+    assert!(error.contains("cannot start partition 1") && error.contains("move its directory away"), "{error}");
     fs::remove_dir_all(&dir).unwrap();
     nodes[2].restart();
     nodes.settle();
@@ -133,7 +133,7 @@ fn a_damaged_replica_is_named_and_is_copied_again_once_it_is_moved_away() {
 }
 
 #[test]
-fn what_would_lose_data_is_refused() {
+fn commands_that_would_lose_data_are_rejected() {
     let mut server = Server::start();
     said(kvcli(&server, &["set", "a=1"]));
     server.stop();
@@ -141,7 +141,7 @@ fn what_would_lose_data_is_refused() {
         Launch::default().command("kvd").args(words).arg("--data-dir").arg(server.data_dir()).output().unwrap()
     };
     let error = refused(kvd(&["cluster", "init", "127.0.0.2:17489", "--partitions"], &server));
-    assert!(error.contains("has data") && error.contains("kvcli import"), "{error}");
+    assert!(error.contains("contains data") && error.contains("kvcli import"), "{error}");
     assert!(refused(kvd(&["cluster", "init", "127.0.0.2:17489", "--partitions=1"], &server)).contains("2 to 256"));
     server.restart();
     assert_eq!(said(kvcli(&server, &["get", "a"])), "1");

@@ -1,5 +1,5 @@
-//! Operators wipe and restore directories, change settings and move the leadership. The cluster must return no wrong result, and
-//! must regain its redundancy or say what it needs.
+//! Tests recovery after an operator wipes or restores a directory, changes settings or transfers leadership. The
+//! cluster must never return a wrong result, and must regain its redundancy or report what it needs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ fn check_keys(nodes: &Nodes, node: usize, prefix: &str) {
     }
 }
 
-/// Returns a node's member ID, and the leader's number among the nodes.
+/// Returns the member ID of `node` and the leader's index in `nodes`.
 fn id_and_leader(nodes: &Nodes, node: usize) -> (u64, usize) {
     nodes.until_health(node, |health| health["copies"] != 0);
     let cluster = client(&nodes[node]).cluster().unwrap();
@@ -61,7 +61,7 @@ fn restore(server: &Server, copy: &Path) {
     fs::rename(copy, server.data_dir()).unwrap();
 }
 
-/// Proves that `node` holds the keys, and votes.
+/// Checks that `node` has the keys and votes, by killing another node.
 fn survives_another_failure(nodes: &mut Nodes, node: usize) {
     become_redundant(nodes);
     assert_eq!(client(&nodes[node]).cluster().unwrap().members.len(), 3);
@@ -85,16 +85,16 @@ fn replaces_a_wiped_node(mut nodes: Nodes) {
 }
 
 #[test]
-fn a_wiped_member_replaces_its_old_self() {
+fn wiped_member_replaces_its_old_membership() {
     replaces_a_wiped_node(Nodes::unpartitioned(3));
 }
 
 #[test]
-fn a_wiped_node_replaces_its_old_self_in_every_partition() {
+fn wiped_node_replaces_its_old_membership_in_every_partition() {
     replaces_a_wiped_node(Nodes::start(3, 3));
 }
 
-/// Returns the restored node, a follower in the nodes' group.
+/// Restores a follower from an outdated backup and returns its index in `nodes`.
 fn restores_a_follower(nodes: &mut Nodes) -> usize {
     become_redundant(nodes);
     // The first node has no --join, so it must find the others by itself.
@@ -115,7 +115,7 @@ fn a_follower_that_was_restored_from_a_copy_rejoins_under_a_new_id() {
     let mut nodes = Nodes::unpartitioned(3);
     let node = restores_a_follower(&mut nodes);
     become_redundant(&nodes);
-    // After an election it would simply have caught up, which is as safe.
+    // If an election intervenes, the node catches up under its old ID, which is also safe.
     if nodes[node].log().contains("rejoins the cluster under a new ID") {
         assert!(id_and_leader(&nodes, node).0 > 1);
         assert!(fs::read_dir(nodes[node].data_dir().join("set-aside")).unwrap().count() > 0);
@@ -145,7 +145,7 @@ fn a_member_with_writes_that_the_cluster_has_lost_stops_and_its_data_can_be_expo
     nodes[2].restart();
     write_keys(&nodes, 1, "later");
 
-    // It stops before or just after it becomes ready. A second start fails too.
+    // The diverged member exits before or just after it becomes ready. A second start fails too.
     let (dir, saved) = (nodes[0].data_dir(), nodes[0].data_dir().with_extension("saved"));
     for _ in 0..2 {
         let output = nodes[0].failing_start();

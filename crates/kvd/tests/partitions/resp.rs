@@ -1,5 +1,5 @@
-//! Redis clients of a store with partitions. Any node answers for any key as a single server would, also where it
-//! needs several partitions, and no request fails while replicas and leads move.
+//! Tests Redis clients against a partitioned store. Any node serves any key as a standalone server would, including
+//! cross-partition commands, and no request fails while replicas and leaders move.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,7 +17,8 @@ fn open(server: &Server) -> RespConnection {
     RespConnection::open(server.resp_address())
 }
 
-/// Each line is a request, ` => `, and how its answer begins. With 4 partitions, b is in 0, c in 1, d in 2 and a in 3.
+/// Runs lines of the form `REQUEST => REPLY_PREFIX` and checks each reply. With 4 partitions, key `b` is in partition
+/// 0, `c` in 1, `d` in 2 and `a` in 3.
 #[track_caller]
 fn expect(client: &mut RespConnection, lines: &str) {
     for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -27,7 +28,7 @@ fn expect(client: &mut RespConnection, lines: &str) {
     }
 }
 
-/// Sends all at once.
+/// Sends all commands in one write and returns their replies.
 fn pipeline(client: &mut RespConnection, lines: &[impl AsRef<str>]) -> Vec<String> {
     let request = |line: &str| resp_request(&line.split(' ').collect::<Vec<_>>());
     client.send(&lines.iter().flat_map(|line| request(line.as_ref())).collect::<Vec<_>>());
@@ -43,7 +44,7 @@ fn text(answer: &Answer) -> String {
     answer.to_string().trim_matches('"').to_owned()
 }
 
-/// One call of SCAN. Returns the next cursor.
+/// Calls SCAN once, adds the keys to `seen` and returns the next cursor.
 fn scan(client: &mut RespConnection, cursor: &str, seen: &mut BTreeSet<String>) -> String {
     let [next, keys] = things(client.ask(&["scan", cursor, "match", "key:*"])).try_into().unwrap();
     seen.extend(things(keys).iter().map(text));
@@ -66,8 +67,8 @@ fn fill(client: &mut RespConnection, count: usize) -> BTreeSet<String> {
 }
 
 #[test]
-fn any_node_answers_for_the_whole_store() {
-    // With four nodes each lacks a partition.
+fn any_node_serves_the_entire_store() {
+    // With four nodes and three replicas per partition, each node lacks one partition.
     let nodes = Nodes::start(PARTITIONS, 4);
     assert_eq!(["b", "c", "d", "a"].map(|key| Partitions::new(PARTITIONS).unwrap().of(key.as_bytes())), [0, 1, 2, 3]);
     for node in nodes.iter() {
@@ -144,7 +145,7 @@ fn transactions(client: &mut RespConnection) {
         client,
         r#"watch c => OK
         watch d a => OK
-        subscribe x => (error) ERR a connection that watches
+        subscribe x => (error) ERR cannot subscribe while watching
         set c 1 => OK
         multi => OK
         set c 2 => QUEUED
@@ -162,7 +163,7 @@ fn transactions(client: &mut RespConnection) {
         exec => [OK, OK, PONG, OK, (error) ERR value is not an integer or out of range, (integer) 1000, (integer)
         multi => OK
         set c 4 => QUEUED
-        dbsize => (error) ERR in a store with partitions, MULTI has only
+        dbsize => (error) ERR in a partitioned store, MULTI can only use
         exec => (error) EXECABORT
         multi => OK
         exec => []
@@ -188,12 +189,12 @@ fn scripts(client: &mut RespConnection) {
             eval "return {{redis.call('incr', KEYS[1]), redis.call('decr', KEYS[2])}}" 2 c d => [(integer) 2, (integer) 0]
             eval_ro "return redis.call('mget', KEYS[1], KEYS[2])" 2 c d => ["2", "0"]
             eval "redis.call('del', 'a', 'b') error('no')" 2 a b => (error)
-            eval "redis.call('del', 'a') redis.pcall('get', 'c')" 2 a b => (error) ERR a script whose keys are in several
-            eval "return redis.call('dbsize')" 2 a b => (error) ERR in a store with partitions, a script has only
+            eval "redis.call('del', 'a') redis.pcall('get', 'c')" 2 a b => (error) ERR a script with keys in several
+            eval "return redis.call('dbsize')" 2 a b => (error) ERR in a partitioned store, a script can only use
             eval "return 1" 0 => (integer) 1
             script load "return +" => (error) ERR Error compiling
             eval "redis.call('del', 'a') redis.pcall('del', 'b')" 1 a => (error) ERR the script uses the key 'b'
-            eval "redis.call('del', 'a') redis.pcall('keys', '*')" 1 a => (error) ERR in a store with partitions
+            eval "redis.call('del', 'a') redis.pcall('keys', '*')" 1 a => (error) ERR in a partitioned store
             eval "redis.call('del', 'a')" 0 => (error) ERR the script uses the key 'a'
             eval "return redis.call('incr', '{{a}}1')" 1 a => (integer) 1
             mget a b => ["3", "2"]"#
@@ -210,7 +211,7 @@ fn walks(client: &mut RespConnection) {
     expect(client, "dbsize => (integer) 201\nscan 255 => (error) ERR invalid cursor\nsave => OK");
 }
 
-/// More than one unit answers, with writes between the reads.
+/// Checks a pipeline of reads and writes whose replies are too large to return in one batch.
 fn long_answers(client: &mut RespConnection) {
     let value = vec![b'v'; 400 << 10];
     for key in [b"a", b"b"] {
@@ -226,7 +227,7 @@ fn long_answers(client: &mut RespConnection) {
 fn messages(nodes: &Nodes) {
     let mut subscribers: Vec<_> = nodes.iter().map(open).collect();
     for subscriber in &mut subscribers {
-        // Part of a request follows when the connection is handed on.
+        // The input ends in a partial request, which must survive when SUBSCRIBE causes the connection to be proxied.
         subscriber.send(b"get nokey\r\nsubscribe news\r\npsubscribe __keyevent@0__:*\r\n*1\r\n$4\r\npi");
         assert_eq!([subscriber.read(), subscriber.read(), subscriber.read()].map(|one| one.to_string())[0], "(nil)");
         subscriber.send(b"ng\r\n");
@@ -258,7 +259,8 @@ fn messages(nodes: &Nodes) {
     }
 }
 
-/// The nodes lead one partition each, so three of the four scripts run on another node than the one that ends them.
+/// Checks that SCRIPT KILL works across nodes. Each node leads one partition, so three of the four scripts run on a
+/// node other than the one that receives SCRIPT KILL.
 fn endless_script(nodes: &Nodes) {
     let (mut client, mut killer) = (open(&nodes[0]), open(&nodes[1]));
     for key in ["a", "b", "c", "d"] {
@@ -269,7 +271,7 @@ fn endless_script(nodes: &Nodes) {
 }
 
 #[test]
-fn a_token_has_its_rights_in_each_partition() {
+fn token_permissions_apply_in_every_partition() {
     let dir = tempfile::tempdir().unwrap();
     let (config, tokens) = (dir.path().join("kvd.toml"), dir.path().join("tokens.toml"));
     fs::write(&config, format!("security.tokens = '{}'", tokens.display())).unwrap();
@@ -313,11 +315,12 @@ fn a_token_has_its_rights_in_each_partition() {
     }
 }
 
-/// Counts in each partition by INCR, by a script and by a transaction, until it is stopped. Returns its rounds.
+/// Increments counters in each partition with INCR, a script and a transaction until `is_over` is set. Returns the
+/// number of iterations.
 fn count(mut client: RespConnection, name: usize, is_over: &AtomicBool) -> usize {
     let digest = text(&client.ask(&["script", "load", INCR]));
     let mut rounds = 0;
-    // Relaxed: the flag stands for nothing but itself.
+    // Relaxed: the stop flag publishes no other data.
     while rounds == 0 || !is_over.load(Ordering::Relaxed) {
         rounds += 1;
         for tag in ["a", "b", "c", "d"] {
@@ -332,21 +335,22 @@ fn count(mut client: RespConnection, name: usize, is_over: &AtomicBool) -> usize
     rounds
 }
 
-/// Stops the load when a test fails, too.
+/// A guard that stops the load threads when dropped, even if the test panics.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed); // no partner, see `count`
+        self.0.store(true, Ordering::Relaxed); // no partner: see `count`
     }
 }
 
 #[test]
-fn no_request_fails_while_nodes_join_and_leads_move() {
+#[ignore = "slow: make test-full"]
+fn no_request_fails_while_nodes_join_and_leaders_change() {
     let (mut nodes, is_over) = (Nodes::start(PARTITIONS, 2), AtomicBool::new(false));
     let (mut client, mut subscriber, mut listener) = (open(&nodes[1]), open(&nodes[0]), open(&nodes[1]));
     let (keys, mut seen) = (fill(&mut client, 400), BTreeSet::new());
-    // A walk amid each partition.
+    // Start one SCAN in each partition and leave it unfinished.
     let cursors: Vec<_> =
         (0..PARTITIONS).map(|one| (scan(&mut client, &one.to_string(), &mut seen), seen.clone())).collect();
     expect(&mut client, "config set notify-keyspace-events K$ => OK");
@@ -372,7 +376,7 @@ fn no_request_fails_while_nodes_join_and_leads_move() {
         assert_eq!(keys.iter().filter(is_due).find(|key| !seen.contains(*key)), None);
     }
 
-    // Another node leads the nodes: subscribers have to come back, and others notice nothing.
+    // When the leader of the nodes' Raft group changes, subscribers are disconnected and other clients are unaffected.
     let mut beside = open(&nodes[0]);
     expect(&mut beside, "watch a => OK");
     let mut kvcli = nodes[1].launch().command("kvcli");
@@ -381,7 +385,7 @@ fn no_request_fails_while_nodes_join_and_leads_move() {
     assert_eq!((subscriber.wait_for_answer(), listener.wait_for_answer()), (None, None));
     expect(&mut beside, "multi => OK\nincr a => QUEUED\nexec => [(integer) 1]\npublish news 1 => (integer) 0");
 
-    // Two partitions lose their majority, and so do the nodes.
+    // Two partitions and the nodes' Raft group lose their quorum.
     let mut client = open(&nodes[3]);
     nodes[..2].iter_mut().for_each(Server::kill);
     nodes.until(3, |places| (0..2).all(|node| places["nodes"][node]["answers"] == false));
@@ -397,10 +401,10 @@ fn no_request_fails_while_nodes_join_and_leads_move() {
 }
 
 #[test]
-fn a_node_that_redirects_answers_as_one_of_redis_cluster() {
+fn redirecting_node_behaves_like_redis_cluster() {
     let nodes = Nodes::start_with(PARTITIONS, 2, &["--set", "cluster.redirect=true"]);
     let mut clients: Vec<_> = nodes.iter().map(open).collect();
-    // Until the first node has heard what the second one knows.
+    // Wait until both nodes report the same slot map.
     let mut slots = Vec::new();
     while slots.is_empty() || slots != things(clients[0].ask(&["cluster", "slots"])) {
         slots = things(clients[1].ask(&["cluster", "slots"]));
@@ -425,7 +429,7 @@ fn a_node_that_redirects_answers_as_one_of_redis_cluster() {
 }
 
 #[test]
-fn a_store_without_partitions_is_no_redis_cluster() {
+fn unpartitioned_store_does_not_report_cluster_mode() {
     let server = Server::start();
     let mut client = open(&server);
     expect(&mut client, "cluster slots => (error) ERR unknown command 'cluster'\nmset a 1 b 2 => OK");

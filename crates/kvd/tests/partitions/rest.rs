@@ -1,5 +1,5 @@
-//! REST in a store with partitions: any node answers any request, and what covers the store covers all
-//! partitions. One store serves many checks, since a start takes longer than they do.
+//! Tests REST on a partitioned store: any node serves any request, and store-wide operations cover all partitions. Many
+//! checks share one store, because starting it takes longer than running them.
 
 mod across;
 mod files;
@@ -17,12 +17,12 @@ use kvd_testkit::{Nodes, RawConnection, RawResponse, Server};
 use kvd_types::Partitions;
 use serde_json::{Value, json};
 
-/// Of every store here. `a` is in partition 3, `b` in 0 and `c` in 1.
+/// The number of partitions in these tests. Key `a` is in partition 3, `b` in 0 and `c` in 1.
 const PARTITIONS: u16 = 4;
 
 #[test]
-fn any_node_answers_for_the_whole_store() {
-    // With four nodes, each lacks a partition.
+fn any_node_serves_the_entire_store() {
+    // With four nodes and three replicas per partition, each node lacks one partition.
     let nodes = Nodes::start_with(PARTITIONS, 4, &["--history", "3"]);
     for check in [
         watches::a_watch_shows_all_partitions_and_goes_on_at_any_node,
@@ -54,7 +54,7 @@ fn kvcli(server: &Server, words: &[&str]) -> Output {
     server.launch().command("kvcli").args(["--url", &server.url()]).args(words).output().unwrap()
 }
 
-/// Sends one request. `head` is the request line, and headers that each end with a newline.
+/// Sends one request. `head` contains the request line, followed by newline-terminated headers.
 fn ask(server: &Server, head: &str, body: &str) -> RawResponse {
     let (line, headers) = head.split_once('\n').unwrap_or((head, ""));
     let (headers, length) = (headers.replace('\n', "\r\n"), body.len());
@@ -77,7 +77,8 @@ fn refused(response: &RawResponse, status: u16, code: &str) -> Value {
     problem
 }
 
-/// That an answer has the revisions of so many partitions, and the highest as its own.
+/// Asserts that the response lists a revision for each of `partitions` partitions, and that its overall revision is the
+/// highest of them.
 #[track_caller]
 fn check_revisions(response: &RawResponse, partitions: usize) {
     let answer = done(response);
@@ -87,13 +88,13 @@ fn check_revisions(response: &RawResponse, partitions: usize) {
     assert_eq!(response.header("kvd-revision"), Some(&*answer["revision"].to_string()));
 }
 
-/// A file with these items.
+/// Returns an export file that contains `items`.
 fn file(items: &[Value]) -> String {
     let lines: String = items.iter().map(|item| format!("{item}\n")).collect();
     format!("{{\"kvd_export\":1}}\n{lines}{{\"end\":true,\"items\":{}}}\n", items.len())
 }
 
-/// Gives each key its own name as its value.
+/// Sets each key, using the key as its value.
 fn fill(server: &Server, keys: &[String]) {
     let items: Vec<_> = keys.iter().map(|key| json!({"key": key, "value": key})).collect();
     let import = Import { format: Format::Json, ..Import::default() };

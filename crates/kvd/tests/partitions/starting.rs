@@ -1,4 +1,5 @@
-//! A machine that has lost its data never becomes a second store beside its cluster, and the advice in each error works.
+//! Tests that a machine that has lost its data never starts a second store while its cluster exists, and that the
+//! advice in each error message works.
 
 use std::fs;
 use std::path::Path;

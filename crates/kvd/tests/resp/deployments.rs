@@ -1,4 +1,5 @@
-//! Conditional writes, shard channels, CLIENT REPLY, WAIT and CONFIG SET on a standalone server, a cluster and partitions.
+//! Tests conditional writes, shard channels, CLIENT REPLY, WAIT and CONFIG SET on a standalone server, a cluster and a
+//! partitioned store.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,8 @@ fn eventually(mut is_true: impl FnMut() -> bool) {
     }
 }
 
-/// Each case starts on a new connection, so that a follower forwards the connection while it is muted.
+/// Checks CLIENT REPLY. Each case starts on a new connection, so that a follower starts proxying the connection while
+/// replies are off.
 fn check_reply_modes(server: &Server) {
     let client = &mut open(server);
     expect(client, "PING; CLIENT REPLY OFF; SET n 1; NOSUCH; CLIENT REPLY SKIP; INCR n; GET n", &["PONG"]);
@@ -43,7 +45,7 @@ fn check_reply_modes(server: &Server) {
     expect(client, "SUNSUBSCRIBE; PING; CLIENT REPLY ON", &[r#"["sunsubscribe", "muted", (integer) 0]"#, "OK"]);
 }
 
-/// Sets the limit through one server, and checks that it holds on all.
+/// Sets the memory limit through one server, and checks that it applies on all servers.
 fn check_memory_settings(servers: &[Server]) {
     let client = &mut open(&servers[servers.len() - 1]);
     let all_show = |settings: &str| {
@@ -114,7 +116,7 @@ fn the_commands_work_with_partitions() {
 }
 
 #[test]
-fn eviction_that_is_turned_on_later_keeps_a_key_that_is_often_read() {
+fn eviction_enabled_at_runtime_keeps_hot_keys() {
     let server = Server::start_with(&["--in-memory"]);
     let (client, value) = (&mut open(&server), "v".repeat(16 << 10));
     client.ask(&["SET", "hot", &value]);

@@ -1,4 +1,5 @@
-//! Under `--fsync always`: a pipeline sees its own writes although no reader does yet, and what was answered survives a kill.
+//! Tests RESP with `--fsync always`: a pipeline sees its own writes before they are visible to other clients, and
+//! acknowledged writes survive a kill.
 
 use kvd_testkit::{Answer, RespConnection, Server, resp_request};
 
@@ -50,7 +51,7 @@ fn a_pipeline_sees_its_own_writes_before_they_are_on_disk() {
 }
 
 #[test]
-fn what_was_answered_is_there_after_a_kill() {
+fn acknowledged_writes_survive_a_kill() {
     let mut server = Server::start_with(&["--fsync", "always"]);
     let mut connection = RespConnection::open(server.resp_address());
     for n in 1..=20 {

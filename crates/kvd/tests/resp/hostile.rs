@@ -1,9 +1,10 @@
-//! Bytes that are broken or meant to harm: answered in Redis' words or not at all, then closed, and others are served as before.
+//! Tests malformed and malicious RESP input. The server sends Redis's error or no reply, closes the connection, and
+//! keeps serving other clients.
 
 use kvd_testkit::{RawConnection, RespConnection, Server, resp_request};
 
 #[test]
-fn a_broken_frame_is_answered_after_what_came_before_it_and_the_connection_closed() {
+fn protocol_error_follows_earlier_replies_and_closes_the_connection() {
     let server = Server::start();
     for (bytes, error) in [
         (&b"*1\r\n+PING\r\n"[..], "expected '$', got '+'"),
@@ -25,7 +26,7 @@ fn a_broken_frame_is_answered_after_what_came_before_it_and_the_connection_close
 }
 
 #[test]
-fn http_and_tls_get_no_answer_and_change_nothing() {
+fn http_and_tls_get_no_reply_and_change_nothing() {
     let server = Server::start();
     for bytes in [
         &b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"[..],
@@ -43,7 +44,7 @@ fn http_and_tls_get_no_answer_and_change_nothing() {
 }
 
 #[test]
-fn text_in_an_error_can_not_end_it() {
+fn client_input_cannot_inject_line_breaks_into_errors() {
     let server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());
     connection.send(&resp_request(&["NO\r\n+OK", "a\nb"]));
@@ -55,7 +56,7 @@ fn text_in_an_error_can_not_end_it() {
 }
 
 #[test]
-fn what_is_announced_and_never_comes_takes_no_memory() {
+fn declared_length_allocates_no_memory_until_data_arrives() {
     let server = Server::start();
     let mut silent: Vec<_> = (0..200).map(|_| RespConnection::open(server.resp_address())).collect();
     for connection in &mut silent {

@@ -1,4 +1,5 @@
-//! Commands, transactions and scripts with more keys than REST allows, and commits that free memory at the memory limit.
+//! Tests commands, transactions and scripts with more keys than REST allows, and commits that free memory at the memory
+//! limit.
 
 use kvd_testkit::{Answer, Nodes, RawConnection, RespConnection, Server, resp_request};
 
@@ -47,24 +48,24 @@ fn check_many_keys(server: &Server) {
 }
 
 #[test]
-fn a_standalone_server_takes_many_keys() {
+fn standalone_server_accepts_many_keys() {
     check_many_keys(&Server::start_with(&PATIENT));
 }
 
 #[test]
-fn a_cluster_takes_many_keys() {
+fn cluster_accepts_many_keys() {
     // An overloaded machine must not cause an election.
     let args = [PATIENT, ["--set", "cluster.election_timeout=5s"]].concat();
     check_many_keys(&Nodes::unpartitioned_with(2, &args)[1]);
 }
 
 #[test]
-fn partitions_take_many_keys() {
+fn partitioned_store_accepts_many_keys() {
     check_many_keys(&Nodes::start_with(4, 1, &PATIENT)[0]);
 }
 
 #[test]
-fn a_transaction_takes_many_commands() {
+fn transaction_accepts_many_commands() {
     let server = Server::start_with(&[]);
     let mut client = open(&server);
     assert_eq!(client.tell("MULTI"), "OK");
@@ -77,13 +78,13 @@ fn a_transaction_takes_many_commands() {
 }
 
 #[test]
-fn limits_that_are_set_to_their_defaults_bind_the_redis_protocol() {
+fn explicit_default_limits_apply_to_resp() {
     let server =
         Server::start_with(&["--set", "limits.batch_items_max=10000", "--set", "limits.transaction_ops_max=10000"]);
     let mut client = open(&server);
-    assert_eq!(set_all(&mut client), "(error) ERR batch_items_max is 10000, this request comes to 12000");
+    assert_eq!(set_all(&mut client), "(error) ERR batch_items_max is 10000, but this request has 12000");
     let refused = with_keys(&mut client, &["WATCH"]).to_string();
-    assert_eq!(refused, "(error) ERR transaction_ops_max is 10000, this request comes to 10001");
+    assert_eq!(refused, "(error) ERR transaction_ops_max is 10000, but this request has 10001");
 }
 
 #[test]
@@ -100,7 +101,7 @@ fn rest_keeps_its_default_limits() {
     // Each branch alone is within the limit.
     let ops = vec![r#"{"op":"get","key":"k"}"#; 6_000].join(",");
     let refused = ask("POST /v1/txn", &format!(r#"{{"ops":[{ops}],"else":[{ops}]}}"#));
-    assert_eq!(refused["detail"], "transaction_ops_max is 10000, this request comes to 12000");
+    assert_eq!(refused["detail"], "transaction_ops_max is 10000, but this request has 12000");
 }
 
 #[test]
@@ -119,7 +120,7 @@ fn values_that_a_script_deletes_do_not_count_against_its_byte_limit() {
     assert_eq!(client.tell("DBSIZE"), "(integer) 0");
 }
 
-/// Adds keys next to `key` until even a short value is refused.
+/// Adds keys with the hash tag `key` until even a short value is rejected.
 fn fill_beside(client: &mut RespConnection, key: &str, round: u32) {
     for len in [100_000, 5_000, 50] {
         let value = "v".repeat(len);
@@ -128,7 +129,8 @@ fn fill_beside(client: &mut RespConnection, key: &str, round: u32) {
     }
 }
 
-/// With 4 partitions, `a` and `b` are in different ones.
+/// Checks that a full server accepts commits that free more memory than they use. With 4 partitions, `a` and `b` are in
+/// different partitions.
 fn check_freeing_commits(server: &Server) {
     let (mut client, large, small) = (open(server), "v".repeat(50_000), "v".repeat(200));
     let script = "redis.call('del', KEYS[1]) return redis.call('set', KEYS[2], ARGV[1])";
@@ -171,7 +173,7 @@ fn explicit_default_limits_cause_a_warning_and_removing_them_needs_a_restart() {
         String::from_utf8(command.args(["reload", "--data-dir"]).arg(server.data_dir()).output().unwrap().stdout)
             .unwrap()
     };
-    assert!(reload(&server).contains("all of it is in force"));
+    assert!(reload(&server).contains("all settings are in effect"));
     std::fs::write(&file, "").unwrap();
     let said = reload(&server);
     assert!(said.ends_with("): limits.batch_items_max, limits.transaction_ops_max\n"), "{said}");

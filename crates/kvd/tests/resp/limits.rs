@@ -1,4 +1,4 @@
-//! Every limit refuses what is above it and nothing else, and says so.
+//! Tests that each limit rejects exactly the RESP requests that exceed it, with an error that explains why.
 
 use kvd_client::{Client, blocking};
 use kvd_testkit::{Answer, RawConnection, RespConnection, Server, resp_request};
@@ -17,19 +17,19 @@ fn keys_values_and_batches_are_bounded() {
     assert_eq!(connection.tell(&format!("SET {fits} 1")), "OK");
     for command in [format!("SET {over} 1"), format!("INCR {over}"), format!("COPY {fits} {over}")] {
         let refused = connection.tell(&command);
-        assert_eq!(refused, "(error) ERR key_bytes_max is 10, this request comes to 11", "{command}");
+        assert_eq!(refused, "(error) ERR key_bytes_max is 10, but this request has 11", "{command}");
     }
-    // One may be there from a time when more was allowed.
+    // Longer keys can still be read and deleted, because they may have been stored under a higher limit.
     for (command, answer) in
         [("GET", "(nil)"), ("DEL", "(integer) 0"), ("TTL", "(integer) -2"), ("EXISTS", "(integer) 0")]
     {
         assert_eq!(connection.tell(&format!("{command} {over}")), answer);
     }
-    // Others in the same pipeline are served.
+    // Other commands in the same pipeline still succeed.
     let pipeline = [resp_request(&["GET", &fits]), resp_request(&["INCR", &over]), resp_request(&["GET", &fits])];
     connection.send(&pipeline.concat());
     let answers: Vec<_> = (0..3).map(|_| connection.read().to_string()).collect();
-    assert_eq!(answers, ["\"1\"", "(error) ERR key_bytes_max is 10, this request comes to 11", "\"1\""]);
+    assert_eq!(answers, ["\"1\"", "(error) ERR key_bytes_max is 10, but this request has 11", "\"1\""]);
 
     assert_eq!(connection.tell(&format!("SET a {}", "v".repeat(100))), "OK");
     let too_long = "(error) ERR string exceeds maximum allowed size (proto-max-bulk-len)";
@@ -37,17 +37,17 @@ fn keys_values_and_batches_are_bounded() {
     assert_eq!(connection.tell("SETRANGE a 100 x"), too_long);
     assert_eq!(connection.tell("STRLEN a"), "(integer) 100");
     let refused = connection.tell("MSET a 1 b 2 c 3 d 4");
-    assert_eq!(refused, "(error) ERR batch_items_max is 3, this request comes to 4");
+    assert_eq!(refused, "(error) ERR batch_items_max is 3, but this request has 4");
     assert_eq!(connection.tell("EXISTS b"), "(integer) 0");
     assert_eq!(connection.tell(&format!("SET a {}", "v".repeat(101))), too_long);
-    // Longer than any key: nothing that is stored can be meant.
+    // An argument that exceeds both the value limit and the longest possible key is a protocol error.
     connection.send(&resp_request(&["SET".to_owned(), "a".to_owned(), "v".repeat(65_537)]));
     assert_eq!(connection.read().to_string(), "(error) ERR Protocol error: invalid bulk length");
     assert!(connection.is_closed());
 }
 
 #[test]
-fn a_transaction_is_bounded_and_then_refused_as_a_whole() {
+fn oversized_transaction_is_rejected_entirely() {
     let server = server(&["transaction_ops_max=3"]);
     let mut connection = RespConnection::open(server.resp_address());
     connection.tell("MULTI");
@@ -55,15 +55,15 @@ fn a_transaction_is_bounded_and_then_refused_as_a_whole() {
         assert_eq!(connection.tell("INCR n"), "QUEUED");
     }
     let refused = connection.tell("INCR n");
-    assert_eq!(refused, "(error) ERR transaction_ops_max is 3, this request comes to 4");
+    assert_eq!(refused, "(error) ERR transaction_ops_max is 3, but this request has 4");
     assert!(connection.tell("EXEC").starts_with("(error) EXECABORT"));
     assert_eq!(connection.tell("EXISTS n"), "(integer) 0");
     let refused = connection.tell("WATCH a b c d");
-    assert_eq!(refused, "(error) ERR transaction_ops_max is 3, this request comes to 4");
+    assert_eq!(refused, "(error) ERR transaction_ops_max is 3, but this request has 4");
 }
 
 #[test]
-fn connections_of_both_protocols_are_bounded_together() {
+fn connection_limit_is_shared_by_both_protocols() {
     let server = server(&["connections_max=4"]);
     let mut rest: Vec<_> = (0..2).map(|_| RawConnection::open(server.address())).collect();
     for connection in &mut rest {
@@ -79,7 +79,7 @@ fn connections_of_both_protocols_are_bounded_together() {
 }
 
 #[test]
-fn a_transaction_that_is_large_does_not_wait_for_ever() {
+fn large_idle_transaction_times_out() {
     let server = server(&["body_idle_timeout=200ms"]);
     let open = |bytes: usize| {
         let mut connection = RespConnection::open(server.resp_address());
@@ -93,7 +93,7 @@ fn a_transaction_that_is_large_does_not_wait_for_ever() {
 }
 
 #[test]
-fn requests_under_way_are_bounded_together() {
+fn total_size_of_in_flight_requests_is_limited() {
     let server = server(&["value_bytes_max=1MiB", "batch_bytes_max=1MiB", "inbound_bytes_max=2MiB"]);
     let begin = || {
         let mut connection = RespConnection::open(server.resp_address());
@@ -103,28 +103,28 @@ fn requests_under_way_are_bounded_together() {
     let mut begun = [begin(), begin()];
     begun.iter_mut().for_each(|connection| connection.send(&vec![b'x'; 999_999]));
     let client = blocking::Client::new(Client::new(&server.url()).unwrap()).unwrap();
-    // The first few KiB of each are not counted.
+    // The first few KiB of each request are not counted.
     while client.stats().unwrap().memory.buffers < 2 * 990_000 {
         std::thread::yield_now();
     }
     let mut refused = begin();
-    // It may be told so while it sends.
+    // The server may close the connection while the client is still sending.
     drop(refused.try_send(&vec![b'x'; 999_999]));
     let answer = refused.wait_until_closed();
-    let expected = "-ERR the requests of all clients together are more than limits.inbound_bytes_max";
+    let expected = "-ERR the requests of all clients together exceed limits.inbound_bytes_max";
     assert!(String::from_utf8_lossy(&answer).starts_with(expected) || answer.is_empty(), "{}", answer.escape_ascii());
     for connection in &mut begun {
         connection.send(b"x\r\n");
         assert_eq!(connection.read().to_string(), "OK");
     }
-    // There is room again for two.
+    // The capacity has been released, so two more requests fit.
     let mut more = [begin(), begin()];
     more.iter_mut().for_each(|connection| connection.send(&[&[b'x'; 1_000_000][..], b"\r\n"].concat()));
     more.iter_mut().for_each(|connection| assert_eq!(connection.read().to_string(), "OK"));
 }
 
 #[test]
-fn what_a_client_tells_of_itself_is_short() {
+fn client_names_and_library_info_are_limited() {
     let server = server(&[]);
     let mut connection = RespConnection::open(server.resp_address());
     let (fits, over) = ("n".repeat(256), "n".repeat(257));
@@ -142,7 +142,7 @@ fn what_a_client_tells_of_itself_is_short() {
 }
 
 #[test]
-fn what_is_told_of_commands_at_once_is_bounded() {
+fn command_introspection_replies_are_limited() {
     let server = server(&[]);
     let mut connection = RespConnection::open(server.resp_address());
     for command in ["DOCS", "INFO"] {
@@ -155,17 +155,17 @@ fn what_is_told_of_commands_at_once_is_bounded() {
     connection.tell("MULTI");
     (0..500).for_each(|_| assert_eq!(connection.tell("COMMAND DOCS"), "QUEUED"));
     assert_eq!(connection.tell("INCR n"), "QUEUED");
-    let Answer::Array(answers) = connection.ask(&["EXEC"]) else { panic!("no array") };
+    let Answer::Array(answers) = connection.ask(&["EXEC"]) else { panic!("expected an array") };
     assert_eq!(answers.len(), 501);
-    let is_refused = |answer: &Answer| answer.to_string().contains("come to more than 1 MiB");
+    let is_refused = |answer: &Answer| answer.to_string().contains("exceed 1 MiB");
     let told = answers.iter().take_while(|answer| !is_refused(answer)).count();
     assert!((2..100).contains(&told), "{told}");
     assert!(answers[told..500].iter().all(is_refused));
-    assert_eq!(answers[500].to_string(), "(integer) 1", "what the store answers is told");
+    assert_eq!(answers[500].to_string(), "(integer) 1", "replies to data commands are not limited");
 }
 
 #[test]
-fn an_error_repeats_little_of_what_came() {
+fn errors_truncate_client_input() {
     let server = server(&[]);
     let mut connection = RespConnection::open(server.resp_address());
     let long = "x".repeat(60_000);

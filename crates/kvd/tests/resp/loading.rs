@@ -1,5 +1,5 @@
-//! Who comes while the store is still loading: told so where an answer needs the data, and served on the same connection
-//! afterwards.
+//! Tests clients that connect while the store is loading. Commands that need data get a LOADING error, and succeed on
+//! the same connection afterwards.
 
 use std::net::SocketAddr;
 use std::{process, thread};
@@ -7,8 +7,8 @@ use std::{process, thread};
 use kvd_testkit::{Faults, RawConnection, RespConnection, Server};
 
 #[test]
-fn commands_on_data_wait_for_the_store_and_others_are_answered() {
-    // All of 127.0.0.0/8 is this machine: where nobody else is, ports are free.
+fn data_commands_fail_while_loading_and_others_succeed() {
+    // All of 127.0.0.0/8 is loopback, so fixed ports are free on an address derived from the process ID.
     let [_, a, b, c] = process::id().to_be_bytes();
     let (resp, rest) = (SocketAddr::from(([127, a, b, c], 6679)), SocketAddr::from(([127, a, b, c], 7480)));
     let mut server = Server::start();

@@ -1,5 +1,5 @@
-//! A script is a transaction: no client sees a part of it, none loses a write to it, and one that fails, hangs or is killed
-//! leaves nothing behind and keeps no other client waiting.
+//! Tests that Lua scripts run as transactions. No client sees partial effects or loses a write, and a script that
+//! fails, hangs or is killed changes nothing and blocks no other client.
 
 use std::thread;
 
@@ -14,7 +14,7 @@ fn eval(connection: &mut RespConnection, script: &str) -> String {
 }
 
 #[test]
-fn brief_and_long_scripts_on_the_same_keys_lose_no_write_and_show_no_part() {
+fn short_and_long_scripts_on_the_same_keys_are_atomic() {
     const TRANSFER: &str = "local a = redis.call('get', KEYS[1]) for i = 1, ARGV[1] do end \
         redis.call('set', KEYS[1], a - 1) return redis.call('incr', KEYS[2]) + a - 1";
     const SUM: &str = "while redis.call('get', 'a') + redis.call('get', 'b') ~= 0 do end return 0";
@@ -59,7 +59,7 @@ fn a_transaction_keeps_its_share_of_memory_while_its_script_runs() {
 }
 
 #[test]
-fn bits_that_clients_set_in_one_byte_all_stay() {
+fn concurrent_setbits_in_one_byte_are_not_lost() {
     let server = Server::start_with(&["--set", "server.workers=4"]);
     thread::scope(|scope| {
         for client in 0..4 {
@@ -75,7 +75,7 @@ fn bits_that_clients_set_in_one_byte_all_stay() {
 }
 
 #[test]
-fn a_script_that_fails_leaves_neither_writes_nor_messages() {
+fn failed_script_discards_its_writes_and_messages() {
     const HANGS: &str = "ran for more than 0.2 s";
     for (time_max, end, refusal) in [
         ("50s", "error('no')", "user_script:1: no"),
@@ -98,7 +98,7 @@ fn a_script_that_fails_leaves_neither_writes_nor_messages() {
 }
 
 #[test]
-fn a_script_that_is_run_twice_publishes_once_and_in_order() {
+fn retried_script_publishes_once_and_in_order() {
     let server = Server::start_with(&["--fsync", "always", "--set", "script.time_max=50s"]);
     let [mut client, mut subscriber, mut reader] = [(); 3].map(|()| connect(&server));
     subscriber.tell("SUBSCRIBE c");
@@ -110,7 +110,7 @@ fn a_script_that_is_run_twice_publishes_once_and_in_order() {
 }
 
 #[test]
-fn beside_an_endless_script_its_worker_serves_the_same_key_until_it_is_killed() {
+fn endless_script_does_not_block_its_worker_and_can_be_killed() {
     let mut server = Server::start_with(&["--set", "server.workers=1", "--set", "script.time_max=1h"]);
     let [mut endless, mut other] = [connect(&server), connect(&server)];
     assert!(other.tell("SCRIPT KILL").starts_with("(error) NOTBUSY"));
@@ -121,11 +121,11 @@ fn beside_an_endless_script_its_worker_serves_the_same_key_until_it_is_killed() 
     while other.tell("SCRIPT KILL") != "OK" {}
     assert!(endless.read().to_string().contains("Script killed by user"));
     assert_eq!(endless.tell("GET k"), "\"2\"");
-    assert!(server.stop().success(), "the script's thread has ended");
+    assert!(server.stop().success(), "the script's thread has stopped");
 }
 
 #[test]
-fn what_scripts_and_swaps_have_written_survives_a_kill_and_known_scripts_do_not() {
+fn script_writes_and_swaps_survive_a_kill_but_cached_scripts_do_not() {
     let mut server = Server::start_with(&["--fsync", "always"]);
     let mut client = connect(&server);
     let digest = client.tell(r#"SCRIPT LOAD "for d = 0, 2 do redis.call('select', d) redis.call('set', 'k', d) end""#);
@@ -143,13 +143,13 @@ fn what_scripts_and_swaps_have_written_survives_a_kill_and_known_scripts_do_not(
 }
 
 #[test]
-fn a_flush_of_too_many_keys_refuses_its_whole_transaction_and_the_advice_works() {
+fn oversized_flush_aborts_its_transaction_but_works_alone() {
     let server = Server::start_with(&["--set", "limits.transaction_ops_max=3"]);
     let mut client = connect(&server);
     let answers =
         ["MSET a 1 b 2 c 3 d 4", "MULTI", "SET e 5", "FLUSHDB", "EXEC", "SWAPDB 0 1"].map(|line| client.tell(line));
     assert!(
-        answers[4].ends_with("send the flush by itself") && answers[5].ends_with("raise that limit"),
+        answers[4].ends_with("send the flush as a separate command") && answers[5].ends_with("raise that limit"),
         "{answers:?}"
     );
     assert_eq!(
@@ -182,7 +182,7 @@ fn neither_a_swap_nor_the_pending_writes_of_a_script_evict_keys() {
 }
 
 #[test]
-fn a_command_takes_as_many_unpacked_arguments_as_in_redis() {
+fn commands_accept_as_many_unpacked_arguments_as_redis() {
     let server = Server::start();
     let mut connection = connect(&server);
     for (runs, count) in (1..).zip([7_990, 7_999]) {

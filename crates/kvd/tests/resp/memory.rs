@@ -1,17 +1,17 @@
-//! The limit on memory, as clients of Redis see it: refused in its words with nothing half done, or made room for.
+//! Tests the memory limit over RESP: a write either fails atomically with Redis's OOM error or evicts other keys.
 
 use kvd_testkit::{Answer, RespConnection, Server, resp_request};
 
 const LIMIT: &str = "16MiB";
 
-/// Sets values of a megabyte until one is answered otherwise than by OK, or all are set.
+/// Sets up to `count` values of 1 MiB and returns the first reply that is not OK.
 fn fill(connection: &mut RespConnection, count: usize) -> Option<String> {
     let value = "v".repeat(1 << 20);
     (0..count).map(|n| connection.ask(&["SET", &format!("key:{n}"), &value]).to_string()).find(|answer| answer != "OK")
 }
 
 #[test]
-fn a_write_without_room_is_refused_and_deletes_work() {
+fn full_server_rejects_writes_and_accepts_deletes() {
     let server = Server::start_with(&["--max-memory", LIMIT, "--in-memory"]);
     let mut connection = RespConnection::open(server.resp_address());
     let full = "(error) OOM command not allowed when used memory > 'maxmemory'.";
@@ -28,31 +28,31 @@ fn a_write_without_room_is_refused_and_deletes_work() {
         connection.tell("CONFIG GET maxmemory*"),
         r#"["maxmemory", "16777216", "maxmemory-policy", "noeviction"]"#
     );
-    // What was deleted is free when its readers are gone.
+    // Deleted values are freed only after their readers have finished, so retry until then.
     while connection.ask(&["SET", "large", &value]).to_string() != "OK" {
         std::thread::yield_now();
     }
 }
 
-/// A value is not counted twice, as what arrives and as what is stored.
+/// A value must not be counted both as request input and as stored data.
 #[test]
-fn a_value_above_half_of_the_limit_is_taken() {
+fn value_above_half_the_limit_is_accepted() {
     let server = Server::start_with(&["--max-memory", LIMIT, "--in-memory"]);
     let mut connection = RespConnection::open(server.resp_address());
     assert_eq!(connection.ask(&["SET", "large", &"v".repeat(10 << 20)]).to_string(), "OK");
     assert_eq!(connection.tell("EXPIRE large 100"), "(integer) 1");
 }
 
-/// The number of bytes that a refusal says would fit.
+/// Extracts the largest size that would fit, in bytes, from an OOM error.
 fn fitting(refusal: &Answer) -> usize {
-    let Answer::Error(text) = refusal else { panic!("no refusal: {refusal}") };
+    let Answer::Error(text) = refusal else { panic!("expected an error, found {refusal}") };
     assert!(text.starts_with("OOM "), "{text}");
     let (_, rest) = text.split_once("at most ").unwrap();
     rest.split(' ').next().unwrap().parse().unwrap()
 }
 
 #[test]
-fn a_value_that_never_fits_is_dropped_and_the_one_that_does_is_named() {
+fn error_for_an_oversized_value_reports_the_size_that_fits() {
     for policy in ["reject", "evict"] {
         let policy = format!("memory.policy={policy}");
         for storage in [&["--in-memory"][..], &[]] {
@@ -61,7 +61,7 @@ fn a_value_that_never_fits_is_dropped_and_the_one_that_does_is_named() {
             let mut connection = RespConnection::open(server.resp_address());
             assert_eq!(connection.tell("SET small 1"), "OK");
             let set = |bytes: usize| resp_request(&[b"SET".to_vec(), b"large".to_vec(), vec![b'v'; bytes]]);
-            // The requests around it are answered in their places.
+            // The commands before and after the oversized SET still get their replies in order.
             connection
                 .send(&[resp_request(&["GET", "small"]), set(40 << 20), resp_request(&["GET", "small"])].concat());
             assert_eq!(connection.read().to_string(), "\"1\"");
@@ -70,7 +70,7 @@ fn a_value_that_never_fits_is_dropped_and_the_one_that_does_is_named() {
             connection.send(&set(first + 1));
             let most = fitting(&connection.read());
             assert_eq!(most, first);
-            // What was kept of the first for watches must not keep the second out.
+            // The first value, which is retained for watches, must not cause the second to be rejected.
             for _ in 0..2 {
                 connection.send(&set(most));
                 assert_eq!(connection.read().to_string(), "OK", "{args:?}");
@@ -80,15 +80,15 @@ fn a_value_that_never_fits_is_dropped_and_the_one_that_does_is_named() {
             assert_eq!(connection.read().to_string(), "OK", "{args:?}");
             assert_eq!(connection.tell("STRLEN large"), format!("(integer) {most}"));
 
-            // In a transaction it is an error like others.
+            // Inside MULTI, an oversized value aborts the transaction like any other queueing error.
             assert_eq!(connection.tell("MULTI"), "OK");
             connection.send(&set(40 << 20));
             fitting(&connection.read());
             assert!(connection.tell("EXEC").contains("EXECABORT"));
             if policy.ends_with("reject") {
-                // What grows too long shows when it is carried out.
+                // A value that grows too large is detected only when the command executes.
                 let grown = connection.ask(&[b"APPEND".to_vec(), b"large".to_vec(), vec![b'v'; 12 << 20]]).to_string();
-                assert!(grown.starts_with("(error) OOM this needs "), "{grown}");
+                assert!(grown.starts_with("(error) OOM this write needs "), "{grown}");
                 assert_eq!(connection.tell("DEL small large"), "(integer) 2");
             }
         }
@@ -96,7 +96,7 @@ fn a_value_that_never_fits_is_dropped_and_the_one_that_does_is_named() {
 }
 
 #[test]
-fn where_keys_may_go_there_is_room() {
+fn eviction_makes_every_write_succeed() {
     let server = Server::start_with(&["--max-memory", LIMIT, "--in-memory", "--set", "memory.policy=evict"]);
     let mut connection = RespConnection::open(server.resp_address());
     assert_eq!(fill(&mut connection, 100), None);

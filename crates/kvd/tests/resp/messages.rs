@@ -1,4 +1,5 @@
-//! Channels under load: subscribers get every message in one order, never ahead of the data, or they are disconnected.
+//! Tests pub/sub under load. A subscriber either receives every message or is disconnected. All subscribers see the
+//! same order, and no message arrives before the writes that preceded it are visible.
 
 use std::thread;
 
@@ -11,8 +12,8 @@ fn subscriber(server: &Server, channel: &str) -> RespConnection {
 }
 
 fn message(connection: &mut RespConnection) -> String {
-    let Answer::Array(mut parts) = connection.read() else { panic!("no message") };
-    let Some(Answer::Bulk(text)) = parts.pop() else { panic!("no message: {parts:?}") };
+    let Answer::Array(mut parts) = connection.read() else { panic!("expected a message") };
+    let Some(Answer::Bulk(text)) = parts.pop() else { panic!("expected a message, found {parts:?}") };
     String::from_utf8(text).unwrap()
 }
 
@@ -35,7 +36,7 @@ fn all_subscribers_get_all_messages_in_one_order() {
 }
 
 #[test]
-fn a_message_is_never_ahead_of_what_its_publisher_wrote() {
+fn message_arrives_after_its_publishers_writes_are_visible() {
     let server = Server::start_with(&["--set", "storage.fsync=always"]);
     let mut listener = subscriber(&server, "c");
     let [mut publisher, mut reader] = [(); 2].map(|()| RespConnection::open(server.resp_address()));
@@ -70,8 +71,8 @@ fn no_message_follows_the_end_of_a_subscription() {
 }
 
 #[test]
-fn a_subscriber_that_stops_reading_is_disconnected_and_the_others_go_on() {
-    for (args, why) in [(&[][..], "more than 32 MiB"), (&["--set", "memory.max=64MiB"], "furthest behind")] {
+fn stalled_subscriber_is_disconnected_and_others_continue() {
+    for (args, why) in [(&[][..], "exceeded 32 MiB"), (&["--set", "memory.max=64MiB"], "the largest backlog")] {
         let server = Server::start_with(args);
         let [mut stuck, mut reading] = [(); 2].map(|()| subscriber(&server, "c"));
         let mut publisher = RespConnection::open(server.resp_address());
@@ -81,7 +82,7 @@ fn a_subscriber_that_stops_reading_is_disconnected_and_the_others_go_on() {
             assert!(message(&mut reading) == text);
             receivers == Answer::Integer(1)
         });
-        assert!(is_cut, "100 MiB wait for one subscriber");
+        assert!(is_cut, "the subscriber is still connected with a backlog of 100 MiB");
         stuck.wait_until_closed();
         assert!(publisher.tell("INFO stats").contains("client_output_buffer_limit_disconnections:1\\r"));
         assert!(server.log().contains(why), "{}", server.log());
@@ -89,7 +90,7 @@ fn a_subscriber_that_stops_reading_is_disconnected_and_the_others_go_on() {
 }
 
 #[test]
-fn subscriptions_above_a_limit_are_refused_as_a_whole() {
+fn subscriptions_above_a_limit_are_rejected_entirely() {
     let server = Server::start_with(&["--set", "memory.max=64MiB"]);
     let mut client = RespConnection::open(server.resp_address());
     for (command, count, length, refusal) in [
@@ -106,7 +107,7 @@ fn subscriptions_above_a_limit_are_refused_as_a_whole() {
 }
 
 #[test]
-fn lists_and_figures_show_subscribers() {
+fn client_list_and_info_show_subscribers() {
     let server = Server::start();
     let mut listener = subscriber(&server, "c");
     listener.tell("PSUBSCRIBE p*");
@@ -128,7 +129,7 @@ fn a_subscriber_that_would_miss_notifications_is_disconnected() {
     let server = Server::start_with(&["--set", "resp.notify=EA", "--set", "watch.retain_bytes=1MiB"]);
     let [mut events, mut other] = ["__keyevent@0__:del", "c"].map(|channel| subscriber(&server, channel));
     let mut writer = RespConnection::open(server.resp_address());
-    // Each copy pushes the commit before it out of what is kept.
+    // Each COPY is large enough to push the previous commit out of the retained commits.
     writer.tell("SETRANGE large 1100000 x");
     while !writer.tell("INFO stats").contains("disconnections:1\\r") {
         writer.send(&b"COPY large copy REPLACE\r\n".repeat(4));
@@ -139,7 +140,7 @@ fn a_subscriber_that_would_miss_notifications_is_disconnected() {
 }
 
 #[test]
-fn subscribers_do_not_hold_up_a_stop() {
+fn subscribers_do_not_delay_shutdown() {
     let mut server = Server::start();
     let mut listener = subscriber(&server, "__keyevent@0__:del");
     assert!(server.stop().success());
@@ -147,7 +148,7 @@ fn subscribers_do_not_hold_up_a_stop() {
 }
 
 #[test]
-fn a_monitor_sees_each_request_on_one_line_and_no_secret() {
+fn monitor_shows_one_line_per_command_and_redacts_secrets() {
     let server = Server::start();
     let [mut monitor, mut client] = [(); 2].map(|()| RespConnection::open(server.resp_address()));
     assert_eq!([monitor.tell("MONITOR"), monitor.tell("MONITOR")], ["OK", "OK"]);

@@ -1,4 +1,4 @@
-//! The Redis protocol end to end: the real server, asked over plain sockets. One behaviour per file.
+//! End-to-end tests of the Redis protocol, which call a real server over raw sockets.
 
 mod deployments;
 mod durable;

@@ -1,4 +1,4 @@
-//! One store behind two protocols: what one writes the other reads, with the same revisions, conditions, counters and refusals.
+//! Tests that REST and RESP share one store, with the same revisions, conditions, counters and errors.
 
 use kvd_client::{Client, Condition, Delete, Key, Set, blocking};
 use kvd_testkit::{RawConnection, RespConnection, Server};
@@ -7,10 +7,10 @@ fn rest(server: &Server) -> blocking::Client {
     blocking::Client::new(Client::new(&server.url()).unwrap()).unwrap()
 }
 
-/// What a server holds: name, value and revision of each key.
+/// The key, value and revision of each entry in a store.
 type State = Vec<(String, Vec<u8>, u64)>;
 
-/// A server, asked by one protocol alone, and what it holds and counted afterwards.
+/// Starts a server, runs `ask` against it, and returns the resulting contents and counters.
 fn after(ask: impl FnOnce(&Server)) -> (State, [u64; 8]) {
     let server = Server::start();
     ask(&server);
@@ -75,7 +75,7 @@ fn the_same_commands_give_the_same_store_and_counters() {
     assert_eq!(by_rest, by_resp);
 }
 
-/// Requests of REST beside the commands of RESP that mean the same.
+/// REST requests (request line and body) paired with the equivalent RESP commands.
 const PAIRS: &[(&str, &str, &[&str])] = &[
     ("PUT /v1/keys/a?ttl=100s", "1", &["SET a 1 EX 100"]),
     ("PUT /v1/keys/a?ttl=keep", "2", &["SET a 2 KEEPTTL"]),
@@ -109,7 +109,7 @@ const PAIRS: &[(&str, &str, &[&str])] = &[
 
 #[test]
 fn each_request_and_its_command_give_the_same_store_and_counters() {
-    // One pair more each time, so that the first that differs is named.
+    // Run ever longer prefixes of `PAIRS`, so that a failure identifies the first pair that differs.
     for count in 1..=PAIRS.len() {
         let (pairs, last) = (&PAIRS[..count], PAIRS[count - 1]);
         let by_rest = after(|server| {
@@ -140,7 +140,7 @@ fn each_request_and_its_command_give_the_same_store_and_counters() {
 }
 
 #[test]
-fn what_one_protocol_writes_the_other_reads() {
+fn each_protocol_sees_the_writes_of_the_other() {
     let server = Server::start();
     let client = rest(&server);
     let mut connection = RespConnection::open(server.resp_address());
@@ -160,7 +160,7 @@ fn what_one_protocol_writes_the_other_reads() {
 }
 
 #[test]
-fn the_content_type_is_of_whom_set_the_value() {
+fn content_type_is_kept_until_the_value_is_replaced() {
     let server = Server::start();
     let content_type = || {
         let mut rest = RawConnection::open(server.address());

@@ -1,4 +1,5 @@
-//! Requests that arrive together, in pieces, or not at all: each whole one is answered in order, and counted exactly.
+//! Tests pipelined, fragmented and truncated RESP input. Each complete command gets its reply in order and is counted
+//! exactly once.
 
 use std::thread;
 
@@ -11,7 +12,7 @@ fn rest(server: &Server) -> blocking::Client {
 }
 
 #[test]
-fn a_long_pipeline_is_answered_in_order_and_sees_its_own_writes() {
+fn long_pipeline_replies_in_order_and_sees_its_own_writes() {
     let server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());
     let count = 5_000;
@@ -41,7 +42,7 @@ fn a_long_pipeline_is_answered_in_order_and_sees_its_own_writes() {
 }
 
 #[test]
-fn requests_in_single_bytes_are_the_same_requests() {
+fn commands_can_arrive_one_byte_at_a_time() {
     let server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());
     let bytes = [resp_request(&["SET", "a", "1"]), b"GET a\r\n".to_vec(), resp_request(&["DEL", "a", "b"])].concat();
@@ -51,10 +52,11 @@ fn requests_in_single_bytes_are_the_same_requests() {
 }
 
 #[test]
-fn a_get_means_the_same_wherever_a_read_begins() {
+fn get_is_parsed_correctly_wherever_the_input_is_split() {
     let server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());
-    // This value is a GET itself, which a read that begins amid the SET must not answer.
+    // The value is itself an encoded GET, which the server must not execute when a read starts in the middle of the
+    // SET.
     let value = String::from_utf8(resp_request(&["GET", "a"])).unwrap();
     let requests: [&[&str]; 10] = [
         &["SET", "a", &value],
@@ -73,16 +75,16 @@ fn a_get_means_the_same_wherever_a_read_begins() {
     let expected = [ok(), found(), ok(), Answer::Null, ok(), ok(), queued, ok(), Answer::Null, found()];
     let bytes = requests.map(resp_request).concat();
     for cut in 0..bytes.len() {
-        // The PONG tells that the server has read the first part.
+        // The PONG confirms that the server has read the first part.
         connection.send(&[&resp_request(&["PING"]), &bytes[..cut]].concat());
         assert_eq!(connection.read().to_string(), "PONG");
         connection.send(&bytes[cut..]);
-        expected.iter().for_each(|answer| assert_eq!(connection.read(), *answer, "cut at {cut}"));
+        expected.iter().for_each(|answer| assert_eq!(connection.read(), *answer, "split at byte {cut}"));
     }
 }
 
 #[test]
-fn a_client_that_goes_in_the_middle_is_counted_up_to_its_last_whole_request() {
+fn truncated_pipeline_runs_up_to_its_last_complete_command() {
     let server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());
     let mut bytes = resp_request(&["INCR", "n"]).repeat(999);
@@ -98,7 +100,7 @@ fn a_client_that_goes_in_the_middle_is_counted_up_to_its_last_whole_request() {
 }
 
 #[test]
-fn large_values_come_and_go_whole() {
+fn large_values_round_trip() {
     let server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());
     for len in [16_383, 16_384, 1 << 20, 64 << 20] {
@@ -123,7 +125,7 @@ fn large_values_come_and_go_whole() {
     assert_eq!(connection.ask(&mset).to_string(), "OK");
     let keys = many.iter().step_by(2).cloned();
     let mget: Vec<_> = std::iter::once("MGET".to_owned()).chain(keys).collect();
-    let Answer::Array(values) = connection.ask(&mget) else { panic!("no array") };
+    let Answer::Array(values) = connection.ask(&mget) else { panic!("expected an array") };
     assert!(values.len() == 2_000 && values.iter().all(|value| *value == Answer::Bulk(vec![b'v'; 200])));
 }
 
@@ -137,7 +139,7 @@ fn increments_of_many_clients_add_up() {
                 connection.send(&resp_request(&["INCR", "n"]).repeat(1_000));
                 let mut last = 0;
                 for _ in 0..1_000 {
-                    let Answer::Integer(now) = connection.read() else { panic!("no number") };
+                    let Answer::Integer(now) = connection.read() else { panic!("expected an integer") };
                     assert!(now > last, "a client's own increments come in order");
                     last = now;
                 }

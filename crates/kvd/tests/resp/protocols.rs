@@ -1,4 +1,4 @@
-//! Both protocols of Redis on one server, and what clients and dashboards ask for when they begin.
+//! Tests RESP2 and RESP3 negotiation, and the connection and server commands that clients and dashboards send.
 
 use kvd_testkit::{Answer, RespConnection, Server};
 
@@ -7,7 +7,7 @@ fn open(server: &Server) -> RespConnection {
 }
 
 #[test]
-fn hello_tells_who_answers_and_changes_the_shapes() {
+fn hello_identifies_the_server_and_switches_protocols() {
     let server = Server::start();
     let mut connection = open(&server);
     let hello = connection.tell("HELLO");
@@ -23,7 +23,7 @@ fn hello_tells_who_answers_and_changes_the_shapes() {
 }
 
 #[test]
-fn every_connection_is_in_the_list_until_it_ends() {
+fn client_list_shows_each_open_connection() {
     let server = Server::start();
     let mut first = open(&server);
     first.tell("CLIENT SETNAME one");
@@ -50,7 +50,7 @@ fn every_connection_is_in_the_list_until_it_ends() {
 }
 
 #[test]
-fn info_has_what_dashboards_read() {
+fn info_has_the_fields_that_dashboards_read() {
     let server = Server::start();
     let mut connection = open(&server);
     connection.tell("SET a 1");
@@ -101,7 +101,7 @@ fn info_has_what_dashboards_read() {
 }
 
 #[test]
-fn config_tells_of_the_settings_that_clients_ask_for() {
+fn config_get_returns_the_settings_that_clients_need() {
     let server = Server::start_with(&["--fsync", "always"]);
     let mut connection = open(&server);
     assert_eq!(connection.tell("CONFIG GET append*"), r#"["appendfsync", "always", "appendonly", "yes"]"#);
@@ -115,11 +115,11 @@ fn config_tells_of_the_settings_that_clients_ask_for() {
 }
 
 #[test]
-fn time_passes_and_snapshots_are_made() {
+fn time_and_save_commands_work() {
     let server = Server::start();
     let mut connection = open(&server);
-    let Answer::Array(time) = connection.ask(&["TIME"]) else { panic!("no array") };
-    let Answer::Bulk(seconds) = &time[0] else { panic!("no seconds") };
+    let Answer::Array(time) = connection.ask(&["TIME"]) else { panic!("expected an array") };
+    let Answer::Bulk(seconds) = &time[0] else { panic!("expected the seconds as a bulk string") };
     let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
     assert!(now.abs_diff(String::from_utf8(seconds.clone()).unwrap().parse().unwrap()) < 100);
     connection.tell("SET a 1");
@@ -129,16 +129,16 @@ fn time_passes_and_snapshots_are_made() {
         .filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|extension| extension == "snapshot"));
     assert_eq!(snapshots.count(), 1);
     assert_eq!(connection.tell("BGSAVE"), "Background saving started");
-    let Answer::Integer(saved) = connection.ask(&["LASTSAVE"]) else { panic!("no time") };
+    let Answer::Integer(saved) = connection.ask(&["LASTSAVE"]) else { panic!("expected a timestamp") };
     assert!(now.abs_diff(saved as u64) < 100);
 
     let in_memory = Server::start_with(&["--in-memory"]);
     let refused = open(&in_memory).tell("SAVE");
-    assert!(refused.starts_with("(error) ERR kvd keeps everything in memory alone"), "{refused}");
+    assert!(refused.starts_with("(error) ERR cannot take a snapshot because the server runs with --in-memory"), "{refused}");
 }
 
 #[test]
-fn an_operator_ends_connections_and_no_others() {
+fn client_kill_closes_only_matching_connections() {
     let server = Server::start();
     let connections: Vec<_> = (0..5).map(|_| open(&server)).collect();
     let Ok([mut own, mut first, mut second, mut third, mut busy]) = <[_; 5]>::try_from(connections) else {
@@ -148,25 +148,25 @@ fn an_operator_ends_connections_and_no_others() {
     let ids = [&mut own, &mut first, &mut second, &mut third, &mut busy].map(id);
     assert_eq!(own.tell(&format!("CLIENT KILL ID {}", ids[1])), "(integer) 1");
     assert!(first.is_closed());
-    assert_eq!(own.tell(&format!("CLIENT KILL ID {}", ids[0])), "(integer) 0", "the one that asks is left alone");
+    assert_eq!(own.tell(&format!("CLIENT KILL ID {}", ids[0])), "(integer) 0", "the caller is skipped by default");
     let list = own.tell(&format!("CLIENT LIST ID {}", ids[2]));
     let address = list.split(' ').find_map(|field| field.strip_prefix("addr=")).unwrap();
     assert_eq!(own.tell(&format!("CLIENT KILL {address}")), "OK");
     assert!(second.is_closed());
-    // Within MULTI as well.
+    // A connection inside MULTI can be killed too.
     busy.tell("MULTI");
     assert_eq!(own.tell("CLIENT KILL TYPE normal"), "(integer) 2");
     assert!(third.is_closed() && busy.is_closed());
     assert_eq!(own.tell("CLIENT KILL TYPE normal SKIPME no"), "(integer) 1");
-    assert!(own.is_closed(), "it is answered first");
+    assert!(own.is_closed(), "the caller is closed after it gets the reply");
 }
 
 #[test]
-fn a_keys_memory_is_told_and_values_that_are_too_long_are_not_compared() {
+fn memory_usage_is_reported_and_lcs_input_is_limited() {
     let server = Server::start();
     let mut connection = open(&server);
     connection.tell("SET key value");
-    assert_eq!(connection.tell("MEMORY USAGE key"), "(integer) 72", "key, value and 64 bytes around them");
+    assert_eq!(connection.tell("MEMORY USAGE key"), "(integer) 72", "key, value and 64 bytes of overhead");
     let long = "x".repeat(4_096);
     connection.ask(&["MSET", "a", &long, "b", &long]);
     let refused = connection.tell("LCS a b LEN");

@@ -1,5 +1,5 @@
-//! Scripts of commands with the answers that Redis 7 gives: the server gives the same. Where redis-server is installed, it is
-//! asked too, so that the scripts can't come to tell of something else.
+//! Runs the command scripts in `scripts/` and compares kvd's replies with the recorded replies of Redis 7. If
+//! redis-server is installed, the scripts also run against it, which keeps the recorded replies accurate.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -20,7 +20,7 @@ fn scripts() -> Vec<(String, String)> {
 }
 
 #[test]
-fn the_server_answers_as_the_scripts_say() {
+fn kvd_replies_match_the_scripts() {
     for (name, script) in scripts() {
         println!("{name}");
         run_script(Server::start().resp_address(), &script, false);
@@ -28,7 +28,7 @@ fn the_server_answers_as_the_scripts_say() {
 }
 
 #[test]
-fn redis_answers_as_the_scripts_say() {
+fn redis_replies_match_the_scripts() {
     for (name, script) in scripts() {
         let Some(redis) = Redis::start() else {
             return println!("not compared with Redis: redis-server is not installed");
@@ -38,19 +38,18 @@ fn redis_answers_as_the_scripts_say() {
     }
 }
 
-/// A redis-server with nothing in it, killed when this is dropped.
+/// An empty redis-server that is killed on drop.
 struct Redis {
     child: Child,
     address: SocketAddr,
-    /// Its directory.
     _dir: tempfile::TempDir,
 }
 
 impl Redis {
-    /// None where it is not installed.
+    /// Starts redis-server, or returns `None` if it is not installed.
     fn start() -> Option<Redis> {
         loop {
-            // A port that is free now; should another take it meanwhile, the next one.
+            // Pick a free port. If another process takes it first, the loop tries again.
             let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
             let dir = tempfile::tempdir().unwrap();
             let port = address.port().to_string();

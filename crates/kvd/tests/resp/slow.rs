@@ -1,5 +1,5 @@
-//! Clients that are slow or silent: an idle connection may stay, one that owes the rest of a request or does not read is cut in
-//! the end, and a slow reader costs no more memory than its share.
+//! Tests slow and idle RESP clients. An idle connection stays open, a client that stalls mid-request or stops reading
+//! is disconnected, and a slow reader uses bounded memory.
 
 use kvd_testkit::{RespConnection, Server, resp_request};
 
@@ -13,7 +13,7 @@ const SHORT: &[&str] = &[
 ];
 
 #[test]
-fn half_a_request_is_cut_and_an_idle_connection_is_not() {
+fn partial_request_times_out_but_idle_connection_does_not() {
     let server = Server::start_with(SHORT);
     let mut idle = RespConnection::open(server.resp_address());
     assert_eq!(idle.tell("PING"), "PONG");
@@ -23,17 +23,17 @@ fn half_a_request_is_cut_and_an_idle_connection_is_not() {
         connection.send(half);
         assert!(connection.is_closed());
     }
-    // Longer than all limits has passed by now.
+    // The idle connections have now been silent for longer than every timeout.
     assert_eq!(idle.tell("PING"), "PONG");
     assert_eq!(untouched.tell("PING"), "PONG");
 }
 
 #[test]
-fn a_client_that_does_not_read_is_held_back_and_then_cut() {
+fn client_that_does_not_read_is_throttled_then_disconnected() {
     let server = Server::start_with(SHORT);
     let mut lazy = RespConnection::open(server.resp_address());
     lazy.tell(&format!("SET k {}", "v".repeat(10_000)));
-    // Answers of gigabytes, if they were all written.
+    // Without backpressure, the replies would take gigabytes.
     let gets = resp_request(&["GET", "k"]).repeat(10_000);
     while lazy.try_send(&gets).is_ok() {}
     let mut other = RespConnection::open(server.resp_address());
@@ -53,6 +53,6 @@ fn many_connections_can_be_idle() {
     fn connection_number() -> String {
         use std::sync::atomic::{AtomicUsize, Ordering};
         static NEXT: AtomicUsize = AtomicUsize::new(1);
-        format!("(integer) {}", NEXT.fetch_add(1, Ordering::Relaxed)) // a count by itself
+        format!("(integer) {}", NEXT.fetch_add(1, Ordering::Relaxed)) // the counter publishes no other data
     }
 }

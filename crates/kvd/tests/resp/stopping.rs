@@ -1,10 +1,10 @@
-//! The end of a server: by a signal or by SHUTDOWN, in order, with what was answered kept; and its begin, while it loads.
+//! Tests graceful shutdown by signal or by SHUTDOWN, and starting with RESP disabled.
 
 use kvd_testkit::{RespConnection, Server, resp_request};
 use rustix::process::Signal;
 
 #[test]
-fn shutdown_ends_the_server_in_order_and_keeps_what_was_answered() {
+fn shutdown_command_stops_cleanly_and_keeps_acknowledged_writes() {
     let mut server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());
     connection.tell("SET a 1");
@@ -18,7 +18,7 @@ fn shutdown_ends_the_server_in_order_and_keeps_what_was_answered() {
 }
 
 #[test]
-fn a_signal_ends_idle_connections_and_answers_what_has_arrived() {
+fn sigterm_closes_idle_and_partial_connections() {
     let mut server = Server::start();
     let (mut idle, mut half) =
         (RespConnection::open(server.resp_address()), RespConnection::open(server.resp_address()));
@@ -31,7 +31,7 @@ fn a_signal_ends_idle_connections_and_answers_what_has_arrived() {
 }
 
 #[test]
-fn without_the_protocol_there_is_no_port() {
+fn resp_off_opens_no_port() {
     let server = Server::start_with(&["--resp", "off"]);
     assert!(std::panic::catch_unwind(|| server.resp_address()).is_err());
 }

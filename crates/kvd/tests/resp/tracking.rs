@@ -1,11 +1,12 @@
-//! Client-side caches: whatever happens beside a client's reads, no stale value stays in its cache.
+//! Tests client-side caching (CLIENT TRACKING): no stale value stays in a client's cache, whatever happens concurrently
+//! with its reads.
 
 use std::collections::BTreeMap;
 use std::thread;
 
 use kvd_testkit::{Answer, RespConnection, Server};
 
-/// A client that keeps every answer to a GET until it is told otherwise.
+/// A client that caches each GET reply until the server invalidates it.
 struct Caching {
     connection: RespConnection,
     cache: BTreeMap<String, Answer>,
@@ -19,7 +20,7 @@ impl Caching {
         Caching { connection, cache: BTreeMap::new() }
     }
 
-    /// Reads an answer, or applies a push.
+    /// Reads one message. Returns it if it is a reply, or applies it and returns `None` if it is an invalidation.
     fn read(&mut self) -> Option<Answer> {
         let answer = self.connection.read();
         let Answer::Push(parts) = &answer else { return Some(answer) };
@@ -40,20 +41,21 @@ impl Caching {
             assert!(!matches!(answer, Answer::Error(_)), "{command}: {answer}");
             match command.split(' ').collect::<Vec<_>>()[..] {
                 ["GET", key] => drop(self.cache.insert(key.to_owned(), answer)),
-                // As NOLOOP expects of a client.
+                // With NOLOOP, a client must invalidate its own writes.
                 ["INCR", key] => drop(self.cache.remove(key)),
                 _ => {}
             }
         }
     }
 
-    /// Waits for the invalidations of all commits so far, and compares the cache with the store. Returns its size.
+    /// Waits for the invalidations of all commits so far, and compares the cache with the store. Returns the number of
+    /// cached keys.
     fn check(&mut self, writer: &mut RespConnection, mark: &str) -> usize {
         self.run(&[format!("GET {mark}")]);
         writer.tell(&format!("INCR {mark}"));
         for key in [mark.to_owned()].into_iter().chain(self.cache.keys().cloned().collect::<Vec<_>>()) {
             let stored = writer.ask(&["GET", &key]);
-            // Fails when the server stays silent.
+            // The read times out, failing the test, if the invalidation never arrives.
             while self.cache.get(&key).is_some_and(|cached| *cached != stored) {
                 assert_eq!(self.read(), None);
             }
@@ -62,7 +64,7 @@ impl Caching {
     }
 }
 
-/// Commands on a few keys, the same for the same seed.
+/// Returns random commands on a few keys. The result depends only on the arguments.
 fn random(seed: u64, choices: &[&str]) -> Vec<String> {
     let mut state = seed;
     let mut below = |bound: usize| {
@@ -91,7 +93,7 @@ fn no_stale_value_stays_in_a_random_run() {
                     let commands = random(seed, &["GET @", "GET @", "GET @", "GET @", "INCR @"]);
                     scope.spawn(move || commands.chunks(3).for_each(|some| client.run(some)));
                 }
-                // A flush would hide what else goes wrong in its round.
+                // Allow FLUSHALL only in every fifth round, because it would hide other missed invalidations.
                 for command in random(round, &WRITES[..WRITES.len() - usize::from(round % 5 != 0)]) {
                     assert!(!writer.tell(&command).starts_with("(error)"), "{command}");
                 }
@@ -106,7 +108,7 @@ fn no_stale_value_stays_in_a_random_run() {
 fn no_stale_value_stays_when_the_feed_misses_commits() {
     let server = Server::start_with(&["--set", "watch.retain_bytes=1MiB"]);
     let mut writer = RespConnection::open(server.resp_address());
-    // A copy pushes the commits before it out of what is kept.
+    // Each COPY of this value pushes the earlier commits out of the retained commits.
     writer.tell("SETRANGE large 1100000 x");
     let mut client = Caching::open(&server, "");
     while server.log().matches("fell behind").count() < 3 {
@@ -118,8 +120,8 @@ fn no_stale_value_stays_when_the_feed_misses_commits() {
 }
 
 #[test]
-fn an_own_write_invalidates_at_once_and_only_once() {
-    // Here the feed is some milliseconds behind.
+fn own_write_invalidates_immediately_and_only_once() {
+    // With `fsync=off`, the change feed lags by a few milliseconds.
     let server = Server::start_with(&["--set", "storage.fsync=off"]);
     let mut client = Caching::open(&server, "");
     for write in [
@@ -140,7 +142,7 @@ fn an_own_write_invalidates_at_once_and_only_once() {
 }
 
 #[test]
-fn noloop_goes_on_tracking_a_key_after_an_own_write() {
+fn noloop_keeps_tracking_a_key_after_an_own_write() {
     let server = Server::start();
     let mut client = Caching::open(&server, "NOLOOP");
     client.run(&["GET k", "SET k 1", "GET k"].map(str::to_owned));
@@ -151,7 +153,7 @@ fn noloop_goes_on_tracking_a_key_after_an_own_write() {
 }
 
 #[test]
-fn a_key_leaves_a_full_table_with_an_invalidation() {
+fn eviction_from_the_tracking_table_sends_an_invalidation() {
     const KEYS: usize = 6_000;
     let server = Server::start_with(&["--set", "memory.max=64MiB"]);
     let mut client = Caching::open(&server, "");
@@ -164,7 +166,7 @@ fn a_key_leaves_a_full_table_with_an_invalidation() {
 }
 
 #[test]
-fn invalidations_go_to_another_connection_while_that_is_there() {
+fn invalidations_are_redirected_until_the_target_disconnects() {
     let server = Server::start();
     let mut writer = RespConnection::open(server.resp_address());
     for (first, pushed) in [
@@ -172,7 +174,7 @@ fn invalidations_go_to_another_connection_while_that_is_there() {
         ("HELLO 3", r#">["invalidate", ["k"]]"#),
     ] {
         let mut target = RespConnection::open(server.resp_address());
-        let Answer::Integer(id) = target.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
+        let Answer::Integer(id) = target.ask(&["CLIENT", "ID"]) else { panic!("expected a client ID") };
         target.tell(first);
         let mut reader = Caching::open(&server, &format!("REDIRECT {id}")).connection;
         assert_eq!(reader.ask(&["CLIENT", "GETREDIR"]), Answer::Integer(id));

@@ -1,10 +1,10 @@
-//! MULTI and EXEC of several clients at once: whole or not at all, and never on a state that was not the one watched.
+//! Tests concurrent MULTI/EXEC: transactions are atomic and never commit after a watched key has changed.
 
 use std::thread;
 
 use kvd_testkit::{Answer, RespConnection, Server};
 
-/// Adds one to a counter the long way, as often as it takes.
+/// Increments a counter with WATCH, GET and SET, retrying until the transaction commits.
 fn add_one(connection: &mut RespConnection) {
     loop {
         connection.tell("WATCH n");
@@ -39,7 +39,7 @@ fn no_update_is_lost_between_watch_and_exec() {
 }
 
 #[test]
-fn a_transfer_is_seen_whole() {
+fn readers_never_see_a_partial_transfer() {
     let server = Server::start();
     let mut writer = RespConnection::open(server.resp_address());
     writer.tell("MSET x 500 y 500");
@@ -74,7 +74,7 @@ fn a_transfer_is_seen_whole() {
 }
 
 #[test]
-fn msetnx_of_two_clients_has_one_winner() {
+fn concurrent_msetnx_has_one_winner() {
     let server = Server::start();
     let won: usize = thread::scope(|scope| {
         let clients: Vec<_> = (0..4)

@@ -1,4 +1,4 @@
-//! SCAN, KEYS, RANDOMKEY over many keys, while some come and go.
+//! Tests SCAN, KEYS and RANDOMKEY on many keys, with concurrent inserts and deletes.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -8,22 +8,22 @@ use kvd_testkit::{Answer, RespConnection, Server, resp_request};
 use rustix::process::Signal;
 
 fn keys_of(answer: &Answer) -> Vec<String> {
-    let Answer::Array(items) = answer else { panic!("no array: {answer}") };
+    let Answer::Array(items) = answer else { panic!("expected an array, found {answer}") };
     let key = |item: &Answer| match item {
         Answer::Bulk(bytes) => String::from_utf8(bytes.clone()).unwrap(),
-        other => panic!("no key: {other}"),
+        other => panic!("expected a key, found {other}"),
     };
     items.iter().map(key).collect()
 }
 
-/// All keys that a walk by SCAN shows, and how many answers it took. `between` is done between two of them.
+/// Runs SCAN to completion, calling `between` between pages. Returns all keys and the number of pages.
 fn scan(connection: &mut RespConnection, more: &[&str], mut between: impl FnMut(usize)) -> (Vec<String>, usize) {
     let (mut cursor, mut all, mut answers) = ("0".to_owned(), Vec::new(), 0);
     loop {
         let mut arguments = vec!["SCAN".to_owned(), cursor];
         arguments.extend(more.iter().map(|word| (*word).to_owned()));
-        let Answer::Array(parts) = connection.ask(&arguments) else { panic!("no array") };
-        let Answer::Bulk(next) = &parts[0] else { panic!("no cursor") };
+        let Answer::Array(parts) = connection.ask(&arguments) else { panic!("expected an array") };
+        let Answer::Bulk(next) = &parts[0] else { panic!("expected a cursor") };
         cursor = String::from_utf8(next.clone()).unwrap();
         assert!(cursor.len() <= 14, "Lua keeps only 14 digits: {cursor}");
         all.extend(keys_of(&parts[1]));
@@ -42,7 +42,7 @@ fn fill(connection: &mut RespConnection, count: usize) {
 }
 
 #[test]
-fn a_walk_shows_every_key_that_stays_while_others_come_and_go() {
+fn scan_returns_every_stable_key_despite_concurrent_changes() {
     let server = Server::start();
     let (mut connection, mut other) =
         (RespConnection::open(server.resp_address()), RespConnection::open(server.resp_address()));
@@ -55,12 +55,12 @@ fn a_walk_shows_every_key_that_stays_while_others_come_and_go() {
         let (keys, answers) = scan(&mut connection, &["MATCH", "key:*", "COUNT", count], change);
         let distinct: BTreeSet<_> = keys.iter().collect();
         assert_eq!(distinct.len(), 3_000, "COUNT {count}");
-        assert!(answers > 3_000 / count.parse::<usize>().unwrap() / 20, "COUNT {count}: {answers} answers");
+        assert!(answers > 3_000 / count.parse::<usize>().unwrap() / 20, "COUNT {count}: {answers} pages");
     }
 }
 
 #[test]
-fn cursors_survive_the_numbers_of_lua() {
+fn cursors_survive_conversion_to_lua_numbers() {
     let server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());
     fill(&mut connection, 300);
@@ -96,7 +96,7 @@ fn a_cursor_of_another_process_restarts_the_scan() {
 }
 
 #[test]
-fn patterns_choose_among_the_keys() {
+fn patterns_filter_keys() {
     let server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());
     fill(&mut connection, 1_000);
@@ -113,7 +113,7 @@ fn patterns_choose_among_the_keys() {
     assert!(random.len() > 10, "{random:?}");
 }
 
-/// A walk that takes minutes.
+/// Stores long keys and returns a KEYS or SCAN request whose pattern takes minutes to match them.
 fn endless(server: &Server, command: &str) -> Vec<u8> {
     let mut connection = RespConnection::open(server.resp_address());
     for n in 0..10 {
@@ -123,7 +123,8 @@ fn endless(server: &Server, command: &str) -> Vec<u8> {
     if command == "KEYS" { resp_request(&["KEYS", &pattern]) } else { resp_request(&["SCAN", "0", "MATCH", &pattern]) }
 }
 
-/// Waits until that many connections walk, as seen by connections of every serving thread.
+/// Waits until exactly `count` connections are running `command`. Polls through enough connections to show that every
+/// worker thread is responsive.
 fn wait_for_walks(server: &Server, command: &str, count: usize) {
     let mut others: Vec<_> = (0..8).map(|_| RespConnection::open(server.resp_address())).collect();
     let command = format!(" cmd={} ", command.to_ascii_lowercase());
@@ -135,7 +136,7 @@ fn wait_for_walks(server: &Server, command: &str, count: usize) {
 }
 
 #[test]
-fn a_long_match_keeps_no_other_client_and_no_stop_waiting() {
+fn slow_pattern_match_blocks_neither_clients_nor_shutdown() {
     for command in ["SCAN", "KEYS"] {
         let mut server = Server::start_with(&["--set", "server.stop_timeout=200ms"]);
         let walk = endless(&server, command);
@@ -143,13 +144,13 @@ fn a_long_match_keeps_no_other_client_and_no_stop_waiting() {
         connection.send(&walk);
         wait_for_walks(&server, command, 1);
         server.signal(Signal::TERM);
-        assert!(!server.wait().success(), "the walk was cut");
+        assert!(!server.wait().success(), "the scan was aborted");
         assert!(server.log().contains("were still busy"), "{}", server.log());
     }
 }
 
 #[test]
-fn a_walk_ends_when_its_client_has_reset_the_connection() {
+fn scan_stops_when_its_client_resets_the_connection() {
     for command in ["SCAN", "KEYS"] {
         let server = Server::start();
         let walk = endless(&server, command);
@@ -158,7 +159,7 @@ fn a_walk_ends_when_its_client_has_reset_the_connection() {
         connection.peek(&mut [0]).unwrap();
         connection.write_all(&walk).unwrap();
         wait_for_walks(&server, command, 1);
-        // With an answer unread: the server is told so.
+        // Closing a socket with unread data sends a TCP reset to the server.
         drop(connection);
         wait_for_walks(&server, command, 0);
     }

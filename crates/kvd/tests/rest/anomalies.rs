@@ -1,7 +1,8 @@
-//! Transaction anomalies by name: each script of `scripts/` is a conversation of clients whose transactions run beside each
-//! other, with every answer as it must be. A line is who asks (`-` for nobody's transaction), what, and after `->` the answer.
+//! Tests that the classic transaction anomalies cannot occur. Each file in `scripts/` interleaves the transactions of
+//! several clients. A line has the client's name (`-` for a request outside any transaction), a request, `->` and the
+//! expected response.
 //!
-//! | asked | answer |
+//! | Request | Response |
 //! |---|---|
 //! | `begin MODE`, `commit`, `rollback` | status |
 //! | `get K`, `incr K BY` | status and value |
@@ -9,7 +10,7 @@
 //! | `mget K..` | status and `K=V`, `-` for an absent key |
 //! | `list PREFIX` | status and keys, sorted |
 //!
-//! A refusal is its status, its code, and the keys that it names.
+//! An error is written as its status, its code and the keys that it lists.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::rest::support::{Session, json as json_of};
 
-/// The clients of one script, each with a transaction of its own.
+/// The clients of one script, with the ID of each client's open transaction.
 struct Clients {
     session: Session,
     transactions: BTreeMap<String, String>,
@@ -40,11 +41,11 @@ impl Clients {
                 shown(&begun, |_| String::new())
             }
             ["commit"] => {
-                let id = self.transactions.remove(who).expect("a transaction that was begun");
+                let id = self.transactions.remove(who).expect("the client has an open transaction");
                 shown(&self.session.ask(&format!("POST /v1/tx/{id}/commit"), b""), |_| String::new())
             }
             ["rollback"] => {
-                let id = self.transactions.remove(who).expect("a transaction that was begun");
+                let id = self.transactions.remove(who).expect("the client has an open transaction");
                 shown(&self.session.ask(&format!("DELETE /v1/tx/{id}"), b""), |_| String::new())
             }
             ["get", key] => {
@@ -91,12 +92,12 @@ impl Clients {
                     keys.iter().map(|key| format!(" {key}")).collect()
                 })
             }
-            other => panic!("no such line: {other:?}"),
+            other => panic!("unknown script command: {other:?}"),
         }
     }
 }
 
-/// The status, and what `more` makes of a success.
+/// Formats a response in script notation. `more` formats the body of a successful response.
 fn shown(response: &RawResponse, more: impl FnOnce(&RawResponse) -> String) -> String {
     if response.status < 300 {
         return format!("{}{}", response.status, more(response));
@@ -107,7 +108,7 @@ fn shown(response: &RawResponse, more: impl FnOnce(&RawResponse) -> String) -> S
     format!("{} {}{keys}", response.status, problem["code"].as_str().unwrap())
 }
 
-/// The script with the answers that are really given.
+/// Runs the script and returns its text with the actual responses filled in.
 fn run(script: &str, server: &Server) -> String {
     let mut clients = Clients { session: Session::open(server.address()), transactions: BTreeMap::new() };
     let mut played = String::new();
@@ -115,7 +116,7 @@ fn run(script: &str, server: &Server) -> String {
         match line.split_once("->") {
             Some((asked, _)) if !line.starts_with('#') => {
                 let words: Vec<&str> = asked.split_whitespace().collect();
-                let (who, words) = words.split_first().expect("who asks");
+                let (who, words) = words.split_first().expect("the line starts with a client name");
                 played.push_str(&format!("{asked}-> {}\n", clients.answer(who, words)));
             }
             _ => played.push_str(&format!("{line}\n")),
@@ -125,7 +126,7 @@ fn run(script: &str, server: &Server) -> String {
 }
 
 #[test]
-fn every_script_is_answered_as_it_is_written() {
+fn anomaly_scripts_get_the_expected_responses() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/rest/scripts");
     let mut names: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     names.sort();
@@ -135,7 +136,7 @@ fn every_script_is_answered_as_it_is_written() {
             let script = fs::read_to_string(path).unwrap();
             let server = Server::start_with(&["--fsync", fsync]);
             let played = run(&script, &server);
-            assert!(played == script, "{} with --fsync {fsync} was answered otherwise:\n{played}", path.display());
+            assert!(played == script, "{} with --fsync {fsync} got different responses:\n{played}", path.display());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Many keys in one call are all or none: for the one who writes, and for everyone who reads meanwhile.
+//! Tests that batch requests are atomic, both for the writer and for concurrent readers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -9,7 +9,7 @@ use kvd_testkit::Server;
 use crate::rest::support::{ask, client, code, json};
 
 #[test]
-fn ten_thousand_sets_with_one_that_fails_change_nothing() {
+fn one_failed_condition_rejects_a_batch_of_ten_thousand() {
     let server = Server::start();
     let client = client(&server);
     client.set("k7000", "old").unwrap();
@@ -30,11 +30,11 @@ fn ten_thousand_sets_with_one_that_fails_change_nothing() {
 }
 
 #[test]
-fn a_broken_item_is_named_and_nothing_is_applied() {
+fn invalid_item_is_reported_and_nothing_is_applied() {
     let server = Server::start();
     let item = |n: usize| format!(r#"{{"key":"k{n}","value":"v"}}"#);
     let long_key = "k".repeat(65_537);
-    // What stands at position 2 of 5, the status, and where the answer points.
+    // Each case has the third of five items, the expected status and the expected JSON pointer.
     let broken = [
         (r#"{"key":"k0","value":"v"}"#.to_owned(), 422, "#/items/2"),
         (r#"{"key":"x"}"#.to_owned(), 422, "#/items/2"),
@@ -62,7 +62,7 @@ fn a_broken_item_is_named_and_nothing_is_applied() {
 }
 
 #[test]
-fn a_delete_of_many_can_require_all() {
+fn mdelete_can_require_all_keys_to_exist() {
     let server = Server::start();
     let client = client(&server);
     client.set("a", "1").unwrap();
@@ -81,7 +81,8 @@ fn a_delete_of_many_can_require_all() {
 }
 
 #[test]
-fn a_reader_of_two_keys_never_sees_a_mix() {
+#[ignore = "slow: make test-full"]
+fn readers_never_see_a_partial_batch() {
     const WRITES: usize = 2_000;
     let server = Server::start();
     let done = AtomicBool::new(false);
@@ -98,17 +99,17 @@ fn a_reader_of_two_keys_never_sees_a_mix() {
             scope.spawn(|| {
                 let client = client(&server);
                 let mut last = None;
-                // Relaxed: only tells when to stop.
+                // Relaxed: the stop flag publishes no other data.
                 while !done.load(Ordering::Relaxed) {
                     let answer = client.get_many(&["k1", "k2"]).unwrap();
                     let value = |item: usize| answer.items[item].found.as_ref().map(|found| found.value.clone());
-                    assert_eq!(value(0), value(1), "a mix at revision {}", answer.revision);
-                    assert!(Some(answer.revision) >= last, "revisions went back");
+                    assert_eq!(value(0), value(1), "partial batch at revision {}", answer.revision);
+                    assert!(Some(answer.revision) >= last, "the revision decreased");
                     last = Some(answer.revision);
                 }
             });
         }
         writer.join().unwrap();
-        done.store(true, Ordering::Relaxed); // only tells when to stop, as the load does
+        done.store(true, Ordering::Relaxed); // no partner: the flag publishes no other data
     });
 }

@@ -1,4 +1,5 @@
-//! Bodies: large ones stream both ways, bounded ones are refused in time, broken ones change nothing.
+//! Tests HTTP bodies: large bodies are streamed in both directions, oversized bodies are rejected early, and incomplete
+//! bodies change nothing.
 
 use std::fs;
 
@@ -8,12 +9,12 @@ use crate::rest::support::{ask, client, code, request};
 
 const MIB: usize = 1 << 20;
 
-/// Bytes that differ everywhere, so that a piece that is lost or moved shows.
+/// Returns non-repeating bytes, so that a lost or reordered chunk is detected.
 fn pattern(length: usize) -> Vec<u8> {
     (0..length / 4 + 1).flat_map(|n| (n as u32).wrapping_mul(2_654_435_761).to_le_bytes()).take(length).collect()
 }
 
-/// The most memory the process ever had, in bytes.
+/// Returns the server's peak resident memory in bytes.
 fn peak_resident_bytes(server: &Server) -> usize {
     let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
@@ -22,15 +23,15 @@ fn peak_resident_bytes(server: &Server) -> usize {
 }
 
 #[test]
-fn a_value_of_the_largest_size_goes_in_and_out_with_bounded_buffers() {
+fn largest_value_is_streamed_with_bounded_buffers() {
     let server = Server::start();
     let client = client(&server);
     let (value, idle) = (pattern(64 * MIB), peak_resident_bytes(&server));
     client.set("big", value.clone()).unwrap();
     for _ in 0..3 {
-        assert!(client.get("big").unwrap().unwrap().bytes == value, "not the same bytes");
+        assert!(client.get("big").unwrap().unwrap().bytes == value, "the value differs");
     }
-    // The value itself, and far less than a second one. The allocator gives memory back some time after it was freed.
+    // Allow for the value itself plus far less than a second copy. The allocator releases freed memory with a delay.
     let growth = peak_resident_bytes(&server) - idle;
     assert!(growth < 64 * MIB + 24 * MIB, "{} MiB for one value of 64 MiB", growth / MIB);
     let part = ask(server.address(), "GET /v1/keys/big\nRange: bytes=33554430-33554433\n", b"");
@@ -38,7 +39,7 @@ fn a_value_of_the_largest_size_goes_in_and_out_with_bounded_buffers() {
 }
 
 #[test]
-fn a_value_can_come_in_chunks_of_unknown_number() {
+fn value_can_use_chunked_encoding() {
     let server = Server::start();
     let value = pattern(3 * MIB + 5);
     let mut connection = RawConnection::open(server.address());
@@ -54,21 +55,21 @@ fn a_value_can_come_in_chunks_of_unknown_number() {
 }
 
 #[test]
-fn a_body_that_was_compressed_underway_is_not_taken_for_the_value() {
+fn gzip_transfer_encoding_is_rejected() {
     let server = Server::start();
     let mut connection = RawConnection::open(server.address());
     let head = "PUT /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: gzip, chunked\r\n\r\n";
     connection.send(format!("{head}5\r\nzippd\r\n0\r\n\r\n").as_bytes());
     let refused = connection.read_response();
     assert_eq!((refused.status, code(&refused).as_str()), (501, "not-implemented"));
-    // What follows on the connection is read from its right place.
+    // The next request on the connection must still be parsed correctly.
     connection.send(&request("GET /v1/keys/k", b""));
     assert_eq!(connection.read_response().status, 404);
     assert_eq!(ask(server.address(), "OPTIONS *", b"").status, 200);
 }
 
 #[test]
-fn a_client_that_disappears_within_a_body_changes_nothing() {
+fn disconnect_during_a_body_changes_nothing() {
     let server = Server::start();
     client(&server).set("k", "old").unwrap();
     let batch = br#"{"items":[{"key":"a","value":"1"},{"key":"k","value":"2"}]}"#;
@@ -82,18 +83,18 @@ fn a_client_that_disappears_within_a_body_changes_nothing() {
             let mut connection = RawConnection::open(server.address());
             connection.send(&whole[..whole.len() - missing]);
             connection.finish_sending();
-            // Whether it gets an answer or not: the server has seen the end when the connection is closed.
+            // Once the server closes the connection, it has seen the end of the input, whether or not it responded.
             connection.wait_until_closed();
         }
     }
     let stats = client(&server).stats().unwrap();
-    // What is kept for watches stays, bodies don't.
+    // Only the commits retained for watches may still use buffer memory. The request bodies must have been freed.
     assert_eq!((stats.keys, stats.revision, stats.memory.buffers), (1, 1, stats.watch.retained_bytes));
     assert_eq!(client(&server).get("k").unwrap().unwrap().bytes, "old");
 }
 
 #[test]
-fn what_is_too_large_is_refused_and_named() {
+fn oversized_body_is_rejected_with_the_limit_name() {
     let server = Server::start_with(&["--set", "limits.value_bytes_max=1000", "--set", "limits.batch_bytes_max=2000"]);
     let limit_of = |response: &kvd_testkit::RawResponse| -> (u16, String, u64) {
         let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
@@ -105,7 +106,7 @@ fn what_is_too_large_is_refused_and_named() {
     assert_eq!(limit_of(&refused), (413, "value_bytes_max".to_owned(), 1000), "{}", refused.text());
     let refused = ask(server.address(), "POST /v1/mset\nContent-Type: application/json\n", &pattern(2001));
     assert_eq!(limit_of(&refused), (413, "batch_bytes_max".to_owned(), 2000), "{}", refused.text());
-    // In chunks, where nobody knows before.
+    // With chunked encoding, the length is not known in advance.
     let chunked = b"PUT /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
     let mut connection = RawConnection::open(server.address());
     connection.send(chunked);
@@ -118,15 +119,16 @@ fn what_is_too_large_is_refused_and_named() {
 }
 
 #[test]
-fn a_client_that_sends_too_much_gets_to_read_why() {
+fn client_can_read_the_error_for_an_oversized_body() {
     let server = Server::start_with(&["--set", "limits.value_bytes_max=1MiB"]);
-    // Far more than any socket buffer: if the server just closed, the answer would be lost in a reset.
+    // The body far exceeds the socket buffers. If the server closed the connection at once, a TCP reset would discard
+    // the response.
     let error = client(&server).set("k", pattern(40 * MIB)).unwrap_err();
     assert_eq!(error.code(), Some("limit-exceeded"), "{error}");
 }
 
 #[test]
-fn an_answer_of_many_values_is_bounded_too() {
+fn mget_response_size_is_limited() {
     let server = Server::start_with(&["--set", "limits.value_bytes_max=1000", "--set", "limits.batch_bytes_max=2000"]);
     ask(server.address(), "PUT /v1/keys/k", &pattern(900));
     let ask = |body: &[u8]| ask(server.address(), "POST /v1/mget\nContent-Type: application/json\n", body);

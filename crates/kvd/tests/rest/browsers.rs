@@ -1,4 +1,4 @@
-//! Web pages can't reach in: not by another site's script, not by a form, not by a name that was rebound to loopback.
+//! Tests that web pages cannot reach the server through cross-site scripts, forms or DNS rebinding.
 
 use kvd_testkit::{RawConnection, RawResponse, Server};
 
@@ -11,7 +11,7 @@ fn raw(server: &Server, request: &str) -> RawResponse {
 }
 
 #[test]
-fn only_hosts_that_mean_this_server_are_served() {
+fn only_allowed_hosts_are_served() {
     let server = Server::start_with(&["--set", "http.allowed_hosts=kvd.example"]);
     let own = format!("Host: {}", server.address());
     for (hosts, status) in [
@@ -24,7 +24,7 @@ fn only_hosts_that_mean_this_server_are_served() {
         ("Host: evil.example", 421),
         ("Host: localhost.evil.example", 421),
         ("Host: 127.0.0.1.evil.example", 421),
-        // Where a pod is, say.
+        // Any IP address is allowed, such as that of a Kubernetes pod.
         ("Host: 10.1.2.3:7480", 404),
         ("Host: ", 400),
         ("X-None: 1", 400),
@@ -49,7 +49,7 @@ fn only_hosts_that_mean_this_server_are_served() {
 }
 
 #[test]
-fn a_balancer_that_names_no_host_can_probe() {
+fn health_probes_need_no_host_header() {
     let server = Server::start();
     for probe in ["/healthz", "/readyz"] {
         let answer = raw(&server, &format!("GET {probe} HTTP/1.0\n\n"));
@@ -59,7 +59,7 @@ fn a_balancer_that_names_no_host_can_probe() {
 }
 
 #[test]
-fn other_sites_are_turned_away_whatever_they_send() {
+fn cross_site_requests_are_rejected() {
     let server = Server::start();
     for (headers, allowed) in [
         ("Sec-Fetch-Site: same-origin", true),
@@ -74,7 +74,7 @@ fn other_sites_are_turned_away_whatever_they_send() {
         assert_eq!(answer.status, if allowed { 200 } else { 403 }, "{headers}");
     }
     let typed = "PUT /v1/keys/k HTTP/1.1\nHost: localhost\nSec-Fetch-Site: none\nContent-Length: 0\n\n";
-    assert_eq!(raw(&server, typed).status, 403, "none is for safe methods");
+    assert_eq!(raw(&server, typed).status, 403, "`Sec-Fetch-Site: none` is allowed only for safe methods");
     let form = "POST /v1/mset HTTP/1.1\nHost: localhost\nContent-Type: text/plain\nContent-Length: 2\n\n{}";
     assert_eq!(raw(&server, form).status, 415);
     let answer = raw(&server, "GET /v1/stats HTTP/1.1\nHost: localhost\n\n");

@@ -1,20 +1,20 @@
-//! A cache between client and server must not answer with what a key was. Without a word from here caches guess, and keep values,
-//! even the news that a key is missing, for as long as they like.
+//! Tests the headers that keep HTTP caches from serving stale values. Without `Cache-Control`, a cache may
+//! heuristically store values and even 404 responses.
 
 use kvd_testkit::Server;
 
 use crate::rest::support::{ask, begin};
 
 #[test]
-fn every_answer_to_a_get_says_what_a_cache_may_keep() {
+fn every_get_response_has_cache_control() {
     let server = Server::start_with(&["--history", "3"]);
     let ask = |head: &str| ask(server.address(), head, b"");
     let put = ask("PUT /v1/keys/a?ttl=1h");
-    assert_eq!(put.header("cache-control"), None, "no cache keeps the answer to a PUT");
+    assert_eq!(put.header("cache-control"), None, "responses to PUT are never cached");
     let not_modified = format!("/v1/keys/a\nIf-None-Match: {}\n", put.header("etag").unwrap());
     let ask_first = Some("no-cache");
     for (target, status, cache_control, vary) in [
-        // Answered from a head that is prepared, then as others are.
+        // The first two requests use the fast path with precomputed headers. The others use the general path.
         ("/v1/keys/a", 200, ask_first, None),
         ("/v1/keys/missing", 404, ask_first, None),
         ("/v1/k64/YQ", 200, ask_first, None),
@@ -44,7 +44,7 @@ fn every_answer_to_a_get_says_what_a_cache_may_keep() {
 }
 
 #[test]
-fn what_a_transaction_reads_is_kept_by_no_cache() {
+fn reads_in_a_transaction_are_not_cacheable() {
     let server = Server::start();
     let transaction = begin(server.address(), "read-write");
     assert_eq!(transaction.ask("PUT /v1/keys/a", b"never").status, 201);

@@ -1,4 +1,4 @@
-//! Conditions: versions, and who wins.
+//! Tests conditional requests, content types and range requests.
 
 use std::sync::Barrier;
 use std::thread;
@@ -9,7 +9,7 @@ use kvd_testkit::Server;
 use crate::rest::support::{ask, client, code};
 
 #[test]
-fn of_two_clients_with_one_etag_exactly_one_wins() {
+fn exactly_one_of_two_writes_with_the_same_etag_succeeds() {
     const ROUNDS: usize = 300;
     let server = Server::start();
     client(&server).set("k", "0").unwrap();
@@ -39,14 +39,14 @@ fn of_two_clients_with_one_etag_exactly_one_wins() {
 }
 
 #[test]
-fn headers_say_what_must_be_true() {
+fn conditional_headers_are_enforced() {
     let server = Server::start();
     let ask = |head: &str, body: &[u8]| ask(server.address(), head, body);
     let created = ask("PUT /v1/keys/k\nIf-None-Match: *\n", b"one");
     assert_eq!(created.status, 201);
     let etag = created.header("etag").unwrap().to_owned();
 
-    // Writes.
+    // Conditional writes.
     for (method, header, status) in [
         ("PUT", "If-None-Match: *".to_owned(), 412),
         ("PUT", "If-Match: \"00000000-1\"".to_owned(), 412),
@@ -65,7 +65,7 @@ fn headers_say_what_must_be_true() {
     assert_eq!(ask("PUT /v1/keys/absent\nIf-Match: *\n", b"x").status, 412);
     assert_eq!(ask("DELETE /v1/keys/absent\nIf-Match: *\n", b"").status, 412);
 
-    // Reads.
+    // Conditional reads.
     let etag = ask("HEAD /v1/keys/k", b"").header("etag").unwrap().to_owned();
     let unchanged = ask(&format!("GET /v1/keys/k\nIf-None-Match: \"x\", W/{etag}\n"), b"");
     assert_eq!((unchanged.status, unchanged.header("etag"), unchanged.body.len()), (304, Some(&*etag), 0));
@@ -76,7 +76,7 @@ fn headers_say_what_must_be_true() {
 }
 
 #[test]
-fn a_value_keeps_its_content_type_and_gives_parts_of_itself() {
+fn values_keep_their_content_type_and_support_ranges() {
     let server = Server::start();
     let ask = |head: &str, body: &[u8]| ask(server.address(), head, body);
     ask("PUT /v1/keys/k\nContent-Type: text/html; charset=utf-8\n", b"0123456789");
@@ -99,7 +99,7 @@ fn a_value_keeps_its_content_type_and_gives_parts_of_itself() {
     }
     let beyond = ask("GET /v1/keys/k\nRange: bytes=10-\n", b"");
     assert_eq!((beyond.status, beyond.header("content-range")), (416, Some("bytes */10")));
-    // Another PUT without one brings the default back.
+    // A PUT without `Content-Type` resets the type to the default.
     ask("PUT /v1/keys/k", b"x");
     assert_eq!(ask("GET /v1/keys/k", b"").header("content-type"), Some("application/octet-stream"));
 }

@@ -1,4 +1,5 @@
-//! A server that is set up as in a container can be called by name, and sizes itself by the memory that it has.
+//! Tests a server configured as in a container: it is reachable by name, and derives its memory limit from the
+//! available memory.
 
 use std::fs;
 
@@ -18,7 +19,7 @@ fn memory_limit(server: &Server) -> Value {
 }
 
 #[test]
-fn the_container_of_the_readme_can_be_called_by_its_name() {
+fn readme_container_is_reachable_by_name() {
     let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../README.md")).unwrap();
     let words: Vec<_> = readme.split('`').find(|code| code.starts_with("podman run")).unwrap().split(' ').collect();
     let values = |flag: &'static str| words.windows(2).filter(move |pair| pair[0] == flag).map(|pair| pair[1]);

@@ -1,4 +1,4 @@
-//! Increments are exact, whoever adds beside; and a write can answer what was there before it.
+//! Tests that concurrent increments are exact, and that a write can return the previous or the new value.
 
 use std::thread;
 
@@ -33,7 +33,7 @@ fn increments_of_many_clients_add_up() {
 }
 
 #[test]
-fn an_increment_starts_at_zero_ends_at_the_edge_and_keeps_what_it_does_not_mention() {
+fn increment_starts_at_zero_detects_overflow_and_keeps_metadata() {
     let server = Server::start();
     let ask = |head: &str, body: &[u8]| ask(server.address(), head, body);
     assert_eq!(json(&ask("POST /v1/incr/n", b""))["value"], 1);
@@ -61,7 +61,7 @@ fn an_increment_starts_at_zero_ends_at_the_edge_and_keeps_what_it_does_not_menti
 }
 
 #[test]
-fn a_write_answers_what_was_there_before_or_what_is_there_now() {
+fn write_can_return_the_previous_or_new_value() {
     let server = Server::start();
     let ask = |head: &str, body: &[u8]| ask(server.address(), head, body);
     let created = ask("PUT /v1/keys/a?return=previous\nContent-Type: text/x\n", b"one");
@@ -83,7 +83,7 @@ fn a_write_answers_what_was_there_before_or_what_is_there_now() {
     let nothing = ask("DELETE /v1/keys/a?return=previous", b"");
     assert_eq!((nothing.status, nothing.text()), (204, ""));
     let stats = json(&ask("GET /v1/stats", b""));
-    // `return=previous` is also a get; the three that were answered with something, and the refused one is none.
+    // A request with `return=previous` also counts as a get, unless it is rejected.
     assert_eq!(
         (&stats["ops"]["set"], &stats["ops"]["delete"], &stats["delete_misses"]),
         (&3.into(), &2.into(), &1.into()),
@@ -93,7 +93,7 @@ fn a_write_answers_what_was_there_before_or_what_is_there_now() {
 }
 
 #[test]
-fn a_sum_that_floats_would_round_comes_as_text_too() {
+fn sum_beyond_float_precision_is_also_returned_as_text() {
     let server = Server::start();
     let ask = |head: &str, body: &[u8]| json(&ask(server.address(), head, body));
     for (by, text) in [

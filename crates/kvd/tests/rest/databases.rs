@@ -1,4 +1,4 @@
-//! Databases over REST: keys of the same name stay apart in every request, and a backup can have them all.
+//! Tests numbered databases over REST: every request keeps their keys separate, and one export can cover all databases.
 
 use std::io::Cursor;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::rest::support::{Session, ask, begin, client, code, json as body};
 
-/// Clients of databases 0, 1 and 15. In each, the key `a` holds the database's number.
+/// Returns clients for databases 0, 1 and 15, after setting the key `a` in each to the database's number.
 fn three(server: &Server) -> [Client; 3] {
     [0, 1, 15].map(|number| {
         let client = client(server).database(number).unwrap();
@@ -32,7 +32,7 @@ fn a_request_changes_only_its_own_database() {
     let server = Server::start_with(&["--history", "5"]);
     let clients = three(&server);
     let [zero, one, last] = &clients;
-    // Plain GETs and others take turns on one connection.
+    // Alternate between fast-path GETs and other GETs on one connection.
     let mut session = Session::open(server.address());
     for (query, held) in [("", "0"), ("", "0"), ("?db=1", "1"), ("", "0"), ("?db=15", "15"), ("?db=0", "0")] {
         assert_eq!(session.ask(&format!("GET /v1/keys/a{query}"), b"").text(), held);
@@ -46,7 +46,7 @@ fn a_request_changes_only_its_own_database() {
     assert_eq!(last.get_at("a", then).unwrap().unwrap().bytes, "15");
     assert_eq!([zero, one].map(|client| client.history("a").unwrap().unwrap().items.len()), [1, 4]);
 
-    // This key stands in a body, a header or a long query.
+    // This key is too long for a URL path, so the client sends it in a body, a header or a long query.
     let long = "k".repeat(60_000);
     one.set(&long, "x").unwrap();
     assert!(one.ttl(&long).unwrap().is_some() && zero.ttl(&long).unwrap().is_none());
@@ -76,7 +76,7 @@ fn pages_and_cursors_show_no_key_of_another_database() {
         names.sort();
         assert_eq!(names, ["a", "b1/x", "c1/x", "d1/x"]);
     }
-    // The server keeps the next names of a sorted list for its cursor.
+    // The server caches the next names of a sorted listing for its cursor. Another database must not get them.
     let folders = ListOptions { limit: Some(1), delimiter: Some(b"/".to_vec()), ..ListOptions::default() };
     let cursor = one.page(&folders, None).unwrap().cursor.unwrap();
     assert_eq!(zero.page(&folders, Some(&cursor)).unwrap().prefixes.unwrap()[0].as_text(), Some("b0/"));
@@ -108,7 +108,7 @@ fn an_open_transaction_spans_databases_unless_it_was_opened_for_one() {
 }
 
 #[test]
-fn a_watch_sees_only_its_database_and_names_it() {
+fn watch_reports_only_its_own_database() {
     let server = Server::start();
     let mut streams = ["/v1/watch", "/v1/watch?db=1&key=a"].map(|url| EventStream::open(server.address(), url, ""));
     let [zero, one, last] = three(&server);
@@ -133,7 +133,7 @@ fn exported(client: &Client, sorted: bool, format: Format) -> Vec<u8> {
 }
 
 #[test]
-fn an_export_of_all_databases_is_of_one_revision_and_restores_them() {
+fn export_of_all_databases_is_consistent_and_restorable() {
     let server = Server::start_with(&["--in-memory"]);
     let clients = three(&server);
     let [zero, one, last] = &clients;
@@ -156,7 +156,7 @@ fn an_export_of_all_databases_is_of_one_revision_and_restores_them() {
         assert_eq!(values(&clients), ["0", "1", "15"]);
     }
 
-    // More than sockets hold: the server reaches database 15 after the change.
+    // The export exceeds the socket buffers, so the server reaches database 15 only after it has been modified.
     for number in 0..24 {
         zero.set(format!("large/{number}"), vec![0; 1 << 20]).unwrap();
     }
@@ -168,7 +168,7 @@ fn an_export_of_all_databases_is_of_one_revision_and_restores_them() {
 }
 
 #[test]
-fn an_import_into_one_database_copies_one_and_merges_none() {
+fn import_into_one_database_rejects_files_with_several() {
     let server = Server::start();
     let [zero, one, _] = three(&server);
     let two = zero.database(2).unwrap();
@@ -188,7 +188,7 @@ fn an_import_into_one_database_copies_one_and_merges_none() {
 }
 
 #[test]
-fn figures_name_a_database_while_it_has_keys() {
+fn stats_list_only_non_empty_databases() {
     let server = Server::start();
     let [zero, one, last] = three(&server);
     last.expire("a", Duration::from_secs(3_600)).unwrap();
@@ -204,7 +204,7 @@ fn figures_name_a_database_while_it_has_keys() {
 }
 
 #[test]
-fn the_client_refuses_a_key_of_another_database() {
+fn client_rejects_a_key_of_another_database() {
     let server = Server::start();
     let clients = three(&server);
     let key = || Key::new(&b"a"[..]).unwrap().in_database("1".parse().unwrap());

@@ -1,4 +1,4 @@
-//! Deleting many keys by what they begin with: nothing else goes, nothing is left, and it has to be meant.
+//! Tests deleting by prefix: exactly the matching keys are deleted, and deleting all keys requires `all=true`.
 
 use kvd_testkit::Server;
 use serde_json::json;
@@ -16,7 +16,7 @@ fn fill(server: &Server, prefix: &str, count: usize) {
 }
 
 #[test]
-fn all_keys_with_a_prefix_go_and_no_others() {
+fn prefix_delete_removes_only_matching_keys() {
     let mut server = Server::start_with(&["--fsync", "always"]);
     fill(&server, "user/", 3_500);
     fill(&server, "users/", 700);
@@ -26,13 +26,13 @@ fn all_keys_with_a_prefix_go_and_no_others() {
     server.kill();
     server.restart();
     let stats = json_of(&ask(server.address(), "GET /v1/stats", b""));
-    assert_eq!(stats["keys"], 700, "an answer under `always` survives a kill");
+    assert_eq!(stats["keys"], 700, "with `--fsync always`, an acknowledged delete survives a kill");
     let answer = json_of(&ask(server.address(), "DELETE /v1/keys?prefix=user/", b""));
     assert_eq!(answer["deleted"], 0);
 }
 
 #[test]
-fn everything_goes_in_one_commit_and_only_if_it_is_said() {
+fn delete_all_is_one_commit_and_must_be_explicit() {
     let server = Server::start();
     fill(&server, "k", 2_500);
     for target in ["/v1/keys", "/v1/keys?prefix=", "/v1/keys?all=false"] {

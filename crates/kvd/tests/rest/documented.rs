@@ -28,13 +28,13 @@ const UNKNOWN_TX: &str = "00000000000000000000000000000000";
 const IMPORT: &str = "POST /v1/import\nContent-Type: application/x-ndjson";
 const FILE: &str = "{\"kvd_export\":1}\n{\"key\":\"b\",\"value\":\"1\"}\n{\"end\":true,\"items\":1}\n";
 
-// Of two partitions, one has `a` and the other has `b`.
+// With two partitions, `a` and `b` are in different partitions.
 const KEYS: &str = r#"{"keys":["a","b"]}"#;
 const SETS: &str = r#"{"items":[{"key":"a","value":"1","ttl":"1h"},{"key":"b","value":"2"}]}"#;
 
 const READS: [(&str, &str); 3] = [("GET /v1/keys/a", ""), ("GET /v1/ttl/a", ""), ("POST /v1/mget", KEYS)];
 
-/// Each succeeds if `a` has a number and an expiry.
+/// Write requests that each succeed if `a` holds a number and has an expiry.
 const WRITES: [(&str, &str); 7] = [
     ("PUT /v1/ttl/a?ttl=1h", ""),
     ("DELETE /v1/ttl/a", ""),
@@ -100,7 +100,7 @@ fn fill(api: &mut Checker) -> String {
     json!({"to_revision": api.expect(200, "GET /v1/history/a", "")["items"][0]["revision"]}).to_string()
 }
 
-/// Requests that get the same statuses with and without partitions.
+/// Sends the requests that get the same statuses with and without partitions.
 fn any_store(api: &mut Checker) {
     api.expect(200, "DELETE /v1/keys?all=true", "");
     let mut watches = ["/v1/watch", "/v1/watch?key=a&enc=base64", "/v1/watch?db=1"].map(|target| api.watch(target));
@@ -303,7 +303,8 @@ fn full_disk(api: &mut Checker) {
     });
 }
 
-/// A watch lags only after many megabytes, so these events come straight from the server's encoder.
+/// Checks the `lagged` events. A watch lags only after many megabytes, so the events come straight from the server's
+/// encoder.
 fn lagged_events(api: &mut Checker) {
     let lagged = WatchLagged { revision: Revision(3), oldest: Revision(9) };
     let mut stream = Vec::new();
@@ -331,7 +332,7 @@ fn create_token(dir: &Path, name: &str) -> (String, String) {
     (format!("security.tokens={}", file.display()), String::from_utf8(output.stdout).unwrap().trim().to_owned())
 }
 
-/// Each of the two nodes leads some partitions, so some of the requests are forwarded.
+/// Checks a partitioned store. Each of the two nodes leads some partitions, so some requests are forwarded.
 fn partitions(api: &mut Checker, dir: &Path) {
     let (setting, secret) = create_token(dir, "first");
     create_token(dir, "second");

@@ -1,5 +1,5 @@
-//! A value goes when its time has come, whoever set the time and however: with the value, alone, in a batch, or by the server's
-//! default. What is left of it is told.
+//! Tests that keys expire and report their remaining TTL, whether the TTL was set with the value, separately, in a
+//! batch or by the server's default.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::rest::support::{ask, code, json as json_of};
 
 #[test]
-fn a_value_goes_when_its_time_has_come() {
+fn keys_expire_after_their_ttl() {
     let server = Server::start();
     let set = Instant::now();
     assert_eq!(ask(server.address(), "PUT /v1/keys/a?ttl=300ms", b"1").status, 201);
@@ -29,13 +29,13 @@ fn a_value_goes_when_its_time_has_come() {
             }
             let left: u64 = got.header("kvd-ttl").unwrap().strip_suffix("ms").unwrap().parse().unwrap();
             assert!(left <= 300, "{left}");
-            assert!(set.elapsed() < Duration::from_secs(60), "{key} is still there");
+            assert!(set.elapsed() < Duration::from_secs(60), "{key} has not expired");
         }
-        // Never too early, but for the part of a millisecond at either end.
-        assert!(set.elapsed() >= Duration::from_millis(299), "{key} went after {:?}", set.elapsed());
+        // A key never expires early, apart from rounding to whole milliseconds.
+        assert!(set.elapsed() >= Duration::from_millis(299), "{key} expired after {:?}", set.elapsed());
     }
     assert_eq!(ask(server.address(), "GET /v1/keys/stays", b"").header("kvd-ttl"), None);
-    // They are removed, and counted.
+    // Expired keys are eventually removed and counted in the statistics.
     loop {
         let stats = json_of(&ask(server.address(), "GET /v1/stats", b""));
         if stats["expired"] == 4 {
@@ -48,23 +48,23 @@ fn a_value_goes_when_its_time_has_come() {
 }
 
 #[test]
-fn the_expiry_alone_is_asked_and_changed() {
+fn ttl_can_be_read_and_changed_without_the_value() {
     let server = Server::start();
     let ask = |head: &str, body: &[u8]| ask(server.address(), head, body);
     let first = ask("PUT /v1/keys/a%20b\nContent-Type: text/x\n", b"1");
     let none = json_of(&ask("GET /v1/ttl/a%20b", b""));
     assert_eq!(none, json!({"key": "a b", "ttl_ms": null, "expires_at_ms": null}));
-    assert_eq!(ask("DELETE /v1/ttl/a%20b", b"").status, 204, "there is nothing to take away, which is as good");
+    assert_eq!(ask("DELETE /v1/ttl/a%20b", b"").status, 204, "removing a TTL that is not set succeeds");
     let changed = ask("PUT /v1/ttl64/YSBi?ttl=1h", b"");
     assert_eq!(changed.status, 204);
-    assert_ne!(changed.header("etag"), first.header("etag"), "every change of a key is a version");
+    assert_ne!(changed.header("etag"), first.header("etag"), "changing the TTL creates a new version");
     let some = json_of(&ask("GET /v1/ttl/a%20b", b""));
     assert!((3_500_000..=3_600_000).contains(&some["ttl_ms"].as_u64().unwrap()), "{some}");
     let now_ms = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
     assert!(some["expires_at_ms"].as_u64().unwrap().abs_diff(now_ms + 3_600_000) < 60_000, "{some}");
     let value = ask("GET /v1/keys/a%20b", b"");
     assert_eq!((value.text(), value.header("content-type")), ("1", Some("text/x")));
-    // A stale tag changes nothing; a fresh one does.
+    // A stale ETag is rejected, and the current ETag is accepted.
     let stale = format!("PUT /v1/ttl/a%20b?ttl=2h\nIf-Match: {}\n", first.header("etag").unwrap());
     assert_eq!(ask(&stale, b"").status, 412);
     let fresh = format!("DELETE /v1/ttl/a%20b\nIf-Match: {}\n", changed.header("etag").unwrap());
@@ -79,17 +79,18 @@ fn the_expiry_alone_is_asked_and_changed() {
         assert_eq!((missing.status, code(&missing).as_str()), (404, "not-found"), "{method}");
     }
     let stats = json_of(&ask("GET /v1/stats", b""));
-    assert_eq!((&stats["ops"]["set"], &stats["ops"]["get"]), (&json!(1), &json!(1)), "an expiry is no value: {stats}");
+    assert_eq!((&stats["ops"]["set"], &stats["ops"]["get"]), (&json!(1), &json!(1)), "TTL requests do not count as \
+         gets or sets: {stats}");
 }
 
 #[test]
-fn a_new_value_keeps_the_expiry_only_when_told_to() {
+fn overwrite_keeps_the_ttl_only_on_request() {
     let server = Server::start();
     let ttl = |head: &str| {
         ask(server.address(), head, b"1");
         json_of(&ask(server.address(), "GET /v1/ttl/a", b""))["ttl_ms"].as_u64()
     };
-    assert_eq!(ttl("PUT /v1/keys/a?ttl=keep"), None, "there was nothing to keep");
+    assert_eq!(ttl("PUT /v1/keys/a?ttl=keep"), None, "a new key has no TTL to keep");
     assert!(ttl("PUT /v1/keys/a?ttl=1h") > Some(3_500_000));
     assert!(ttl("PUT /v1/keys/a?ttl=keep") > Some(3_500_000));
     assert_eq!(ttl("PUT /v1/keys/a"), None);
@@ -100,7 +101,7 @@ fn a_new_value_keeps_the_expiry_only_when_told_to() {
 }
 
 #[test]
-fn the_server_gives_a_time_to_live_to_what_has_none() {
+fn default_ttl_applies_to_writes_without_one() {
     let mut server = Server::start_with(&["--set", "expiry.default_ttl=1h", "--fsync", "always"]);
     assert_eq!(json_of(&ask(server.address(), "GET /v1/info", b""))["default_ttl_ms"], 3_600_000);
     let has_ttl = |server: &Server, key: &str| {
@@ -119,7 +120,7 @@ fn the_server_gives_a_time_to_live_to_what_has_none() {
         server.stop();
         server.restart();
     }
-    // What a key holds keeps its own time when it is added to.
+    // Incrementing an existing key does not apply the default TTL.
     ask(server.address(), "POST /v1/incr/none", b"");
     assert!(!has_ttl(&server, "none"));
 }

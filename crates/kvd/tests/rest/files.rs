@@ -1,12 +1,12 @@
-//! Exports and imports on the real server: an export is one revision whatever is written meanwhile, and never passes for
-//! whole when it is not; an import that fails says how far it came, and goes on from there.
+//! Tests export and import. An export shows one revision despite concurrent writes, and a truncated export never looks
+//! complete. A failed import reports its progress and can be resumed.
 
 use kvd_client::{Bytes, Error, ExportOptions, Format, Import, ImportMode};
 use kvd_testkit::{RawConnection, Server};
 
 use crate::rest::support::{ask, client, code, json, request};
 
-/// Enough for more pieces than sockets and buffers take.
+/// The number of values, chosen so that an export exceeds the socket and server buffers.
 const VALUES: usize = 400;
 
 fn fill(server: &Server, byte: u8) {
@@ -25,7 +25,8 @@ fn sorted() -> ExportOptions {
 }
 
 #[test]
-fn an_export_shows_one_revision_whatever_is_written_meanwhile() {
+#[ignore = "slow: make test-full"]
+fn export_is_unaffected_by_concurrent_writes() {
     let server = Server::start();
     fill(&server, b'a');
     let before = exported(&server, sorted());
@@ -50,7 +51,7 @@ fn an_export_shows_one_revision_whatever_is_written_meanwhile() {
 }
 
 #[test]
-fn who_sends_no_more_gets_a_whole_export() {
+fn half_closed_connection_gets_a_complete_export() {
     let server = Server::start();
     fill(&server, b'a');
     let mut connection = RawConnection::open(server.address());
@@ -61,22 +62,22 @@ fn who_sends_no_more_gets_a_whole_export() {
 }
 
 #[test]
-fn an_export_whose_state_had_to_go_breaks_off() {
+fn export_is_aborted_when_its_snapshot_is_dropped() {
     let server = Server::start_with(&["--max-memory", "32MiB", "--in-memory"]);
     fill(&server, b'a');
     let mut pieces = client(&server).export(ExportOptions::default()).unwrap();
     pieces.next().unwrap().unwrap();
-    // What it reads is kept beside what replaces it, until that is too much.
+    // The versions that the export reads are retained along with their replacements, until memory runs out.
     fill(&server, b'b');
     fill(&server, b'c');
-    let error = pieces.find_map(Result::err).expect("it does not pass for whole");
+    let error = pieces.find_map(Result::err).expect("a truncated export must end with an error");
     assert!(matches!(error, Error::ConnectionLost { .. }), "{error}");
     assert_eq!(exported(&server, sorted()).split(|byte| *byte == b'\n').count(), VALUES + 3);
-    assert!(server.log().contains("an export could not go on"), "{}", server.log());
+    assert!(server.log().contains("an export was aborted"), "{}", server.log());
 }
 
 #[test]
-fn an_import_says_how_far_it_came_and_goes_on_from_there() {
+fn failed_import_reports_progress_and_can_resume() {
     let server = Server::start();
     let item = |number: usize| format!("{{\"key\":\"k{number}\",\"value\":\"{number}\"}}\n");
     let items = |numbers: std::ops::Range<usize>| numbers.map(item).collect::<String>();
@@ -107,16 +108,16 @@ fn an_import_says_how_far_it_came_and_goes_on_from_there() {
     let refused = ask(server.address(), "POST /v1/import", cut.as_bytes());
     assert_eq!((refused.status, code(&refused)), (422, "incomplete-file".to_owned()));
 
-    // One is missing, and nobody knows which: there is nothing to go on behind.
+    // An item is missing at an unknown position, so the server reports no position to resume from.
     let refused = ask(server.address(), "POST /v1/import", file("").as_bytes());
     assert_eq!((refused.status, code(&refused)), (422, "incomplete-file".to_owned()));
     let problem: serde_json::Value = serde_json::from_slice(&refused.body).unwrap();
     assert_eq!(problem.get("items_done"), None, "{problem}");
 }
 
-/// kvcli imports pairs like this, which have no export to be true to.
+/// kvcli sets `default_ttl` when it imports plain key-value pairs, which have no exported expiry to preserve.
 #[test]
-fn items_get_the_expiry_of_the_store_where_the_file_says_so() {
+fn import_applies_the_default_ttl_if_the_header_asks_for_it() {
     let server = Server::start_with(&["--set", "expiry.default_ttl=1h"]);
     for (said, has_expiry) in [("", false), (",\"default_ttl\":true", true)] {
         let items = r#"{"key":"a","value":"1"}
@@ -131,7 +132,7 @@ fn items_get_the_expiry_of_the_store_where_the_file_says_so() {
 }
 
 #[test]
-fn a_mode_chooses_among_keys_and_times_to_live_stay_what_they_were() {
+fn import_modes_select_keys_and_preserve_ttls() {
     let (from, to) = (Server::start(), Server::start_with(&["--set", "expiry.default_ttl=1h"]));
     for line in ["PUT /v1/keys/a", "PUT /v1/keys/b?ttl=1d"] {
         assert_eq!(ask(from.address(), line, b"new").status, 201);
@@ -158,7 +159,7 @@ fn a_mode_chooses_among_keys_and_times_to_live_stay_what_they_were() {
 }
 
 #[test]
-fn one_value_may_be_larger_than_a_piece_and_a_head_has_no_body() {
+fn export_handles_large_values_and_head_requests() {
     let (from, to) = (Server::start(), Server::start());
     let large: Vec<u8> = (0..5_000_000_u32).map(|number| (number % 251) as u8).collect();
     client(&from).set("large", large.clone()).unwrap();

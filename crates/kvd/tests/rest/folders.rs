@@ -1,4 +1,4 @@
-//! Keys in the order of their bytes, and as a tree: however a walk is cut into pages, it shows each key or folder once, in order.
+//! Tests sorted and delimited listings: with any page size, each key or common prefix appears once, in byte order.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::rest::support::{ask, json as json_of};
 
-/// Items and folders of a walk in pages of `limit`, in the order in which they came.
+/// Lists all pages of size `limit` and returns their keys and prefixes in page order.
 fn walk(server: &Server, query: &str, limit: usize) -> Vec<String> {
     let mut names = Vec::new();
     let mut cursor = String::new();
@@ -26,7 +26,7 @@ fn walk(server: &Server, query: &str, limit: usize) -> Vec<String> {
     }
 }
 
-/// What a walk must show.
+/// Returns the keys and prefixes that a listing must contain.
 fn expected(keys: &BTreeSet<String>, prefix: &str, delimiter: Option<&str>) -> Vec<String> {
     let place = |key: &String| {
         let rest = key.strip_prefix(prefix)?;
@@ -37,7 +37,7 @@ fn expected(keys: &BTreeSet<String>, prefix: &str, delimiter: Option<&str>) -> V
 }
 
 #[test]
-fn a_tree_is_walked_in_order_each_name_once() {
+fn listing_returns_each_name_once_in_order() {
     let server = Server::start();
     let mut keys: BTreeSet<String> =
         ["", "/", "//", "a", "a/", "a/b", "a/b/c", "a//", "b", "é/è"].map(str::to_owned).into();
@@ -49,7 +49,7 @@ fn a_tree_is_walked_in_order_each_name_once() {
     }
     let items: Vec<_> = keys.iter().map(|key| json!({"key": key, "value": "1"})).collect();
     assert_eq!(ask(server.address(), "POST /v1/mset", json!({ "items": items }).to_string().as_bytes()).status, 200);
-    // What has expired is in no folder.
+    // An expired key must not contribute a prefix.
     ask(server.address(), "PUT /v1/keys/gone/x?ttl=1ms", b"1");
     while ask(server.address(), "GET /v1/keys/gone/x", b"").status != 404 {}
     let table = [
@@ -63,7 +63,7 @@ fn a_tree_is_walked_in_order_each_name_once() {
     ];
     for (query, prefix, delimiter) in table {
         for limit in [1, 3, 100, 10_000] {
-            // The smallest pages are many scans: some of the tables are enough for them.
+            // Pages of one item need many scans, so they are tested only for the queries with a delimiter.
             if limit > 1 || delimiter.is_some() {
                 let shown = walk(&server, &format!("{query}&values=none"), limit);
                 assert_eq!(shown, expected(&keys, prefix, delimiter), "{query} in pages of {limit}");
@@ -73,7 +73,7 @@ fn a_tree_is_walked_in_order_each_name_once() {
 }
 
 #[test]
-fn a_sorted_page_tells_as_much_as_is_asked() {
+fn sorted_page_includes_the_requested_fields() {
     let server = Server::start();
     ask(server.address(), "PUT /v1/keys/b?ttl=1h\nContent-Type: text/x\n", b"two");
     ask(server.address(), "PUT /v1/keys/a/x", b"one");
@@ -91,7 +91,7 @@ fn a_sorted_page_tells_as_much_as_is_asked() {
 }
 
 #[test]
-fn large_values_make_a_page_shorter_and_lose_nothing() {
+fn large_values_shorten_pages_without_losing_keys() {
     let server = Server::start();
     let value = vec![b'x'; 20 << 20];
     for key in ["a", "b", "c", "d"] {

@@ -1,6 +1,6 @@
-//! What many clients see together, over the network: each notes what it asked and what it was told, and a checker looks for one
-//! order of all of it that explains every answer. Single keys must be linearizable, transactions strictly serialisable, whichever
-//! way they are asked: batches, one request for all, or request by request.
+//! Records the requests and responses of concurrent REST clients, and checks that one serial order explains them all.
+//! Single-key operations must be linearizable. Batches, single-request transactions and interactive transactions must
+//! be strictly serializable.
 
 use std::net::SocketAddr;
 use std::thread;
@@ -15,7 +15,7 @@ use crate::rest::support::{Session, code, json as json_of};
 
 const CLIENTS: u64 = 4;
 
-/// A walk through numbers that look random, different for each seed and the same each time.
+/// A seeded linear congruential random number generator.
 struct Numbers(u64);
 
 impl Numbers {
@@ -25,7 +25,7 @@ impl Numbers {
     }
 }
 
-/// Runs one client per thread and gives back what they recorded.
+/// Runs each client on its own thread and returns the merged history.
 fn record<T: Send>(
     address: SocketAddr,
     client: impl Fn(u64, &mut Session, &LogicalClock) -> Vec<Record<T>> + Sync,
@@ -40,10 +40,11 @@ fn record<T: Send>(
 }
 
 fn revision(response: &RawResponse) -> u64 {
-    response.header("kvd-revision").expect("every answer has a revision").parse().unwrap()
+    response.header("kvd-revision").expect("every response has a revision").parse().unwrap()
 }
 
-/// Single keys with conditions, under `always` too, where an answer waits for the disk and readers see less than was committed.
+/// Runs a random, possibly conditional, operation on one key and returns its record. With `--fsync always`, responses
+/// wait for the disk, and readers may not yet see the latest commits.
 fn one_key(session: &mut Session, numbers: &mut Numbers, key: u64, unique: u64) -> Operation {
     let (header, condition) = match numbers.below(4) {
         0 => ("If-None-Match: *\n", Condition::Absent),
@@ -75,13 +76,13 @@ fn one_key(session: &mut Session, numbers: &mut Numbers, key: u64, unique: u64) 
 
 #[test]
 fn single_keys_are_linearizable_over_the_network() {
-    const OPERATIONS: u64 = 4_000;
+    let operations: u64 = scaled(4_000);
     for fsync in ["always", "off"] {
         let server = Server::start_with(&["--fsync", fsync]);
         let records = record(server.address(), |id, session, clock| {
             let mut numbers = Numbers(id);
             let mut process = Process::new(id as u32, || clock.tick());
-            for n in 0..OPERATIONS {
+            for n in 0..operations {
                 let key = numbers.below(5);
                 let invocation = process.invoke();
                 let operation = one_key(session, &mut numbers, key, id << 32 | n);
@@ -89,12 +90,12 @@ fn single_keys_are_linearizable_over_the_network() {
             }
             process.into_records()
         });
-        assert_eq!(records.len() as u64, CLIENTS * OPERATIONS);
+        assert_eq!(records.len() as u64, CLIENTS * operations);
         linearizable::assert_linearizable(&records);
     }
 }
 
-/// What an item of an answer says that a key held.
+/// Returns the version in a response item, or `None` if the key was absent.
 fn version(item: &Value) -> Option<Version> {
     let value = item["value"].as_str()?.parse().unwrap();
     Some(Version { value, revision: Some(item["revision"].as_u64().unwrap()) })
@@ -142,7 +143,8 @@ fn txn(session: &mut Session, keys: &[u64], unique: u64) -> Transaction {
     one_shot(body["revision"].as_u64(), None, reads, vec![(*written, Some(unique))])
 }
 
-/// Deletes a key if another is as it was read before; the read itself promises nothing.
+/// Deletes one key on the condition that another key is unchanged since a plain GET. Only the condition makes that read
+/// part of the transaction.
 fn checked_delete(session: &mut Session, keys: &[u64]) -> Option<Transaction> {
     let [deleted, read, ..] = keys else { return None };
     let got = session.ask(&format!("GET /v1/keys/{read}"), b"");
@@ -164,7 +166,7 @@ fn checked_delete(session: &mut Session, keys: &[u64]) -> Option<Transaction> {
     Some(Transaction { mode: Mode::Optimistic, outcome, read_revision: None, reads: vec![(*read, found)], writes })
 }
 
-/// Reads in one mode or the other, request by request, and writes in the second.
+/// Runs an interactive transaction that is randomly read-only or read-write, and returns its record.
 fn interactive(session: &mut Session, numbers: &mut Numbers, keys: &[u64], unique: u64) -> Transaction {
     let mode = if numbers.below(2) == 0 { Mode::View } else { Mode::Update };
     let name = if mode == Mode::View { "read-only" } else { "read-write" };
@@ -203,7 +205,7 @@ fn interactive(session: &mut Session, numbers: &mut Numbers, keys: &[u64], uniqu
 }
 
 #[test]
-fn transactions_are_strictly_serialisable_over_the_network() {
+fn transactions_are_strictly_serializable_over_the_network() {
     let transactions: u64 = scaled(2_000);
     const KEYS: u64 = 5;
     for fsync in ["always", "off"] {
@@ -232,7 +234,7 @@ fn transactions_are_strictly_serialisable_over_the_network() {
             process.into_records()
         });
         let conflicts = records.iter().filter(|record| record.operation.outcome == Outcome::Aborted).count();
-        assert!(conflicts > 0, "the clients never met");
+        assert!(conflicts > 0, "no transactions conflicted");
         serializable::assert_serializable(&records);
     }
 }

@@ -1,5 +1,5 @@
-//! A key's past over HTTP, on the real server: asked for by revision, listed, brought back; after a stop and a kill as before;
-//! and refused, with what to do, where none is kept.
+//! Tests key history over REST: reading by revision, listing versions, rolling back, recovery after a stop or a kill,
+//! and the error when history is disabled.
 
 use kvd_testkit::{RawResponse, Server};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ fn get(server: &Server, line: &str) -> RawResponse {
     ask(server.address(), line, b"")
 }
 
-/// Sets a key. Returns the revision.
+/// Sets a key and returns the revision of the write.
 fn put(server: &Server, path: &str, value: &str) -> u64 {
     let response = ask(server.address(), &format!("PUT {path}\nContent-Type: text/plain\n"), value.as_bytes());
     assert!(matches!(response.status, 201 | 204), "{}", response.text());
@@ -24,7 +24,7 @@ fn roll_back(server: &Server, path: &str, headers: &str, to: u64) -> RawResponse
     ask(server.address(), &format!("POST {path}\n{JSON}{headers}"), body.as_bytes())
 }
 
-/// Operations and sizes of a key's versions, newest first.
+/// Returns the operation and size of each version of a key, newest first.
 fn history(server: &Server, path: &str) -> Vec<(String, u64)> {
     let answer = json(&get(server, &format!("GET {path}")));
     let items = answer["items"].as_array().unwrap();
@@ -35,7 +35,7 @@ fn history(server: &Server, path: &str) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn old_versions_are_read_listed_and_brought_back() {
+fn old_versions_can_be_read_listed_and_restored() {
     let server = Server::start_with(&["--history", "2"]);
     put(&server, "/v1/keys/other", "");
     let [first, second, third] = ["one", "two!", "three"].map(|value| put(&server, "/v1/keys/a", value));
@@ -73,7 +73,7 @@ fn old_versions_are_read_listed_and_brought_back() {
     assert_eq!(
         refused(roll_back(&server, "/v1/rollback/a", "", third + 1)),
         (404, "not-found".into()),
-        "it was deleted then"
+        "the key was deleted at that revision"
     );
     assert_eq!(
         refused(roll_back(&server, "/v1/rollback/a", "If-Match: *\n", second)),
@@ -89,7 +89,7 @@ fn old_versions_are_read_listed_and_brought_back() {
 }
 
 #[test]
-fn history_is_in_stats_and_info_and_comes_back_after_a_stop_and_a_kill() {
+fn history_is_reported_and_survives_restarts() {
     let mut server = Server::start_with(&["--history", "5", "--fsync", "always"]);
     let info = json(&get(&server, "GET /v1/info"));
     assert_eq!(info["limits"]["history_versions"], 5);
@@ -123,7 +123,7 @@ fn history_is_in_stats_and_info_and_comes_back_after_a_stop_and_a_kill() {
 }
 
 #[test]
-fn without_history_each_route_says_how_to_have_it() {
+fn history_routes_explain_how_to_enable_history() {
     let server = Server::start();
     put(&server, "/v1/keys/a", "1");
     let answers = [

@@ -1,11 +1,11 @@
-//! Requests that are broken or meant to harm: each is answered or its connection closed, none hangs, and the server serves
-//! others as before.
+//! Tests malformed and malicious requests: each gets a response or a closed connection, none hangs, and other clients
+//! are unaffected.
 
 use kvd_testkit::{RawConnection, Server};
 
 use crate::rest::support::{ask, client};
 
-/// Request heads by themselves: what the HTTP parser must refuse.
+/// Raw requests that the HTTP parser must reject.
 const BROKEN_FRAMES: &[&[u8]] = &[
     b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
@@ -29,7 +29,7 @@ const BROKEN_FRAMES: &[&[u8]] = &[
 ];
 
 #[test]
-fn a_broken_frame_ends_its_own_connection_and_changes_nothing() {
+fn malformed_request_closes_its_connection_and_changes_nothing() {
     let server = Server::start();
     for frame in BROKEN_FRAMES {
         let mut connection = RawConnection::open(server.address());
@@ -43,7 +43,7 @@ fn a_broken_frame_ends_its_own_connection_and_changes_nothing() {
 }
 
 #[test]
-fn a_request_with_two_framings_can_smuggle_nothing() {
+fn conflicting_framing_headers_cannot_smuggle_a_request() {
     let server = Server::start();
     let mut connection = RawConnection::open(server.address());
     connection.send(
@@ -56,7 +56,7 @@ fn a_request_with_two_framings_can_smuggle_nothing() {
 }
 
 #[test]
-fn heads_that_are_too_much_are_refused() {
+fn oversized_request_heads_are_rejected() {
     let server = Server::start();
     let many: String = (0..200).map(|n| format!("x-{n}: 1\r\n")).collect();
     let large = format!("x: {}\r\n", "y".repeat(300_000));
@@ -67,14 +67,14 @@ fn heads_that_are_too_much_are_refused() {
         (format!("GET /v1/keys/{long} HTTP/1.1\r\nHost: localhost\r\n\r\n"), 414),
     ] {
         let mut connection = RawConnection::open(server.address());
-        // The server may close while the rest is on its way.
+        // The server may close the connection before the request is fully sent.
         drop(connection.try_send(request.as_bytes()));
         assert_eq!(connection.read_response().status, status);
     }
 }
 
 #[test]
-fn well_formed_nonsense_is_answered_with_what_is_wrong() {
+fn invalid_requests_get_problem_responses() {
     let server = Server::start();
     let json = "Content-Type: application/json\n";
     for (head, body, status) in [
@@ -159,7 +159,7 @@ fn well_formed_nonsense_is_answered_with_what_is_wrong() {
 }
 
 #[test]
-fn pipelined_requests_are_answered_in_order() {
+fn pipelined_responses_are_in_order() {
     let server = Server::start();
     let mut connection = RawConnection::open(server.address());
     let mut bytes = Vec::new();
@@ -172,6 +172,6 @@ fn pipelined_requests_are_answered_in_order() {
     for n in 0..100 {
         assert_eq!(connection.read_response().status, 201);
         assert_eq!(connection.read_response().text(), n.to_string());
-        assert_eq!(connection.read_response().status, 400, "a malformed request closes no connection");
+        assert_eq!(connection.read_response().status, 400, "an invalid key does not close the connection");
     }
 }

@@ -1,5 +1,4 @@
-//! Keys are any string, values any bytes: whatever goes in comes out, by every form a key can be written in, and no two keys
-//! are ever taken for one.
+//! Tests that arbitrary keys and values round-trip through every key encoding, and that distinct keys never collide.
 
 use std::collections::HashSet;
 
@@ -8,7 +7,7 @@ use kvd_testkit::Server;
 
 use crate::rest::support::{ask, client, json};
 
-/// Keys that clients, proxies or frameworks are known to change or refuse.
+/// Returns keys that clients, proxies or frameworks are known to alter or reject.
 fn odd_keys() -> Vec<Vec<u8>> {
     let mut keys: Vec<Vec<u8>> = [
         "",
@@ -62,14 +61,14 @@ fn odd_keys() -> Vec<Vec<u8>> {
     keys.extend((0..=255).map(|byte| vec![byte]));
     keys.push((0..=255).collect());
     keys.push(b"\xff\xfe/..".to_vec());
-    // Around what fits a URL as base64, and the longest of all.
+    // Add lengths around the limits for a key in a URL, and the maximum key length.
     keys.extend([1024, 1025, 49_000, 49_152, 65_536].map(|length| vec![b'x'; length]));
     keys.push(vec![0xff; 65_536]);
     keys
 }
 
 #[test]
-fn every_odd_key_keeps_its_own_value() {
+fn unusual_keys_keep_distinct_values() {
     let server = Server::start();
     let client = client(&server);
     let keys: HashSet<Vec<u8>> = odd_keys().into_iter().collect();
@@ -79,7 +78,7 @@ fn every_odd_key_keeps_its_own_value() {
         client.set(key, value).unwrap();
     }
     for key in &keys {
-        let value = client.get(key).unwrap().unwrap_or_else(|| panic!("{} is gone", key.escape_ascii()));
+        let value = client.get(key).unwrap().unwrap_or_else(|| panic!("{} is missing", key.escape_ascii()));
         let (own, rest) = value.bytes.split_at(key.len());
         assert!(own == key && rest == b" is my key", "{} has another key's value", key.escape_ascii());
         assert_eq!(client.head(key).unwrap().unwrap().size as usize, value.bytes.len());
@@ -99,9 +98,9 @@ fn every_odd_key_keeps_its_own_value() {
 }
 
 #[test]
-fn a_key_is_the_same_in_every_form() {
+fn all_key_encodings_address_the_same_key() {
     let server = Server::start();
-    // Path form as it comes over the wire, base64url form, batch form.
+    // Each case has the percent-encoded path, the base64url path and the batch item.
     let forms = [
         ("/v1/keys/", "/v1/k64/-", r#"{"key":""}"#),
         ("/v1/keys/a", "/v1/k64/YQ", r#"{"key":"a"}"#),
@@ -127,12 +126,14 @@ fn a_key_is_the_same_in_every_form() {
 }
 
 #[test]
-fn a_hundred_thousand_random_keys_come_back() {
+#[ignore = "slow: make test-full"]
+fn hundred_thousand_random_keys_round_trip() {
     const KEYS: usize = 100_000;
     const BATCH: usize = 2_000;
     let server = Server::start();
     let client = client(&server);
-    // A fixed walk through all 64-bit numbers: no two alike. Key lengths from 1 to 24, values from 0 to 100 bytes.
+    // Multiplying by an odd constant permutes the 64-bit integers, so the keys are distinct. Keys have 8 to 24 bytes,
+    // and values 0 to 100 bytes.
     let number = |n: usize| (n as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(0x1234_5678_9abc_def1);
     let key = |n: usize| {
         let mut key = number(n).to_be_bytes().to_vec();
@@ -152,11 +153,11 @@ fn a_hundred_thousand_random_keys_come_back() {
     for batch in (0..KEYS).step_by(BATCH) {
         let keys: Vec<_> = (batch..batch + BATCH).map(key).collect();
         for (n, item) in (batch..).zip(client.get_many(&keys).unwrap().items) {
-            let found = item.found.unwrap_or_else(|| panic!("key {n} is gone"));
-            assert!(found.value == value(n), "key {n} has another value");
+            let found = item.found.unwrap_or_else(|| panic!("key {n} is missing"));
+            assert!(found.value == value(n), "key {n} has the wrong value");
         }
     }
-    // One in a hundred by itself.
+    // Also read every hundredth key with a single GET.
     for n in (0..KEYS).step_by(100) {
         assert!(client.get(key(n)).unwrap().unwrap().bytes == value(n), "key {n}");
     }

@@ -1,5 +1,5 @@
-//! Limits bound what clients send, not what is stored: data of a time with higher limits stays within reach when they were
-//! lowered, by REST and by RESP, and the server's own work on many keys doesn't know them.
+//! Tests that limits apply to client input, not to stored data. Data written under higher limits remains accessible
+//! over REST and RESP after the limits are lowered, and the server's own bulk operations ignore them.
 
 use std::io::Cursor;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use kvd_testkit::{Answer, RespConnection, Server};
 
 use crate::rest::support::{Session, ask, begin, client, code, json};
 
-/// More than fits a URL.
+/// A key length that is too long for a URL.
 const KEY_BYTES: usize = 60_000;
 
 const VALUE_BYTES: usize = 3_000_000;
 
-/// More than the server deletes and imports in one commit.
+/// A key count that exceeds what the server deletes or imports in one commit.
 const KEYS: usize = 1_500;
 
 const LOWERED: [&str; 6] = [
@@ -34,7 +34,8 @@ fn value(byte: u8) -> Bytes {
     vec![byte; VALUE_BYTES].into()
 }
 
-/// A server with a long key that has two versions, a large value each, and with many keys; then its limits were lowered.
+/// Stores many keys and two large versions of a long key, then restarts the server with lower limits. Returns the
+/// server and the revision of the first version.
 fn lowered() -> (Server, Revision) {
     let mut server = Server::start_with(&["--history", "9"]);
     let client_before = client(&server);
@@ -52,7 +53,7 @@ fn lowered() -> (Server, Revision) {
 }
 
 #[test]
-fn a_long_key_and_a_large_value_can_be_read_kept_and_deleted() {
+fn oversized_stored_data_can_be_read_restored_and_deleted() {
     let (server, first) = lowered();
     let client = client(&server);
     assert!(client.get(key()).unwrap().unwrap().bytes == value(b'2'));
@@ -66,7 +67,7 @@ fn a_long_key_and_a_large_value_can_be_read_kept_and_deleted() {
     assert!(client.get(key()).unwrap().unwrap().bytes == value(b'1'));
     let listed = client.pages(ListOptions::of_prefix(vec![0xfe; 11])).map(|page| page.unwrap().items.len());
     assert_eq!(listed.sum::<usize>(), 1);
-    // A new value is a client's, and bounded.
+    // A new write is client input, so the lowered limits apply.
     let refused = client.set(key(), "3").unwrap_err();
     assert_eq!(refused.problem().unwrap().limit().unwrap().name, "key_bytes_max", "{refused}");
     assert!(client.delete(key()).unwrap().found);
@@ -74,7 +75,7 @@ fn a_long_key_and_a_large_value_can_be_read_kept_and_deleted() {
 }
 
 #[test]
-fn in_a_transaction_too() {
+fn oversized_stored_data_is_accessible_in_transactions() {
     let (server, _) = lowered();
     let mut resp = RespConnection::open(server.resp_address());
     assert_eq!(resp.ask(&[b"RENAME".to_vec(), key(), b"big".to_vec()]).to_string(), "OK");
@@ -92,7 +93,7 @@ fn in_a_transaction_too() {
 }
 
 #[test]
-fn by_resp_too() {
+fn oversized_stored_data_is_accessible_over_resp() {
     let (server, _) = lowered();
     let mut resp = RespConnection::open(server.resp_address());
     let mut on_key = |name: &str, more: &[&str]| {
@@ -112,7 +113,7 @@ fn by_resp_too() {
     ] {
         assert_eq!(on_key(command, arguments).to_string(), answer, "{command}");
     }
-    // What does not grow may stay as long as it is.
+    // An oversized value can be modified as long as it does not grow.
     assert_eq!(resp.tell("SETRANGE big 2999999 x"), "(integer) 3000000");
     assert_eq!(resp.tell("GETRANGE big -2 -1"), "\"2x\"");
     for grown in ["SETRANGE big 2999999 xx", "APPEND big x"] {
@@ -121,12 +122,12 @@ fn by_resp_too() {
     resp.tell("MULTI");
     resp.tell("GET big");
     resp.tell("DEL big copy");
-    let Answer::Array(answers) = resp.ask(&["EXEC"]) else { panic!("no array") };
+    let Answer::Array(answers) = resp.ask(&["EXEC"]) else { panic!("expected an array") };
     assert!(answers[0] == Answer::Bulk([&value(b'2')[1..], b"x"].concat()) && answers[1] == Answer::Integer(2));
 }
 
 #[test]
-fn many_keys_are_deleted_and_files_imported_whatever_a_batch_may_hold() {
+fn prefix_delete_and_import_ignore_batch_limits() {
     let (server, _) = lowered();
     let client = client(&server);
     for format in [Format::Json, Format::Cbor] {
@@ -141,14 +142,14 @@ fn many_keys_are_deleted_and_files_imported_whatever_a_batch_may_hold() {
     }
 }
 
-/// A value that may be set can be exported and imported again, where the limits are as near to each other as they may be.
+/// The largest allowed value must survive export and import even if the value, batch and inbound limits are equal.
 #[test]
-fn a_value_of_the_limit_can_be_imported_again() {
+fn value_at_the_size_limit_can_be_reimported() {
     let limits = ["value_bytes_max", "batch_bytes_max", "inbound_bytes_max"].map(|name| format!("limits.{name}=6MiB"));
     let args: Vec<&str> = limits.iter().flat_map(|limit| ["--set", limit]).collect();
     let server = Server::start_with(&args);
     let client = client(&server);
-    // No text, and so a third longer in JSON.
+    // The value is not UTF-8, so JSON encodes it in base64, which is a third longer.
     let value = Bytes::from(vec![0xff; 6 << 20]);
     client.set("large", value.clone()).unwrap();
     let file = client.export(ExportOptions::default()).unwrap().map(Result::unwrap).collect::<Vec<Bytes>>().concat();
@@ -165,7 +166,7 @@ fn a_value_of_the_limit_can_be_imported_again() {
 }
 
 #[test]
-fn a_prefix_and_a_place_that_fit_no_url_are_understood() {
+fn prefixes_and_cursors_too_long_for_a_url_work() {
     let server = Server::start();
     let client = client(&server);
     let [first, second] = [[&key()[..], b"1"].concat(), [&key()[..], b"2"].concat()];

@@ -1,5 +1,6 @@
-//! A server with a memory limit: what does not fit is refused whole and says what to do, deletes go on, and the server stays
-//! ready; or, told to evict, it takes every write that can fit and counts what went. What is evicted stays away after a crash.
+//! Tests the memory limit. With the `reject` policy, a write that does not fit fails atomically with advice, deletes
+//! still work, and the server stays ready. With `evict`, every write that can fit succeeds, evictions are counted, and
+//! evicted keys do not return after a crash.
 
 use kvd_client::blocking::Client;
 use kvd_client::{Key, Set, StatsAnswer};
@@ -9,7 +10,7 @@ use crate::rest::support::{ask, client, code, json, request};
 
 const LIMIT: u64 = 4 << 20;
 
-/// Sets keys from 0 on until one is refused, or there are `most`. Returns how many were taken.
+/// Sets up to `most` keys, stopping at the first rejected write. Returns the number of keys stored.
 fn fill(server: &Server, most: usize) -> usize {
     let client = client(server);
     for number in 0..most {
@@ -22,7 +23,7 @@ fn fill(server: &Server, most: usize) -> usize {
 }
 
 #[test]
-fn a_full_server_refuses_whole_takes_deletes_and_stays_ready() {
+fn full_server_rejects_writes_accepts_deletes_and_stays_ready() {
     let server = Server::start_with(&["--max-memory", "4MiB"]);
     let stored = fill(&server, 1_000);
     assert!((300..420).contains(&stored), "{stored} values of 10 kB fit 4 MiB");
@@ -31,7 +32,7 @@ fn a_full_server_refuses_whole_takes_deletes_and_stays_ready() {
     assert_eq!((refused.status, code(&refused)), (507, "memory-full".to_owned()));
     let problem: serde_json::Value = serde_json::from_slice(&refused.body).unwrap();
     let detail = problem["detail"].as_str().unwrap();
-    assert!(detail.contains("nothing was changed") && detail.contains("memory.max"), "says what to do: {detail}");
+    assert!(detail.contains("nothing was changed") && detail.contains("memory.max"), "expected advice: {detail}");
 
     let client = client(&server);
     let key = |name: &str| Key::new(name.as_bytes().to_vec()).unwrap();
@@ -55,8 +56,7 @@ fn a_full_server_refuses_whole_takes_deletes_and_stays_ready() {
     client.set("large", vec![b'v'; 50_000]).unwrap();
 }
 
-/// The stats when nothing is evicted ahead any more: the part of the limit that is kept free is free, and each key that went is
-/// counted.
+/// Waits until background eviction has freed its headroom and counted every evicted key, then returns the statistics.
 fn settled(client: &Client) -> StatsAnswer {
     loop {
         let stats = client.stats().unwrap();
@@ -66,20 +66,20 @@ fn settled(client: &Client) -> StatsAnswer {
     }
 }
 
-/// What a refusal for want of memory says, and whether to try again is of use.
+/// Returns the status, the code and the `retryable` flag of an out-of-memory error.
 fn full(refused: &RawResponse) -> (u16, String, bool) {
     let problem: serde_json::Value = serde_json::from_slice(&refused.body).unwrap();
     (refused.status, code(refused), problem["retryable"].as_bool().unwrap())
 }
 
 #[test]
-fn what_no_delete_makes_room_for_is_refused_for_good() {
+fn write_that_can_never_fit_is_not_retryable() {
     let server = Server::start_with(&["--max-memory", "4MiB"]);
     let address = server.address();
     let (most, half) = (vec![b'v'; 4 << 20], "v".repeat(2 << 20));
     for (request, body) in [
         ("PUT /v1/keys/a", most.clone()),
-        // Its own body is in memory as long as it is carried out.
+        // The body of a batch request stays in memory while the request executes, so the value counts twice.
         ("POST /v1/mset", format!(r#"{{"items":[{{"key":"a","value":"{half}"}}]}}"#).into_bytes()),
         ("POST /v1/txn", format!(r#"{{"ops":[{{"op":"set","key":"a","value":"{half}"}}]}}"#).into_bytes()),
     ] {
@@ -90,13 +90,13 @@ fn what_no_delete_makes_room_for_is_refused_for_good() {
     client.set("a", half.clone()).unwrap();
     let refused = client.append("a", half.clone()).unwrap_err();
     assert_eq!((refused.code(), refused.is_retryable()), (Some("memory-full"), false), "{refused}");
-    // Here a delete does.
+    // This write would fit after a delete, so the error is retryable.
     let refused = client.set("b", half.clone()).unwrap_err();
     assert_eq!((refused.code(), refused.is_retryable()), (Some("memory-full"), true), "{refused}");
     client.delete("a").unwrap();
     client.set("b", half.clone()).unwrap();
 
-    // A file has its value only until that is stored.
+    // An import buffers each value only until it is stored.
     let item = format!(r#"{{"key":"b","value":"{half}"}}"#);
     let file = format!("{{\"kvd_export\":1}}\n{item}\n{{\"end\":true,\"items\":1}}\n");
     client.delete("b").unwrap();
@@ -107,7 +107,7 @@ fn what_no_delete_makes_room_for_is_refused_for_good() {
     assert_eq!(full(&ask(address, "POST /v1/import", endless.as_bytes())), (507, "memory-full".to_owned(), false));
 }
 
-/// Sends the head of a request that sets a key to a value of so many bytes.
+/// Sends only the headers of a PUT whose body has `length` bytes.
 fn begin_put(server: &Server, length: usize) -> RawConnection {
     let mut connection = RawConnection::open(server.address());
     let head = format!("PUT /v1/keys/slow HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
@@ -116,12 +116,12 @@ fn begin_put(server: &Server, length: usize) -> RawConnection {
 }
 
 #[test]
-fn a_server_that_evicts_takes_every_write_that_fits() {
+fn evicting_server_accepts_every_write_that_fits() {
     let args = ["--max-memory", "4MiB", "--set", "memory.policy=evict", "--fsync", "always"];
     let mut server = Server::start_with(&args);
     assert_eq!(fill(&server, 1_000), 1_000);
     let client = client(&server);
-    // What one worker has retired and not handed over is not counted.
+    // Allow some slack for memory that a worker has retired but not yet passed on for reclamation.
     let used = client.stats().unwrap().memory.used;
     assert!(used <= LIMIT + (1 << 20), "{used}");
     let stats = settled(&client);
@@ -129,12 +129,12 @@ fn a_server_that_evicts_takes_every_write_that_fits() {
     assert_eq!((stats.keys + stats.evicted, stats.rejected), (1_000, 0));
     assert_eq!(client.info().unwrap().limits.memory_policy.as_deref(), Some("evict"));
 
-    // Nothing is evicted for what can never fit.
+    // A value that can never fit causes no eviction.
     let refused = ask(server.address(), "PUT /v1/keys/large", &vec![b'v'; 5 << 20]);
     assert_eq!(full(&refused), (507, "memory-full".to_owned(), false));
     assert_eq!(client.stats().unwrap().keys, stats.keys);
 
-    // Each absence was shown to a client, and holds.
+    // A key that a client has seen as evicted must still be absent after a crash.
     let is_there = |client: &Client| -> Vec<bool> {
         (0..1_000).map(|number| client.get(format!("k{number}")).unwrap().is_some()).collect()
     };
@@ -147,23 +147,23 @@ fn a_server_that_evicts_takes_every_write_that_fits() {
 }
 
 #[test]
-fn bodies_under_way_leave_a_cache_at_least_half() {
+fn in_flight_bodies_evict_at_most_half_of_a_cache() {
     let server = Server::start_with(&["--in-memory", "--max-memory", "4MiB", "--set", "memory.policy=evict"]);
     assert_eq!(fill(&server, 1_000), 1_000);
     let client = client(&server);
     let keys = settled(&client).keys;
 
-    // What never fits is refused before it comes.
+    // A body that can never fit is rejected before it is sent.
     let refused = begin_put(&server, 6_000_000).read_response();
     assert_eq!((refused.status, code(&refused)), (507, "memory-full".to_owned()));
-    assert!(refused.text().contains("where keys are evicted half of it"), "says why: {}", refused.text());
+    assert!(refused.text().contains("half of it with eviction"), "expected the reason: {}", refused.text());
     let mut unannounced = RawConnection::open(server.address());
     unannounced.send(b"PUT /v1/keys/slow HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n3D0900\r\n");
     drop(unannounced.try_send(&[b'v'; 2_200_000]));
     assert_eq!(unannounced.read_response().status, 507);
     drop(unannounced);
 
-    // One that fits is waited for, and has room; others beside it have not.
+    // A slow body that fits keeps its reservation, so a concurrent large body is rejected.
     let mut slow = begin_put(&server, 2_000_000);
     slow.send(&[b'v'; 1_500_000]);
     while client.stats().unwrap().memory.buffers < 1_500_000 {}
@@ -178,13 +178,13 @@ fn bodies_under_way_leave_a_cache_at_least_half() {
 }
 
 #[test]
-fn bodies_and_answers_under_way_are_inside_the_limit() {
+fn in_flight_bodies_count_toward_the_limit() {
     let server = Server::start_with(&["--in-memory", "--max-memory", "4MiB"]);
     let client = client(&server);
     for number in 0..20 {
         client.set(format!("k{number}"), vec![b'v'; 100_000]).unwrap();
     }
-    // The begin of a body that never ends.
+    // Send part of a body and never finish it.
     let mut slow = RawConnection::open(server.address());
     slow.send(b"PUT /v1/keys/slow HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3000000\r\n\r\n");
     slow.send(&vec![b'v'; 1_500_000]);
@@ -198,10 +198,11 @@ fn bodies_and_answers_under_way_are_inside_the_limit() {
 }
 
 #[test]
-fn an_answer_that_is_not_read_is_counted_until_it_has_left() {
+fn unread_response_is_counted_until_it_is_sent() {
     let server = Server::start_with(&["--in-memory"]);
     let client = client(&server);
-    // Small enough for hyper to take it whole, and more than sockets hold for a client that does not read.
+    // Each response is small enough for hyper to buffer in full, but exceeds the socket buffers of a client that does
+    // not read.
     let keys: Vec<String> = (0..25).map(|number| format!("k{number}")).collect();
     for key in &keys {
         client.set(key, vec![b'v'; 15_000]).unwrap();

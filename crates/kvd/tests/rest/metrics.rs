@@ -1,5 +1,5 @@
-//! What Prometheus reads: the figures of /v1/stats, each with its kind and its meaning, in a text that follows the rules of the
-//! format. (`promtool check metrics` has the same to say, where it is installed.)
+//! Tests that `/metrics` reports the values of `/v1/stats` in valid Prometheus text format, with a type and a help text
+//! for each metric. `promtool check metrics` performs similar checks.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,12 @@ use kvd_testkit::{RawResponse, Server};
 
 use crate::rest::support::{ask, code, json};
 
-/// Samples by name and labels. Holds the format's rules: HELP and TYPE once before the samples of their name, no sample twice.
+/// Returns the samples by name and labels. Asserts that HELP and TYPE appear once before the samples of each metric,
+/// and that no sample is repeated.
 fn samples(response: &RawResponse) -> BTreeMap<String, f64> {
     assert_eq!(response.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8"));
     let (mut samples, mut families) = (BTreeMap::new(), Vec::new());
-    let mut lines = response.text().strip_suffix('\n').expect("the last line has an end").lines();
+    let mut lines = response.text().strip_suffix('\n').expect("the last line ends with a newline").lines();
     let mut line = lines.next();
     while let Some(help) = line {
         let (name, help) = help.strip_prefix("# HELP ").and_then(|help| help.split_once(' ')).expect(help);
@@ -31,7 +32,7 @@ fn samples(response: &RawResponse) -> BTreeMap<String, f64> {
 }
 
 #[test]
-fn metrics_are_the_figures_of_the_stats() {
+fn metrics_match_the_stats() {
     let server = Server::start_with(&["--max-memory", "64MiB"]);
     let ask = |head: &str, body: &[u8]| ask(server.address(), head, body);
     ask("PUT /v1/keys/a?ttl=1h", b"12345");
@@ -61,7 +62,7 @@ fn metrics_are_the_figures_of_the_stats() {
 }
 
 #[test]
-fn what_a_server_does_not_have_is_no_metric() {
+fn metrics_of_disabled_features_are_omitted() {
     let server = Server::start_with(&["--in-memory"]);
     let samples = samples(&ask(server.address(), "GET /metrics", b""));
     for absent in ["kvd_memory_limit_bytes", "kvd_durable_revision", "kvd_snapshot_revision"] {

@@ -1,4 +1,4 @@
-//! REST end to end: the real server, asked by a plain socket or by the client library. One behaviour per file.
+//! End-to-end tests of the REST API, which call a real server through a raw socket or the client library.
 
 mod anomalies;
 mod atomic;

@@ -1,14 +1,15 @@
-//! Many requests in one write: every one is answered, whole and in order, whatever stands among them, however the client ends and
-//! however slowly it reads.
+//! Tests HTTP pipelining: every request gets a complete response in order, even with invalid requests, half-closed
+//! connections and slow readers.
 
 use kvd_testkit::{RawConnection, Server};
 
 use crate::rest::support::{client, request};
 
 #[test]
-fn answers_of_all_sizes_come_whole_and_in_order() {
+fn responses_of_all_sizes_are_complete_and_in_order() {
     let server = Server::start();
-    // Some are copied to leave together, some are not; one is longer than a piece.
+    // Small values are copied into a shared write buffer and large values are not. The largest value spans several
+    // chunks.
     let sizes = [0, 1, 64, 3_000, 4_096, 5_000, 70_000, 300_000];
     let value = |size: usize| vec![size as u8; size];
     for size in sizes {
@@ -24,28 +25,28 @@ fn answers_of_all_sizes_come_whole_and_in_order() {
 }
 
 #[test]
-fn a_client_that_reads_late_misses_nothing() {
+fn late_reader_gets_every_response() {
     let server = Server::start();
     let value = |key: usize| vec![key as u8; 3_000];
     for key in 0..10 {
         client(&server).set(format!("k{key}"), value(key)).unwrap();
     }
-    // Far more than the system keeps for a connection, in answers that wait for each other.
+    // The queued responses far exceed the socket buffers.
     let mut connection = RawConnection::open(server.address());
     let ten: Vec<u8> = (0..10).flat_map(|key| request(&format!("GET /v1/keys/k{key}"), b"")).collect();
     connection.send(&ten.repeat(500));
     for n in 0..5_000 {
-        assert!(connection.read_response().body == value(n % 10), "answer {n}");
+        assert!(connection.read_response().body == value(n % 10), "response {n}");
     }
 }
 
 #[test]
-fn who_sends_no_more_gets_every_answer() {
+fn half_closed_connection_gets_every_response() {
     let server = Server::start_with(&["--fsync", "always"]);
     let mut connection = RawConnection::open(server.address());
     let get = request("GET /healthz", b"");
     let put = request("PUT /v1/keys/a", b"value");
-    // What waits for the disk comes last: the server learns meanwhile that nothing follows.
+    // The last request waits for an fsync, so the server sees the end of the input while that request is in flight.
     connection.send(&[&get[..], &get, &put, &get, &put].concat());
     connection.finish_sending();
     for status in [200, 200, 201, 200, 204] {
@@ -55,7 +56,7 @@ fn who_sends_no_more_gets_every_answer() {
 }
 
 #[test]
-fn what_stood_before_a_broken_frame_is_answered() {
+fn requests_before_a_malformed_one_get_responses() {
     let server = Server::start();
     for frame in [
         &b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"[..],
@@ -73,10 +74,10 @@ fn what_stood_before_a_broken_frame_is_answered() {
     }
 }
 
-/// Plain GETs are read by another part of the server than all else: whatever follows whatever, and wherever the network cuts it,
-/// nothing is lost between the two.
+/// Plain GETs use a fast-path parser, and other requests use hyper. No input may be lost when the server switches
+/// between the two, wherever the byte stream is split.
 #[test]
-fn requests_of_all_kinds_follow_each_other_however_they_are_cut() {
+fn mixed_pipeline_works_when_split_at_any_byte() {
     let server = Server::start();
     client(&server).set("a", "1").unwrap();
     let get = request("GET /v1/keys/a", b"");
@@ -108,7 +109,8 @@ fn requests_of_all_kinds_follow_each_other_however_they_are_cut() {
         client(&server).delete("c").unwrap();
         let mut connection = RawConnection::open(server.address());
         connection.send(&all[..cut]);
-        // What is whole is answered before the rest is sent, so that the server has read as far as the cut.
+        // Read the responses to the complete requests before sending the rest, so that the server has read up to the
+        // split.
         let mut end = 0;
         let mut is_sent = false;
         for (number, (request, status, body)) in requests.iter().enumerate() {
@@ -118,8 +120,8 @@ fn requests_of_all_kinds_follow_each_other_however_they_are_cut() {
                 is_sent = true;
             }
             let response = connection.read_response();
-            assert_eq!(response.status, *status, "answer {number} of what was cut at {cut}");
-            assert!(body.is_empty() || response.body == *body, "answer {number} of what was cut at {cut}");
+            assert_eq!(response.status, *status, "response {number} with a split at byte {cut}");
+            assert!(body.is_empty() || response.body == *body, "response {number} with a split at byte {cut}");
         }
     }
 }

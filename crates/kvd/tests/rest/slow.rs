@@ -1,5 +1,4 @@
-//! Clients that are slow, silent or many: each has its time, then its connection ends, and others are served meanwhile.
-//! The server's limits are short here; no test waits for longer than it has to.
+//! Tests timeouts and limits for slow, idle and numerous clients. The timeouts are set low to keep the tests fast.
 
 use kvd_testkit::{Faults, RawConnection, Server};
 
@@ -15,7 +14,7 @@ const SHORT: &[&str] = &[
 ];
 
 #[test]
-fn half_a_head_and_an_idle_connection_are_closed() {
+fn partial_headers_and_idle_connections_time_out() {
     let server = Server::start_with(SHORT);
     let mut half = RawConnection::open(server.address());
     half.send(b"GET /v1/keys/a HTTP/1.1\r\nHost: loc");
@@ -27,7 +26,7 @@ fn half_a_head_and_an_idle_connection_are_closed() {
 }
 
 #[test]
-fn a_body_that_pauses_for_too_long_is_answered_408() {
+fn stalled_body_gets_408() {
     let server = Server::start_with(SHORT);
     for line in ["PUT /v1/keys/a", "POST /v1/import"] {
         let mut slow = RawConnection::open(server.address());
@@ -39,7 +38,8 @@ fn a_body_that_pauses_for_too_long_is_answered_408() {
 }
 
 #[test]
-fn a_client_that_does_not_read_is_cut_off() {
+#[ignore = "slow: make test-full"]
+fn client_that_does_not_read_is_disconnected() {
     let server = Server::start_with(SHORT);
     client(&server).set("big", vec![7; 60 << 20]).unwrap();
     let lazy = ["/v1/keys/big", "/v1/export"].map(|path| {
@@ -52,7 +52,7 @@ fn a_client_that_does_not_read_is_cut_off() {
 }
 
 #[test]
-fn a_client_that_reads_no_answers_of_its_pipeline_is_cut_off() {
+fn client_that_does_not_read_its_pipeline_is_disconnected() {
     let server = Server::start_with(SHORT);
     client(&server).set("small", vec![7; 3_000]).unwrap();
     let mut lazy = RawConnection::open(server.address());
@@ -60,7 +60,7 @@ fn a_client_that_reads_no_answers_of_its_pipeline_is_cut_off() {
     wait_until_cut_off(&server);
 }
 
-/// A connection is cut off when the server no longer counts it: only this question's own is left.
+/// Waits until the server's only connection is the one that requests the statistics.
 fn wait_until_cut_off(server: &Server) {
     let connections = || {
         let stats = ask(server.address(), "GET /v1/stats\nConnection: close\n", b"");
@@ -72,18 +72,18 @@ fn wait_until_cut_off(server: &Server) {
 }
 
 #[test]
-fn bodies_together_are_bounded() {
+fn total_size_of_in_flight_bodies_is_limited() {
     let limits = ["value_bytes_max=1MiB", "batch_bytes_max=1MiB", "inbound_bytes_max=2MiB"];
     let limits = limits.map(|limit| format!("limits.{limit}"));
     let args: Vec<&str> = limits.iter().flat_map(|limit| ["--set", limit.as_str()]).collect();
     let server = Server::start_with(&args);
-    // Two that have sent all but a byte of a megabyte each.
+    // Two clients each send all but the last byte of a 1 MiB body.
     let mut begun: Vec<RawConnection> = (0..2).map(|_| RawConnection::open(server.address())).collect();
     for connection in &mut begun {
         connection.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1048576\r\n\r\n");
         connection.send(&vec![1; (1 << 20) - 1]);
     }
-    // Without what is kept for watches.
+    // Exclude the commits that are retained for watches.
     let inbound = || {
         let stats = client(&server).stats().unwrap();
         stats.memory.buffers - stats.watch.retained_bytes
@@ -103,7 +103,7 @@ fn bodies_together_are_bounded() {
 }
 
 #[test]
-fn more_connections_than_allowed_wait_their_turn() {
+fn connections_over_the_limit_wait_for_a_free_slot() {
     let server = Server::start_with(&["--set", "limits.connections_max=10"]);
     let mut open: Vec<RawConnection> = (0..10).map(|_| RawConnection::open(server.address())).collect();
     for connection in &mut open {
@@ -117,8 +117,8 @@ fn more_connections_than_allowed_wait_their_turn() {
 }
 
 #[test]
-fn a_system_that_sets_no_bound_for_slow_clients_keeps_no_server_from_starting() {
+fn server_starts_if_the_send_buffer_cannot_be_limited() {
     let server = Server::launched(Faults::build().of_unsent_bytes(&["--log-level", "debug"]));
-    assert!(server.log().contains("the system sets no bound"), "{}", server.log());
+    assert!(server.log().contains("cannot limit the kernel's send buffer"), "{}", server.log());
     assert_eq!(ask(server.address(), "GET /readyz", b"").status, 200);
 }

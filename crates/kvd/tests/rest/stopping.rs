@@ -1,4 +1,4 @@
-//! The end: what was acknowledged is in, what is under way finishes, nothing new begins.
+//! Tests graceful shutdown: acknowledged writes are kept, in-flight requests finish, and no new requests start.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -9,14 +9,14 @@ use rustix::process::Signal;
 use crate::rest::support::client;
 
 #[test]
-fn a_request_under_way_is_finished_and_idle_connections_end() {
+fn shutdown_finishes_requests_and_closes_idle_connections() {
     let mut server = Server::start();
     let mut idle = RawConnection::open(server.address());
     idle.send(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
     assert_eq!(idle.read_response().status, 200);
     let mut begun = RawConnection::open(server.address());
     begun.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 10\r\n\r\n");
-    assert_eq!(begun.read_response().status, 100, "the server has begun with the body");
+    assert_eq!(begun.read_response().status, 100, "the server is waiting for the body");
 
     server.signal(Signal::TERM);
     assert!(idle.is_closed());
@@ -27,7 +27,7 @@ fn a_request_under_way_is_finished_and_idle_connections_end() {
 }
 
 #[test]
-fn a_request_that_does_not_finish_is_cut_after_the_timeout() {
+fn unfinished_request_is_aborted_after_the_timeout() {
     let mut server = Server::start_with(&["--set", "server.stop_timeout=200ms"]);
     let mut begun = RawConnection::open(server.address());
     begun.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 10\r\n\r\n");
@@ -38,7 +38,7 @@ fn a_request_that_does_not_finish_is_cut_after_the_timeout() {
 }
 
 #[test]
-fn under_load_every_request_is_answered_whole_or_not_at_all() {
+fn shutdown_under_load_sends_no_partial_responses() {
     let mut server = Server::start();
     let acknowledged = AtomicUsize::new(0);
     thread::scope(|scope| {
@@ -49,24 +49,24 @@ fn under_load_every_request_is_answered_whole_or_not_at_all() {
                 for n in 0.. {
                     match client.set(format!("{thread}/{n}"), "v") {
                         Ok(written) => assert!(written.created),
-                        // Refused connection, or one that ended: never half an answer.
+                        // The connection may be refused or closed, but the server must not send an error response.
                         Err(error) => {
                             assert!(error.status().is_none(), "{error}");
                             break;
                         }
                     }
-                    acknowledged.fetch_add(1, Ordering::Relaxed); // a count by itself
+                    acknowledged.fetch_add(1, Ordering::Relaxed); // the counter publishes no other data
                 }
             });
         }
-        // Relaxed: a count by itself.
+        // Relaxed: the counter publishes no other data.
         while acknowledged.load(Ordering::Relaxed) < 1000 {
             thread::yield_now();
         }
         server.signal(Signal::TERM);
     });
     assert!(server.wait().success());
-    // The log's last line tells how many keys there were.
+    // The last log line reports the number of keys.
     let log = server.log();
     let keys: usize =
         log.rsplit("\"keys\":").next().and_then(|rest| rest.split([',', '}']).next()).unwrap().parse().unwrap();
@@ -75,19 +75,19 @@ fn under_load_every_request_is_answered_whole_or_not_at_all() {
 }
 
 #[test]
-fn who_has_asked_much_at_once_is_asleep_like_all_others() {
+fn connection_is_idle_after_a_large_pipeline() {
     let mut server = Server::start();
     client(&server).set("a", "1").unwrap();
     const HEAD: &str = "GET /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nX: ";
     let get = |bytes: usize| format!("{HEAD}{}\r\n\r\n", "x".repeat(bytes - HEAD.len() - 4));
     let mut connection = RawConnection::open(server.address());
-    // More than the server reads at once, and exactly as much.
+    // The first pipeline exceeds the server's read buffer, and the second fills it exactly.
     for gets in [get(100).repeat(1_000), get(100).repeat(160) + &get(384)] {
         connection.send(gets.as_bytes());
         for _ in 0..gets.matches("GET").count() {
             assert_eq!(connection.read_response().status, 200);
         }
     }
-    assert!(server.stop().success(), "nothing was under way that had to be cut");
+    assert!(server.stop().success(), "no request had to be aborted");
     assert!(connection.is_closed());
 }

@@ -1,11 +1,10 @@
-//! What the tests of this folder share: a client of a server, and requests written in one line.
+//! Helpers that create clients and send raw HTTP requests for the REST tests.
 
 use std::net::SocketAddr;
 
 use kvd_client::{Client, blocking};
 use kvd_testkit::{RawConnection, RawResponse, Server};
 
-/// A client of this server.
 pub(crate) fn client(server: &Server) -> blocking::Client {
     blocking::Client::new(Client::new(&server.url()).unwrap()).unwrap()
 }
@@ -18,14 +17,14 @@ impl Session {
         Session(RawConnection::open(address))
     }
 
-    /// As [`ask`].
+    /// Sends one request on this connection. See [`ask`] for the format of `head`.
     pub(crate) fn ask(&mut self, head: &str, body: &[u8]) -> RawResponse {
         self.0.send(&request(head, body));
         if head.starts_with("HEAD ") { self.0.read_head_response() } else { self.0.read_response() }
     }
 }
 
-/// Opens a transaction and gives the header line by which requests run in it.
+/// Opens an interactive transaction in the given mode.
 pub(crate) fn begin(address: SocketAddr, mode: &str) -> Transaction {
     let begun = ask(address, "POST /v1/tx", format!(r#"{{"mode":"{mode}"}}"#).as_bytes());
     assert_eq!(begun.status, 201, "{}", begun.text());
@@ -34,14 +33,13 @@ pub(crate) fn begin(address: SocketAddr, mode: &str) -> Transaction {
     Transaction { address, id }
 }
 
-/// An open transaction.
 pub(crate) struct Transaction {
     address: SocketAddr,
     pub(crate) id: String,
 }
 
 impl Transaction {
-    /// Sends one request in it, as [`ask`].
+    /// Sends one request in this transaction. See [`ask`] for the format of `head`.
     pub(crate) fn ask(&self, head: &str, body: &[u8]) -> RawResponse {
         ask(self.address, &format!("{head}\nKvd-Tx: {}\n", self.id), body)
     }
@@ -55,15 +53,15 @@ impl Transaction {
     }
 }
 
-/// Sends one request on a connection of its own and reads the answer. `head` is the request line and the headers but for
-/// `Host` and `Content-Length`, each ended by a newline.
+/// Sends one request on a new connection and returns the response. `head` contains the request line, followed by
+/// newline-terminated headers. `Host` and `Content-Length` are added automatically.
 pub(crate) fn ask(address: SocketAddr, head: &str, body: &[u8]) -> RawResponse {
     let mut connection = RawConnection::open(address);
     connection.send(&request(head, body));
     if head.starts_with("HEAD ") { connection.read_head_response() } else { connection.read_response() }
 }
 
-/// The bytes of a request.
+/// Encodes an HTTP/1.1 request.
 pub(crate) fn request(head: &str, body: &[u8]) -> Vec<u8> {
     let (line, headers) = head.split_once('\n').unwrap_or((head, ""));
     let headers = headers.replace('\n', "\r\n");
@@ -73,7 +71,7 @@ pub(crate) fn request(head: &str, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The `code` of a problem, and that it is one.
+/// Asserts that the response is a problem document and returns its `code`.
 pub(crate) fn code(response: &RawResponse) -> String {
     assert_eq!(response.header("content-type"), Some("application/problem+json"), "{}", response.text());
     let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
@@ -81,7 +79,7 @@ pub(crate) fn code(response: &RawResponse) -> String {
     problem["code"].as_str().unwrap().to_owned()
 }
 
-/// A JSON body.
+/// Asserts that the response has a JSON body and parses it.
 pub(crate) fn json(response: &RawResponse) -> serde_json::Value {
     assert_eq!(response.header("content-type"), Some("application/json"), "{}", response.text());
     serde_json::from_slice(&response.body).unwrap()

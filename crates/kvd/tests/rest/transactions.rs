@@ -1,5 +1,5 @@
-//! Transactions that are held open from request to request: any connection serves them, one request at a time; they end by
-//! themselves when they are left alone; and who has lost the answer to a commit asks again and gets the same.
+//! Tests interactive transactions. They can be used from any connection, run one request at a time and time out when
+//! idle. Repeating a commit returns the original response.
 
 use std::time::{Duration, Instant};
 
@@ -12,12 +12,12 @@ fn status_and_code(response: &RawResponse) -> (u16, String) {
 }
 
 #[test]
-fn a_commit_whose_answer_was_lost_is_answered_the_same_again() {
+fn repeated_commit_returns_the_same_response() {
     for fsync in ["always", "interval"] {
         let server = Server::start_with(&["--fsync", fsync]);
         ask(server.address(), "PUT /v1/keys/n", b"41");
 
-        // The answer came, and nobody read it.
+        // Case 1: the commit completes, and the client retries as if the response had been lost.
         let open = begin(server.address(), "read-write");
         assert_eq!(open.ask("POST /v1/incr/n", b"").status, 200);
         let commit = format!("POST /v1/tx/{}/commit", open.id);
@@ -29,11 +29,11 @@ fn a_commit_whose_answer_was_lost_is_answered_the_same_again() {
             let again = open.commit();
             assert_eq!((again.status, again.text()), (200, first.text()));
         }
-        assert_eq!(ask(server.address(), "GET /v1/keys/n", b"").text(), "42", "it was applied once");
+        assert_eq!(ask(server.address(), "GET /v1/keys/n", b"").text(), "42", "the increment was applied once");
         assert_eq!(status_and_code(&open.ask("GET /v1/keys/n", b"")), (410, "transaction-ended".to_owned()));
         assert_eq!(status_and_code(&open.roll_back()), (410, "transaction-ended".to_owned()));
 
-        // The connection went away with the commit under way: whichever request commits, it happens once.
+        // Case 2: the connection closes while the commit is in flight. Either request may commit, but only once.
         let open = begin(server.address(), "read-write");
         assert_eq!(open.ask("POST /v1/incr/n", b"").status, 200);
         let mut dropped = RawConnection::open(server.address());
@@ -43,7 +43,7 @@ fn a_commit_whose_answer_was_lost_is_answered_the_same_again() {
         assert_eq!((answered.status, settled(&open).text()), (200, answered.text()));
         assert_eq!(ask(server.address(), "GET /v1/keys/n", b"").text(), "43");
 
-        // A conflict is kept as well: asking again is no second chance.
+        // Case 3: a conflict is also remembered, so repeating the commit does not retry the transaction.
         let open = begin(server.address(), "read-write");
         assert_eq!(open.ask("POST /v1/incr/n", b"").status, 200);
         ask(server.address(), "PUT /v1/keys/n", b"7");
@@ -57,7 +57,7 @@ fn a_commit_whose_answer_was_lost_is_answered_the_same_again() {
     }
 }
 
-/// The answer to a commit that another request may be carrying out.
+/// Commits the transaction, retrying while another request is still using it.
 fn settled(open: &Transaction) -> RawResponse {
     loop {
         let answer = open.commit();
@@ -68,7 +68,7 @@ fn settled(open: &Transaction) -> RawResponse {
 }
 
 #[test]
-fn every_route_of_data_runs_inside_and_nothing_leaks_out_before_the_commit() {
+fn data_routes_work_in_a_transaction_and_stay_isolated() {
     let server = Server::start();
     let outside = |head: &str| ask(server.address(), head, b"");
     ask(server.address(), "PUT /v1/keys/a?ttl=1h", b"1");
@@ -82,7 +82,8 @@ fn every_route_of_data_runs_inside_and_nothing_leaks_out_before_the_commit() {
     let mset = br#"{"items":[{"key":"c","value":"3"},{"key":"d","value":"4","if":{"absent":true}}]}"#;
     assert_eq!(open.ask(&format!("POST /v1/mset\n{json_body}"), mset).status, 200);
     let refused = open.ask(&format!("POST /v1/mset\n{json_body}"), mset);
-    assert_eq!(status_and_code(&refused), (412, "precondition-failed".to_owned()), "it sees its own write");
+    assert_eq!(status_and_code(&refused), (412, "precondition-failed".to_owned()), "the transaction sees its own \
+         write");
     let mget = open.ask(&format!("POST /v1/mget\n{json_body}"), br#"{"keys":["a","b","c","d","e"]}"#);
     let values: Vec<_> = json(&mget)["items"].as_array().unwrap().iter().map(|item| item["value"].clone()).collect();
     assert_eq!(serde_json::Value::from(values), serde_json::json!(["1", "7", "3", "4", null]));
@@ -106,7 +107,7 @@ fn every_route_of_data_runs_inside_and_nothing_leaks_out_before_the_commit() {
     let committed = open.commit();
     assert_eq!(committed.status, 200, "{}", committed.text());
     let revision = json(&committed)["revision"].as_u64().unwrap();
-    assert_eq!(revision, 2, "one commit, whatever was in it");
+    assert_eq!(revision, 2, "the transaction is a single commit");
     let mget = ask(server.address(), "POST /v1/mget", br#"{"keys":["a","b","c","d"]}"#);
     let items = json(&mget);
     let values: Vec<_> = items["items"].as_array().unwrap().iter().map(|item| item["value"].clone()).collect();
@@ -115,16 +116,17 @@ fn every_route_of_data_runs_inside_and_nothing_leaks_out_before_the_commit() {
     assert_eq!(json(&outside("GET /v1/stats"))["transactions"], 0);
 }
 
-/// A tag names one value for ever; what a transaction has written has none before the commit.
+/// An ETag identifies one committed value forever, so an uncommitted write has no ETag.
 #[test]
-fn an_own_write_has_no_tag_and_no_condition_on_one_holds_for_it() {
+fn uncommitted_write_has_no_etag_and_matches_none() {
     let server = Server::start();
     let before = ask(server.address(), "PUT /v1/keys/e", b"old");
     let old = before.header("etag").unwrap().to_owned();
     let revision = json(&ask(server.address(), "GET /v1/stats", b""))["revision"].as_u64().unwrap();
     let zero = format!("{}-0\"", old.rsplit_once('-').unwrap().0);
     let open = begin(server.address(), "read-write");
-    assert_eq!(open.ask("GET /v1/keys/e", b"").header("etag"), Some(&*old), "not its own yet");
+    assert_eq!(open.ask("GET /v1/keys/e", b"").header("etag"), Some(&*old), "the transaction has not written the \
+         key yet");
     let json_body = "Content-Type: application/json";
     let untagged = |head: &str, body: &[u8], status: u16| {
         let answer = open.ask(head, body);
@@ -169,7 +171,7 @@ fn an_own_write_has_no_tag_and_no_condition_on_one_holds_for_it() {
 }
 
 #[test]
-fn a_list_in_a_read_only_transaction_is_one_revision_over_the_whole_walk() {
+fn listing_in_a_read_only_transaction_uses_one_revision() {
     let server = Server::start();
     for n in 0..50 {
         ask(server.address(), &format!("PUT /v1/keys/k{n:02}"), b"old");
@@ -178,7 +180,7 @@ fn a_list_in_a_read_only_transaction_is_one_revision_over_the_whole_walk() {
     let mut keys = Vec::new();
     let mut cursor = String::new();
     for page in 0.. {
-        // Beside the walk everything changes.
+        // Modify the store between pages.
         ask(server.address(), &format!("PUT /v1/keys/new{page}"), b"new");
         ask(server.address(), &format!("DELETE /v1/keys/k{page:02}"), b"");
         let answer = json(&open.ask(&format!("GET /v1/keys?limit=7&values=full{cursor}"), b""));
@@ -199,7 +201,7 @@ fn a_list_in_a_read_only_transaction_is_one_revision_over_the_whole_walk() {
 #[test]
 fn any_thread_serves_any_transaction() {
     let server = Server::start_with(&["--workers", "2"]);
-    // Connections that are open at one time are shared out evenly.
+    // Concurrent connections are distributed evenly among the worker threads.
     let mut sessions = [Session::open(server.address()), Session::open(server.address())];
     sessions.iter_mut().for_each(|session| assert_eq!(session.ask("GET /healthz", b"").status, 200));
     let open = begin(server.address(), "read-write");
@@ -213,10 +215,10 @@ fn any_thread_serves_any_transaction() {
 }
 
 #[test]
-fn one_request_at_a_time() {
+fn transaction_runs_one_request_at_a_time() {
     let server = Server::start();
     let open = begin(server.address(), "read-write");
-    // Long enough to be done beside the serving threads.
+    // The request is large enough to be processed on a background thread.
     let keys: Vec<String> = (0..9_000).map(|n| format!("{:>032}", n % 100)).collect();
     let body = serde_json::json!({ "keys": keys }).to_string();
     let mut connections: Vec<_> = (0..4).map(|_| RawConnection::open(server.address())).collect();
@@ -238,19 +240,19 @@ fn one_request_at_a_time() {
             break;
         }
     }
-    assert!(busy > 0 && done > 0, "{done} were carried out, {busy} found the transaction busy");
+    assert!(busy > 0 && done > 0, "{done} requests succeeded, {busy} found the transaction busy");
     assert_eq!(settled(&open).status, 200);
 }
 
 #[test]
-fn a_transaction_that_is_left_alone_ends_by_itself() {
+fn idle_or_old_transactions_time_out() {
     let server = Server::start_with(&["--set", "limits.transaction_idle_timeout=2s"]);
     let begun = Instant::now();
     let open = begin(server.address(), "read-write");
     assert_eq!(open.ask("PUT /v1/keys/a", b"1").status, 201);
-    // Stats don't touch it.
+    // Requesting statistics does not reset the transaction's idle timer.
     while json(&ask(server.address(), "GET /v1/stats", b""))["transactions"] != 0 {
-        assert!(begun.elapsed() < Duration::from_secs(60), "it is still open");
+        assert!(begun.elapsed() < Duration::from_secs(60), "the transaction is still open");
     }
     assert!(begun.elapsed() >= Duration::from_secs(2));
     assert_eq!(status_and_code(&open.ask("GET /v1/keys/a", b"")), (410, "transaction-ended".to_owned()));
@@ -260,16 +262,16 @@ fn a_transaction_that_is_left_alone_ends_by_itself() {
     let server = Server::start_with(&["--set", "limits.transaction_age_max=300ms"]);
     let begun = Instant::now();
     let open = begin(server.address(), "read-only");
-    // However busy it is kept.
+    // The maximum age applies even to a transaction that is in constant use.
     while open.ask("GET /v1/keys/a", b"").status == 404 {
-        assert!(begun.elapsed() < Duration::from_secs(60), "it is still open");
+        assert!(begun.elapsed() < Duration::from_secs(60), "the transaction is still open");
     }
     assert!(begun.elapsed() >= Duration::from_millis(300));
     assert_eq!(status_and_code(&open.ask("GET /v1/keys/a", b"")), (410, "transaction-ended".to_owned()));
 }
 
 #[test]
-fn their_number_and_their_memory_are_bounded() {
+fn transaction_count_and_memory_are_limited() {
     let server = Server::start_with(&["--set", "limits.transactions_max=2"]);
     let first = begin(server.address(), "read-write");
     let _second = begin(server.address(), "read-only");
@@ -282,16 +284,17 @@ fn their_number_and_their_memory_are_bounded() {
     let server = Server::start_with(&bounds.map(|bound| ["--set", bound]).concat());
     let (one, two) = (begin(server.address(), "read-write"), begin(server.address(), "read-write"));
     assert_eq!(one.ask("PUT /v1/keys/a", &[b'x'; 900]).status, 201);
-    assert_eq!(one.ask("PUT /v1/keys/b", &[b'x'; 200]).status, 413, "one alone is bounded as a batch is");
+    assert_eq!(one.ask("PUT /v1/keys/b", &[b'x'; 200]).status, 413, "the batch size limit applies to each \
+         transaction");
     let refused = two.ask("PUT /v1/keys/c", &[b'x'; 900]);
     let problem: serde_json::Value = serde_json::from_slice(&refused.body).unwrap();
     assert_eq!(status_and_code(&refused), (429, "too-many-transactions".to_owned()), "{problem}");
     assert_eq!((&problem["limit_name"], &problem["limit"]), (&"transactions_bytes_max".into(), &2500.into()));
     assert_eq!(one.commit().status, 200);
-    assert_eq!(two.ask("PUT /v1/keys/c", &[b'x'; 900]).status, 201, "the other one is gone");
+    assert_eq!(two.ask("PUT /v1/keys/c", &[b'x'; 900]).status, 201, "the first transaction has released its memory");
     assert_eq!(two.commit().status, 200);
 
-    // What is remembered counts, not how often it was asked for; and with an expiry its value is to be written.
+    // Repeated reads of a key are counted once. Changing a TTL counts the entire value, which has to be rewritten.
     let (one, two) = (begin(server.address(), "read-write"), begin(server.address(), "read-write"));
     for _ in 0..20 {
         assert_eq!(one.ask("GET /v1/keys/a", b"").status, 200);
@@ -302,12 +305,12 @@ fn their_number_and_their_memory_are_bounded() {
 }
 
 #[test]
-fn nobody_guesses_the_name_of_another_s() {
+fn transaction_ids_are_unpredictable() {
     let server = Server::start();
     let names: Vec<String> = (0..20).map(|_| begin(server.address(), "read-only").id).collect();
     for (at, name) in names.iter().enumerate() {
         assert!(name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit()), "{name}");
-        // Of two random names about 2 of 32 digits are alike at their places.
+        // Two random IDs agree in about 2 of their 32 digits.
         let alike = |other: &String| name.bytes().zip(other.bytes()).filter(|(one, two)| one == two).count();
         assert!(names[..at].iter().all(|other| alike(other) < 16), "{names:?}");
     }
@@ -322,7 +325,7 @@ fn nobody_guesses_the_name_of_another_s() {
 }
 
 #[test]
-fn what_was_committed_survives_a_kill_and_what_was_open_was_never_there() {
+fn only_committed_transactions_survive_a_kill() {
     let mut server = Server::start_with(&["--fsync", "always"]);
     let (done, left) = (begin(server.address(), "read-write"), begin(server.address(), "read-write"));
     for (open, value) in [(&done, b"1"), (&left, b"2")] {

@@ -1,4 +1,5 @@
-//! A transaction in one request: checks, operations and what else, as one commit or not at all.
+//! Tests single-request transactions (`POST /v1/txn`), whose checks, operations and `else` branch are evaluated
+//! atomically.
 
 use std::thread;
 
@@ -13,7 +14,7 @@ fn txn(server: &Server, body: &Value) -> (u16, Value) {
 }
 
 #[test]
-fn operations_see_those_before_them_and_become_one_commit() {
+fn operations_see_earlier_ones_and_commit_together() {
     let server = Server::start();
     ask(server.address(), "PUT /v1/keys/n", b"5");
     let (status, answer) = txn(
@@ -52,7 +53,7 @@ fn operations_see_those_before_them_and_become_one_commit() {
 }
 
 #[test]
-fn what_fails_changes_nothing_and_says_where() {
+fn failure_changes_nothing_and_reports_its_location() {
     let server = Server::start();
     ask(server.address(), "PUT /v1/keys/text", b"abc");
     let set = json!({"op": "set", "key": "new", "value": "1"});
@@ -105,14 +106,14 @@ fn what_fails_changes_nothing_and_says_where() {
         (200, &json!(false), &json!("else"), &json!([0]))
     );
     assert_eq!((&answer["results"][0]["value"], &answer["results"][1]["revision"]), (&json!("abc"), &json!(2)));
-    // Nothing to do but to look takes no revision.
+    // A transaction that only reads does not consume a revision.
     let (status, answer) =
         txn(&server, &json!({"mode": "read-only", "checks": [{"key": "seen", "revision": 2}], "ops": []}));
     assert_eq!((status, &answer["committed"], &answer["revision"]), (200, &json!(true), &json!(2)));
 }
 
 #[test]
-fn a_transaction_is_taken_and_answered_in_cbor_too() {
+fn transactions_support_cbor() {
     let server = Server::start();
     // {"ops": [{"op": "set", "key": h'ff', "value": h'00'}, {"op": "get", "key": h'ff'}]}
     let body = b"\xa1\x63ops\x82\xa3\x62op\x63set\x63key\x41\xff\x65value\x41\x00\xa2\x62op\x63get\x63key\x41\xff";
@@ -131,7 +132,7 @@ fn a_transaction_is_taken_and_answered_in_cbor_too() {
 }
 
 #[test]
-fn transfers_between_accounts_keep_the_sum_whoever_looks() {
+fn concurrent_transfers_preserve_the_sum() {
     const ACCOUNTS: u64 = 4;
     const TRANSFERS: u64 = 300;
     let server = Server::start();

@@ -1,5 +1,5 @@
-//! Watching: who reads `/v1/watch` sees every commit once, as a whole and in order, comes back to where it was, and is told when
-//! it was too slow; the server's memory and its other clients don't suffer from it.
+//! Tests `/v1/watch`. A watcher receives each commit once, complete and in order, can resume after a disconnect, and is
+//! notified if it lags. Slow watchers do not affect the server's memory or other clients.
 
 use std::fs;
 use std::thread;
@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 
 use crate::rest::support::{ask, client, code, json as body};
 
-/// Little is kept: a megabyte. Who doesn't read is left alone for as long as the test takes.
+/// Settings that retain only 1 MiB of commits and keep a client that does not read connected for the entire test.
 const SHORT: &[&str] = &["--set", "watch.retain_bytes=1MiB", "--set", "limits.body_idle_timeout=10m"];
 
 fn data(block: &Block) -> Value {
-    serde_json::from_str(block.data.as_ref().expect("it is an event")).unwrap()
+    serde_json::from_str(block.data.as_ref().expect("the event has data")).unwrap()
 }
 
-/// The next commit: its revision, and what it did, without what all sets have.
+/// Returns the revision and the events of the next commit. ETags are checked and removed.
 fn commit(stream: &mut EventStream) -> (u64, Value) {
     let block = stream.next_event();
     let mut data = data(&block);
@@ -40,7 +40,7 @@ fn stats(server: &Server) -> kvd_client::StatsAnswer {
 }
 
 #[test]
-fn a_commit_is_one_event_whatever_it_did() {
+fn each_commit_is_one_event() {
     for args in [&["--fsync", "always"][..], &["--fsync", "interval"], &["--in-memory"]] {
         let server = Server::start_with(args);
         let client = client(&server);
@@ -68,7 +68,7 @@ fn a_commit_is_one_event_whatever_it_did() {
 }
 
 #[test]
-fn a_transaction_is_one_event_and_what_expires_another() {
+fn transactions_and_expirations_are_one_event_each() {
     let server = Server::start_with(&["--fsync", "always"]);
     let mut stream = EventStream::open(server.address(), "/v1/watch", "");
     let say = |head: &str, body: Value| {
@@ -78,7 +78,7 @@ fn a_transaction_is_one_event_and_what_expires_another() {
     };
     say("POST /v1/mset", json!({"items": [{"key": "n", "value": "41"}, {"key": "gone", "value": "x"}]}));
     assert_eq!(commit(&mut stream).0, 1);
-    // One that is decided, one that changes nothing, and one that is refused.
+    // Run a transaction that commits, one that changes nothing, and one that fails its check.
     let ops = json!([
         {"op": "set", "key": "a", "value": "1"}, {"op": "incr", "key": "n"}, {"op": "delete", "key": "gone"},
         {"op": "get", "key": "a"}, {"op": "append", "key": "a", "value": "2"},
@@ -90,7 +90,7 @@ fn a_transaction_is_one_event_and_what_expires_another() {
     let (revision, mut events) = commit(&mut stream);
     events.as_array_mut().unwrap().sort_by_key(|event| event["key"].as_str().unwrap().to_owned());
     assert_eq!((revision, events), (2, json!([set("a", "12"), {"op": "delete", "key": "gone"}, set("n", "42")])));
-    // One that is open for a while.
+    // An interactive transaction also produces one event.
     let begun = body(&say("POST /v1/tx", json!({"mode": "read-write"})));
     let id = begun["id"].as_str().unwrap();
     for key in ["x", "y"] {
@@ -100,7 +100,7 @@ fn a_transaction_is_one_event_and_what_expires_another() {
     assert_eq!(ask(server.address(), &format!("POST /v1/tx/{id}/commit"), b"").status, 200);
     let (revision, events) = commit(&mut stream);
     assert_eq!((revision, events), (3, json!([set("x", "1"), set("y", "1")])));
-    // A value that goes by itself.
+    // An expiration is a separate commit.
     assert_eq!(ask(server.address(), "PUT /v1/keys/short?ttl=50ms", b"1").status, 201);
     let (revision, events) = commit(&mut stream);
     assert_eq!((revision, events[0]["expires_at_ms"].is_u64()), (4, true));
@@ -110,7 +110,7 @@ fn a_transaction_is_one_event_and_what_expires_another() {
 }
 
 #[test]
-fn a_watch_shows_the_keys_that_it_is_for() {
+fn watch_filters_by_key_or_prefix() {
     let server = Server::start();
     let open = |target: &str| EventStream::open(server.address(), target, "");
     let mut streams = ["prefix=user/", "key=user/7", "key_b64=_w", "prefix=user/&enc=base64"]
@@ -129,7 +129,7 @@ fn a_watch_shows_the_keys_that_it_is_for() {
 }
 
 #[test]
-fn who_comes_back_goes_on_where_it_was() {
+fn reconnected_watch_resumes_from_its_last_event() {
     for args in [&[][..], &["--in-memory"]] {
         let server = Server::start_with(args);
         let mut stream = EventStream::open(server.address(), "/v1/watch", "");
@@ -144,13 +144,13 @@ fn who_comes_back_goes_on_where_it_was() {
                     }
                 });
             }
-            // Gone again and again, now and then in the middle of what was sent.
+            // Reconnect repeatedly, sometimes with events still unread.
             let mut lives = 0;
             while seen < COMMITS {
                 for _ in 0..COMMITS / 20 {
                     if seen < COMMITS {
                         let (revision, _) = commit(&mut stream);
-                        assert_eq!(revision, seen + 1, "none is lost and none comes twice");
+                        assert_eq!(revision, seen + 1, "a commit was missed or delivered twice");
                         seen = revision;
                     }
                 }
@@ -166,14 +166,15 @@ fn who_comes_back_goes_on_where_it_was() {
 }
 
 #[test]
-fn a_slow_watch_is_cut_off_and_a_fast_one_beside_it_sees_everything() {
+#[ignore = "slow: make test-full"]
+fn slow_watch_is_closed_without_affecting_a_fast_one() {
     let server = Server::start_with(SHORT);
     let mut fast = EventStream::open(server.address(), "/v1/watch", "");
     let mut slow = EventStream::open(server.address(), "/v1/watch", "");
     let client = client(&server);
     for n in 1..=3_000 {
         client.set(format!("{}", n % 10), vec![b'x'; 10_000]).unwrap();
-        // Ten behind at most, where some fifty are kept.
+        // The fast watch is at most 10 commits behind, and about 50 are retained.
         if n % 10 == 0 {
             (n - 9..=n).for_each(|expected| assert_eq!(commit(&mut fast).0, expected));
         }
@@ -194,18 +195,18 @@ fn a_slow_watch_is_cut_off_and_a_fast_one_beside_it_sees_everything() {
     assert_eq!(slow.next_block(), None);
     assert!(slow.has_ended_in_order());
     assert_eq!(stats(&server).watch.lagged, 1);
-    // And its place is gone.
+    // The slow watch cannot resume, because its position is no longer retained.
     let gone = ask(server.address(), &format!("GET /v1/watch\nLast-Event-ID: {last}\n"), b"");
     assert_eq!((gone.status, code(&gone).as_str()), (410, "snapshot-too-old"));
 }
 
 #[test]
-fn what_watches_do_not_read_is_not_queued_for_them() {
+fn unread_events_are_not_queued_per_watch() {
     const WATCHES: usize = 25;
     let server = Server::start_with(&["--in-memory", "--set", "limits.body_idle_timeout=1s"]);
     let open = || EventStream::open(server.address(), "/v1/watch", "");
     let _unread: Vec<EventStream> = (0..WATCHES).map(|_| open()).collect();
-    // More than sockets hold, and less than is kept.
+    // Write more than the socket buffers hold, but less than the server retains.
     let client = client(&server);
     for n in 0..300 {
         client.set(format!("{}", n % 10), vec![b'x'; 100_000]).unwrap();
@@ -214,17 +215,17 @@ fn what_watches_do_not_read_is_not_queued_for_them() {
         thread::yield_now();
     }
     let watch = stats(&server).watch;
-    assert_eq!(watch.lagged, 0, "they stood still when they were cut off");
+    assert_eq!(watch.lagged, 0, "the watches timed out and did not lag");
     let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     let peak: u64 = peak.split_whitespace().next().unwrap().parse::<u64>().unwrap() * 1024;
     let cost = peak - watch.retained_bytes;
-    // Queued for each it would be some hundreds.
+    // A separate queue for each watch would take hundreds of MiB.
     assert!(cost < 64 << 20, "{} KiB for {WATCHES} watches and the server", cost >> 10);
 }
 
 #[test]
-fn what_a_watch_does_not_read_is_bounded_and_counted() {
+fn watch_buffers_are_bounded_and_counted() {
     const WATCHES: u64 = 10;
     let server = Server::start_with(&["--in-memory"]);
     let client = client(&server);
@@ -232,7 +233,7 @@ fn what_a_watch_does_not_read_is_bounded_and_counted() {
         let stats = client.stats().unwrap();
         stats.memory.buffers - stats.watch.retained_bytes
     };
-    // Six bytes of text for each of the value's, in base64, and many small ones: whatever an event is made of.
+    // Cover each kind of event: a value that JSON escapes to six times its size, a base64 value, and many small values.
     let values: [Vec<u8>; 3] = [vec![1; 1 << 20], vec![0xff; 1 << 20], vec![b'x'; 100]];
     for value in values {
         let unread: Vec<EventStream> =
@@ -242,7 +243,7 @@ fn what_a_watch_does_not_read_is_bounded_and_counted() {
                 (0..40).map(|key| Set::new(Key::new(format!("{number}/{key}").into_bytes()).unwrap(), value.clone()));
             client.set_many(sets.take(if value.len() > 100 { 1 } else { 40 }).collect()).unwrap();
         }
-        // Each holds a frame when its socket takes no more. Short ones may all have gone before it does.
+        // Each watch holds one frame once its socket is full. Small events may never fill the socket.
         while value.len() > 100 && beside() < WATCHES * (16 << 10) {}
         assert!(beside() <= WATCHES * (64 << 10), "{} bytes for {WATCHES} watches", beside());
         drop(unread);
@@ -251,10 +252,10 @@ fn what_a_watch_does_not_read_is_bounded_and_counted() {
 }
 
 #[test]
-fn a_watch_that_is_overtaken_within_an_event_shows_nothing_of_it() {
+fn watch_that_lags_within_an_event_never_completes_it() {
     let server = Server::start_with(SHORT);
     let mut slow = EventStream::open(server.address(), "/v1/watch", "");
-    // Each is more than sockets hold, and the second more than is kept.
+    // Each value exceeds the socket buffers, and the second write pushes the first out of the retained commits.
     for _ in 0..2 {
         client(&server).set("large", vec![b'x'; 40 << 20]).unwrap();
     }
@@ -264,25 +265,26 @@ fn a_watch_that_is_overtaken_within_an_event_shows_nothing_of_it() {
 }
 
 #[test]
-fn a_value_of_any_size_comes_whole() {
+fn large_values_are_delivered_intact() {
     let server = Server::start();
     let mut stream = EventStream::open(server.address(), "/v1/watch", "");
     let text = "\u{e9}\u{1f511}x".repeat(1 << 20);
     client(&server).set("text", text.clone()).unwrap();
     client(&server).set("bytes", [text.as_bytes(), &b"\xff"[..]].concat()).unwrap();
     let (_, events) = commit(&mut stream);
-    assert!(events[0]["value"] == text.as_str(), "not the same text");
+    assert!(events[0]["value"] == text.as_str(), "the value differs");
     let (_, events) = commit(&mut stream);
     assert_eq!(events[0]["size"], text.len() + 1);
     assert_eq!(events[0]["value_b64"].as_str().unwrap().len(), (text.len() + 1).div_ceil(3) * 4);
 }
 
 #[test]
-fn a_watch_that_is_shown_nothing_keeps_its_place_all_the_same() {
+fn watch_without_matching_events_still_advances() {
     let server = Server::start_with(SHORT);
     let mut stream = EventStream::open(server.address(), "/v1/watch?key=none", "");
     assert_eq!(stream.next_block().unwrap().id, Some(0));
-    // Three times what is kept, a part at a time: without a new place it would be lost.
+    // Write three times the retained size in steps. The watch can resume only if the server keeps sending it newer
+    // event IDs.
     for part in 1..=8 {
         let client = client(&server);
         for n in 0..40 {
@@ -298,7 +300,7 @@ fn a_watch_that_is_shown_nothing_keeps_its_place_all_the_same() {
 }
 
 #[test]
-fn a_stop_ends_watches_and_a_start_goes_on_after_it() {
+fn watches_end_on_shutdown_and_resume_after_restart() {
     let mut server = Server::start();
     let mut stream = EventStream::open(server.address(), "/v1/watch", "");
     client(&server).set("a", "1").unwrap();
@@ -312,12 +314,13 @@ fn a_stop_ends_watches_and_a_start_goes_on_after_it() {
     server.restart();
     let old = ask(server.address(), "GET /v1/watch?from=1", b"");
     assert_eq!((old.status, code(&old).as_str()), (410, "snapshot-too-old"));
-    assert!(old.text().contains("only those from 2 on"), "{}", old.text());
+    assert!(old.text().contains("the oldest is 2:"), "{}", old.text());
     let mut stream = EventStream::open(server.address(), "/v1/watch", "Last-Event-ID: 1\n");
     client(&server).set("a", "2").unwrap();
     assert_eq!(commit(&mut stream), (2, json!([set("a", "2")])));
 
-    // After a kill revisions jump, and what was skipped is no place; who had seen all that is left has missed nothing.
+    // Revisions jump after a kill, and a watch cannot start at a skipped revision. A watcher that has seen every
+    // recovered commit can resume.
     server.kill();
     server.restart();
     let newest = stats(&server).revision;
@@ -335,7 +338,7 @@ fn a_stop_ends_watches_and_a_start_goes_on_after_it() {
 }
 
 #[test]
-fn what_is_no_watch_is_refused_like_elsewhere() {
+fn invalid_watch_requests_get_problem_responses() {
     let server = Server::start_with(&["--in-memory"]);
     client(&server).set("a", "1").unwrap();
     let table = [
@@ -362,12 +365,12 @@ fn what_is_no_watch_is_refused_like_elsewhere() {
 }
 
 #[test]
-fn an_idle_watch_stays_and_one_that_is_not_read_is_cut_off() {
+fn idle_watch_stays_open_and_unread_watch_is_closed() {
     let limits = ["limits.keep_alive_timeout=300ms", "limits.body_idle_timeout=1s"];
     let args: Vec<&str> = limits.iter().flat_map(|limit| ["--set", limit]).collect();
     let server = Server::start_with(&args);
     let mut stream = EventStream::open(server.address(), "/v1/watch?key=a", "");
-    // Connections that are idle for far longer than the limit come and go.
+    // Let the keep-alive timeout pass three times, by waiting for idle connections to be closed.
     for _ in 0..3 {
         assert!(RawConnection::open(server.address()).is_closed());
     }
@@ -383,7 +386,7 @@ fn an_idle_watch_stays_and_one_that_is_not_read_is_cut_off() {
 }
 
 #[test]
-fn a_quiet_watch_says_that_it_is_alive_and_where_it_is() {
+fn quiet_watch_gets_heartbeats_with_its_position() {
     let server = Server::start();
     let mut stream = EventStream::open(server.address(), "/v1/watch?key=none", "");
     assert_eq!(stream.next_block().unwrap().id, Some(0));
@@ -393,7 +396,7 @@ fn a_quiet_watch_says_that_it_is_alive_and_where_it_is() {
 }
 
 #[test]
-fn many_idle_watches_cost_no_thread_and_all_are_woken() {
+fn idle_watches_need_no_threads_and_all_get_events() {
     let server = Server::start_with(&["--workers", "2"]);
     let threads = || {
         let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
@@ -405,7 +408,7 @@ fn many_idle_watches_cost_no_thread_and_all_are_woken() {
     let before = threads();
     streams.extend((1..400).map(|_| open()));
     assert_eq!(stats(&server).watch.watches, 400);
-    // One that was there for the start may have ended meanwhile.
+    // A startup thread may have exited in the meantime, so the count can decrease.
     assert!(threads() <= before);
     client(&server).set("k", "1").unwrap();
     for stream in &mut streams {

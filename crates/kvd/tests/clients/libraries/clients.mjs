@@ -1,4 +1,4 @@
-// Connections for the scenarios, to the server that run.py starts. They never reconnect, and end with their test.
+// Connects the scenarios to the server that run.py starts. Connections never reconnect, and close when their test ends.
 import IoRedis from 'ioredis';
 import { createClient } from 'redis';
 
@@ -22,7 +22,7 @@ export async function until(holds) {
   const end = Date.now() + 30_000;
   while (!(await holds())) {
     if (Date.now() > end) throw new Error(`never true: ${holds}`);
-    // An answer from a cache reads no socket.
+    // A cache hit does no I/O, so yield to let invalidations arrive.
     await new Promise(setImmediate);
   }
 }

@@ -1,4 +1,4 @@
-// go-redis for cluster.py: a port, and the keys that it sets to their names. Without them it prints its version.
+// The go-redis client for cluster.py. Arguments: a port and keys to set to their own names. Without any, it prints its version.
 package main
 
 import (

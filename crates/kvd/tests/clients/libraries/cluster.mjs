@@ -1,4 +1,4 @@
-// Clients of Node.js for cluster.py: `ioredis`, `node-redis` or `plain`, a port, and the keys that they set to their names.
+// Node.js clients for cluster.py. Arguments: `ioredis`, `node-redis` or `plain`, a port, and keys to set to their own names.
 import assert from 'node:assert/strict';
 import Redis from 'ioredis';
 import { createCluster } from 'redis';

@@ -1,6 +1,6 @@
-"""Runs clients of Redis Cluster against three nodes, with and without `cluster.redirect`.
+"""Runs Redis Cluster clients against three nodes, with and without `cluster.redirect`.
 
-Each client is given the keys of one node and the address of another. The nodes' counters then show where it has sent them.
+Each client gets keys that one node leads and the address of another node. The nodes' counters show where its requests went.
 """
 
 import argparse
@@ -19,10 +19,10 @@ from install import HERE, output
 
 KEYS = 100
 
-# What a client may ask of a node to find its way.
+# Allowance for the commands that a client sends to discover the topology.
 GREETING_REQUESTS_MAX = 30
 
-# The nodes tell each other a port, so the system can't choose it.
+# The nodes advertise their ports to each other, so the ports cannot be left to the operating system.
 PORTS = range(22_100, 22_200)
 
 
@@ -40,7 +40,7 @@ def cli(port, *words):
 
 @contextlib.contextmanager
 def nodes(bin_dir, redirect):
-    """Yields the ports at which three nodes speak the Redis protocol."""
+    """Starts three nodes and yields their RESP ports."""
     kvd, ports, resp = bin_dir / "kvd", free_ports(), []
     with tempfile.TemporaryDirectory() as name, contextlib.ExitStack() as stops:
         first, secret = f"127.0.0.1:{next(ports)}", Path(name, "0/cluster.secret")
@@ -60,12 +60,12 @@ def nodes(bin_dir, redirect):
 
 
 def keys_of(port):
-    """Some keys that this node leads."""
+    """Returns keys whose partitions this node leads."""
     ranges = [(first, last) for first, last, node in json.loads(cli(port, "--json", "cluster", "slots")) if node[1] == port]
     names = [f"key:{number}" for number in range(10 * KEYS)]
     slots = output("redis-cli", "-p", str(port), input="".join(f"cluster keyslot {name}\n" for name in names)).split()
     led = [name for name, slot in zip(names, slots) if any(first <= int(slot) <= last for first, last in ranges)]
-    assert len(led) >= KEYS, f"the node at {port} leads too little: {ranges}"
+    assert len(led) >= KEYS, f"the node at {port} leads too few slots: {ranges}"
     return led[:KEYS]
 
 
@@ -74,7 +74,7 @@ def requests(port):
 
 
 def go_redis(work, gopath):
-    """Yields the version of go-redis and its program, if the sources are there. Older Debians have only version 5."""
+    """Yields the go-redis version and the built client, if the sources exist. Older Debian releases have only version 5."""
     if not any(Path(root, "src/github.com/redis/go-redis/v9").exists() for root in gopath.split(":")):
         print("!! NOT TESTED HERE: go-redis. --gopath has no src/github.com/redis/go-redis/v9", file=sys.stderr)
         return
@@ -85,7 +85,7 @@ def go_redis(work, gopath):
 
 
 def clients(work, gopath):
-    """Each client's name, and a function that has it set these keys to their names, by way of this port."""
+    """Maps each client's name to a function that connects to a port and sets the given keys to their own names."""
     python, node = install.python(work), install.node(work)
 
     def program(*command):
@@ -107,7 +107,7 @@ def clients(work, gopath):
 
 
 def is_straight(run, ports, seed, leader, keys):
-    """Runs a client. Returns whether its requests went to the leader alone."""
+    """Runs a client and returns whether its requests went only to the leader."""
     cli(leader, "flushall")
     before = {port: requests(port) for port in ports}
     run(seed, keys)
@@ -118,9 +118,9 @@ def is_straight(run, ports, seed, leader, keys):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin-dir", type=Path, required=True, help="where kvd and kvcli are")
-    parser.add_argument("--work", type=Path, required=True, help="where the clients are installed")
-    parser.add_argument("--gopath", default="/usr/share/gocode", help="a GOPATH with go-redis 9 and what it imports")
+    parser.add_argument("--bin-dir", type=Path, required=True, help="directory that contains kvd and kvcli")
+    parser.add_argument("--work", type=Path, required=True, help="directory in which to install the clients")
+    parser.add_argument("--gopath", default="/usr/share/gocode", help="a GOPATH with go-redis 9 and its dependencies")
     arguments = parser.parse_args()
     os.environ["KVD_CONFIG"] = os.devnull
     all_clients, is_good = clients(arguments.work.resolve(), arguments.gopath), True
@@ -131,11 +131,11 @@ def main():
                 if redirect and name.endswith("plain"):
                     continue
                 straight = [is_straight(run, ports, *way) for way in ways]
-                # redis-cli never asks for the slots: only MOVED leads it elsewhere.
+                # redis-cli never requests the slot map, so it changes nodes only after MOVED.
                 is_wanted = not name.endswith("plain") and (redirect or not name.startswith("redis-cli"))
                 is_good &= straight == [is_wanted] * len(ways)
                 print(f"redirect={redirect!s:5} {name:40} works; straight to {sum(straight)} of {len(ways)} leaders", flush=True)
-    sys.exit(0 if is_good else "error: a client has not gone the expected way")
+    sys.exit(0 if is_good else "error: a client sent its requests to an unexpected node")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""redis-py for cluster.py: `cluster` or `plain`, a port, and the keys that it sets to their names."""
+"""The redis-py client for cluster.py. Arguments: `cluster` or `plain`, a port, and keys to set to their own names."""
 
 import sys
 

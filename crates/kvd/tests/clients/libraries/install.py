@@ -1,4 +1,4 @@
-"""Installs libraries and their tests below one directory, through the ordinary clients of their registries."""
+"""Installs libraries and their tests in one directory, using the standard package managers."""
 
 import functools
 import json
@@ -30,7 +30,7 @@ def debian(package, *probe):
 
 
 def once(directory, wanted, fill):
-    """Fills an empty directory, unless an earlier run has completely filled it with what is `wanted`."""
+    """Populates an empty directory, unless an earlier run has already completed it for the same `wanted` contents."""
     stamp = directory / "installed"
     if not stamp.exists() or stamp.read_text() != wanted:
         print(f"installing {directory}", flush=True)
@@ -44,7 +44,7 @@ def once(directory, wanted, fill):
 
 @functools.cache
 def python(work):
-    """Returns a Python that has all of requirements.txt."""
+    """Returns a Python interpreter with requirements.txt installed."""
 
     def fill(directory):
         debian("python3-venv", sys.executable, "-c", "import venv, ensurepip")
@@ -75,7 +75,7 @@ def python_source(work, package, fixtures):
 
 @functools.cache
 def node(work):
-    """Returns a directory that has all of package.json, and the scenarios."""
+    """Returns a directory with the scenarios and the dependencies of package.json."""
     if not shutil.which("npm") or int(output("node", "--version")[1:].split(".")[0]) < 20:
         sys.exit("error: this suite needs Node.js 20 or later, with npm")
 
@@ -99,10 +99,10 @@ def phpredis(work):
     version = output("php", "-r", "echo phpversion('redis');")
 
     def fill(directory):
-        # Few machines list source packages. A private list leaves apt's configuration as it is.
+        # Most machines have no deb-src entries. A private sources list avoids changing apt's configuration.
         offers = output("apt-cache", "madison", "php-redis").split("|")
         if len(offers) < 3:
-            sys.exit("error: apt knows no php-redis; as root: apt-get update")
+            sys.exit("error: apt cannot find php-redis; run apt-get update as root")
         mirror, section = offers[2].split()[:2]
         (directory / "sources.list").write_text(f"deb-src {mirror} {section.replace('/', ' ')}\n")
         (directory / "lists/partial").mkdir(parents=True)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Starts a server and runs tests against it: isolated.sh SERVER DIRECTORY PORT COMMAND... SERVER is redis-server or the path of kvd.
-# The suites have fixed ports and flush what they find there. So they get a network that has nothing but its own loopback.
-# They also get process ids of their own, which ends all servers and workers with this script.
+# The suites use fixed ports and flush any server that they find, so they run in a network namespace with only loopback.
+# They also run in a PID namespace, so that all servers and workers exit with this script.
 set -euo pipefail
 [ $$ = 1 ] || exec unshare --map-root-user --net --pid --kill-child --mount-proc bash "$0" "$@"
 server=$1 directory=$2 port=$3
@@ -20,6 +20,6 @@ else
 fi
 [ -z "${BROKER_PORT:-}" ] || start_redis "$BROKER_PORT"
 
-# Failed tests are in the report. The exit status says whether the tests ran to their end and the server survived them.
+# Test failures go in the report. The exit status shows whether the tests completed and the server survived.
 "$@" || [ $? = 1 ]
 [ "$(redis-cli -p "$port" ping)" = PONG ]

@@ -1,4 +1,4 @@
-// node-redis on a URL that ends in /1: keys, messages, and its client-side cache.
+// Tests node-redis on database 1: keys, pub/sub and client-side caching.
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { BasicClientSideCache } from 'redis';

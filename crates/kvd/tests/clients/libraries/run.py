@@ -17,7 +17,7 @@ from suites import KNOWN, SUITES
 
 PART_SECONDS_MAX = 600
 
-# Clients drop the "ERR" in front.
+# Client libraries strip the leading "ERR".
 MISSING_TYPE = re.compile(r"kvd has no (hashes|sets|lists|sorted sets|streams)")
 
 Result = collections.namedtuple("Result", "state text")
@@ -25,7 +25,7 @@ NOT_RUN = Result("not run", "")
 
 
 class Broken(Exception):
-    """A part has not run to its end."""
+    """A part of a suite did not run to completion."""
 
 
 def read_junit(report):
@@ -34,7 +34,7 @@ def read_junit(report):
         name = f"{case.get('classname')}.{case.get('name')}"
         failures = case.findall("failure") + case.findall("error")
         if failures:
-            # A test whose clean-up fails too is in the report twice.
+            # A test whose teardown also fails appears twice in the report.
             texts = [f"{failure.get('message')}\n{failure.text}" for failure in failures]
             results[name] = Result("failed", results.get(name, NOT_RUN).text + "\n".join(texts))
         else:
@@ -49,10 +49,10 @@ def read_php(log):
 
 
 def run(part, server, directory, work):
-    """Runs a part against a new server, and returns the results by the names of the tests."""
+    """Runs a part against a new server, and returns the results by test name."""
     directory.mkdir(parents=True)
     report, log = directory / "report.xml", directory / "output.log"
-    # Nothing else is inherited: a variable of the user could name another server.
+    # No other environment variables are inherited, because they could point the tests at another server.
     environment = {
         "PATH": os.environ["PATH"],
         "HOME": directory,
@@ -69,14 +69,14 @@ def run(part, server, directory, work):
         try:
             subprocess.run(command, cwd=part.directory, env=environment, timeout=PART_SECONDS_MAX, check=True, **streams)
         except subprocess.SubprocessError as error:
-            raise Broken(f"the tests or their server did not end in order: see {log}") from error
+            raise Broken(f"the tests or their server did not exit cleanly: see {log}") from error
     if part.runner != "php" and not report.exists():
         raise Broken(f"the tests wrote no report: see {log}")
     return read_php(log) if part.runner == "php" else read_junit(report)
 
 
 def judge(part, tests):
-    """Sorts the tests, each with its results from redis-server and from kvd, into a line of the summary."""
+    """Classifies each test by its results against redis-server and kvd, and returns one line of the summary."""
     line = collections.defaultdict(dict, tests=len(tests), pass_on_both=0)
     for name, (redis, kvd) in tests.items():
         missing = MISSING_TYPE.search(kvd.text)
@@ -114,7 +114,7 @@ def compare(suite, part, kvd, work):
     try:
         tests = run_on_both(part, kvd, directory, work)
         line = judge(part, tests)
-        # Many tests of libraries race against a clock, and now and then fail on either server. The summary names each repeat.
+        # Many library tests depend on timing and occasionally fail on either server. The summary lists each retry.
         if not part.is_scenario and (failed := line.get("unexplained", {}).keys() & tests):
             again = run_on_both(part, kvd, directory / "again", work)
             line = judge(part, tests | {name: again[name] for name in failed & again.keys()}) | {"repeated": sorted(failed)}
@@ -131,10 +131,10 @@ def compare(suite, part, kvd, work):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suites", nargs="*", help=f"default: all of {', '.join(SUITES)}")
-    parser.add_argument("--bin-dir", type=Path, default="target/debug", help="where kvd is")
-    parser.add_argument("--work", type=Path, default="target/test-libraries", help="where libraries and logs go")
+    parser.add_argument("--bin-dir", type=Path, default="target/debug", help="directory that contains kvd")
+    parser.add_argument("--work", type=Path, default="target/test-libraries", help="directory for libraries and logs")
     parser.add_argument("--summary", type=Path, default="docs/bench/libraries.json", help="written by a run of all suites")
-    parser.add_argument("--jobs", type=int, default=4, help="parts that run at once; most of their time is waiting")
+    parser.add_argument("--jobs", type=int, default=4, help="number of parts to run in parallel; they mostly wait")
     options = parser.parse_args()
     kvd, work = (options.bin_dir / "kvd").resolve(), options.work.resolve()
     if unknown := set(options.suites) - set(SUITES):
@@ -144,7 +144,7 @@ def main():
     install.debian("redis-server", "redis-server", "--version")
     install.debian("iproute2", "ip", "-V")
     if subprocess.run(["unshare", "--map-root-user", "--net", "true"]).returncode != 0:
-        sys.exit("error: the suites need networks of their own: allow user namespaces, or run this as root")
+        sys.exit("error: the suites need network namespaces: allow user namespaces, or run this as root")
 
     parts = [(suite, part) for suite in dict.fromkeys(options.suites or SUITES) for part in SUITES[suite](work)]
     with ThreadPoolExecutor(options.jobs) as pool:

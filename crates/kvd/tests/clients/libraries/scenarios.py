@@ -1,4 +1,4 @@
-"""What the Python libraries' own tests leave out: many clients at once. Run by run.py, which starts the server."""
+"""Concurrency scenarios that the Python libraries' own tests do not cover. run.py starts the server and runs them."""
 
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -35,7 +35,7 @@ class TestRedisPy:
             with client.lock("lock", sleep=0.001, blocking_timeout=30):
                 client.set("sum", int(client.get("sum")) + 1)
 
-        # One thread alone fails at once where a lock is never released.
+        # Run on one thread first, which fails immediately if a lock is never released.
         add()
         in_threads(199, add)
         assert client.mget("sum", "lock") == [b"200", None]
@@ -52,5 +52,5 @@ class TestRedisPy:
                 pass
         hits = writer.info("stats")["keyspace_hits"]
         assert [reader.get("cached") for _ in range(100)] == [b"50"] * 100
-        # Each write may still have an invalidation under way.
+        # An invalidation may still be in flight for each write.
         assert writer.info("stats")["keyspace_hits"] - hits <= 50

@@ -1,4 +1,4 @@
-"""Which tests of which library are run, and the differences that are known. Each suite installs what it needs and returns its parts."""
+"""Defines the library tests to run and their known differences. Each suite installs its dependencies and returns its parts."""
 
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,7 +11,7 @@ CHORDS = [
     "test_task_replace_with_group_preserves_group_order",
 ]
 
-# Tests that may fail without showing a missing type: the reason, a text that the failure must show, and their names.
+# Tests that may fail without a missing-type error: the reason, text that the failure must contain, and the test names.
 KNOWN = [
     ("Celery's chords need sorted sets; only the worker gets the error, and the caller times out", "Timeout", CHORDS),
     (
@@ -24,7 +24,7 @@ KNOWN = [
 
 @dataclass
 class Part:
-    """One process of tests, with a server of its own."""
+    """One test process, which gets its own server."""
 
     name: str
     version: str
@@ -76,14 +76,14 @@ def django_redis(work):
     for name, settings in (("default", "sqlite"), ("herd", "sqlite_herd"), ("sharded", "sqlite_sharding")):
         chosen = f"[{settings}] or [{settings}- or -{settings}]"
         if name == "sharded":
-            # This client has no sorted sets, whatever the server.
+            # This client does not support sorted sets with any server.
             chosen = f"({chosen}) and not sorted_sets"
         yield pytest(work, "django-redis", name, "-pxdist.plugin", "-k", chosen, "tests")
     yield python_scenarios(work, "django-redis", "TestDjangoRedis")
 
 
 def dogpile(work):
-    # With the variable, a server that doesn't work fails the tests. Without it they are skipped.
+    # With this variable set, a broken server fails the tests. Without it, they are skipped.
     tests = ["tests/cache/test_redis_backend.py", "-k", "not RedisConnectionTest"]
     yield pytest(work, "dogpile.cache", "backend", *tests, environment={"DOGPILE_REDIS_PORT": "6379"})
 
@@ -92,7 +92,7 @@ def aiocache(work):
     yield pytest(work, "aiocache", "acceptance", "-m", "redis", "tests/acceptance")
 
 
-# The tests of `limits` ask Docker for a server, which is running already.
+# The tests of `limits` start a server through Docker. This fixture skips that step, because the server is already running.
 NO_DOCKER = """
 
 @pytest.fixture(scope="session")
@@ -125,7 +125,7 @@ def celery(work):
     # These test the worker's log and its control messages, and fail with redis-server too.
     tasks = ["t/integration/test_tasks.py", "-k", "not test_trace_log_arguments and not test_revoked_by_headers_complex_canvas"]
     chords = " or ".join(CHORDS)
-    # The canvas tests note callbacks in lists of their own, which are no results.
+    # The canvas tests record callbacks in Redis lists, separately from the task results.
     notes = {"REDIS_PORT": "6380"}
     for name, tests, more in (
         ("tasks", tasks, {}),

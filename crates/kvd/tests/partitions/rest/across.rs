@@ -1,4 +1,4 @@
-//! Requests whose keys are in several partitions.
+//! Tests REST requests whose keys span several partitions.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{PARTITIONS, ask, check_revisions, client, done, files, kvcli, refused};
 
-/// One in each partition.
+/// The account keys, one in each partition.
 const ACCOUNTS: [&str; 4] = ["a", "b", "c", "d"];
 
 pub(super) fn a_write_is_whole_and_has_the_etag_of_each_partition(nodes: &Nodes) {
@@ -28,7 +28,7 @@ pub(super) fn a_write_is_whole_and_has_the_etag_of_each_partition(nodes: &Nodes)
     let (set, a, b) = (done(&set), etag("a"), etag("b"));
     assert_eq!((&set["items"][0]["etag"], &set["items"][1]["etag"], &set["created"]), (&a, &b, &json!(2)));
 
-    // An ETag of one partition says nothing of a key in another.
+    // An ETag from one partition never matches a key in another partition.
     for wrong in [json!({"etag": a}), json!({"absent": true}), json!({"value": "3"})] {
         let items = json!([{"key": "a", "value": "x", "if": {"etag": a}}, {"key": "b", "value": "x", "if": wrong}]);
         let problem = refused(&post("mset", json!({"items": items})), 412, "precondition-failed");
@@ -48,7 +48,7 @@ pub(super) fn a_write_is_whole_and_has_the_etag_of_each_partition(nodes: &Nodes)
     assert!(own["content_type"] == "text/plain" && own["ttl_ms"].as_u64().unwrap() > 3_000_000, "{own}");
     refused(&post("mset", json!({"items": []})), 422, "empty-batch");
 
-    // More than a serving thread takes.
+    // This batch is too large to be processed inline on an I/O thread.
     let set = |n| Set::new(Key::new(format!("many/{n}").into_bytes()).unwrap(), vec![7; 300]);
     assert_eq!(client(&nodes[0]).set_many((0..3_000).map(set).collect()).unwrap().created, 3_000);
     assert_eq!(done(&ask(&nodes[3], "DELETE /v1/keys?prefix=many/", ""))["deleted"], 3_000);
@@ -60,14 +60,15 @@ fn sum(client: &blocking::Client) -> Result<i64, kvd_client::Error> {
     Ok(found.map(|found| str::from_utf8(&found.value).unwrap().parse::<i64>().unwrap()).sum())
 }
 
-/// Has two clients of a node move amounts between the accounts while `happen` runs, and two others add them up.
+/// Runs `happen` while two clients of node `at` transfer amounts between the accounts and two other clients check the
+/// sum.
 fn beside_transfers(nodes: &mut Nodes, at: usize, may_fail: bool, happen: impl FnOnce(&mut Nodes)) {
     let (is_over, clients) = (&AtomicBool::new(false), [0, 1, 2, 3].map(|number| (number, client(&nodes[at]))));
     thread::scope(|scope| {
         for (number, client) in clients {
             scope.spawn(move || {
                 let mut count = 0;
-                // Relaxed: the flag stands for nothing but itself.
+                // Relaxed: the stop flag publishes no other data.
                 while count < 10 || !is_over.load(Ordering::Relaxed) {
                     let (from, to) = (ACCOUNTS[count % 4], ACCOUNTS[(count + 1 + number) % 4]);
                     let transfer = || client.transaction(&Txn::new().increment(from, -7).increment(to, 7));
@@ -80,13 +81,14 @@ fn beside_transfers(nodes: &mut Nodes, at: usize, may_fail: bool, happen: impl F
             });
         }
         let happened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| happen(nodes)));
-        is_over.store(true, Ordering::Relaxed); // no partner, as above
+        is_over.store(true, Ordering::Relaxed); // no partner: the flag publishes no other data
         happened.unwrap();
     });
 }
 
 #[test]
-fn readers_see_the_same_sum_while_nodes_join_and_die() {
+#[ignore = "slow: make test-full"]
+fn readers_see_a_constant_sum_while_nodes_join_and_crash() {
     let mut nodes = Nodes::start(PARTITIONS, 3);
     beside_transfers(&mut nodes, 0, false, |nodes| {
         nodes.add();
@@ -108,7 +110,7 @@ fn readers_see_the_same_sum_while_nodes_join_and_die() {
         }
     });
 
-    // A coordinator dies while its script has all four keys.
+    // Kill a coordinator while its script has locked all four keys.
     let mut script = RespConnection::open(nodes[0].resp_address());
     let revisions = |places: &Value| Vec::from_iter((0..4).map(|one| places["partitions"][one]["revision"].as_u64()));
     let before = revisions(&nodes.settle());
@@ -119,11 +121,11 @@ fn readers_see_the_same_sum_while_nodes_join_and_die() {
 }
 
 #[test]
-fn a_full_partition_refuses_the_whole_write() {
+fn full_partition_rejects_the_entire_write() {
     let nodes = Nodes::start_with(PARTITIONS, 1, &["--set", "memory.max=16MiB"]);
     let (client, large) = (client(&nodes[0]), |len| vec![7; len]);
     let set = |key: &'static str, len| Set::new(Key::new(key.as_bytes()).unwrap(), large(len));
-    // Each replica gets its part of the limit within a moment.
+    // Wait until each replica has been assigned its share of the memory limit.
     while client.set_many(vec![set("a", 5 << 20), set("b", 1)]).is_ok() {
         client.delete_all().unwrap();
     }

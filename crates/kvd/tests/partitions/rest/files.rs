@@ -1,4 +1,4 @@
-//! Exports and imports.
+//! Tests export and import on a partitioned store.
 
 use std::io::Cursor;
 
@@ -16,7 +16,7 @@ pub(super) fn export(client: &blocking::Client, sorted: bool, format: Format) ->
 }
 
 pub(super) fn an_export_is_imported_as_it_was(nodes: &Nodes) {
-    // More than a partition sends at once.
+    // Use more data than a partition sends in one chunk.
     let mut items: Vec<_> = (0..3_000).map(|n| json!({"key": format!("{n:04}"), "value": "v".repeat(1_000)})).collect();
     items.push(json!({"db": 3, "key": "0", "value": "1", "content_type": "text/plain", "expires_at_ms": 1_u64 << 42}));
     let imported = ask(&nodes[0], &format!("POST /v1/import{IMPORT}"), &file(&items));

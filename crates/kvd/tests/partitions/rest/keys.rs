@@ -1,4 +1,4 @@
-//! Single keys and batches.
+//! Tests single-key and batch requests on a partitioned store.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ pub(super) fn every_request_for_one_key_works_on_any_node(nodes: &Nodes) {
         let missing = ask(other, &format!("GET {path}"), "");
         assert!(missing.status == 404 && missing.header("kvd-revision").is_some(), "{missing:?}");
     }
-    assert_eq!(epochs.len(), 3, "an ETag names its partition");
+    assert_eq!(epochs.len(), 3, "each partition has its own ETag epoch");
 
     let large = vec![7; 1 << 20];
     let revision = client(&nodes[0]).set("large", large.clone()).unwrap().etag.unwrap().revision;
@@ -43,7 +43,7 @@ pub(super) fn every_request_for_one_key_works_on_any_node(nodes: &Nodes) {
 }
 
 pub(super) fn a_multi_get_is_merged(nodes: &Nodes) {
-    // Long enough to be read on another thread.
+    // The request is large enough to be parsed on a background thread.
     let keys: Vec<_> = (0..1_000).map(|n| format!("{n:0300}")).collect();
     fill(&nodes[0], &keys);
     let found = client(&nodes[1]).get_many(&keys).unwrap();

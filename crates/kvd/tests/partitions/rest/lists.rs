@@ -1,4 +1,4 @@
-//! Lists, and deletions by prefix.
+//! Tests listing and deleting by prefix on a partitioned store.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use kvd_testkit::Nodes;
 
 use super::{ask, check_revisions, client, done, fill, refused};
 
-/// The names of each page, sorted. Every page is asked of another node.
+/// Returns the sorted keys and prefixes of each page. Consecutive pages are requested from different nodes.
 fn pages(nodes: &Nodes, options: &ListOptions) -> Vec<Vec<String>> {
     let (mut pages, mut cursor) = (Vec::new(), None);
     loop {
@@ -25,7 +25,7 @@ fn pages(nodes: &Nodes, options: &ListOptions) -> Vec<Vec<String>> {
 }
 
 pub(super) fn lists_cover_all_partitions(nodes: &Nodes) {
-    // Those with a tag lie side by side in one partition.
+    // The keys with the hash tag `{t}` sort next to each other and are all in one partition.
     let keys = (0..100).flat_map(|n| [format!("k{n}"), format!("dir{}/{n}", n % 7), format!("m{{t}}{n}")]);
     let keys = Vec::from_iter(BTreeSet::from_iter(keys));
     fill(&nodes[0], &keys);

@@ -1,4 +1,4 @@
-//! Nodes that join and fail while clients write, read and watch.
+//! Tests nodes joining and failing while clients write, read and watch.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,34 +10,34 @@ use kvd_testkit::Nodes;
 use super::files::export;
 use super::{PARTITIONS, ask, client, partition_of, refused};
 
-/// Ends the load also when the test fails.
+/// A guard that stops the load threads when dropped, even if the test panics.
 struct Ends<'a>(&'a AtomicBool);
 
 impl Drop for Ends<'_> {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed); // no partner: it stands for nothing but itself
+        self.0.store(true, Ordering::Relaxed); // no partner: the flag publishes no other data
     }
 }
 
-/// A key in each partition.
+/// Returns one key for each partition.
 fn counters() -> Vec<String> {
     let of = |partition| (0..).map(|n| format!("n{n}")).find(|key| partition_of(key) == partition).unwrap();
     (0..PARTITIONS).map(of).collect()
 }
 
-/// Checks that the next events count each key up by one, until all have come to `to`.
+/// Reads events until every counter has reached `to`, and checks that each event increments its counter by one.
 fn follow(watch: &mut impl Iterator<Item = Watched>, seen: &mut BTreeMap<String, i64>, to: i64) {
     while seen.values().any(|count| *count < to) {
-        let Some(Watched::Commit(commit)) = watch.next() else { panic!("the watch has lost its place") };
+        let Some(Watched::Commit(commit)) = watch.next() else { panic!("the watch lagged or ended") };
         let [WatchEvent::Set { key, value, .. }] = &commit.events[..] else { panic!("{commit:?}") };
         let count = seen.get_mut(key.as_text().unwrap()).unwrap();
         *count += 1;
-        assert_eq!(value, &count.to_string(), "no commit is missed or shown twice");
+        assert_eq!(value, &count.to_string(), "a commit was missed or delivered twice");
     }
 }
 
 #[test]
-fn no_request_fails_while_nodes_join_and_a_watch_misses_nothing_when_its_node_fails() {
+fn requests_survive_node_joins_and_watches_survive_node_failure() {
     let (mut nodes, keys) = (Nodes::start(PARTITIONS, 3), counters());
     let (writer, reader) = (client(&nodes[0]), client(&nodes[1]));
     let watcher = blocking::Client::new(Client::builder(&nodes[2].url()).or(&nodes[1].url()).build().unwrap()).unwrap();
@@ -54,7 +54,7 @@ fn no_request_fails_while_nodes_join_and_a_watch_misses_nothing_when_its_node_fa
     follow(&mut watch, &mut seen, 1);
 
     let is_over = AtomicBool::new(false);
-    let goes_on = || !is_over.load(Ordering::Relaxed); // no partner, as above
+    let goes_on = || !is_over.load(Ordering::Relaxed); // no partner: the flag publishes no other data
     let rounds = thread::scope(|scope| {
         let ends = Ends(&is_over);
         let writing = scope.spawn(|| (2..).take_while(|_| goes_on()).inspect(|to| count_up(*to)).last().unwrap_or(1));
@@ -76,7 +76,7 @@ fn no_request_fails_while_nodes_join_and_a_watch_misses_nothing_when_its_node_fa
     });
     follow(&mut watch, &mut seen, rounds);
 
-    // The watch was at this node. A read returns once its partition has a leader again.
+    // Kill the node that serves the watch. Reads succeed again once their partitions have a leader.
     nodes[2].kill();
     while writer.get_many(&keys).is_err() {}
     count_up(rounds + 1);
@@ -84,7 +84,8 @@ fn no_request_fails_while_nodes_join_and_a_watch_misses_nothing_when_its_node_fa
 }
 
 #[test]
-fn a_deletion_that_misses_a_partition_deletes_nothing() {
+#[ignore = "slow: make test-full"]
+fn prefix_delete_changes_nothing_if_a_partition_is_unavailable() {
     let (mut nodes, keys) = (Nodes::start(PARTITIONS, 4), counters());
     let places = nodes.settle();
     let replicas = |partition: usize| places["partitions"][partition]["replicas"].as_array().unwrap().clone();

@@ -1,4 +1,4 @@
-//! Rights, in a store that asks for tokens.
+//! Tests authorization on a partitioned store that requires tokens.
 
 use kvd_testkit::{Launch, Nodes};
 use serde_json::json;
@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{PARTITIONS, ask, done, file, refused};
 
 #[test]
-fn rights_are_judged_for_the_whole_request() {
+fn authorization_covers_the_entire_request() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("kvd.toml");
     std::fs::write(&config, format!("security.tokens = '{}'\n", dir.path().join("tokens.toml").display())).unwrap();
@@ -47,7 +47,7 @@ fn rights_are_judged_for_the_whole_request() {
     done(&ask(&nodes[0], &format!("POST /v1/tx/{id}/commit{worker}"), ""));
     assert_eq!(done(&ask(&nodes[0], &format!("DELETE /v1/keys?all=true{admin}"), ""))["deleted"], 1);
 
-    // One node knows this token, as one that is cut off knows a revoked one.
+    // Only one node loads this token. That simulates an isolated node that still accepts a revoked token.
     let stale = create(&["stale", "--admin"]);
     assert!(ask(&nodes[0], &format!("POST /v1/admin/reload{admin}"), "").status < 300);
     done(&ask(&nodes[0], &format!("GET /v1/info{stale}"), ""));

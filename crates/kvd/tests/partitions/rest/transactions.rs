@@ -1,4 +1,4 @@
-//! Open transactions.
+//! Tests interactive transactions on a partitioned store.
 
 use kvd_client::{Error, ListOptions, Mode};
 use kvd_testkit::Nodes;
@@ -14,13 +14,13 @@ pub(super) fn a_transaction_goes_on_at_any_node(nodes: &Nodes) {
     let clients: Vec<_> = nodes.iter().map(client).collect();
     let tx = clients[0].begin(Mode::ReadWrite).unwrap();
     let at = |node: usize| clients[node].within(&tx.id()).unwrap();
-    // This keeps a transaction open, and binds it to nothing.
+    // An empty multi-get keeps the transaction open without binding it to a partition.
     at(1).get_many::<&str>(&[]).unwrap();
     at(2).set("{a}1", "x").unwrap();
     assert_eq!(at(3).get("{a}1").unwrap().unwrap().bytes, "x");
     assert!(clients[3].get("{a}1").unwrap().is_none());
     let revision = at(1).commit().unwrap();
-    assert_eq!(at(2).commit().unwrap(), revision, "a repeated commit gets the same answer");
+    assert_eq!(at(2).commit().unwrap(), revision, "a repeated commit returns the same revision");
     assert_eq!(code(at(3).get("a")), "transaction-ended");
     assert_eq!(clients[3].get("{a}1").unwrap().unwrap().bytes, "x");
 
@@ -64,7 +64,7 @@ pub(super) fn a_transaction_in_several_partitions_commits_whole_or_not_at_all(no
     assert_eq!(done(&post("mget", r#"{"keys":["d","a","b"]}"#))["items"][2]["value"], "2");
     assert_eq!(values(&clients[2]), b"---4");
     let revision = clients[3].within(&tx.id()).unwrap().commit().unwrap();
-    assert_eq!(tx.commit().unwrap(), revision, "a repeated commit gets the same answer");
+    assert_eq!(tx.commit().unwrap(), revision, "a repeated commit returns the same revision");
     assert_eq!(values(&clients[2]), b"12--");
     assert!(clients[2].ttl("b").unwrap().unwrap().ttl_ms.is_some_and(|ms| ms > 3_000_000));
 

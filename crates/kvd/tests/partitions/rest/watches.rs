@@ -1,4 +1,4 @@
-//! Watches.
+//! Tests watches on a partitioned store.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{PARTITIONS, ask, client, partition_of, refused};
 
-/// The next event's data, and its id.
+/// Returns the data and the ID of the next event.
 fn next(stream: &mut EventStream) -> (Value, String) {
     let block = stream.next_event();
     (serde_json::from_str(&block.data.unwrap()).unwrap(), block.ids.or(block.id.map(|id| id.to_string())).unwrap())

@@ -23,11 +23,11 @@ pub(super) struct Checker {
     pub(super) address: SocketAddr,
     /// Header lines for every request, each with its newline.
     pub(super) headers: String,
-    /// Whether requests spell keys in base64, and ask for CBOR where the operation offers it.
+    /// Whether requests encode keys in base64 and ask for CBOR where the operation offers it.
     pub(super) is_binary: bool,
-    /// Pairs of an operation's ID and a status.
+    /// The pairs of operation ID and status that have been observed.
     pub(super) seen: BTreeSet<(String, u16)>,
-    /// Collected, so that one run shows all of them.
+    /// The mismatches found so far. They are collected so that one run reports all of them.
     pub(super) errors: Vec<String>,
 }
 
@@ -70,7 +70,7 @@ impl Checker {
         })
     }
 
-    /// Opens a watch and checks its head.
+    /// Opens a watch and checks its status and headers.
     pub(super) fn watch(&mut self, target: &str) -> EventStream {
         let stream = EventStream::open(self.address, target, &self.headers);
         let operation = self.operation("GET", target);
@@ -78,7 +78,7 @@ impl Checker {
         stream
     }
 
-    /// Checks one block of a watch.
+    /// Validates one server-sent event of a watch against the schema.
     pub(super) fn check_event(&mut self, Block { id, ids, event, data, .. }: Block) {
         let fields = [("id", ids.or(id.map(|id| id.to_string()))), ("event", event), ("data", data)];
         let event = Value::Object(
@@ -160,12 +160,13 @@ impl Checker {
 
 impl Drop for Checker {
     /// Shows the errors, also if one of them has made a later step panic.
+    #[expect(clippy::print_stderr, reason = "the test harness captures it")]
     fn drop(&mut self) {
         self.errors.iter().for_each(|error| eprintln!("{error}"));
     }
 }
 
-/// Rewrites a target that has a key to the route's other spelling.
+/// Rewrites a request target that contains a key to the base64 variant of its route.
 fn in_base64(target: &str) -> String {
     let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
     match path.split('/').collect::<Vec<_>>()[..] {

@@ -14,7 +14,8 @@ pub(super) fn validate(document: &Value, schema: &Value, value: &Value) -> Resul
     check(document, schema, value, true)
 }
 
-/// `is_closed` is false for a schema that only narrows another one, and therefore lists only some of the fields.
+/// Validates `value` against `schema`. `is_closed` is false for a schema that only narrows another schema, and
+/// therefore lists only some of the fields.
 fn check(document: &Value, schema: &Value, value: &Value, is_closed: bool) -> Result<(), String> {
     let schema = resolve(document, schema);
     for (keyword, rule) in schema.as_object().unwrap() {
@@ -74,7 +75,8 @@ fn has_type(value: &Value, name: &str) -> bool {
     }
 }
 
-/// Responses use only two patterns, which do not justify a regular expression engine.
+/// Returns whether `text` matches `pattern`. Responses use only two patterns, which do not justify a regular expression
+/// engine.
 fn matches(pattern: &str, text: &str) -> bool {
     let is_number = |text: &str| text.parse::<u64>().is_ok_and(|number| number.to_string() == text);
     match pattern {
@@ -103,7 +105,7 @@ fn item(decoder: &mut Decoder<'_>) -> Value {
         Type::Array => (0..decoder.array().unwrap().unwrap()).map(|_| item(decoder)).collect(),
         Type::Map => {
             let fields = 0..decoder.map().unwrap().unwrap();
-            // The numbers of databases and partitions can be keys.
+            // Map keys can be integers, such as database and partition numbers.
             let name = |key: Value| key.as_str().map_or_else(|| key.to_string(), str::to_owned);
             Value::Object(fields.map(|_| (name(item(decoder)), item(decoder))).collect())
         }
