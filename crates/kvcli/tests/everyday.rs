@@ -181,7 +181,7 @@ fn get_prefix_prints_every_page_in_order() {
     let evaluated = user.ok(r#". ./vars; echo "$A,$B,$other""#);
     assert_eq!(evaluated, "two words,2,x\n");
     assert!(user.fails("kvcli get --prefix env/ -o env", 8).contains("--strip-prefix"));
-    assert!(user.fails("kvcli get --prefix 'app/*'", 1).contains("leave the * out"));
+    assert!(user.fails("kvcli get --prefix 'app/*'", 1).contains("omit the *"));
 }
 
 #[test]

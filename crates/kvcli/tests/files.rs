@@ -1,4 +1,4 @@
-//! A store in a file and back, as people do it: by the real programs, with 100,000 keys. What is compared is bytes.
+//! Tests export and import with the real binaries and 100,000 keys, comparing the files byte for byte.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use kvd_testkit::{Server, binary};
 
-/// Runs a shell line with `kvcli` in its path in `directory`; returns its exit code and what it says.
+/// Runs a shell command in `directory`. Returns its exit code, and its standard output followed by its standard error.
 fn shell(server: &Server, directory: &Path, line: &str) -> (i32, String) {
     let mut command = Command::new("sh");
     command.arg("-c").arg(line.replace("kvcli", binary("kvcli").to_str().unwrap())).current_dir(directory);
@@ -19,7 +19,7 @@ fn ok() -> (i32, String) {
     (0, String::new())
 }
 
-/// Keys and values of many kinds, in the order of the keys.
+/// Returns an export file with `items` items of various kinds, sorted by key.
 fn file(items: usize) -> String {
     let mut file = String::from("{\"kvd_export\":1}\n");
     for number in 0..items {
@@ -36,7 +36,8 @@ fn file(items: usize) -> String {
 }
 
 #[test]
-fn export_import_export_is_the_same_to_the_byte() {
+#[ignore = "slow: make test-full"]
+fn export_and_import_round_trip_byte_for_byte() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let original = file(100_000);
@@ -51,11 +52,11 @@ fn export_import_export_is_the_same_to_the_byte() {
     assert!(answer.contains("\"created\":0") && answer.contains("\"skipped\":100000"), "{answer}");
     assert_eq!(shell(&second, path, "kvcli export user/0999 | wc -l").1.trim(), "102");
     let (code, text) = shell(&second, path, "kvcli export copy > /dev/null");
-    assert!(code == 1 && text.contains("no key begins with `copy`") && text.contains("-f"), "{text}");
+    assert!(code == 1 && text.contains("no key starts with `copy`") && text.contains("-f"), "{text}");
 }
 
 #[test]
-fn a_file_that_is_not_whole_is_refused_and_none_is_left_behind() {
+fn truncated_import_is_rejected_and_failed_export_leaves_no_file() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let server = Server::start();
@@ -63,16 +64,16 @@ fn a_file_that_is_not_whole_is_refused_and_none_is_left_behind() {
     fs::write(path.join("cut"), &original[..original.len() - 4]).unwrap();
     let (code, text) = shell(&server, path, "kvcli import cut");
     assert!(
-        code == 8 && text.contains("cut ends without the last record") && text.contains("nothing was sent"),
+        code == 8 && text.contains("cut lacks the final record") && text.contains("nothing was sent"),
         "{text}"
     );
     assert_eq!(shell(&server, path, "kvcli list"), ok());
-    // Through a pipe its end is seen last.
+    // When the input is a pipe, truncation is detected only after the earlier items were imported.
     let (code, text) = shell(&server, path, "kvcli import - < /dev/null; cat cut | kvcli import -");
     assert!(code == 8 && text.contains("the file is empty") && text.contains("--skip 5"), "{text}");
-    assert!(shell(&server, path, "kvcli import missing").1.contains("can't read missing"));
+    assert!(shell(&server, path, "kvcli import missing").1.contains("cannot read missing"));
 
-    // What was there stays until the new file is whole; a pipe is written into, and not replaced.
+    // An existing file is replaced only once the export is complete. A named pipe is written to, not replaced.
     fs::write(path.join("old"), "old").unwrap();
     let (code, _) = shell(&server, path, "kvcli --url http://127.0.0.1:1 export -f old");
     assert_eq!((code, fs::read_to_string(path.join("old")).unwrap().as_str()), (3, "old"));
@@ -88,14 +89,14 @@ fn a_file_that_is_not_whole_is_refused_and_none_is_left_behind() {
 }
 
 #[test]
-fn a_database_is_chosen_by_flag_variable_or_profile_and_a_backup_misses_none_silently() {
+fn database_is_selected_by_flag_variable_or_profile_and_export_warns_of_others() {
     let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
     fs::create_dir(home.path().join("kvd")).unwrap();
     let profiles = format!("[profile.cache]\nurl = '{}'\ndb = 2", server.url());
     fs::write(home.path().join("kvd/cli.toml"), profiles).unwrap();
     let script = home.path().join("script");
     fs::write(&script, "begin\nget a\ncommit\nget a --db 2\nget a\n").unwrap();
-    let warning = "only database 0, and there are keys in database 1, 2: --db all";
+    let warning = "only database 0, but there are also keys in database 1, 2: use --db all";
     for (variable, line, code, printed, said) in [
         (None, "set a=zero", 0, "", ""),
         (None, "export -q -f backup", 0, "", ""),
@@ -108,16 +109,16 @@ fn a_database_is_chosen_by_flag_variable_or_profile_and_a_backup_misses_none_sil
         (Some(""), "get a", 2, "", "KVD_DB"),
         (None, "--db 16 get a", 2, "", "0 to 15"),
         (None, "--db all delete --all --yes", 2, "", "only export and import"),
-        (Some("1"), "delete --all", 2, "", "every key of database 1"),
+        (Some("1"), "delete --all", 2, "", "every key in database 1"),
         (None, "stats", 0, "\ndatabases.2.keys 1\n", ""),
         (None, "stats -o table", 0, "2: keys 1,", ""),
         (None, "export -q -f backup", 0, "", warning),
         (None, "export --db all -f backup", 0, "", ""),
         (Some("1"), "delete -q --all --yes", 0, "", ""),
-        (None, "import backup --database 1", 2, "", "is an export of all databases"),
+        (None, "import backup --database 1", 2, "", "is a kvd export of all databases"),
         (None, "export --db all --format cbor -f packed", 0, "", ""),
-        (None, "import packed --database 1", 2, "", "is an export of all databases"),
-        (Some("1"), "import backup", 8, "", "choose `all`"),
+        (None, "import packed --database 1", 2, "", "is a kvd export of all databases"),
+        (Some("1"), "import backup", 8, "", "select the database `all`"),
         (Some("1"), "import --db all backup", 0, "", ""),
         (Some("1"), "get a", 0, "one", ""),
     ] {

@@ -1,8 +1,8 @@
-//! Files of other stores come in by `kvcli import`: what kvd has is there afterwards, and what it has no place for is named.
+//! Tests `kvcli import` with files from other stores: supported data is imported, and skipped data is reported.
 
 use kvd_testkit::Server;
 
-/// What `kvcli` prints, what it says, and its exit code.
+/// Runs kvcli and returns its standard output, standard error and exit code.
 fn kvcli(server: &Server, args: &[&str]) -> (String, String, i32) {
     let output = server.launch().command("kvcli").args(["--url", &server.url()]).args(args).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -14,11 +14,11 @@ fn sample(name: &str) -> String {
 }
 
 #[test]
-fn a_snapshot_of_redis_comes_in_and_what_is_left_out_is_named() {
+fn redis_snapshot_is_imported_and_skipped_types_are_reported() {
     let server = Server::start();
     let (_, said, code) = kvcli(&server, &["import", &sample("redis-7.0.rdb")]);
     assert_eq!(code, 8, "{said}");
-    let others = "left out: 1 function library, 2 hash, 2 list, 2 set, 2 sorted set, 1 stream\n";
+    let others = "skipped: 1 function library, 2 hash, 2 list, 2 set, 2 sorted set, 1 stream\n";
     assert!(said.contains(others) && said.contains("--database N"), "{said}");
     let (values, ..) = kvcli(&server, &["get", "greeting,larger,packed"]);
     assert_eq!(values, format!("greeting\thello\nlarger\t9000000000\npacked\t{}\n", "abcabcabd".repeat(10)));
@@ -37,16 +37,17 @@ fn a_snapshot_of_redis_comes_in_and_what_is_left_out_is_named() {
 }
 
 #[test]
-fn documents_of_other_stores_come_in() {
+fn etcd_consul_and_wrangler_dumps_are_imported() {
     for (name, pairs, notes) in [
-        ("etcd-3.4.json", "app/bytes\t\\x00\\xff\napp/empty\t\napp/lease\tx\napp/name\tkvd\n", vec!["had a lease"]),
-        ("etcd-3.4-http.json", "app/empty\t\napp/lease\tx\napp/name\tkvd\n", vec!["had a lease"]),
-        ("consul-1.7-http.json", "app/\t\napp/name\tkvd\n", vec!["flags were left out: 1"]),
-        ("consul.json", "app/\t\napp/name\tkvd\n", vec!["flags were left out: 1"]),
+        ("etcd-3.4.json", "app/bytes\t\\x00\\xff\napp/empty\t\napp/lease\tx\napp/name\tkvd\n", vec!["when their lease \
+             ends"]),
+        ("etcd-3.4-http.json", "app/empty\t\napp/lease\tx\napp/name\tkvd\n", vec!["when their lease ends"]),
+        ("consul-1.7-http.json", "app/\t\napp/name\tkvd\n", vec!["without their flags: 1"]),
+        ("consul.json", "app/\t\napp/name\tkvd\n", vec!["without their flags: 1"]),
         (
             "wrangler.json",
             "app/bytes\t\\x00\\xff\napp/name\tkvd\napp/session\tx\napp/soon\tx\n",
-            vec!["metadata were left out: 1"],
+            vec!["without their metadata: 1"],
         ),
     ] {
         let server = Server::start();
@@ -66,7 +67,7 @@ fn the_types_of_redis_8_and_valkey_9_are_skipped_and_counted() {
     {
         let server = Server::start();
         let (_, said, code) = kvcli(&server, &["import", &sample(name)]);
-        assert!(code == 8 && said.contains(&format!("left out: {skipped}\n")), "{said}");
+        assert!(code == 8 && said.contains(&format!("skipped: {skipped}\n")), "{said}");
         assert_eq!(kvcli(&server, &["get", "before,after"]).0, "before\t1\nafter\t2\n");
     }
 }

@@ -1,6 +1,6 @@
-//! Every command in every form of output, in a pipe and on a terminal, against a real server: what scripts rely on must not
-//! change by accident. Each file in `golden` is what one group of commands shows; `KVD_BLESS=1` writes them anew, for a
-//! reviewer to read.
+//! Golden tests of every command in every output format, in a pipe and on a terminal, so that output that scripts rely
+//! on cannot change by accident. Each file in `golden` holds the output of one group of commands. Set `KVD_BLESS=1` to
+//! regenerate the files.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -10,19 +10,19 @@ use std::process::{Command, Stdio};
 use kvd_testkit::{Server, binary, on_terminal};
 use serde_json::Value;
 
-/// The forms, as arguments; the first is what a pipe gets unasked.
+/// The arguments that select each output format. The first entry uses the default format for a pipe.
 const FORMS: [&[&str]; 6] = [&[], &["-o", "raw"], &["-o", "table"], &["-o", "tsv"], &["-o", "json"], &["-o", "ndjson"]];
 
-/// What a group of commands shows, in the order in which they were run.
+/// Records the output of a group of commands for comparison with a golden file.
 struct Golden {
     server: Server,
     text: String,
-    /// Whether numbers differ from run to run, and only the words are compared.
+    /// Whether to mask numbers, because they differ between runs.
     masks_numbers: bool,
 }
 
 impl Golden {
-    /// A fresh server, prepared by commands that say nothing of interest.
+    /// Starts a server and runs the setup commands without recording their output.
     fn new(preparations: &[&str]) -> Golden {
         Golden::on(Server::start_with(&["--history", "9"]), preparations)
     }
@@ -43,7 +43,7 @@ impl Golden {
         command
     }
 
-    /// The command in each form in a pipe, then on a terminal.
+    /// Records a command in every format in a pipe, and then on a terminal.
     fn everywhere(&mut self, line: &str) {
         for form in FORMS {
             let output = self.kvcli(&[words(line), form.iter().map(|word| (*word).to_owned()).collect()].concat());
@@ -52,7 +52,7 @@ impl Golden {
         self.terminal(line);
     }
 
-    /// The command unasked, in a pipe and on a terminal.
+    /// Records a command in its default format, in a pipe and on a terminal.
     fn unasked(&mut self, line: &str) {
         let command = self.kvcli(&words(line));
         self.piped(line, command);
@@ -74,7 +74,7 @@ impl Golden {
         self.text += &format!("$ kvcli {line}\n{}", prefixed("  ", shown.as_bytes()));
     }
 
-    /// The first lines of a command that doesn't end.
+    /// Records the first `lines` lines of a streaming command in every format.
     fn endless(&mut self, line: &str, lines: usize) {
         for form in FORMS {
             let all = [words(line), form.iter().map(|word| (*word).to_owned()).collect()].concat();
@@ -102,16 +102,16 @@ impl Golden {
         let expected = fs::read_to_string(&path).unwrap_or_default();
         let wrong = expected.lines().zip(text.lines()).position(|(expected, shown)| expected != shown);
         let line = wrong.unwrap_or(expected.lines().count().min(text.lines().count())) + 1;
-        assert!(expected == text, "{}:{line} is not what is shown:\n{text}", path.display());
+        assert!(expected == text, "the output differs from {}:{line}:\n{text}", path.display());
     }
 }
 
-/// A command line without quotes; `\s` stands for a space within a word.
+/// Splits a command line at spaces. `\s` is a space within an argument.
 fn words(line: &str) -> Vec<String> {
     line.split(' ').map(|word| word.replace(r"\s", " ")).collect()
 }
 
-/// Each line behind a mark. Tabs are shown, what doesn't end in a line end says so, and what is no text is escaped.
+/// Prefixes each line with `mark`. Makes tabs and a missing final newline visible, and escapes binary data.
 fn prefixed(mark: &str, bytes: &[u8]) -> String {
     let text = match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),
@@ -126,7 +126,7 @@ fn prefixed(mark: &str, bytes: &[u8]) -> String {
     }
 }
 
-/// The text without what differs from run to run: the store's epoch, ids, times.
+/// Replaces the parts that differ between runs (epochs, IDs and times) with placeholders.
 fn normal(text: &str, masks_numbers: bool) -> String {
     let mut normal = String::new();
     let mut rest = text;
@@ -265,15 +265,15 @@ fn watching() {
     golden.is("watching");
 }
 
-/// What people who are new here get wrong, and what they are told to do.
+/// Checks the errors and hints for common beginner errors.
 #[test]
-fn mistakes() {
+fn usage_errors() {
     let directory = tempfile::tempdir().unwrap();
     let keys = script(directory.path(), "keys", "a\r\nb\r\n");
     let five = script(directory.path(), "five", "5\n");
     let mut golden = Golden::on(Server::start(), &["set a=1", &format!("set -F five={five}")]);
     for line in [
-        // Written as for other stores.
+        // Syntax of other stores.
         "set a 1",
         "set a -100",
         "decr n",
@@ -293,7 +293,7 @@ fn mistakes() {
         "set a=1,2",
         "set a=C:\\users",
         "set a=1,a=2",
-        // Line ends that a file or a command brought along.
+        // Stray line endings from a file or a command.
         "get -k a\n",
         &format!("get --keys-from {keys}"),
         "incr five",
@@ -302,16 +302,16 @@ fn mistakes() {
         "set -F a=/",
         "set --from /no/such/file --format tsv",
         "txn /no/such/file",
-        // Where the server is.
+        // Server addresses.
         "get a --url https://127.0.0.1:1",
         "get a --url http://127.0.0.1:1",
         "get a --url unix:///no/such/kvd.sock",
         "get a --url unix:kvd.sock",
         "get a --profile home",
-        // What is off unless asked for.
+        // Features that are disabled by default.
         "history a",
         "get a --rev 1",
-        // What can't be taken back.
+        // Destructive commands.
         "delete --all",
         "delete",
     ] {
@@ -324,7 +324,7 @@ fn mistakes() {
 }
 
 #[test]
-fn asking_the_server() {
+fn server_commands() {
     let mut golden = Golden::new(&["set a=1"]);
     golden.masks_numbers = true;
     golden.everywhere("ping");
@@ -332,7 +332,7 @@ fn asking_the_server() {
     golden.is("server");
 }
 
-/// The dotted names of a document's fields, in their order; each element of a list has its own.
+/// Collects the dotted paths of a JSON document's fields in order, once for each array element.
 fn names(name: &str, value: &Value, into: &mut Vec<String>) {
     match value {
         Value::Object(fields) => {
@@ -346,9 +346,10 @@ fn names(name: &str, value: &Value, into: &mut Vec<String>) {
     }
 }
 
-/// What a server tells of itself grows with each version: the forms are held to tell the same, not to tell a list.
+/// Stats and info gain fields with each version, so this test compares the formats with each other and not with a
+/// golden file.
 #[test]
-fn what_the_server_tells_is_the_same_in_every_form() {
+fn stats_and_info_have_the_same_fields_in_every_format() {
     let golden = Golden::new(&["set a=1"]);
     for (command, fields) in [
         ("stats", &["keys", "value_bytes", "ops.get", "memory.used", "durability.policy", "watch.watches"][..]),
@@ -364,7 +365,7 @@ fn what_the_server_tells_is_the_same_in_every_form() {
         let mut expected = Vec::new();
         names("", &serde_json::from_str(json).unwrap(), &mut expected);
         let first = |text: &str, mark| -> Vec<String> {
-            text.lines().map(|line| line.split_once(mark).expect("a name, and what it is").0.to_owned()).collect()
+            text.lines().map(|line| line.split_once(mark).expect("each line has a name and a value").0.to_owned()).collect()
         };
         assert_eq!(first(piped, ' '), expected);
         assert_eq!(first(raw, ' '), expected);
@@ -377,6 +378,6 @@ fn what_the_server_tells_is_the_same_in_every_form() {
         let labels = |text: &str| -> Vec<String> {
             text.lines().map(|line| line.trim_start().split("  ").next().unwrap_or(line).to_owned()).collect()
         };
-        assert_eq!(labels(table), labels(&shown), "people see the same on a terminal and in a table");
+        assert_eq!(labels(table), labels(&shown), "terminal output and `-o table` have the same labels");
     }
 }

@@ -1,5 +1,4 @@
-//! What people look commands up in: manual pages and the completion of their shells have every command of both programs, since
-//! all of it comes from the definitions that `--help` shows.
+//! Checks that the manual pages and shell completions cover every command that `--help` lists, for both kvd and kvcli.
 
 use std::fs;
 use std::process::Command;
@@ -17,7 +16,7 @@ fn every_command_has_a_manual_page_and_is_completed() {
     for program in ["kvd", "kvcli"] {
         let help = output(program, &["--help"]);
         let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-        // Behind the name stands what it does, perhaps on further lines.
+        // Each command name is followed by its description, which may continue on further lines.
         let names =
             listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next().filter(|name| !name.is_empty()));
         let names: Vec<&str> = names.filter(|name| *name != "help").collect();

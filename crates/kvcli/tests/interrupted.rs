@@ -1,4 +1,5 @@
-//! An export that is interrupted: what was there before stays, nothing else is left, and the program ends as the signal demands.
+//! Tests interrupted exports: the previous file is kept, no temporary file remains, and the process is terminated by
+//! the signal.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -11,10 +12,10 @@ use std::thread;
 use kvd_testkit::{Server, Typist, binary, wait_for_exit};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// So much of an answer arrives. The export is longer, everything else is shorter.
+/// The number of response bytes that the proxy forwards. Only the export's response is longer.
 const ARRIVES_BYTES: u64 = 100_000;
 
-/// The URL of a way to the server on which an export stops in the middle.
+/// Starts a proxy that stalls in the middle of an export, and returns its URL.
 fn blocked(server: &Server) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (url, address) = (format!("http://{}", listener.local_addr().unwrap()), server.address());
@@ -23,7 +24,7 @@ fn blocked(server: &Server) -> String {
         for client in listener.incoming() {
             let (mut client, server) = (client.unwrap(), TcpStream::connect(address).unwrap());
             let (mut asks, mut asked) = (client.try_clone().unwrap(), server.try_clone().unwrap());
-            // What stays open neither ends nor goes on.
+            // Keep the connection open, so that the export stalls instead of failing.
             open.push(client.try_clone().unwrap());
             thread::spawn(move || io::copy(&mut asks, &mut asked));
             thread::spawn(move || io::copy(&mut server.take(ARRIVES_BYTES), &mut client));
@@ -49,7 +50,7 @@ fn names(directory: &Path) -> Vec<String> {
     names
 }
 
-/// An export has begun to write when there is a second file.
+/// Waits until the export has created its temporary file.
 fn wait_until_it_writes(directory: &Path) {
     while names(directory).len() < 2 {
         thread::yield_now();
@@ -57,7 +58,7 @@ fn wait_until_it_writes(directory: &Path) {
 }
 
 #[test]
-fn a_signal_ends_an_export_and_leaves_what_was_there() {
+fn signal_aborts_an_export_and_keeps_the_previous_file() {
     let directory = tempfile::tempdir().unwrap();
     let server = server_with_a_large_value(directory.path());
     let url = blocked(&server);
@@ -75,11 +76,11 @@ fn a_signal_ends_an_export_and_leaves_what_was_there() {
 }
 
 #[test]
-fn an_export_that_is_to_outlive_the_session_does() {
+fn export_under_nohup_ignores_sighup() {
     let directory = tempfile::tempdir().unwrap();
     let server = server_with_a_large_value(directory.path());
     fs::write(directory.path().join("backup"), "of yesterday").unwrap();
-    // As `nohup` starts it.
+    // Start the export with SIGHUP ignored, as `nohup` does.
     let mut export = Command::new("env");
     export.arg("--ignore-signal=HUP").arg(binary("kvcli"));
     export.args(["export", "-f", "backup", "--url", &blocked(&server)]).current_dir(directory.path());
@@ -88,12 +89,12 @@ fn an_export_that_is_to_outlive_the_session_does() {
     for signal in [Signal::HUP, Signal::TERM] {
         kill_process(Pid::from_child(&export), signal).unwrap();
     }
-    assert_eq!(wait_for_exit(&mut export).signal(), Some(Signal::TERM.as_raw()), "the first one does nothing");
+    assert_eq!(wait_for_exit(&mut export).signal(), Some(Signal::TERM.as_raw()), "SIGHUP must be ignored");
     assert_eq!(names(directory.path()), ["backup"]);
 }
 
 #[test]
-fn in_a_shell_on_a_terminal_only_the_export_ends() {
+fn ctrl_c_in_the_shell_aborts_only_the_export() {
     let (directory, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = server_with_a_large_value(directory.path());
     fs::write(directory.path().join("backup"), "of yesterday").unwrap();

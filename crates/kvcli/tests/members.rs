@@ -1,4 +1,4 @@
-//! kvcli with several addresses: it needs one server that is there.
+//! Tests kvcli with several server addresses, of which only one needs to be reachable.
 
 use std::process::Output;
 
@@ -9,12 +9,12 @@ fn kvcli(server: &Server, urls: &str, words: &[&str]) -> Output {
 }
 
 #[test]
-fn a_command_is_carried_out_as_long_as_one_server_is_there() {
+fn command_succeeds_while_any_server_is_reachable() {
     let (mut first, mut second) = (Server::start(), Server::start());
     let (urls, addresses) = (format!("{},{}", first.address(), second.address()), [first.url(), second.url()]);
     let run = |words: &[&str]| kvcli(&second, &urls, words);
     assert!(run(&["set", "a=1"]).status.success());
-    assert_eq!(kvcli(&first, &first.url(), &["get", "a"]).stdout, b"1", "the first one is asked first");
+    assert_eq!(kvcli(&first, &first.url(), &["get", "a"]).stdout, b"1", "the first address is tried first");
     first.stop();
     assert!(run(&["set", "a=2"]).status.success());
     assert_eq!(run(&["get", "a"]).stdout, b"2");
@@ -25,8 +25,8 @@ fn a_command_is_carried_out_as_long_as_one_server_is_there() {
     let [first, second] = addresses;
     let (said, expected) = (
         String::from_utf8(output.stderr).unwrap(),
-        format!("no kvd server can be reached at {first}: {refused}; {second}: {refused}\n"),
+        format!("cannot reach a kvd server at {first}: {refused}; {second}: {refused}\n"),
     );
-    assert!(said.contains(&expected) && said.contains("start the server again"), "{said}");
+    assert!(said.contains(&expected) && said.contains("restart the server"), "{said}");
     assert_eq!(output.status.code(), Some(3));
 }

@@ -1,4 +1,4 @@
-//! What one kvcli prints another reads: everything comes back, values of any bytes, types and times to live included.
+//! Tests piping the output of one kvcli into another, including binary values, content types and TTLs.
 
 use std::process::{Command, Stdio};
 
@@ -15,7 +15,7 @@ fn shell(server: &Server, line: &str) -> (i32, String) {
 }
 
 #[test]
-fn what_get_prints_another_store_takes() {
+fn get_output_can_be_piped_into_another_store() {
     for format in ["ndjson", "tsv"] {
         let (from, to) = (Server::start(), Server::start());
         let sets = "kvcli set --content-type text/plain 'a=tab\\there' && printf 'a\\377\\0\\n' | kvcli set bin - &&
@@ -45,16 +45,16 @@ fn a_list_of_keys_feeds_other_commands() {
     let (code, text) = shell(&server, "printf 'incr n 2\\nappend l -- -x\\nget n,l\\n' | kvcli txn");
     assert_eq!((code, text.as_str()), (0, "incr\tn\t2\nappend\tl\t2\nget\tn\t2\nget\tl\t-x\n"));
     let (code, text) = shell(&server, "printf 'set a=1 --if-absent\\nset a=2 --if-absent\\n' | kvcli txn");
-    assert!(code == 5 && text.contains("`a`: it was set by this transaction"), "{code}: {text}");
+    assert!(code == 5 && text.contains("`a`: the key was set by this transaction"), "{code}: {text}");
     let (code, text) = shell(&server, "kvcli incr n -- -5; kvcli incr n -5");
     assert_eq!((code, text.as_str()), (0, "-3\n-8\n"));
 }
 
 #[test]
-fn a_full_disk_is_named_and_a_closed_pipe_is_none_of_our_business() {
+fn full_disk_is_reported_and_closed_pipe_is_ignored() {
     let server = Server::start();
     assert_eq!(shell(&server, "kvcli set a=1").0, 0);
     let (code, text) = shell(&server, "kvcli get a > /dev/full");
-    assert!(code == 8 && text.contains("can't write the output: No space left on device"), "{code}: {text}");
+    assert!(code == 8 && text.contains("cannot write the output: No space left on device"), "{code}: {text}");
     assert_eq!(shell(&server, "kvcli completions bash | head -c 1 > /dev/null"), (0, String::new()));
 }

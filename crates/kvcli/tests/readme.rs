@@ -1,6 +1,6 @@
-//! The README and the guide are true: every `console` block in them is typed on a terminal, line by line, against a fresh server
-//! for each page, and shows what the page says. `[..]` stands for what differs from run to run; the port is that of the test's
-//! server.
+//! Runs every `console` block of the README and the guide on a terminal, with a fresh server for each page, and
+//! compares the output with the page. `[..]` matches text that differs between runs. Default ports are replaced with
+//! those of the test server.
 
 use std::env;
 use std::fs;
@@ -10,7 +10,7 @@ use std::process::Command;
 
 use kvd_testkit::{Server, Typist, binary, on_terminal};
 
-/// A command and what the page says it shows.
+/// A documented command and its expected output.
 struct Example {
     line: usize,
     command: String,
@@ -58,7 +58,7 @@ fn run(Example { command, expected, .. }: &Example, server: &Server, directory: 
     if typed.peek().is_none() {
         return on_terminal(shell);
     }
-    // What stands behind a prompt is typed.
+    // The text after each prompt is typed as input.
     let mut program = Typist::start(shell);
     let mut shown = String::new();
     for (prompt, line) in typed {
@@ -73,7 +73,7 @@ fn is_installed(program: &str) -> bool {
     env::split_paths(&path).any(|directory| directory.join(program).is_file())
 }
 
-/// Whether `shown` is `expected`, where `[..]` stands for anything within a line.
+/// Returns whether `shown` matches `expected`, in which `[..]` matches any text within a line.
 fn matches(expected: &str, shown: &str) -> bool {
     expected.lines().count() == shown.lines().count()
         && expected
@@ -89,35 +89,36 @@ fn line_matches(expected: &str, shown: &str) -> bool {
 }
 
 #[test]
-fn every_console_block_of_the_readme_shows_what_it_says() {
+fn readme_examples_match_the_real_output() {
     eprint!("{}", check("README.md", 10));
 }
 
 #[test]
-fn every_console_block_of_the_guide_shows_what_it_says() {
+fn guide_examples_match_the_real_output() {
     eprint!("{}", check("docs/guide.md", 35));
 }
 
-/// Types what a page shows, which are so many commands at least. Returns what was not tried.
+/// Runs the examples of a page, which must have at least `commands_min` of them. Returns a note for each skipped
+/// example.
 fn check(page: &str, commands_min: usize) -> String {
     let path = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).join(page);
     let examples = examples(&fs::read_to_string(path).unwrap());
-    assert!(examples.len() >= commands_min, "{page} has become very short: {} commands", examples.len());
+    assert!(examples.len() >= commands_min, "{page} has too few examples: {} commands", examples.len());
     let server = Server::start();
     let directory = tempfile::tempdir().unwrap();
-    // As `make run` leaves it in the repository's root.
+    // Create the link that `make run` leaves in the repository root.
     symlink(binary("kvcli"), directory.path().join("kvcli")).unwrap();
     let (mut wrong, mut untried) = (String::new(), String::new());
     for example in &examples {
         let Example { line, command, expected } = example;
         let needs = ["curl", "redis-cli"].into_iter().find(|program| command.starts_with(&format!("{program} ")));
         if let Some(program) = needs.filter(|program| !is_installed(program)) {
-            untried += &format!("{page}:{line}: not tried, since {program} is not installed: {command}\n");
+            untried += &format!("{page}:{line}: skipped because {program} is not installed: {command}\n");
             continue;
         }
         let shown = run(example, &server, directory.path());
         if !matches(expected, &shown) {
-            wrong += &format!("{page}:{line}: $ {command}\n--- the page says\n{expected}--- it shows\n{shown}\n");
+            wrong += &format!("{page}:{line}: $ {command}\n--- expected\n{expected}--- found\n{shown}\n");
         }
     }
     assert!(wrong.is_empty(), "\n{wrong}");

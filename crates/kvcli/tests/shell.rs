@@ -1,5 +1,5 @@
-//! The shell, as somebody at a terminal and as a script meet it: lines mean what they mean behind `kvcli`, a transaction lasts
-//! from `begin` to its end, nothing is lost unsaid, and Ctrl-C ends a command but not the shell.
+//! Tests `kvcli shell` on a terminal and with scripts: commands, transactions, error reporting, Ctrl-C, completion and
+//! history.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,7 +14,7 @@ fn kvcli(server: &Server, home: &Path, words: &[&str]) -> Command {
     command
 }
 
-/// What a script leaves: its exit code, standard output and standard error.
+/// Runs a script in the shell and returns its exit code, standard output and standard error.
 fn script(server: &Server, words: &[&str], text: &str) -> (i32, String, String) {
     let home = tempfile::tempdir().unwrap();
     let mut command = kvcli(server, home.path(), &[&["shell"], words].concat());
@@ -27,7 +27,7 @@ fn script(server: &Server, words: &[&str], text: &str) -> (i32, String, String) 
 }
 
 #[test]
-fn a_script_is_what_would_be_typed_behind_kvcli() {
+fn script_lines_run_as_kvcli_commands() {
     let server = Server::start();
     let lines = "# a comment\n\nset 'a=two words' b=2\nget a\nincr b -5\nget a,b -o tsv\nexit\nget c\n";
     assert_eq!(script(&server, &[], lines), (0, "two words-3\na\ttwo words\nb\t-3\n".into(), String::new()));
@@ -41,21 +41,21 @@ fn a_script_stops_at_the_first_line_that_fails_and_names_it() {
     for (line, code, says) in [
         ("get missing", 1, "missing: missing"),
         ("sett a=1", 2, "unrecognized subcommand 'sett'"),
-        ("set a", 2, "`a` is no KEY=VALUE"),
+        ("set a", 2, "expected KEY=VALUE, found `a`"),
         ("set 'a=1", 8, "a quote is not closed"),
         ("set text=x\nincr text", 5, "`text`"),
-        ("set k -", 2, "name a file instead of -"),
+        ("set k -", 2, "use a file name instead of -"),
         ("get a --url http://127.0.0.1:1", 2, "kvcli shell --url URL"),
-        ("commit", 2, "no transaction is named"),
-        ("begin\nbegin", 2, "a transaction is open already"),
-        ("shell", 2, "this is a shell already"),
+        ("commit", 2, "no transaction is open"),
+        ("begin\nbegin", 2, "a transaction is already open"),
+        ("shell", 2, "already in a shell"),
     ] {
         let (found, _, stderr) = script(&server, &[], &format!("{line}\nset after=1\n"));
         let number = line.lines().count();
         assert_eq!(found, code, "{line}: {stderr}");
         assert!(stderr.contains(says) && stderr.contains(&format!("standard input:{number}: ")), "{line}: {stderr}");
     }
-    assert_eq!(script(&server, &[], "get after").0, 1, "nothing was done behind it");
+    assert_eq!(script(&server, &[], "get after").0, 1, "no line after the failure may run");
 }
 
 #[test]
@@ -63,11 +63,11 @@ fn from_begin_to_commit_all_lines_are_one_transaction() {
     let server = Server::start();
     let lines = "set a=1\nbegin\nset a=2\nget a --tx\n";
     assert_eq!(script(&server, &[], lines).0, 2, "--tx needs an id");
-    assert_eq!(script(&server, &[], "get a").1, "1", "what was not committed is rolled back");
+    assert_eq!(script(&server, &[], "get a").1, "1", "uncommitted writes are rolled back");
     let (code, stdout, stderr) = script(&server, &[], "begin\nset a=2\nincr a\ncommit\nget a\n");
     assert_eq!((code, stdout.as_str()), (0, "3\n3"), "{stderr}");
     let (code, _, stderr) = script(&server, &[], "begin\nset a=9\n");
-    let forgotten = "the open transaction is rolled back\nerror: the script ends within a transaction\n";
+    let forgotten = "rolled back the open transaction\nerror: the script ended with an open transaction\n";
     assert!(code == 2 && stderr.starts_with(forgotten), "{code}: {stderr}");
     let (code, stdout, _) = script(&server, &[], "begin --read-only\nlist\nrollback\nget a");
     assert_eq!((code, stdout.as_str()), (0, "a\n3"));
@@ -98,7 +98,7 @@ fn the_prompt_shows_the_transaction_and_how_the_last_command_ended() {
         shell.type_in(&format!("{line}\n"));
     }
     shown += &shell.wait_for("tx> ");
-    // Somebody else is faster.
+    // Another client writes the key first, which makes the commit fail.
     let other = kvcli(&server, home.path(), &["set", "a=3"]).status().unwrap();
     assert!(other.success());
     for line in ["set a=4", "commit"] {
@@ -128,12 +128,12 @@ fn the_prompt_shows_the_transaction_and_how_the_last_command_ended() {
         "kvd [5]> exit",
     ];
     assert_eq!(prompts, expected, "{shown}");
-    assert!(shown.contains("hint: `begin` another one"), "{shown}");
+    assert!(shown.contains("hint: start a new transaction with `begin`"), "{shown}");
 }
 
-/// People think for longer than the server waits for a request.
+/// A user may pause at the prompt for longer than the server's transaction idle timeout.
 #[test]
-fn a_transaction_stays_open_while_somebody_thinks() {
+fn transaction_stays_open_while_the_shell_is_idle() {
     let server = Server::start_with(&["--set", "limits.transaction_idle_timeout=6s"]);
     let home = tempfile::tempdir().unwrap();
     let mut command = kvcli(&server, home.path(), &["shell"]);
@@ -144,7 +144,7 @@ fn a_transaction_stays_open_while_somebody_thinks() {
         shell.type_in(&format!("{line}\n"));
     }
     shell.wait_for("tx> ");
-    // Another one, with which nobody does anything, shows when that time is over.
+    // A second, unused transaction expires and thereby shows that the idle timeout has passed.
     assert!(kvcli(&server, home.path(), &["tx", "begin"]).stdout(Stdio::null()).status().unwrap().success());
     let mut command = kvcli(&server, home.path(), &["stats", "--watch=100ms", "--json"]);
     let mut stats = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -178,7 +178,7 @@ fn ctrl_c_ends_a_command_and_not_the_shell() {
 }
 
 #[test]
-fn tab_completes_commands_and_keys_and_lines_are_kept_for_their_owner_alone() {
+fn tab_completes_commands_and_keys_and_history_is_private() {
     let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
     let set = kvcli(&server, home.path(), &["set", "-f", "user 1, Ann=here"]).status().unwrap();
     assert!(set.success());
@@ -205,7 +205,7 @@ fn tab_completes_commands_and_keys_and_lines_are_kept_for_their_owner_alone() {
     assert_eq!(std::fs::metadata(&history).unwrap().permissions().mode() & 0o777, 0o600);
 
     let mut shell = start();
-    // The line before the last, which was the exit.
+    // Press Ctrl-P twice to recall the command before `exit`.
     shell.type_in("\u{10}\u{10}\n");
     shell.wait_for("content type");
 }

@@ -1,5 +1,5 @@
-//! Text as people's programs save it: Windows writes CRLF, byte order marks and UTF-16. What is read is the same as from a plain
-//! file, and where bytes are meant they stay as they are.
+//! Tests input files with CRLF, byte order marks and UTF-16. Text must be read as from a plain UTF-8 file, and binary
+//! values must be stored unchanged.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ fn shell(server: &Server, directory: &Path, line: &str) -> (i32, String, String)
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
 
-/// What a line prints that succeeds.
+/// Runs a shell command that must succeed, and returns its standard output.
 fn printed(server: &Server, directory: &Path, line: &str) -> String {
     let (code, stdout, stderr) = shell(server, directory, line);
     assert_eq!(code, 0, "{line}: {stderr}");
@@ -28,7 +28,7 @@ fn utf16(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn text_means_the_same_however_it_was_saved() {
+fn encoding_and_line_endings_do_not_change_the_result() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     for (name, text, line) in [
@@ -63,25 +63,25 @@ fn text_means_the_same_however_it_was_saved() {
 }
 
 #[test]
-fn an_encoding_that_is_not_read_is_named_and_nothing_is_done() {
+fn unsupported_encoding_is_reported_and_nothing_is_stored() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let server = Server::start();
     fs::write(path.join("utf32"), b"\xff\xfe\0\0a\0\0\0\t\0\0\0").unwrap();
     fs::write(path.join("latin"), b"{\"key\":\"a\",\"value\":\"5\"}\n{\"key\":\"b\xe4\",\"value\":\"6\"}\n").unwrap();
     for (line, error) in [
-        ("kvcli set --from utf32 --format tsv", "error: utf32: it is text in UTF-32: save it as UTF-8\n"),
-        ("kvcli get --keys-from utf32", "error: utf32: it is text in UTF-32: save it as UTF-8\n"),
-        ("kvcli txn utf32", "error: utf32: it is text in UTF-32: save it as UTF-8\n"),
-        ("kvcli import utf32", "error: can't read utf32: it is text in UTF-32: save it as UTF-8\n"),
-        ("kvcli shell < utf32", "error: can't read standard input: it is text in UTF-32: save it as UTF-8\n"),
+        ("kvcli set --from utf32 --format tsv", "error: utf32: encoded in UTF-32: save it as UTF-8\n"),
+        ("kvcli get --keys-from utf32", "error: utf32: encoded in UTF-32: save it as UTF-8\n"),
+        ("kvcli txn utf32", "error: utf32: encoded in UTF-32: save it as UTF-8\n"),
+        ("kvcli import utf32", "error: cannot read utf32: encoded in UTF-32: save it as UTF-8\n"),
+        ("kvcli shell < utf32", "error: cannot read standard input: encoded in UTF-32: save it as UTF-8\n"),
         (
             "printf 'a,1\\nb,\\344\\n' | kvcli set --from -",
-            "error: standard input:2: this line is not UTF-8, but perhaps Windows-1252: save the file as UTF-8\n",
+            "error: standard input:2: this line is not UTF-8 (it may be Windows-1252): save the file as UTF-8\n",
         ),
         (
             "kvcli set --from latin --format ndjson",
-            "error: latin: line 2 is not UTF-8, but perhaps Windows-1252: save the file as UTF-8\n",
+            "error: latin: line 2 is not UTF-8 (possibly Windows-1252): save the file as UTF-8\n",
         ),
     ] {
         assert_eq!(shell(&server, path, line), (8, String::new(), error.to_owned()), "{line}");
@@ -90,7 +90,7 @@ fn an_encoding_that_is_not_read_is_named_and_nothing_is_done() {
 }
 
 #[test]
-fn where_bytes_are_meant_they_stay_as_they_are() {
+fn binary_input_is_stored_unchanged() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let server = Server::start();
@@ -99,7 +99,7 @@ fn where_bytes_are_meant_they_stay_as_they_are() {
     for line in ["kvcli set -k a --value-file value", "kvcli set a - < value", "kvcli set -F a=value"] {
         printed(&server, path, &format!("kvcli delete a; {line}; kvcli get a | cmp - value"));
     }
-    // A key that begins with a mark is none that lacks it.
+    // A key that starts with a byte order mark is distinct from the same key without one.
     printed(&server, path, r"kvcli set a=plain; kvcli set '\xef\xbb\xbfa=marked'; kvcli list '\xef' > keys");
     assert_eq!(fs::read_to_string(path.join("keys")).unwrap(), "\\xef\\xbb\\xbfa\n");
     let (_, _, said) = shell(&server, path, "kvcli delete --keys-from keys");
@@ -113,7 +113,7 @@ fn where_bytes_are_meant_they_stay_as_they_are() {
 }
 
 #[test]
-fn a_value_of_a_script_may_have_two_lines_and_a_curly_quote_begins_no_word() {
+fn scripts_allow_multiline_values_and_reject_curly_quotes() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let server = Server::start();
@@ -128,7 +128,7 @@ fn a_value_of_a_script_may_have_two_lines_and_a_curly_quote_begins_no_word() {
 }
 
 #[test]
-fn a_json_body_may_begin_with_a_mark_and_another_encoding_is_named() {
+fn json_body_may_have_a_bom_but_must_be_utf8() {
     let server = Server::start();
     let mut connection = RawConnection::open(server.address());
     let mut post = |body: &[u8]| {
@@ -140,10 +140,10 @@ fn a_json_body_may_begin_with_a_mark_and_another_encoding_is_named() {
     let body = "{\"items\":[{\"key\":\"a\",\"value\":\"1\"}]}";
     assert_eq!(post(format!("\u{feff}{body}").as_bytes()).0, 200);
     let (status, refusal) = post(&utf16(body));
-    assert!(status == 400 && refusal.contains("it is text in UTF-16: save it as UTF-8"), "{status}: {refusal}");
+    assert!(status == 400 && refusal.contains("encoded in UTF-16: save it as UTF-8"), "{status}: {refusal}");
 }
 
-/// What `kvcli get` prints of all keys.
+/// Returns the output of `kvcli get` for all keys.
 fn stored(server: &Server, path: &Path) -> String {
     printed(server, path, "kvcli list --sort -0 | kvcli get --keys-from - -0 -o tsv")
 }
@@ -153,7 +153,7 @@ fn a_table_from_a_spreadsheet_is_set_and_imported_with_the_same_result() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let german = "Key;Value\r\n\"M\u{fc}ller, Ann\";1,5\r\nb;\"say \"\"hi\"\"\"\r\n;\r\n";
-    let header = |file| format!("{file}: the first line is read as a header; with --no-header it is a pair\n");
+    let header = |file| format!("{file}: the first line is read as a header; use --no-header to read it as data\n");
     let umlaut = "M\u{fc}ller, Ann\t1,5\nb\tsay \"hi\"\n";
     for (name, bytes, expected, note) in [
         ("people.csv", german.as_bytes().to_vec(), umlaut, header("people.csv")),
@@ -170,7 +170,7 @@ fn a_table_from_a_spreadsheet_is_set_and_imported_with_the_same_result() {
             "own.tsv",
             b"key\tvalue\n".to_vec(),
             "key\tvalue\n",
-            "own.tsv: the first line is a pair, too; with --format csv it is a header\n".to_owned(),
+            "own.tsv: the first line is read as data; use --format csv to read it as a header\n".to_owned(),
         ),
         (
             "lines.json",
@@ -194,22 +194,23 @@ fn a_table_from_a_spreadsheet_is_set_and_imported_with_the_same_result() {
 }
 
 #[test]
-fn what_a_table_may_mean_is_not_guessed() {
+fn ambiguous_tables_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let server = Server::start();
     for (text, error, hint) in [
         (
             "key,value,note\na,1,x\n",
-            "t:1: there is no column `note`",
-            "the columns are key, value, ttl and content_type: leave others out",
+            "t:1: unknown column `note`",
+            "the supported columns are key, value, ttl and content_type; remove any others",
         ),
         (
             "a;1,5\n",
-            "t: its cells may be divided by , or by ;",
-            "begin the file with a header that shows it, such as `key;value`",
+            "t: cannot determine whether the separator is , or ;",
+            "add a header line, such as `key;value`",
         ),
-        ("{\"kvd_export\":1}\n{\"end\":true,\"items\":0}\n", "t: this is a whole export", "`kvcli import t` takes it"),
+        ("{\"kvd_export\":1}\n{\"end\":true,\"items\":0}\n", "t: this is a kvd export file", "use `kvcli import t` \
+             instead"),
     ] {
         fs::write(path.join("t"), text).unwrap();
         let expected = (8, String::new(), format!("error: {error}\nhint: {hint}\n"));
@@ -219,21 +220,20 @@ fn what_a_table_may_mean_is_not_guessed() {
 }
 
 #[test]
-fn a_long_file_is_imported_in_parts_and_goes_on_behind_a_mistake() {
+fn long_file_is_imported_in_batches_and_can_resume_after_an_error() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let server = Server::start();
     let mut lines: Vec<String> = (0..12_000).map(|number| format!("k{number:05},{number}")).collect();
     fs::write(path.join("long.csv"), lines.join("\n")).unwrap();
     let (code, _, said) = shell(&server, path, "kvcli set --from long.csv");
-    assert!(code == 7 && said.ends_with("hint: `kvcli import long.csv` sets them in several changes\n"), "{said}");
-    assert_eq!(printed(&server, path, "kvcli list"), "", "all or none");
+    assert!(code == 7 && said.ends_with("hint: use `kvcli import long.csv`, which writes in batches\n"), "{said}");
+    assert_eq!(printed(&server, path, "kvcli list"), "", "a rejected set must store nothing");
 
     lines[11_000] = "k11000,\"1\",2".to_owned();
     fs::write(path.join("long.csv"), lines.join("\n")).unwrap();
-    let expected = "error: long.csv:11001: this line has 3 cells, and the others 2\n\
-                    hint: a cell with such a character in it stands in \"quotes\"; after fixing the error, continue with \
-                    --skip 11000\n";
+    let expected = "error: long.csv:11001: this line has 3 cells, expected 2\nhint: put \"quotes\" around a cell \
+         that contains the separator; after fixing the error, continue with --skip 11000\n";
     assert_eq!(shell(&server, path, "kvcli import long.csv"), (8, String::new(), expected.to_owned()));
     assert_eq!(printed(&server, path, "kvcli list | wc -l").trim(), "11000");
     lines[11_000] = "k11000,11000".to_owned();
@@ -244,7 +244,7 @@ fn a_long_file_is_imported_in_parts_and_goes_on_behind_a_mistake() {
 }
 
 #[test]
-fn files_as_people_save_them_give_the_result_of_the_clean_file() {
+fn comments_blank_lines_and_trailing_separators_are_ignored() {
     let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
     let path = directory.path();
     let jsonl = "# exported, by hand\n{\"key\":\"A\",\"value\":\"a,b\"}\n{\"key\":\"B\",\"value\":\"2\"}\n";

@@ -1,5 +1,4 @@
-//! Interactive transactions from a shell: several processes work in one by its id, others see nothing before it is committed, and
-//! who was slower is told so.
+//! Tests interactive transactions across kvcli processes: sharing by ID, isolation until commit, and conflicts.
 
 use std::process::{Command, Stdio};
 
@@ -28,7 +27,7 @@ fn begin(server: &Server) -> String {
 }
 
 #[test]
-fn others_see_what_a_transaction_wrote_when_it_is_committed_and_not_before() {
+fn writes_are_visible_to_others_only_after_commit() {
     let server = Server::start();
     ok(&server, None, "set balance=100");
     let id = begin(&server);
@@ -43,11 +42,11 @@ fn others_see_what_a_transaction_wrote_when_it_is_committed_and_not_before() {
     assert!(code == 0 && stderr.starts_with("committed at revision "), "{stderr}");
     assert_eq!(ok(&server, None, "get balance,note"), "balance\t88\nnote\tpaid.!\n");
     let (code, _, stderr) = kvcli(&server, Some(&id), "get balance");
-    assert!(code == 5 && stderr.contains("hint: begin another one"), "{code}: {stderr}");
+    assert!(code == 5 && stderr.contains("hint: start a new transaction with export KVD_TX"), "{code}: {stderr}");
 }
 
 #[test]
-fn who_was_slower_is_told_and_nothing_has_happened() {
+fn conflicting_commit_fails_and_changes_nothing() {
     let server = Server::start();
     ok(&server, None, "set a=1,b=1");
     let id = begin(&server);
@@ -55,7 +54,7 @@ fn who_was_slower_is_told_and_nothing_has_happened() {
     ok(&server, Some(&id), "set b=2");
     ok(&server, None, "set a=9");
     let (code, _, stderr) = kvcli(&server, Some(&id), "tx commit");
-    assert!(code == 5 && stderr.contains("hint: begin the transaction again"), "{code}: {stderr}");
+    assert!(code == 5 && stderr.contains("hint: start a new transaction and repeat its commands"), "{code}: {stderr}");
     assert_eq!(ok(&server, None, "get b"), "1");
 }
 
@@ -80,20 +79,20 @@ fn a_read_only_transaction_sees_one_revision_and_can_list_it() {
 }
 
 #[test]
-fn what_has_no_place_in_a_transaction_says_so() {
+fn invalid_uses_of_a_transaction_are_rejected() {
     let server = Server::start();
     let (code, _, stderr) = kvcli(&server, None, "tx commit");
     assert!(code == 2 && stderr.contains("KVD_TX=$(kvcli tx begin)"), "{stderr}");
     let (code, _, stderr) = kvcli(&server, Some("nonsense"), "get a");
-    assert!(code == 2 && stderr.contains("`nonsense` is no id"), "{stderr}");
+    assert!(code == 2 && stderr.contains("invalid transaction ID `nonsense`"), "{stderr}");
     let id = begin(&server);
-    // What tells of the server as a whole has nothing to do with it.
+    // Commands that do not access keys ignore the transaction.
     ok(&server, Some(&id), "ping");
     assert_eq!(kvcli(&server, Some(&id), "list").0, 2);
-    // What a failed `tx begin` leaves in KVD_TX: nothing is done outside of the transaction that there is not.
+    // A failed `tx begin` leaves KVD_TX empty. Commands must then fail instead of running outside a transaction.
     for line in ["set a=1", "get a", "tx commit", "tx rollback"] {
         let (code, _, stderr) = kvcli(&server, Some(""), line);
-        let says = ["KVD_TX is set and empty", "unset KVD_TX"].iter().all(|text| stderr.contains(text));
+        let says = ["KVD_TX is set but empty", "unset KVD_TX"].iter().all(|text| stderr.contains(text));
         assert!(code == 2 && says, "{line}: {stderr}");
     }
     assert_eq!(kvcli(&server, None, "get a").0, 1, "nothing was set");

@@ -1,6 +1,5 @@
-//! A real directory tree goes into the store and comes back, file by file, as a script would do it: the key is the path, the
-//! value the file's bytes, text or program. By default a sample of the system's headers and programs, spread over all of
-//! them; with `KVD_TREE=all` (`make tree`) every one.
+//! Stores real files under their paths and reads them back. By default the test uses an evenly spread sample of the
+//! system's headers and programs; with `KVD_TREE=all` (`make tree`) it uses all of them.
 
 use std::env;
 use std::fs;
@@ -10,13 +9,12 @@ use std::process::{Command, Output};
 
 use kvd_testkit::{Server, binary};
 
-/// Where a Unix system has headers and programs.
 const ROOTS: [&str; 3] = ["/usr/include", "/usr/bin", "/usr/lib"];
 
-/// Files of the sample.
+/// The number of files in the default sample.
 const SAMPLE: usize = 200;
 
-/// The server's limit on a value; larger files are left out, and counted.
+/// The server's value size limit. Larger files are skipped.
 const VALUE_BYTES_MAX: u64 = 64 << 20;
 
 fn files_below(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
@@ -49,7 +47,7 @@ fn a_tree_of_files_comes_back_byte_for_byte() {
     if env::var_os("KVD_TREE").is_none_or(|which| which != "all") {
         files = files.into_iter().step_by(all.div_ceil(SAMPLE).max(1)).collect();
     }
-    // Programs can be readable for root alone.
+    // Some programs are readable only by root.
     files.retain(|file| fs::File::open(file).is_ok() && fs::metadata(file).unwrap().len() <= VALUE_BYTES_MAX);
     assert!(files.len() >= SAMPLE / 2, "only {} of {all} files can be tried", files.len());
 

@@ -1,6 +1,5 @@
-//! `kvd-client` against the real server: what it promises of transactions under contention, and that every call does with every
-//! key what it says. A lost update, or a view of two states, would show in a sum. A watch goes on through a crash, and not in
-//! another store.
+//! Tests `kvd-client` against a real server: transactions under contention, operations on all forms of keys, and
+//! watches that resume after a crash but never in a different store.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -22,7 +21,7 @@ fn number(client: &Client, key: &str) -> i64 {
 }
 
 #[test]
-fn updates_that_get_in_each_others_way_are_all_done_once() {
+fn concurrent_updates_are_each_applied_once() {
     const THREADS: i64 = 4;
     const UPDATES: i64 = 25;
     let server = Server::start();
@@ -44,7 +43,7 @@ fn updates_that_get_in_each_others_way_are_all_done_once() {
 }
 
 #[test]
-fn a_view_sees_one_state_while_others_move_what_it_adds_up() {
+fn view_reads_a_consistent_snapshot_during_transfers() {
     let server = Server::start();
     let reader = client(&server);
     reader.set_many(vec![named("a", "50"), named("b", "50")]).unwrap();
@@ -71,7 +70,7 @@ fn named(key: &'static str, value: &'static str) -> Set<'static> {
 fn counters_appends_and_expiries_work_on_every_key() {
     let server = Server::start();
     let client = client(&server);
-    // One for each form in which a key travels: as a path, in base64, in a body.
+    // One key for each way that the client sends keys: in the path, in base64, and outside the URL.
     for key in ["plain".as_bytes(), b"\xff/../", &[b'k'; 60_000]] {
         assert_eq!(client.increment(key, 5).unwrap().value, 5);
         assert_eq!(client.increment(key, -7).unwrap().value, -2);
@@ -95,7 +94,7 @@ fn counters_appends_and_expiries_work_on_every_key() {
 }
 
 #[test]
-fn a_transaction_is_done_or_its_alternative_or_nothing() {
+fn transaction_runs_one_branch_or_changes_nothing() {
     let server = Server::start();
     let client = client(&server);
     let taken = Txn::new().check("lock", Condition::Absent).set("lock", "me").get("lock").otherwise().get("lock");
@@ -121,7 +120,7 @@ fn an_interactive_transaction_is_bound_to_its_id() {
     client.within(&tx.id()).unwrap().set("a", "1").unwrap();
     assert_eq!(tx.get("a").unwrap().unwrap().bytes, "1");
     let revision = tx.commit().unwrap();
-    // The server keeps the answer: whoever didn't get it asks again.
+    // The server remembers the outcome, so a client that lost the response can repeat the commit.
     assert_eq!(tx.commit().unwrap(), revision);
     assert_eq!(client.within(&tx.id()).unwrap().get("a").unwrap_err().code(), Some("transaction-ended"));
 }
@@ -140,7 +139,7 @@ fn folders_and_deletes_by_prefix() {
 }
 
 #[test]
-fn a_watch_brings_what_comes_and_what_was() {
+fn watch_delivers_past_and_new_commits() {
     let server = Server::start();
     let client = client(&server);
     client.set_many(vec![named("w/a", "1"), named("x", "1")]).unwrap();
@@ -155,7 +154,7 @@ fn a_watch_brings_what_comes_and_what_was() {
     assert_eq!(next(), (3, 2));
 }
 
-/// An address that stays while servers come and go behind it.
+/// A TCP proxy with a fixed address whose backend server can be replaced.
 struct Front {
     address: SocketAddr,
     behind: Arc<Mutex<SocketAddr>>,
@@ -169,7 +168,7 @@ impl Front {
         let target = Arc::clone(&behind);
         thread::spawn(move || {
             for client in listener.incoming() {
-                // Nobody there: the client is hung up on.
+                // If the server is unreachable, the client's connection is closed.
                 if let (Ok(client), Ok(server)) = (client, TcpStream::connect(*target.lock().unwrap())) {
                     pump(client.try_clone().unwrap(), server.try_clone().unwrap());
                     pump(server, client);
@@ -188,12 +187,12 @@ impl Front {
     }
 }
 
-/// Everything from the first commit on.
+/// Returns options for watching all keys from revision 1.
 fn from_the_first() -> WatchOptions {
     WatchOptions { from: Some(Revision(1)), ..WatchOptions::default() }
 }
 
-/// Hands on what one side says, until it ends in whatever way: then so does the other.
+/// Copies bytes from `from` to `to` on a new thread, and shuts `to` down on EOF or an error.
 fn pump(mut from: TcpStream, mut to: TcpStream) {
     thread::spawn(move || {
         drop(io::copy(&mut from, &mut to));
@@ -209,13 +208,13 @@ fn revision(watched: Option<Result<Watched, Error>>) -> u64 {
 }
 
 #[test]
-fn a_watch_goes_on_through_a_crash_that_lost_nothing() {
+fn watch_resumes_after_a_crash_without_data_loss() {
     let mut server = Server::start_with(&["--fsync", "always"]);
     let front = Front::of(&server);
     let watcher = front.client();
     let mut watch = watcher.watch(from_the_first());
     let mut seen = 0;
-    // Twice with nothing in between, then with commits.
+    // Also cover two consecutive crashes with no commit between them.
     for crashes in [0, 2, 1] {
         for _ in 0..crashes {
             server.kill();
@@ -230,20 +229,20 @@ fn a_watch_goes_on_through_a_crash_that_lost_nothing() {
 }
 
 #[test]
-fn a_watch_does_not_go_on_in_another_store() {
+fn watch_does_not_resume_in_another_store() {
     let (mut one, other) = (Server::start(), Server::start());
     let front = Front::of(&one);
     let watcher = front.client();
     let mut watch = watcher.watch(from_the_first());
     client(&one).set("a", "1").unwrap();
     assert_eq!(revision(watch.next()), 1);
-    // Its next commit has the revision that is asked for, and is none of those that were missed.
+    // The other store also has the revision that the watch requests next, but it is an unrelated commit.
     for n in ["1", "2"] {
         client(&other).set("b", n).unwrap();
     }
     front.put(&other);
     one.kill();
-    let Some(Err(error)) = watch.next() else { panic!("it went on") };
+    let Some(Err(error)) = watch.next() else { panic!("the watch resumed in another store") };
     let Error::OtherStore { watched, found, .. } = &error else { panic!("{error:?}") };
     assert_eq!(*found, client(&other).info().unwrap().epoch);
     assert_ne!(watched, found);

@@ -1,5 +1,5 @@
-//! Somebody sets the system clock under the real server, or starts it with a wrong one: moments follow that clock, durations go
-//! on as they were, and neither is lost by a restart.
+//! Tests a server whose system clock is changed or starts out wrong. Absolute expiry times follow the clock, relative
+//! TTLs are unaffected, and both survive a restart.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -17,37 +17,37 @@ fn ask(server: &Server, head: &str, body: &str) -> (u16, Value) {
     (response.status, serde_json::from_slice(&response.body).unwrap_or_default())
 }
 
-/// The real time, in seconds since 1970.
+/// Returns the real Unix time in seconds.
 fn real_s() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() as i64
 }
 
-/// Waits until the server knows that its clock was set.
+/// Waits until the server has detected that its clock was moved by `by_s` seconds.
 fn wait_until_set(server: &Server, by_s: i64) {
     let begun = Instant::now();
     let set_ms = || ask(server, "GET /v1/stats", "").1["clock"]["set_ms"].as_i64().unwrap();
     while set_ms().abs_diff(1_000 * by_s) > 1_000 {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the server does not notice");
+        assert!(begun.elapsed() < Duration::from_secs(60), "the server did not detect the clock change");
     }
 }
 
-/// What Redis clients are told, as a number.
+/// Sends a Redis command and returns its integer reply.
 fn number(redis: &mut RespConnection, line: &str) -> i64 {
-    let told = redis.tell(line);
-    told.strip_prefix("(integer) ").and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{line}: {told}"))
+    let reply = redis.tell(line);
+    reply.strip_prefix("(integer) ").and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{line}: {reply}"))
 }
 
-/// How many seconds each key has left.
+/// Asserts that each key has approximately the given TTL in seconds.
 fn assert_left(server: &Server, expected: &[(&str, i64)]) {
     let mut redis = RespConnection::open(server.resp_address());
     for (key, left_s) in expected {
-        let told = number(&mut redis, &format!("TTL {key}"));
-        assert!((left_s - 30..=left_s + 1).contains(&told), "{key} has {told} s left, and should have {left_s}");
+        let reply = number(&mut redis, &format!("TTL {key}"));
+        assert!((left_s - 30..=left_s + 1).contains(&reply), "{key} has {reply} s left, and should have {left_s}");
     }
 }
 
 #[test]
-fn a_clock_that_is_corrected_after_the_start_ends_no_key_early() {
+fn correcting_the_clock_after_startup_expires_no_key_early() {
     for (policy, ahead_s) in
         [("always", -8 * HOUR_S), ("interval", -YEAR_S), ("always", 8 * HOUR_S), ("always", YEAR_S)]
     {
@@ -65,7 +65,7 @@ fn a_clock_that_is_corrected_after_the_start_ends_no_key_early() {
         assert_eq!(redis.tell(&format!("SET minute 1 EXAT {}", real_s() + 60)), "OK");
         assert_left(&server, &[("minute", 60)]);
 
-        // A sync that was reported has it all right.
+        // Once the snapshot is acknowledged, the corrected expiry times must be on disk.
         assert_eq!(ask(&server, "POST /v1/admin/snapshot?wait=true", "").0, 204);
         server.kill();
         server.restart();
@@ -74,13 +74,13 @@ fn a_clock_that_is_corrected_after_the_start_ends_no_key_early() {
 }
 
 #[test]
-fn an_answer_after_the_clock_was_set_says_that_times_to_live_are_right_on_disk() {
+fn acknowledged_write_after_a_clock_change_makes_corrected_ttls_durable() {
     let faults = Faults::build();
     faults.set_clock(-8 * HOUR_S);
     let mut server = Server::launched(faults.of_clock(&["--fsync", "always"]));
     assert_eq!(ask(&server, "PUT /v1/keys/hour?ttl=1h", "1").0, 201);
     faults.set_clock(0);
-    // The next sync that is reported, and nothing that would wait for more.
+    // One acknowledged write must be enough to persist the correction. Kill the server right after it.
     assert_eq!(ask(&server, "PUT /v1/keys/other", "1").0, 201);
     server.kill();
     server.restart();
@@ -88,7 +88,7 @@ fn an_answer_after_the_clock_was_set_says_that_times_to_live_are_right_on_disk()
 }
 
 #[test]
-fn a_start_with_a_clock_that_is_ahead_leaves_nothing_behind() {
+fn starting_with_a_fast_clock_has_no_lasting_effect() {
     let faults = Faults::build();
     faults.set_clock(YEAR_S);
     let mut server = Server::launched(faults.of_clock(&[]));
@@ -96,12 +96,12 @@ fn a_start_with_a_clock_that_is_ahead_leaves_nothing_behind() {
     assert!(server.stop().success());
     faults.set_clock(0);
     server.restart();
-    // It is told wherever people look.
-    let warning = "the system clock stands 364 days ";
+    // The warning appears in the log, in /readyz and in the statistics.
+    let warning = "the system clock is 364 days ";
     assert!(server.log().contains(warning), "{}", server.log());
-    for (status, told) in [ask(&server, "GET /readyz", ""), ask(&server, "GET /v1/stats", "")] {
-        let text = told["warning"].as_str().or(told["clock"]["warning"].as_str());
-        assert!(status == 200 && text.is_some_and(|text| text.starts_with(warning)), "{told}");
+    for (status, reply) in [ask(&server, "GET /readyz", ""), ask(&server, "GET /v1/stats", "")] {
+        let text = reply["warning"].as_str().or(reply["clock"]["warning"].as_str());
+        assert!(status == 200 && text.is_some_and(|text| text.starts_with(warning)), "{reply}");
     }
     let mut redis = RespConnection::open(server.resp_address());
     assert_eq!(redis.tell(&format!("SET x 1 EXAT {}", real_s() + 600)), "OK");
@@ -116,7 +116,7 @@ fn a_start_with_a_clock_that_is_ahead_leaves_nothing_behind() {
     assert_eq!((status, &imported["created"]), (200, &Value::from(1)), "{imported}");
     assert_left(&server, &[("x", 600), ("y", 600), ("z", 600)]);
 
-    // The next start finds nothing wrong.
+    // After another restart, the warning is gone.
     assert!(server.stop().success());
     server.restart();
     assert_left(&server, &[("x", 600), ("y", 600), ("z", 600)]);
@@ -124,7 +124,7 @@ fn a_start_with_a_clock_that_is_ahead_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_moment_is_exact_after_a_long_load() {
+fn absolute_expiry_is_exact_after_a_slow_startup() {
     let mut server = Server::start();
     let mut redis = RespConnection::open(server.resp_address());
     let value = "v".repeat(1_000);
@@ -142,6 +142,7 @@ fn a_moment_is_exact_after_a_long_load() {
     assert_eq!(redis.tell(&format!("GETEX k PXAT {at_ms}")), "\"1\"");
     let left_ms = number(&mut redis, "PTTL k");
     let after = now_ms();
-    assert!((at_ms - after - 5..=at_ms - before + 5).contains(&left_ms), "{left_ms} ms are left of 60,000");
+    assert!((at_ms - after - 5..=at_ms - before + 5).contains(&left_ms), "the TTL is {left_ms} ms, expected about \
+         60,000");
     assert_eq!(number(&mut redis, "PEXPIRETIME k"), at_ms);
 }

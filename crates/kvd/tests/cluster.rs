@@ -1,5 +1,5 @@
-//! Three members of a cluster on machines of their own, started once, by the commands of docs/cluster.md as they are printed: a
-//! store that was one by itself before, and two that join it. And what is left of them goes on by those of docs/operations.md.
+//! Tests a three-member cluster on separate simulated machines by running the commands in docs/cluster.md verbatim: a
+//! standalone server is converted and two others join it. Also runs the recovery procedures in docs/operations.md.
 
 mod addresses;
 mod trio;
@@ -15,35 +15,35 @@ const GUIDE: &str = include_str!("../../../docs/cluster.md");
 const README: &str = include_str!("../../../README.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 
-/// The blocks of a section in this language.
+/// Returns the code blocks in `language` from one section of a Markdown document.
 fn blocks(text: &'static str, section: &str, language: &str) -> Vec<&'static str> {
-    let (_, text) = text.split_once(&format!("\n## {section}\n")).expect("the section is there");
-    let (text, _) = text.split_once("\n## ").expect("it is not the last");
+    let (_, text) = text.split_once(&format!("\n## {section}\n")).expect("the section exists");
+    let (text, _) = text.split_once("\n## ").expect("another section follows");
     let blocks = text.split("\n```").skip(1).step_by(2);
     blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
 }
 
-/// Of the members' certificates.
+/// The CA certificate that signed the members' certificates.
 const AUTHORITY: &str = "/etc/kvd/tls/ca.pem";
 
-/// A client of this member, with the secret of a token.
+/// Returns a TLS client for `member` that authenticates with `secret`.
 fn client(member: &Machine, secret: &str) -> Client {
     let client = kvd_client::Client::builder(&format!("https://{}:7481", member.address()));
     Client::new(client.token(secret).ca_file(member.path(AUTHORITY)).build().unwrap()).unwrap()
 }
 
-/// What `kvd token create` has printed.
+/// Extracts the secret from the output of `kvd token create`.
 fn secret(said: &str) -> &str {
     said.split_whitespace().find(|word| word.starts_with("kvd_")).expect("a secret is printed")
 }
 
-/// A cluster, and a client that has the token.
+/// A three-member cluster with an authenticated client for each member.
 struct Cluster {
     machines: [Machine; 3],
     clients: [Client; 3],
-    /// Where kvcli has logged in.
+    /// The machine on which kvcli is logged in.
     client: Machine,
-    /// Of the token.
+    /// The secret of the admin token.
     secret: String,
 }
 
@@ -53,7 +53,7 @@ impl Cluster {
         let [first, others @ ..] = &machines;
         first.run("kvd start && kvcli set before=1 && kvd stop");
         let [for_first, for_others, for_client] = blocks(GUIDE, "Three machines", "sh")[..] else {
-            panic!("the guide has other scripts");
+            panic!("the section has an unexpected number of code blocks");
         };
         let said = first.run(for_first);
         let secret = secret(&said);
@@ -69,12 +69,12 @@ impl Cluster {
         Cluster { machines, clients, client, secret: secret.to_owned() }
     }
 
-    /// A connection of the Redis protocol, which members serve to their own machines.
+    /// Opens an unauthenticated RESP connection to a member's loopback port.
     fn resp(&self, at: usize) -> RespConnection {
         self.machines[at].within(|| RespConnection::open("127.0.0.1:6679".parse().unwrap()))
     }
 
-    /// The same, once it has said the token.
+    /// Opens an authenticated RESP connection to a member.
     fn known(&self, at: usize) -> RespConnection {
         let mut connection = self.resp(at);
         assert_eq!(connection.tell(&format!("AUTH {}", self.secret)), "OK");
@@ -85,21 +85,22 @@ impl Cluster {
         self.machines[at].run("kill -9 $(head -1 /var/lib/kvd/kvd.pid)");
     }
 
-    /// A machine is gone, and another one has its address.
+    /// Simulates replacing a machine: kills its server and deletes its data and configuration.
     fn lose(&self, at: usize) {
         self.kill(at);
         self.machines[at].run("rm -r /var/lib/kvd /etc/kvd");
     }
 }
 
-/// The member that leads, by its place in the list, as `asked` knows it.
+/// Returns the index of the leader, as reported to the client `asked`.
 fn leader(asked: &Client) -> usize {
-    asked.cluster().unwrap().members.iter().position(|member| member.role == "leader").expect("some member leads")
+    asked.cluster().unwrap().members.iter().position(|member| member.role == "leader").expect("the cluster has a \
+         leader")
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // What the servers say of it helps whoever reads why the test has failed.
+        // Print the server logs to help diagnose a failed test.
         for machine in self.machines.iter().filter(|_| std::thread::panicking()) {
             let log = machine.run("tail --lines=30 /var/lib/kvd/kvd.log || true");
             drop(writeln!(io::stderr(), "{}: {log}", machine.address()));
@@ -107,7 +108,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Checks messages, notifications and invalidations between these members. Returns the connections that wait for more.
+/// Checks that messages, notifications and invalidations are delivered between `members`. Returns the connections,
+/// which remain subscribed.
 fn listen(cluster: &Cluster, members: &[usize]) -> Vec<RespConnection> {
     let mut listening = Vec::new();
     for (at, next) in members.iter().zip(members.iter().cycle().skip(1)) {
@@ -133,15 +135,15 @@ fn listen(cluster: &Cluster, members: &[usize]) -> Vec<RespConnection> {
     listening
 }
 
-/// More entries than members keep of their logs.
+/// The number of writes that a stopped member misses. It exceeds the number of log entries that members retain.
 const MISSED: i64 = 300;
 
-/// A command that waits until a server logs this.
+/// Returns a shell command that waits until the server logs `text`.
 fn logs(text: &str) -> String {
     format!("timeout 60 grep -m 1 '{text}' <(tail --lines=+1 --follow /var/lib/kvd/kvd.log)")
 }
 
-/// Asks again for as long as the answer is this one.
+/// Retries a request for as long as it fails with the error `code`.
 fn ask_past<T>(code: &str, ask: impl Fn() -> Result<T, kvd_client::Error>) -> T {
     loop {
         match ask() {
@@ -152,18 +154,18 @@ fn ask_past<T>(code: &str, ask: impl Fn() -> Result<T, kvd_client::Error>) -> T 
 }
 
 #[test]
-fn three_members_serve_as_one_and_go_on_without_their_leader() {
-    let Some(network) = Network::enter("three_members_serve_as_one_and_go_on_without_their_leader") else { return };
+fn three_members_replicate_and_survive_leader_failure() {
+    let Some(network) = Network::enter("cluster::three_members_replicate_and_survive_leader_failure") else { return };
     let cluster = Cluster::start(&network);
     let Cluster { machines, clients, .. } = &cluster;
 
-    // What was there has kept its revision, and every member serves it.
+    // Data from the standalone server keeps its revision and is served by every member.
     for client in clients {
         let value = client.get("before").unwrap().expect("a key from before");
         assert_eq!((&value.bytes[..], value.meta.etag.unwrap().revision.0), (&b"1"[..], 1));
     }
 
-    // What one has taken, the next one has.
+    // A write through one member is visible through the next.
     for (at, client) in clients.iter().enumerate() {
         client.set(format!("key {at}"), at.to_string()).unwrap();
         let next = &clients[(at + 1) % 3];
@@ -176,7 +178,7 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
         assert_eq!(connection.ask(&["GET", "key 2"]), Answer::Bulk(b"2".to_vec()));
     }
 
-    // Reads that any member answers by itself, and not before it has what is asked for.
+    // A local read waits until the member has reached the requested revision.
     let newest = clients[0].set("read", "1").unwrap().etag.unwrap().revision;
     for (at, client) in clients.iter().enumerate() {
         let found = client.reading(Reads::Local(newest)).get("read").unwrap().unwrap();
@@ -187,7 +189,7 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
             (&["AUTH", &cluster.secret][..], Answer::Simple("OK".to_owned())),
             (&["READONLY"], Answer::Simple("OK".to_owned())),
             (&["GET", "read"], Answer::Bulk(b"1".to_vec())),
-            // It is the leader's from here on.
+            // After this write, the leader serves the connection.
             (&["INCR", "read only"], Answer::Integer(at as i64 + 1)),
             (&["GET", "read only"], Answer::Bulk((at + 1).to_string().into_bytes())),
         ] {
@@ -195,7 +197,7 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
         }
     }
 
-    // Many at once, of which the member answers the first by itself, and the leader the others.
+    // In a pipeline, the member serves the initial reads itself and forwards the rest to the leader.
     for at in 0..3 {
         let mut connection = cluster.resp(at);
         assert_eq!(connection.ask(&["AUTH", &cluster.secret]), Answer::Simple("OK".to_owned()));
@@ -207,7 +209,7 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
         }
     }
 
-    // A transaction that goes on by another member, and a condition that does not hold.
+    // Commit a transaction through a different member, then check a failing condition.
     let begun = clients[1].begin(kvd_client::Mode::ReadWrite).unwrap();
     begun.set("in transaction", "1").unwrap();
     clients[2].within(&begun.id()).unwrap().commit().unwrap();
@@ -216,7 +218,7 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
         clients[2].set_with(Set { condition: Condition::Absent, ..Set::new(Key::new(&b"before"[..]).unwrap(), "2") });
     assert_eq!(refused.unwrap_err().code(), Some("precondition-failed"));
 
-    // A client that one member is told of may use all, until another member is told that it may not.
+    // Creating or revoking a token on one member takes effect on all members.
     let said = machines[1].run("kvd token create worker --write=jobs/");
     let workers = machines.each_ref().map(|machine| client(machine, secret(&said)));
     for worker in &workers {
@@ -233,21 +235,21 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
     assert_eq!(cluster.known(follower).tell("CONFIG SET notify-keyspace-events KA"), "OK");
     let listening = listen(&cluster, &[0, 1, 2]);
 
-    // The leader is killed: the others go on, and have all that was answered.
+    // After the leader is killed, the others keep serving and have every acknowledged write.
     let killed = leader(&clients[0]);
     cluster.kill(killed);
     let rest: Vec<usize> = (0..3).filter(|at| *at != killed).collect();
-    // A request that is on its way there by then is lost.
+    // A request that was already forwarded to the killed leader has an unknown outcome.
     ask_past("outcome-unknown", || clients[rest[0]].set("after", "2"));
     assert_eq!(clients[rest[1]].get("after").unwrap().unwrap().bytes, "2");
     assert_eq!(clients[rest[1]].get("key 0").unwrap().unwrap().bytes, "0");
 
-    // Subscribers learn of it, and subscribe again. The notifications are still on.
+    // Subscribers are disconnected and subscribe again. Keyspace notifications remain enabled.
     listening.into_iter().for_each(|mut connection| assert!(connection.is_closed()));
     let listening = listen(&cluster, &rest);
 
-    // It comes back after more than the others keep of their logs: it starts again with the snapshot of one, and serves the
-    // newest.
+    // The killed member returns after the others have purged the log entries that it needs. It restarts from a snapshot
+    // of another member and serves the latest data.
     let mut connection = cluster.resp(leader(&clients[rest[0]]));
     assert_eq!(connection.ask(&["AUTH", &cluster.secret]), Answer::Simple("OK".to_owned()));
     for count in 1..=MISSED {
@@ -262,7 +264,7 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
     let missed = ask_past("loading", || clients[killed].get("missed"));
     assert_eq!(missed.unwrap().bytes, MISSED.to_string());
 
-    // Another one is told to lead, and the one before can be taken out.
+    // The leader cannot be removed, but leadership can be transferred.
     let asked = &clients[rest[0]];
     let numbers: Vec<u64> = asked.cluster().unwrap().members.iter().map(|member| member.id).collect();
     let before = leader(asked);
@@ -271,44 +273,44 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
     assert_eq!(leader(asked), (before + 1) % 3);
     listening.into_iter().for_each(|mut connection| assert!(connection.is_closed()));
 
-    // A stop in order hands over first.
+    // A clean shutdown transfers leadership first.
     let stopped = leader(&clients[rest[0]]);
     machines[stopped].run("kvd stop");
     let next = &clients[(stopped + 1) % 3];
     next.set("last", "3").unwrap();
     assert_ne!(leader(next), stopped);
 
-    // It is taken out, and the two that are left go on.
+    // Remove the stopped member. The remaining two keep serving.
     next.remove_member(numbers[stopped]).unwrap();
     assert_eq!(next.cluster().unwrap().members.len(), 2);
     assert_eq!(next.get("last").unwrap().unwrap().bytes, "3");
 
-    // Started again, it learns that it is no member any more. With an empty data directory it can be one again, and then it is
-    // told at once when it is taken out.
+    // The removed member refuses to start. It can rejoin with an empty data directory, and if it is removed while
+    // running, it finds out immediately.
     let again = &machines[stopped];
     let address = machines[(stopped + 1) % 3].address();
-    let ends = logs("taken out of its cluster");
-    assert!(again.refuses("kvd start").contains("taken out of its cluster"));
+    let ends = logs("removed from its cluster");
+    assert!(again.refuses("kvd start").contains("removed from its cluster"));
     again.run("rm -r /var/lib/kvd");
     again.run(&format!("kvd start --join {address}:7490"));
     assert_eq!(clients[stopped].get("last").unwrap().unwrap().bytes, "3");
     let members = next.cluster().unwrap().members;
-    let joined = members.iter().max_by_key(|member| member.id).expect("there are three");
+    let joined = members.iter().max_by_key(|member| member.id).expect("the cluster has members");
     next.remove_member(joined.id).unwrap();
     again.run(&ends);
 
-    // Three on one machine, as the README has them.
+    // Run the README's example of three members on one machine.
     let fifth = network.machine(5);
     let said = fifth.run(&blocks(README, "Three servers as one", "sh").concat());
     assert!(said.contains("hello") && said.contains("127.0.0.1:7492"), "{said}");
-    // One that is gone is started again.
+    // `kvd cluster try` restarts a killed member.
     let said = fifth.run(
         "kvd cluster try && kill -9 $(head -1 kvd-try/2/kvd.pid) && kvd cluster try
         kvcli --url 127.0.0.1:7481 get greeting && kvd cluster try --stop",
     );
     assert!(said.contains("hello"), "{said}");
 
-    // More than the log has room for at once.
+    // Write more data than the log has preallocated space for.
     for byte in 0..3 {
         next.set("large", vec![byte; 40 << 20]).unwrap();
     }
@@ -316,14 +318,14 @@ fn three_members_serve_as_one_and_go_on_without_their_leader() {
 }
 
 #[test]
-fn what_is_left_of_a_cluster_goes_on() {
-    let Some(network) = Network::enter("what_is_left_of_a_cluster_goes_on") else { return };
+fn documented_recovery_procedures_work() {
+    let Some(network) = Network::enter("cluster::documented_recovery_procedures_work") else { return };
     let cluster = Cluster::start(&network);
     let Cluster { machines: [first, second, third], client, .. } = &cluster;
     let [remove, join_first, recover, join_second, begin, import] =
         blocks(OPERATIONS, "A cluster that fails", "sh")[..]
     else {
-        panic!("the page has other scripts");
+        panic!("the section has an unexpected number of code blocks");
     };
     let has = |count: &str| {
         assert_eq!(client.run("kvcli get before").trim_end(), "1");
@@ -336,7 +338,7 @@ fn what_is_left_of_a_cluster_goes_on() {
     third.run(join_first);
     has("3");
 
-    // Another one leads for the second time.
+    // Make the first member the leader for a second time.
     client.run("kvcli member lead 10.0.0.2:7490 && kvcli member lead 10.0.0.1:7490");
     // Tokens change on another member than the one that is backed up.
     let revoked = secret(&first.run("kvd token create revoked --read")).to_owned();
@@ -350,13 +352,13 @@ fn what_is_left_of_a_cluster_goes_on() {
     let output = third.run("kvd token create unwritten && umount /etc/kvd");
     assert!(output.contains("the change is in effect, but /etc/kvd/tokens.toml was not updated"), "{output}");
     let [export, export_settings] = blocks(OPERATIONS, "Backup and restore", "sh")[..] else {
-        panic!("the page has other scripts");
+        panic!("the section has an unexpected number of code blocks");
     };
     client.run(export);
     first.run(export_settings);
     cluster.lose(0);
     cluster.lose(2);
-    // What the last member has can be read before anything is done.
+    // The last member still serves local reads before the recovery.
     assert_eq!(client.run("kvcli --url https://10.0.0.2:7481 --read local get before").trim_end(), "1");
     assert!(second.refuses("kvd token export").contains("cannot reach a quorum"));
     second.run(recover);

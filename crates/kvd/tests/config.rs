@@ -1,10 +1,10 @@
-//! The configuration as its users meet it, on the real binary: what is set where wins over what, and a mistake is found
-//! before anything starts, named by the place where it was made, with exit status 2.
+//! Tests configuration with the real binary: the precedence of sources, and errors that name their source and exit with
+//! status 2 before anything starts.
 
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// A `kvd config check` of its own: no variables and no files of whoever runs the test.
+/// A `kvd config check` command that is isolated from the user's environment variables and files.
 struct Check {
     dir: tempfile::TempDir,
     command: Command,
@@ -39,7 +39,7 @@ impl Check {
         self.command.output().unwrap()
     }
 
-    /// What it prints when all is well.
+    /// Asserts that the configuration is valid, and returns standard output.
     fn accepted(self) -> String {
         let output = self.run();
         let stderr = String::from_utf8(output.stderr).unwrap();
@@ -49,7 +49,7 @@ impl Check {
         stdout
     }
 
-    /// The one mistake it names.
+    /// Asserts that the configuration is rejected, and returns the error message.
     fn refused(self) -> String {
         let output = self.run();
         let stdout = String::from_utf8(output.stdout).unwrap();
@@ -60,7 +60,7 @@ impl Check {
 }
 
 #[test]
-fn a_mistake_in_the_file_is_named_with_its_line_and_column() {
+fn file_errors_name_the_line_and_column() {
     for (text, error) in [
         ("[server]\nlisen = []\n", "kvd.toml:2:1: unknown key \"server.lisen\"; did you mean \"server.listen\"?"),
         ("\n[sever]\nlisten = []\n", "kvd.toml:2:2: unknown table or key \"sever\"; did you mean \"server\"?"),
@@ -71,52 +71,53 @@ fn a_mistake_in_the_file_is_named_with_its_line_and_column() {
         ("log.lvel = \"info\"\n", "kvd.toml:1:5: unknown key \"log.lvel\"; did you mean \"log.level\"?"),
         (
             "[resp]\nlisten = 3\n",
-            "kvd.toml:2:10: expected HOST:PORT, tls:HOST:PORT or unix:PATH, or a list of them; write it like \
+            "kvd.toml:2:10: expected HOST:PORT, tls:HOST:PORT or unix:PATH, or a list of them; for example: \
              `resp.listen = \"127.0.0.1:6679\"`",
         ),
         (
             "[storage]\nversions = 3\n",
             "kvd.toml:2:1: unknown key \"storage.versions\"; `kvd config --help` lists all keys",
         ),
-        ("server = 3\n", "kvd.toml:1:1: \"server\" is a table; its keys are set one by one, as server.KEY"),
+        ("server = 3\n", "kvd.toml:1:1: \"server\" is a table; set its keys individually, as server.KEY"),
         (
             "[server]\nlisten = 7480\n",
-            "kvd.toml:2:10: expected HOST:PORT, tls:HOST:PORT or unix:PATH, or a list of them; write it like \
+            "kvd.toml:2:10: expected HOST:PORT, tls:HOST:PORT or unix:PATH, or a list of them; for example: \
              `server.listen = [\"127.0.0.1:7480\"]`",
         ),
         (
             "[server]\nlisten = [\"unix:\"]\n",
-            "kvd.toml:2:10: \"unix:\" names no socket such as unix:/run/kvd.sock; write it like \
+            "kvd.toml:2:10: expected a socket path such as unix:/run/kvd.sock, found \"unix:\"; for example: \
              `server.listen = [\"127.0.0.1:7480\"]`",
         ),
         (
             "[server]\nsocket_mode = \"rw\"\n",
-            "kvd.toml:2:15: \"rw\" is no mode in octal such as \"0660\"; write it like `server.socket_mode = \"0600\"`",
+            "kvd.toml:2:15: expected an octal mode such as \"0660\", found \"rw\"; for example: `server.socket_mode \
+             = \"0600\"`",
         ),
         (
             "[limits]\nvalue_bytes_max = \"64 potatoes\"\n",
-            "kvd.toml:2:19: invalid value: string \"64 potatoes\", expected a size: bytes, or a number with a \
-             unit such as \"64MiB\" or \"64MB\"; write it like `limits.value_bytes_max = 67108864`",
+            "kvd.toml:2:19: invalid value: string \"64 potatoes\", expected a size: bytes, or a number with a unit \
+             such as \"64MiB\" or \"64MB\"; for example: `limits.value_bytes_max = 67108864`",
         ),
         (
             "[limits]\nconnections_max = -1\n",
-            "kvd.toml:2:19: invalid value: integer `-1`, expected a whole number; write it like \
+            "kvd.toml:2:19: invalid value: integer `-1`, expected a whole number; for example: \
              `limits.connections_max = 16384`",
         ),
         (
             "[limits]\nheader_timeout = \"10\"\n",
-            "kvd.toml:2:18: \"10\" is no duration such as \"10s\" or \"5m\": time unit needed, for example 10sec or \
-             10ms; write it like `limits.header_timeout = \"10s\"`",
+            "kvd.toml:2:18: expected a duration such as \"10s\" or \"5m\", found \"10\": time unit needed, for \
+             example 10sec or 10ms; for example: `limits.header_timeout = \"10s\"`",
         ),
         (
             "[expiry]\ndefault_ttl = \"never\"\n",
-            "kvd.toml:2:15: \"never\" is neither \"none\" nor a duration such as \"10s\" or \"1h\": expected number at 0; \
-             write it like `expiry.default_ttl = \"none\"`",
+            "kvd.toml:2:15: expected \"none\" or a duration such as \"10s\" or \"1h\", found \"never\": expected \
+             number at 0; for example: `expiry.default_ttl = \"none\"`",
         ),
         (
             "[log]\nlevel = \"loud\"\n",
-            "kvd.toml:2:9: unknown variant `loud`, expected one of `trace`, `debug`, `info`, `warn`, `error`; write it \
-             like `log.level = \"info\"`",
+            "kvd.toml:2:9: unknown variant `loud`, expected one of `trace`, `debug`, `info`, `warn`, `error`; for \
+             example: `log.level = \"info\"`",
         ),
         ("[log]\nlevel = \"info\"\nlevel = \"warn\"\n", "kvd.toml:3:1: duplicate key"),
         ("[log\n", "kvd.toml:1:5: unclosed table, expected `]`"),
@@ -126,7 +127,7 @@ fn a_mistake_in_the_file_is_named_with_its_line_and_column() {
 }
 
 #[test]
-fn a_mistake_outside_of_the_file_names_the_variable_or_the_argument() {
+fn other_errors_name_the_variable_or_argument() {
     let unknown = Check::new().env("KVD_LOG__LEVLE", "info").refused();
     assert_eq!(unknown, "environment variable KVD_LOG__LEVLE: unknown key \"log.levle\"; did you mean \"log.level\"?");
     let of_another_version = Check::new().env("KVD_REPLICATION__PEERS", "3").refused();
@@ -144,15 +145,16 @@ fn a_mistake_outside_of_the_file_names_the_variable_or_the_argument() {
     let incomplete = Check::new().args(&["--set", "log.level"]).refused();
     assert_eq!(incomplete, "--set log.level: expected section.key=value, such as log.level=debug");
     let small = Check::new().env("KVD_log__level", "info").refused();
-    assert_eq!(small, "environment variable KVD_log__level: settings are written in capitals, as KVD_LOG__LEVEL");
+    assert_eq!(small, "environment variable KVD_log__level: the name must be in upper case: KVD_LOG__LEVEL");
     let one_underscore = Check::new().env("KVD_SERVER_LISTEN", "127.0.0.1:0").refused();
     assert_eq!(
         one_underscore,
-        "environment variable KVD_SERVER_LISTEN: no setting has this name; did you mean KVD_SERVER__LISTEN?"
+        "environment variable KVD_SERVER_LISTEN: unknown setting; did you mean KVD_SERVER__LISTEN?"
     );
     Check::new().file("kvd.toml", "").env("KVD_URL", "http://h:1").env("KVD_TX", "1").accepted();
     let wrong = Check::new().args(&["--listen", "localhost"]).refused();
-    assert!(wrong.starts_with("--listen: \"localhost\" is no address HOST:PORT"), "{wrong}");
+    assert!(wrong.starts_with("--listen: expected a listen address (HOST:PORT, tls:HOST:PORT or unix:PATH), found \
+         \"localhost\""), "{wrong}");
 }
 
 #[test]
@@ -167,11 +169,11 @@ fn a_memory_limit_is_a_size_and_shown_as_given() {
 }
 
 #[test]
-fn a_flag_is_refused_in_our_own_words() {
+fn invalid_flag_value_gets_a_specific_message() {
     let output = Check::new().args(&["--workers", "x"]).run();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2));
-    assert!(stderr.contains("'x'") && stderr.contains("a whole number, such as 4"), "{stderr}");
+    assert!(stderr.contains("'x'") && stderr.contains("a whole number of threads, such as 4"), "{stderr}");
 }
 
 #[test]
@@ -196,7 +198,7 @@ fn flags_win_over_set_over_environment_over_file() {
 }
 
 #[test]
-fn text_outside_of_the_file_is_read_as_its_key_demands() {
+fn variables_and_flags_are_parsed_as_the_type_of_their_key() {
     let checked = Check::new()
         .file("kvd.toml", "")
         .env("KVD_STORAGE__DIR", "123")
@@ -218,15 +220,15 @@ fn text_outside_of_the_file_is_read_as_its_key_demands() {
 }
 
 #[test]
-fn a_default_time_to_live_is_none_or_a_time_that_can_be_kept() {
+fn default_ttl_is_none_or_within_range() {
     for (text, refusal) in [
         ("none", None),
         ("1ms", None),
         ("36500d", None),
-        ("0s", Some("at least 1ms and at most 36500d")),
-        ("999us", Some("at least 1ms and at most 36500d")),
-        ("36501d", Some("at least 1ms and at most 36500d")),
-        ("-1s", Some("is neither \"none\" nor a duration")),
+        ("0s", Some("from 1ms to 36500d")),
+        ("999us", Some("from 1ms to 36500d")),
+        ("36501d", Some("from 1ms to 36500d")),
+        ("-1s", Some("expected \"none\" or a duration")),
     ] {
         let check = Check::new().env("KVD_EXPIRY__DEFAULT_TTL", text);
         match refusal {
@@ -242,7 +244,7 @@ fn a_default_time_to_live_is_none_or_a_time_that_can_be_kept() {
 }
 
 #[test]
-fn the_file_that_is_named_is_read_and_else_the_first_well_known_one() {
+fn explicit_file_takes_precedence_over_default_locations() {
     let file_in = |checked: String| checked.lines().next().unwrap().to_owned();
     let everywhere = || {
         let check =
@@ -261,70 +263,71 @@ fn the_file_that_is_named_is_read_and_else_the_first_well_known_one() {
 }
 
 #[test]
-fn a_file_that_is_named_must_be_there() {
+fn explicit_file_must_exist() {
     let by_flag = Check::new().args(&["--config", "absent.toml"]).refused();
-    assert!(by_flag.starts_with("can't read the configuration file absent.toml: No such file"), "{by_flag}");
-    assert!(by_flag.ends_with("named by --config; `kvd config init FILE` writes one"), "{by_flag}");
+    assert!(by_flag.starts_with("cannot read the configuration file absent.toml: No such file"), "{by_flag}");
+    assert!(by_flag.ends_with("specified by --config; create one with `kvd config init FILE`"), "{by_flag}");
     let by_variable = Check::new().env("KVD_CONFIG", "absent.toml").refused();
-    assert!(by_variable.contains("named by KVD_CONFIG;"), "{by_variable}");
+    assert!(by_variable.contains("specified by KVD_CONFIG;"), "{by_variable}");
 }
 
 #[test]
-fn an_address_that_others_can_reach_needs_a_word_of_consent() {
+fn public_address_without_tokens_requires_opt_in() {
     for public in ["0.0.0.0:0", "[::]:0", "192.0.2.1:7480", "[::ffff:192.0.2.1]:7480"] {
         let error = Check::new().file("kvd.toml", "").args(&["--listen", "127.0.0.1:0", "--listen", public]).refused();
-        assert!(error.starts_with(&format!("server.listen (--listen): {public} can be reached")), "{error}");
+        assert!(error.starts_with(&format!("server.listen (--listen): {public} is reachable")), "{error}");
         assert!(error.ends_with("--set security.insecure_no_auth=true"), "{error}");
         let consent = "security.insecure_no_auth=true";
         Check::new().file("kvd.toml", "").args(&["--listen", public, "--set", consent]).accepted();
     }
     let resp = Check::new().file("kvd.toml", "").args(&["--resp", "0.0.0.0:0"]).refused();
-    assert!(resp.starts_with("resp.listen (--resp): 0.0.0.0:0 can be reached"), "{resp}");
+    assert!(resp.starts_with("resp.listen (--resp): 0.0.0.0:0 is reachable"), "{resp}");
     for private in ["127.0.0.1:0", "127.1.2.3:0", "[::1]:0", "[::ffff:127.0.0.1]:0"] {
         Check::new().file("kvd.toml", "").args(&["--listen", private]).accepted();
     }
 }
 
 #[test]
-fn the_redis_protocol_has_addresses_or_none() {
+fn resp_flag_accepts_an_address_or_off() {
     for accepted in ["off", "6679", "127.0.0.1:0", "[::1]:6679", "unix:/run/kvd.sock"] {
         let checked = Check::new().file("kvd.toml", "").args(&["--resp", accepted]).accepted();
         assert!(checked.contains(&format!("resp.listen = \"{accepted}\"  (--resp)")), "{checked}");
     }
     for wrong in ["on", "unix:", ""] {
         let refused = Check::new().file("kvd.toml", "").args(&["--resp", wrong]).refused();
-        assert!(refused.starts_with(&format!("--resp: \"{wrong}\"")), "{refused}");
+        let names_the_value = refused.contains(&format!("found \"{wrong}\""));
+        assert!(refused.starts_with("--resp: expected ") && names_the_value, "{refused}");
     }
 }
 
 #[test]
-fn settings_that_can_not_work_are_refused() {
+fn invalid_settings_are_rejected() {
     for (assignment, error) in [
-        ("server.workers=0", "0 is too small, the least is 1"),
-        ("server.workers=1025", "1025 is too large, the most is 1024"),
-        ("history.versions=1001", "1001 is too large, the most is 1000"),
-        ("server.listen=", "there must be at least one address"),
-        ("server.stop_timeout=0s", "a time is more than 0 and at most 24h here"),
-        ("limits.keep_alive_timeout=25h", "a time is more than 0 and at most 24h here"),
-        ("limits.key_bytes_max=65537", "65537 is too large, the most is 65536"),
-        ("limits.header_bytes_max=8191", "8191 is too small, the least is 8192"),
-        ("limits.batch_items_max=0", "0 is too small, the least is 1"),
-        ("limits.connections_max=0", "0 is too small, the least is 1"),
+        ("server.workers=0", "expected at least 1, found 0"),
+        ("server.workers=1025", "expected at most 1024, found 1025"),
+        ("history.versions=1001", "expected at most 1000, found 1001"),
+        ("server.listen=", "expected at least one address"),
+        ("server.stop_timeout=0s", "expected a duration above 0 and at most 24h"),
+        ("limits.keep_alive_timeout=25h", "expected a duration above 0 and at most 24h"),
+        ("limits.key_bytes_max=65537", "expected at most 65536, found 65537"),
+        ("limits.header_bytes_max=8191", "expected at least 8192, found 8191"),
+        ("limits.batch_items_max=0", "expected at least 1, found 0"),
+        ("limits.connections_max=0", "expected at least 1, found 0"),
         (
             "limits.value_bytes_max=134217729",
-            "134217729 bytes don't fit into limits.batch_bytes_max (the default), which is 134217728",
+            "134217729 bytes exceeds limits.batch_bytes_max (the default), which is 134217728",
         ),
         (
             "limits.inbound_bytes_max=100MB",
-            "134217728 bytes don't fit into limits.inbound_bytes_max (--set limits.inbound_bytes_max=100MB), which is \
+            "134217728 bytes exceeds limits.inbound_bytes_max (--set limits.inbound_bytes_max=100MB), which is \
              100000000",
         ),
         (
             "http.allowed_hosts=kv.example.com:80",
             "expected a host name without a port, such as kv.example.com or *.example.com, found \"kv.example.com:80\"",
         ),
-        ("memory.max=1000000", "1000000 is too small, the least is 1048576"),
-        ("memory.policy=evict", "nothing is evicted without a limit; give one with --max-memory, or memory.max"),
+        ("memory.max=1000000", "expected at least 1048576, found 1000000"),
+        ("memory.policy=evict", "eviction requires a memory limit; set one with --max-memory or memory.max"),
         (
             "http.allowed_hosts=http://a",
             "expected a host name without a port, such as kv.example.com or *.example.com, found \"http://a\"",
@@ -348,10 +351,10 @@ fn without_a_home_the_data_directory_must_be_named() {
     };
     homeless().args(&["--data-dir", "data"]).accepted();
     if rustix::process::geteuid().is_root() {
-        // It has /var/lib/kvd.
+        // For root, the data directory defaults to /var/lib/kvd.
         homeless().accepted();
     } else {
-        assert!(homeless().refused().ends_with("name one with --data-dir"));
+        assert!(homeless().refused().ends_with("specify one with --data-dir"));
     }
 }
 
@@ -361,7 +364,8 @@ fn the_example_file_is_accepted_by_the_server() {
     Check::new().args(&["--config", example.to_str().unwrap()]).accepted();
 }
 
-/// `kvd config` with another command than `check`, in the same place.
+/// Runs `kvd config` with `args` in the directory of `check`. Returns the exit code, standard output and standard
+/// error.
 fn config(check: &Check, args: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvd"));
     command.env_clear().env("HOME", check.dir.path()).current_dir(check.dir.path()).arg("config").args(args);
@@ -371,7 +375,7 @@ fn config(check: &Check, args: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn what_is_shown_is_a_file_that_sets_the_same() {
+fn config_show_prints_an_equivalent_file() {
     let place = Check::new().file("kvd.toml", "[log]\nlevel = \"warn\"\n");
     let (code, shown, stderr) = config(&place, &["show", "--set", "limits.value_bytes_max=1MiB", "--origin"]);
     assert_eq!((code, stderr.as_str()), (Some(0), ""));
@@ -386,7 +390,9 @@ fn what_is_shown_is_a_file_that_sets_the_same() {
     let (_, without_origin, _) = config(&place, &["show", "--set", "limits.value_bytes_max=1MiB"]);
     assert!(!without_origin.contains("the default"), "{without_origin}");
     let place = place.file("shown.toml", &shown);
-    assert_eq!(config(&place, &["show", "--config", "shown.toml"]), (Some(0), without_origin, String::new()));
+    let (code, reloaded, warnings) = config(&place, &["show", "--config", "shown.toml"]);
+    assert_eq!((code, reloaded), (Some(0), without_origin));
+    assert!(warnings.contains("batch_items_max"), "an explicit count limit also binds Redis clients: {warnings}");
 }
 
 #[test]
@@ -400,13 +406,13 @@ fn a_file_may_be_saved_by_any_editor() {
     }
     let place = Check::new();
     std::fs::write(place.dir.path().join("kvd.toml"), b"# f\xfcr\n").unwrap();
-    let error = "can't read the configuration file kvd.toml: line 1 is not UTF-8, but perhaps Windows-1252: save the file as \
-                 UTF-8; name another file with --config";
+    let error = "cannot read the configuration file kvd.toml: line 1 is not UTF-8 (possibly Windows-1252): save the \
+         file as UTF-8; specify another file with --config";
     assert_eq!(place.refused(), error);
 }
 
 #[test]
-fn what_root_writes_can_be_read_by_the_user_of_the_service() {
+fn file_created_by_root_is_readable_by_the_service_user() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().unwrap();
     let line = format!("umask 077; {} config init etc/kvd/kvd.toml", env!("CARGO_BIN_EXE_kvd"));
@@ -417,19 +423,19 @@ fn what_root_writes_can_be_read_by_the_user_of_the_service() {
 }
 
 #[test]
-fn a_first_file_is_written_and_never_over_another() {
+fn config_init_never_overwrites_a_file() {
     let place = Check::new();
     let example = include_str!("../../../kvd.example.toml");
     assert_eq!(config(&place, &["init", "-"]), (Some(0), example.to_owned(), String::new()));
-    assert_eq!(config(&place, &["init", "etc/kvd/kvd.toml"]).0, Some(0), "with its directory");
+    assert_eq!(config(&place, &["init", "etc/kvd/kvd.toml"]).0, Some(0), "missing directories are created");
     let (code, said, _) = config(&place, &["init"]);
-    assert_eq!((code, said.starts_with("kvd.toml has every setting")), (Some(0), true), "{said}");
+    assert_eq!((code, said.starts_with("wrote the default configuration to kvd.toml;")), (Some(0), true), "{said}");
     let path = place.dir.path().join("kvd.toml");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), example);
     std::fs::write(&path, "log.level = \"warn\"\n").unwrap();
     let (code, _, error) = config(&place, &["init"]);
     assert_eq!(code, Some(1));
-    assert!(error.starts_with("kvd: kvd.toml exists and was left as it is"), "{error}");
+    assert!(error.starts_with("kvd: kvd.toml already exists and was not changed"), "{error}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "log.level = \"warn\"\n");
     place.accepted();
 }

@@ -1,6 +1,7 @@
-//! Disks that fail, directories that can't be used and files that are too new, on the real binary: each is a clear message with
-//! exit status 1 where the server can't start, and a state that /readyz and the statistics tell where it is running; reads go on,
-//! nothing acknowledged is lost, and what can be mended is, without a restart where that is safe.
+//! Tests disk failures, unusable directories and files of a newer format with the real binary.
+//!
+//! A server that cannot start exits with status 1 and a clear message. A running server reports the failure in /readyz
+//! and the statistics, keeps serving reads, and recovers without a restart where that is safe.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -29,14 +30,14 @@ fn ask(server: &Server, line: &str) -> RawResponse {
     connection.read_response()
 }
 
-/// The problem code that a call was answered with.
+/// Returns the error code of a request that must have failed.
 #[track_caller]
 fn code<T>(result: Result<T, kvd_client::Error>) -> String {
-    let error = result.err().expect("it is refused");
-    error.problem().unwrap_or_else(|| panic!("{error} is no answer")).code().to_owned()
+    let error = result.err().expect("the request fails");
+    error.problem().unwrap_or_else(|| panic!("expected an error response, found {error}")).code().to_owned()
 }
 
-/// What a command says that fails.
+/// Asserts that a command exited with status 1, and returns its standard error.
 #[track_caller]
 fn failure(output: Output) -> String {
     let error = String::from_utf8(output.stderr).unwrap();
@@ -44,13 +45,13 @@ fn failure(output: Output) -> String {
     error
 }
 
-/// All files but the log, with what is in them. A socket is none.
+/// Returns the paths and contents of the regular files in `dir`.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
     paths.filter(|path| path.is_file()).map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
-/// The journal of this server has failed, for this reason: it says so, reads go on, and nothing is written.
+/// Asserts that the server reports a journal failure with `reason`, serves reads and rejects writes.
 fn is_failed(server: &Server, reason: &str) {
     let client = client(server);
     assert_eq!(code(client.set("refused", "1")), "journal-failed");
@@ -67,13 +68,14 @@ fn is_failed(server: &Server, reason: &str) {
     assert_eq!(ask(server, "GET /healthz").status, 200);
 }
 
-/// `kvd stop` leaves a server alone that may have more than its disk, and `kvd status` tells why it is not ready.
+/// Asserts that `kvd stop` refuses to stop a server with data that may not be on disk, and that `kvd status` shows the
+/// reason.
 fn does_not_stop(server: &Server) {
     let kvd = |command| {
         Launch::default().command("kvd").args([command, "--data-dir"]).arg(server.data_dir()).output().unwrap()
     };
     let error = failure(kvd("stop"));
-    let export = format!("`kvcli --url {} export --db all -f FILE` saves that", server.url());
+    let export = format!("Save the data with `kvcli --url {} export --db all -f FILE`", server.url());
     assert!(error.contains(&export) && error.contains("--force"), "{error}");
     let status = kvd("status");
     let told = String::from_utf8(status.stdout).unwrap();
@@ -84,22 +86,22 @@ fn does_not_stop(server: &Server) {
 }
 
 #[test]
-fn a_failed_sync_ends_writes_until_restart_and_nothing_acknowledged_is_lost() {
+fn failed_fsync_rejects_writes_until_restart_and_loses_no_acknowledged_write() {
     let faults = Faults::build();
     let mut server = Server::launched(faults.of_syncs(&["--fsync", "always"]));
     let before = client(&server);
     before.set("before", "1").unwrap();
     faults.break_syncs();
     assert_eq!(code(before.set("during", "1")), "outcome-unknown");
-    assert!(before.get("during").unwrap().is_none(), "nobody reads what is not on disk");
-    is_failed(&server, "can't sync");
-    // The kernel may have thrown the pages away: a disk that is well again makes no difference.
+    assert!(before.get("during").unwrap().is_none(), "a write that is not durable must not be visible");
+    is_failed(&server, "cannot sync");
+    // The kernel may have dropped the dirty pages, so the journal stays failed even after fsync works again.
     faults.mend_syncs();
-    is_failed(&server, "can't sync");
+    is_failed(&server, "cannot sync");
     does_not_stop(&server);
-    assert_eq!(server.stop().code(), Some(1), "the stop is not in order");
+    assert_eq!(server.stop().code(), Some(1), "the shutdown must be reported as unclean");
     let log = server.log();
-    for text in ["Reads go on, writes are refused until kvd is restarted", "the journal can't be ended in order"] {
+    for text in ["Reads continue, but writes are rejected until kvd is restarted", "cannot close the journal cleanly"] {
         assert!(log.contains(text), "{log}");
     }
     server.restart();
@@ -111,28 +113,28 @@ fn a_failed_sync_ends_writes_until_restart_and_nothing_acknowledged_is_lost() {
 }
 
 #[test]
-fn a_failed_write_ends_writes_until_restart_and_leaves_no_hole() {
+fn failed_write_rejects_writes_until_restart_and_leaves_no_gap() {
     let faults = Faults::build();
     let mut server = Server::launched(faults.of_writes_from(64 << 10, &[]));
     let before = client(&server);
     before.set("before", "1").unwrap();
-    // Acknowledged at once, and written a little later.
+    // With the default fsync policy, writes are acknowledged before they reach the journal file.
     let count = (0_u64..).find(|number| before.set(format!("key{number}"), vec![7; 1_000]).is_err()).unwrap();
     assert!(count > 50, "{count}");
-    is_failed(&server, "can't write");
-    assert_eq!(server.stop().code(), Some(1), "the stop is not in order");
+    is_failed(&server, "cannot write");
+    assert_eq!(server.stop().code(), Some(1), "the shutdown must be reported as unclean");
     server.launch_mut().env.clear();
     server.restart();
     let after = client(&server);
     assert_eq!(after.get("before").unwrap().unwrap().bytes, "1");
     let is_there = |number: &u64| after.get(format!("key{number}")).unwrap().is_some();
     let there = (0..count).take_while(is_there).count() as u64;
-    assert!(there > 50 && after.stats().unwrap().keys == there + 1, "{there} keys, and others behind a hole");
+    assert!(there > 50 && after.stats().unwrap().keys == there + 1, "{there} keys, and more after a gap");
 }
 
-/// As a thin volume does that has run out.
+/// Simulates a thin-provisioned volume that runs out of space.
 #[test]
-fn a_disk_that_breaks_its_promise_of_room_refuses_writes_and_is_not_left_with_less_than_the_server_has() {
+fn enospc_in_preallocated_space_rejects_writes_and_blocks_stop() {
     let faults = Faults::build();
     for fsync in ["interval", "always"] {
         let mut server = Server::launched(faults.of_full_writes_from(64 << 10, &["--fsync", fsync]));
@@ -142,7 +144,7 @@ fn a_disk_that_breaks_its_promise_of_room_refuses_writes_and_is_not_left_with_le
         let (count, refused) = (0..).find_map(|number| Some((number, set(&number).err()?))).unwrap();
         assert!(count > 50, "{count}");
         if fsync == "always" {
-            assert_eq!(code::<()>(Err(refused)), "outcome-unknown", "it was under way");
+            assert_eq!(code::<()>(Err(refused)), "outcome-unknown", "the write was in flight");
         }
         assert_eq!(code(before.set("refused", "1")), "disk-full");
         assert_eq!(code(before.delete("before")), "disk-full");
@@ -155,14 +157,14 @@ fn a_disk_that_breaks_its_promise_of_room_refuses_writes_and_is_not_left_with_le
         server.restart();
         let after = client(&server);
         let there = (0..count).take_while(|number| after.get(format!("key{number}")).unwrap().is_some()).count() as u64;
-        assert!(there > 50 && after.stats().unwrap().keys == there + 1, "{there} keys, and others behind a hole");
-        assert!(fsync != "always" || there == count, "{there} of {count} that were answered");
+        assert!(there > 50 && after.stats().unwrap().keys == there + 1, "{there} keys, and more after a gap");
+        assert!(fsync != "always" || there == count, "found {there} of {count} acknowledged writes");
         after.set("after", "1").unwrap();
     }
 }
 
 #[test]
-fn a_server_without_open_files_refuses_writes_until_it_has_some() {
+fn writes_are_rejected_while_file_descriptors_are_exhausted() {
     let mut server = Server::start();
     let client = client(&server);
     let value = vec![7; 60 << 20];
@@ -171,9 +173,9 @@ fn a_server_without_open_files_refuses_writes_until_it_has_some() {
     let before = prlimit(pid, Resource::Nofile, getrlimit(Resource::Nofile)).unwrap();
     let open = fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count() as u64;
     prlimit(pid, Resource::Nofile, Rlimit { current: Some(open), ..before }).unwrap();
-    // The journal has room for one of them.
+    // Only one of these values fits in the current segment.
     let refused = (0..3).find_map(|number| client.set(format!("key{number}"), value.clone()).err());
-    assert_eq!(code::<()>(Err(refused.expect("there is no file for the next segment"))), "busy");
+    assert_eq!(code::<()>(Err(refused.expect("the next segment cannot be opened"))), "busy");
     let told = client.stats().unwrap().durability.error.unwrap();
     assert!(told.contains("os error 24") && told.contains("LimitNOFILE"), "{told}");
     assert_eq!(client.get("before").unwrap().unwrap().bytes, "1");
@@ -187,7 +189,7 @@ fn a_server_without_open_files_refuses_writes_until_it_has_some() {
 }
 
 #[test]
-fn a_journal_that_is_removed_while_it_is_in_use_is_made_anew() {
+fn journal_deleted_while_in_use_is_recreated() {
     for is_stopped in [false, true] {
         let mut server = Server::start_with(&["--fsync", "always"]);
         client(&server).set("before", "1").unwrap();
@@ -196,7 +198,7 @@ fn a_journal_that_is_removed_while_it_is_in_use_is_made_anew() {
         if is_stopped {
             assert!(server.stop().success());
         } else {
-            // Missed within a second; then it is answered when it can be found again.
+            // The server detects the deletion within a second. Writes acknowledged after that must be recoverable.
             while !files(&server.data_dir()).keys().any(is_segment) {
                 client(&server).set("during", "1").unwrap();
             }
@@ -209,27 +211,27 @@ fn a_journal_that_is_removed_while_it_is_in_use_is_made_anew() {
 }
 
 #[test]
-fn a_server_whose_directory_is_removed_goes_on_for_reads_until_it_is_saved() {
+fn server_keeps_serving_reads_after_its_directory_is_deleted() {
     let server = Server::start_with(&["--fsync", "always"]);
     let client = client(&server);
     client.set("before", "1").unwrap();
     fs::remove_dir_all(server.data_dir()).unwrap();
-    // Missed within a second.
+    // The server detects the deletion within a second.
     while client.set("during", "1").is_ok() {}
     assert_eq!(code(client.set("after", "1")), "journal-failed");
     let error = client.stats().unwrap().durability.error.unwrap();
-    assert!(error.contains("someone has removed it while it was in use"), "{error}");
+    assert!(error.contains("the file was deleted while in use"), "{error}");
     assert_eq!(client.get("before").unwrap().unwrap().bytes, "1");
 }
 
 #[test]
-fn what_was_removed_under_a_server_is_back_after_a_stop() {
+fn data_of_a_deleted_segment_is_saved_at_shutdown() {
     let mut server = Server::start();
     client(&server).set("before", "1").unwrap();
     server.stop();
     server.restart();
     client(&server).set("after", "1").unwrap();
-    // The one in use is another since the restart.
+    // Since the restart, this segment is no longer the active one.
     fs::remove_file(server.data_dir().join("00000000000000000001.journal")).unwrap();
     assert!(server.stop().success());
     server.restart();
@@ -252,7 +254,7 @@ fn a_file_of_a_newer_format_is_named_and_left_alone() {
         let left = files(&server.data_dir());
         let name = path.file_name().unwrap().to_str().unwrap();
         let says = format!(
-            "{name} has format {}, this kvd reads up to {FORMAT}: start it with the newer kvd that wrote it",
+            "{name} has format {}, but this kvd reads formats up to {FORMAT}: use the newer kvd that wrote it",
             1 + FORMAT
         );
         for output in [server.failing_start(), kvd(&server, "check")] {
@@ -273,7 +275,7 @@ fn kvd(server: &Server, command: &str) -> Output {
     under.command("kvd").arg(command).arg(server.data_dir()).output().unwrap()
 }
 
-/// The directory's mode, and that of all its files; the directory's is enough to make, rename or remove any.
+/// Sets the permissions of a directory and of all files in it.
 fn set_modes(dir: &Path, of_dir: u32, of_files: u32) {
     for file in fs::read_dir(dir).unwrap() {
         fs::set_permissions(file.unwrap().path(), Permissions::from_mode(of_files)).unwrap();
@@ -282,7 +284,7 @@ fn set_modes(dir: &Path, of_dir: u32, of_files: u32) {
 }
 
 #[test]
-fn a_directory_without_permission_is_told_with_what_to_do() {
+fn permission_errors_are_reported_with_advice() {
     let under = match without_override() {
         Ok(under) => under,
         Err(why) => return not_tested(&format!("a data directory without permission: {why}")),
@@ -291,28 +293,28 @@ fn a_directory_without_permission_is_told_with_what_to_do() {
     let dir = server.data_dir();
     client(&server).set("key", "1").unwrap();
 
-    // While it runs: no snapshot can be made, which is told and tried again; everything else goes on.
+    // On a running server, snapshots fail and are retried later. Everything else keeps working.
     set_modes(&dir, 0o500, 0o600);
     let refused = client(&server).snapshot().unwrap_err();
     let problem = refused.problem().unwrap();
-    assert!(problem.detail().starts_with("can't create snapshot.new: Permission denied"), "{refused}");
+    assert!(problem.detail().starts_with("cannot create snapshot.new: Permission denied"), "{refused}");
     assert_eq!(ask(&server, "GET /readyz").status, 200);
     let error = client(&server).stats().unwrap().durability.error.unwrap();
-    assert!(error.starts_with("no snapshot: can't create snapshot.new"), "{error}");
+    assert!(error.starts_with("no snapshot: cannot create snapshot.new"), "{error}");
     client(&server).set("key", "2").unwrap();
     set_modes(&dir, 0o700, 0o600);
     assert_eq!(client(&server).snapshot().unwrap().0, 2);
-    // Logged after the answer, and before the next snapshot.
-    assert!(server.log().contains("Give the directory and its files to the user that kvd runs as"), "{}", server.log());
+    // The failure is logged after its response but before the next snapshot, so it is in the log by now.
+    assert!(server.log().contains("Make the user that runs kvd the owner of the directory and its files"), "{}", server.log());
     assert_eq!(client(&server).stats().unwrap().durability.error, None);
     server.stop();
 
     set_modes(&dir, 0o500, 0o600);
     let left = files(&dir);
     let error = failure(server.failing_start());
-    let says = format!("can't use the data directory {}: Permission denied", dir.display());
-    assert!(error.contains(&says) && error.contains("give it to the user that kvd runs as"), "{error}");
-    // Looking needs no more than the right to read.
+    let says = format!("cannot use the data directory {}: Permission denied", dir.display());
+    assert!(error.contains(&says) && error.contains("change its owner to the user that kvd runs as"), "{error}");
+    // `kvd check` and `kvd dump` need only read permission.
     set_modes(&dir, 0o500, 0o400);
     let check = kvd(&server, "check");
     assert!(check.status.success() && check.stdout.ends_with(b"ok\n"), "{check:?}");
@@ -320,7 +322,7 @@ fn a_directory_without_permission_is_told_with_what_to_do() {
     set_modes(&dir, 0o700, 0o000);
     for output in [server.failing_start(), kvd(&server, "check")] {
         let error = failure(output);
-        assert!(error.contains("Permission denied") && error.contains("to the user that kvd runs as"), "{error}");
+        assert!(error.contains("Permission denied") && error.contains("Make the user that runs kvd the owner"), "{error}");
     }
     set_modes(&dir, 0o700, 0o600);
     assert!(files(&dir) == left, "nothing was changed");
@@ -330,7 +332,7 @@ fn a_directory_without_permission_is_told_with_what_to_do() {
 }
 
 #[test]
-fn a_second_server_is_refused_also_where_the_pid_file_is_gone() {
+fn second_server_is_rejected_even_without_a_pid_file() {
     let server = Server::start();
     client(&server).set("key", "1").unwrap();
     let error = failure(server.failing_start());
@@ -339,7 +341,7 @@ fn a_second_server_is_refused_also_where_the_pid_file_is_gone() {
     fs::remove_file(server.data_dir().join("kvd.pid")).unwrap();
     let error = failure(server.failing_start());
     assert!(error.contains(&says), "{error}");
-    let says = format!("{} is in use by another kvd: stop that one", server.data_dir().display());
+    let says = format!("{} is in use by another kvd: stop that process", server.data_dir().display());
     for command in ["check", "dump"] {
         let error = failure(kvd(&server, command));
         assert!(error.contains(&says), "{error}");
@@ -353,36 +355,36 @@ fn a_second_server_is_refused_also_where_the_pid_file_is_gone() {
 }
 
 #[test]
-fn a_directory_without_data_is_not_whole() {
+fn directory_without_data_fails_check_and_dump() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("notes.txt"), "not kvd's").unwrap();
     for command in [&["check"][..], &["dump"], &["check", "--data-dir"]] {
         let error = failure(Launch::default().command("kvd").args(command).arg(dir.path()).output().unwrap());
         assert!(
-            error.contains(&format!("there is no data of kvd in {}", dir.path().display())),
+            error.contains(&format!("no kvd data in {}", dir.path().display())),
             "{command:?}: {error}"
         );
     }
 }
 
 #[test]
-fn a_salvage_to_where_nothing_can_be_written_asks_for_another_place() {
+fn salvage_to_an_unwritable_path_suggests_another_directory() {
     let mut server = Server::start();
     server.stop();
     let mut salvage = Launch::default().command("kvd");
     let error = failure(salvage.arg("salvage").arg(server.data_dir()).arg("/proc/saved").output().unwrap());
     assert!(
-        error.contains("/proc/saved") && error.contains("; name another") && !error.contains("--data-dir"),
+        error.contains("/proc/saved") && error.contains("; choose another directory") && !error.contains("--data-dir"),
         "{error}"
     );
 }
 
 #[test]
-fn what_is_saved_stays_when_a_signal_comes_before_all_is_said() {
+fn salvaged_data_survives_a_signal_during_the_report() {
     let mut server = Server::start();
     client(&server).set("key", "1").unwrap();
     server.stop();
-    // The first line finds room for what it says, the second waits.
+    // Fill the pipe so that the first line of the report fits and the second one blocks.
     let (mut said, mut saying) = io::pipe().unwrap();
     fcntl_setfl(&saying, OFlags::NONBLOCK).unwrap();
     let room = iter::from_fn(|| saying.write(&[0; 4096]).ok()).sum::<usize>();
@@ -404,7 +406,7 @@ fn what_is_saved_stays_when_a_signal_comes_before_all_is_said() {
 }
 
 #[test]
-fn a_damaged_way_back_is_told_and_keeps_no_server_from_starting() {
+fn damaged_older_snapshot_is_reported_and_does_not_prevent_startup() {
     let mut server = Server::start();
     for revision in 1..=2 {
         client(&server).set("key", "value").unwrap();
@@ -424,7 +426,7 @@ fn a_damaged_way_back_is_told_and_keeps_no_server_from_starting() {
 }
 
 #[test]
-fn looking_at_a_copy_leaves_nothing_in_it() {
+fn check_and_dump_do_not_modify_the_directory() {
     let mut server = Server::start();
     client(&server).set("key", "1").unwrap();
     server.stop();

@@ -1,7 +1,7 @@
-//! What survives the end of a server, on the real binary: a stop in order, a kill at any moment under load, a snapshot in
-//! between. What was acknowledged or read is there again, with its version; damage stops the start; `kvd check` and `kvd
-//! dump` say what is on the disk. `KVD_KILL_CYCLES` makes the kills more, `KVD_CRASH_SEED` begins
-//! elsewhere.
+//! Tests durability with the real binary across clean shutdowns, kills under load and snapshots. Data that was
+//! acknowledged or read must be recovered with its version, and damage must prevent startup.
+//!
+//! `KVD_KILL_CYCLES` sets the number of kills, and `KVD_CRASH_SEED` sets the first seed.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -28,7 +28,7 @@ fn ask(server: &Server, line: &str) -> RawResponse {
     connection.read_response()
 }
 
-/// Status and body of the answer to a request; none when the server goes away meanwhile.
+/// Sends a request and returns the response's status and body, or `None` if the connection fails.
 fn ask_while_there(address: SocketAddr, head: &str, body: &str) -> Option<(String, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
     let length = body.len();
@@ -50,14 +50,14 @@ fn set(name: String, value: String) -> Set<'static> {
     Set::new(Key::new(name.into_bytes()).unwrap(), value)
 }
 
-/// A number that a key has; 0 without one.
+/// Returns a key's value as a number, or 0 if the key does not exist.
 fn number(client: &Client, name: &str) -> u64 {
     let value = client.get(name).unwrap();
     value.map_or(0, |value| String::from_utf8(value.bytes.to_vec()).unwrap().parse().unwrap())
 }
 
 #[test]
-fn a_stop_and_a_kill_leave_values_versions_types_and_sizes() {
+fn values_versions_types_and_sizes_survive_stop_and_kill() {
     for (fsync, is_killed) in [("always", true), ("always", false), ("interval", false), ("off", false)] {
         let mut server = Server::start_with(&["--fsync", fsync]);
         let before = client(&server);
@@ -85,30 +85,31 @@ fn a_stop_and_a_kill_leave_values_versions_types_and_sizes() {
         assert_eq!(sizes(&now), sizes(&stats));
         assert_eq!((now.durability.loaded_keys, now.ops.total), (2, 0));
         let expected = if is_killed { stats.revision + (1 << 24) } else { stats.revision };
-        assert_eq!(now.revision, expected, "no revision is given twice");
+        assert_eq!(now.revision, expected, "revisions must not be reused");
         assert!(after.set("c", "3").unwrap().etag.unwrap().revision.0 > stats.revision);
     }
 }
 
-/// Load until the server is gone: each writer puts rising numbers into two keys at once, and a reader looks at them.
+/// A workload that runs until the server stops. Each writer atomically sets two keys to an increasing number, while
+/// readers read them.
 struct Load {
-    /// What each writer was told is safe, and what it tried.
+    /// The latest acknowledged number of each writer.
     acknowledged: [AtomicU64; WRITERS],
     tried: [AtomicU64; WRITERS],
-    /// What the reader saw of each.
+    /// The highest number that a reader has seen from each writer.
     seen: [AtomicU64; WRITERS],
 }
 
 impl Load {
     fn write(&self, writer: usize, client: &Client) {
-        // Relaxed, all: read after the threads are joined, or only to wait for some.
+        // Relaxed ordering suffices: the counters are read after the threads are joined, or only polled for progress.
         for number in self.tried[writer].load(Ordering::Relaxed) + 1.. {
-            self.tried[writer].store(number, Ordering::Relaxed); // as above
+            self.tried[writer].store(number, Ordering::Relaxed); // Relaxed: see above.
             let sets = ["left", "right"].map(|side| set(format!("{side}{writer}"), number.to_string())).to_vec();
             if client.set_many(sets).is_err() {
                 return;
             }
-            self.acknowledged[writer].store(number, Ordering::Relaxed); // as above
+            self.acknowledged[writer].store(number, Ordering::Relaxed); // Relaxed: see above.
         }
     }
 
@@ -117,12 +118,13 @@ impl Load {
             let Ok(value) = client.get(format!("right{writer}")) else { return };
             if let Some(value) = value {
                 let number = std::str::from_utf8(&value.bytes).unwrap().parse().unwrap();
-                self.seen[writer].fetch_max(number, Ordering::Relaxed); // as in `write`
+                self.seen[writer].fetch_max(number, Ordering::Relaxed); // Relaxed: see `write`.
             }
         }
     }
 
-    /// Read-write transactions read the newest commits, which the disk may not have yet: their begin has to wait for it.
+    /// Reads in read-write transactions. These see the latest commits, so beginning one must wait until those commits
+    /// are durable.
     fn read_in_transactions(&self, address: SocketAddr) -> Option<()> {
         for writer in (0..WRITERS).cycle() {
             let (_, begun) = ask_while_there(address, "POST /v1/tx", r#"{"mode":"read-write"}"#)?;
@@ -131,7 +133,7 @@ impl Load {
             let get = format!("GET /v1/keys/right{writer}\nKvd-Tx: {id}\r\n");
             let (status, value) = ask_while_there(address, &get, "")?;
             if status == "200" {
-                self.seen[writer].fetch_max(value.parse().unwrap(), Ordering::Relaxed); // as in `write`
+                self.seen[writer].fetch_max(value.parse().unwrap(), Ordering::Relaxed); // Relaxed: see `write`.
             }
             ask_while_there(address, &format!("DELETE /v1/tx/{id}"), "")?;
         }
@@ -139,16 +141,16 @@ impl Load {
     }
 }
 
-/// Kills of one server, each in the middle of its load.
+/// The number of times that each server is killed under load.
 const KILLS: u64 = 20;
 
-/// Returns how often it was killed.
+/// Repeatedly kills a server under load and verifies the recovered data. Returns the number of kills.
 fn kill(seed: u64) -> Result<u64, String> {
-    // Snapshots as often as they can be.
+    // Take snapshots as often as possible.
     let mut server = Server::start_with(&["--fsync", "always", "--set", "storage.snapshot_journal_bytes=1MiB"]);
     let load = Load { acknowledged: Default::default(), tried: Default::default(), seen: Default::default() };
     for cycle in (seed - 1) * KILLS..seed * KILLS {
-        let enough = load.acknowledged[0].load(Ordering::Relaxed) + 20 + cycle % 7 * 10; // as in `write`
+        let enough = load.acknowledged[0].load(Ordering::Relaxed) + 20 + cycle % 7 * 10; // Relaxed: see `write`.
         let url = server.url();
         thread::scope(|scope| {
             for writer in 0..WRITERS {
@@ -160,7 +162,7 @@ fn kill(seed: u64) -> Result<u64, String> {
             scope.spawn(move || load.read(&reader));
             let address = server.address();
             scope.spawn(move || load.read_in_transactions(address));
-            // Relaxed: as in `write`.
+            // Relaxed: see `write`.
             while load.acknowledged[0].load(Ordering::Relaxed) < enough {
                 thread::yield_now();
             }
@@ -172,15 +174,15 @@ fn kill(seed: u64) -> Result<u64, String> {
         server.restart();
         let client = client(&server);
         for writer in 0..WRITERS {
-            let told = |numbers: &[AtomicU64; WRITERS]| numbers[writer].load(Ordering::Relaxed); // as in `write`
+            let get = |numbers: &[AtomicU64; WRITERS]| numbers[writer].load(Ordering::Relaxed); // Relaxed: see `write`.
             let (left, right) = (number(&client, &format!("left{writer}")), number(&client, &format!("right{writer}")));
-            let (acknowledged, seen, tried) = (told(&load.acknowledged), told(&load.seen), told(&load.tried));
+            let (acknowledged, seen, tried) = (get(&load.acknowledged), get(&load.seen), get(&load.tried));
             let what = format!("cycle {cycle}, {url}: {acknowledged} acknowledged, {seen} seen, {tried} tried");
-            assert_eq!(left, right, "half of a commit; {what}");
-            assert!((acknowledged.max(seen)..=tried).contains(&left), "{left} is there; {what}");
-            // What was not acknowledged and is there counts from now on; what is not there may be tried again.
-            load.tried[writer].store(left, Ordering::Relaxed); // as in `write`
-            load.acknowledged[writer].store(left, Ordering::Relaxed); // as in `write`
+            assert_eq!(left, right, "a commit was partially applied; {what}");
+            assert!((acknowledged.max(seen)..=tried).contains(&left), "recovered {left}; {what}");
+            // The next cycle continues from the recovered value, whether or not that write was acknowledged.
+            load.tried[writer].store(left, Ordering::Relaxed); // Relaxed: see `write`.
+            load.acknowledged[writer].store(left, Ordering::Relaxed); // Relaxed: see `write`.
         }
     }
     server.kill();
@@ -190,13 +192,13 @@ fn kill(seed: u64) -> Result<u64, String> {
 }
 
 #[test]
-fn a_kill_under_load_loses_nothing_that_was_told() {
-    let told = sweep("kills of a server under load", "KVD_KILL_CYCLES", KILLS, kill);
-    println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
+fn kill_under_load_loses_no_acknowledged_or_read_write() {
+    let summary = sweep("kills of a server under load", "KVD_KILL_CYCLES", KILLS, kill);
+    println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
 }
 
 #[test]
-fn a_stop_under_load_loses_nothing_and_has_nothing_to_cut() {
+fn stop_under_load_loses_nothing_and_is_clean() {
     let mut server = Server::start();
     let load = Load { acknowledged: Default::default(), tried: Default::default(), seen: Default::default() };
     let status = thread::scope(|scope| {
@@ -204,7 +206,7 @@ fn a_stop_under_load_loses_nothing_and_has_nothing_to_cut() {
             let (client, load) = (client(&server), &load);
             scope.spawn(move || load.write(writer, &client));
         }
-        // Relaxed: as in `write`.
+        // Relaxed: see `write`.
         while load.acknowledged[0].load(Ordering::Relaxed) < 200 {
             thread::yield_now();
         }
@@ -212,18 +214,18 @@ fn a_stop_under_load_loses_nothing_and_has_nothing_to_cut() {
     });
     assert!(status.success());
     let check = String::from_utf8(kvd(&server, "check").stdout).unwrap();
-    assert!(check.contains("stopped in order") && check.ends_with("ok\n"), "{check}");
+    assert!(check.contains(" clean shutdown") && check.ends_with("ok\n"), "{check}");
     server.restart();
     let client = client(&server);
     for writer in 0..WRITERS {
         let found = number(&client, &format!("left{writer}"));
-        let acknowledged = load.acknowledged[writer].load(Ordering::Relaxed); // after the threads have ended
+        let acknowledged = load.acknowledged[writer].load(Ordering::Relaxed); // Relaxed: the threads were joined.
         assert!(found >= acknowledged, "{found} of {acknowledged}");
     }
 }
 
 #[test]
-fn a_snapshot_on_demand_is_made_and_loaded() {
+fn requested_snapshot_is_taken_and_loaded() {
     let mut server = Server::start();
     let before = client(&server);
     for number in 0..500_u64 {
@@ -237,7 +239,7 @@ fn a_snapshot_on_demand_is_made_and_loaded() {
         assert!(check.contains(part), "{part:?} is not in {check}");
     }
     let dump = String::from_utf8(kvd(&server, "dump").stdout).unwrap();
-    for part in ["500 keys", "put \"after\", 1 bytes: \"1\"", "commit 501", "stopped in order: revision 501"] {
+    for part in ["500 keys", "put \"after\", 1 bytes: \"1\"", "commit 501", "clean shutdown: revision 501"] {
         assert!(dump.contains(part), "{part:?} is not in {dump}");
     }
     server.restart();
@@ -246,13 +248,13 @@ fn a_snapshot_on_demand_is_made_and_loaded() {
 }
 
 #[test]
-fn a_journal_that_has_grown_makes_a_snapshot() {
+fn journal_growth_triggers_a_snapshot() {
     let server = Server::start_with(&["--set", "storage.snapshot_journal_bytes=1MiB"]);
     let client = client(&server);
     for _ in 0..30 {
         client.set("hot", vec![7; 100_000]).unwrap();
     }
-    // Asking is what takes the time: there is nothing else to wait for.
+    // Poll without sleeping, since each request already takes a round trip.
     while client.stats().unwrap().durability.snapshot_revision.is_none() {}
     assert!(client.stats().unwrap().durability.journal_bytes < 1 << 20);
 }
@@ -282,7 +284,8 @@ fn damage_stops_the_start_and_is_named() {
     let headless = server.data_dir().join("00000000000000000000.journal");
     fs::write(&headless, [0; 4096]).unwrap();
     let dump = String::from_utf8(kvd(&server, "dump").stdout).unwrap();
-    assert!(dump.contains("bad: it ") && dump.contains("put \"key49\""), "the others are shown: {dump}");
+    assert!(dump.contains("bad: it ") && dump.contains("put \"key49\""), "the other files must still be dumped: \
+         {dump}");
     fs::remove_file(&headless).unwrap();
 
     let saved = tempfile::tempdir().unwrap();
@@ -292,20 +295,20 @@ fn damage_stops_the_start_and_is_named() {
     let revision = said.split("everything up to revision ").nth(1).and_then(|rest| rest.split(';').next()).unwrap();
     let revision: u64 = revision.parse().unwrap();
     assert!(said.starts_with("damaged    00000000000000000001.journal: at byte ") && revision < 50, "{said}");
-    assert!(said.contains("what came later, if anything did, is lost"), "{said}");
+    assert!(said.contains("any later commits are lost"), "{said}");
     let again = String::from_utf8(salvage().unwrap().stderr).unwrap();
-    assert!(again.contains("is not empty: name a new directory"), "{again}");
+    assert!(again.contains("is not empty: specify a new directory"), "{again}");
     fs::remove_dir_all(server.data_dir()).unwrap();
     fs::rename(saved.path(), server.data_dir()).unwrap();
     server.restart();
     let after = client(&server);
     assert_eq!(after.stats().unwrap().keys, revision);
     assert!((0..revision).all(|number| after.get(format!("key{number}")).unwrap().is_some()));
-    assert!(after.set("next", "1").unwrap().etag.unwrap().revision.0 > 50, "no revision is given twice");
+    assert!(after.set("next", "1").unwrap().etag.unwrap().revision.0 > 50, "revisions must not be reused");
 }
 
 #[test]
-fn a_server_in_memory_has_nothing_to_put_into_a_snapshot() {
+fn in_memory_server_rejects_snapshots() {
     let server = Server::start_with(&["--in-memory"]);
     let refused = ask(&server, "POST /v1/admin/snapshot");
     let problem: Value = serde_json::from_slice(&refused.body).unwrap();
@@ -314,7 +317,7 @@ fn a_server_in_memory_has_nothing_to_put_into_a_snapshot() {
 }
 
 #[test]
-fn data_that_does_not_fit_into_memory_is_told_with_what_to_set() {
+fn data_exceeding_the_memory_limit_fails_startup_with_advice() {
     let mut server = Server::start();
     for number in 0..60 {
         client(&server).set(format!("key{number}"), vec![7; 500_000]).unwrap();
@@ -324,7 +327,7 @@ fn data_that_does_not_fit_into_memory_is_told_with_what_to_set() {
     let start = server.failing_start();
     let error = String::from_utf8(start.stderr).unwrap();
     assert_eq!((start.status.code(), start.stdout.is_empty()), (Some(1), true), "{error}");
-    for part in ["--max-memory (memory.max) is too small", "and 16777216 are allowed; nothing was changed"] {
+    for part in ["--max-memory (memory.max) is too small", "but the limit is 16777216; nothing was changed"] {
         assert!(error.contains(part), "{part:?} is not in {error}");
     }
     server.launch_mut().args = vec!["--max-memory".to_owned(), "64MiB".to_owned()];
@@ -333,7 +336,7 @@ fn data_that_does_not_fit_into_memory_is_told_with_what_to_set() {
 }
 
 #[test]
-fn history_that_does_not_fit_into_memory_begins_with_the_start() {
+fn history_exceeding_the_memory_limit_is_dropped_at_startup() {
     let mut server = Server::start();
     for number in 0..60 {
         client(&server).set("key", vec![number; 500_000]).unwrap();
@@ -348,8 +351,8 @@ fn history_that_does_not_fit_into_memory_begins_with_the_start() {
 }
 
 #[test]
-fn a_directory_that_is_none_is_told() {
+fn missing_directory_is_reported() {
     let nowhere = Command::new(binary("kvd")).args(["check", "/nowhere/at/all"]).output().unwrap();
     assert_eq!(nowhere.status.code(), Some(1));
-    assert!(String::from_utf8(nowhere.stderr).unwrap().contains("/nowhere/at/all is no directory"));
+    assert!(String::from_utf8(nowhere.stderr).unwrap().contains("/nowhere/at/all is not a directory"));
 }

@@ -19,7 +19,7 @@ fn becomes_ready(machine: &Machine) {
 
 #[test]
 fn a_member_waits_for_its_name_and_address() {
-    let Some(network) = Network::enter("a_member_waits_for_its_name_and_address") else { return };
+    let Some(network) = Network::enter("late_network::a_member_waits_for_its_name_and_address") else { return };
     let [first, second, third] = [1, 2, 3].map(|number| network.machine(number));
     let (remove, add) =
         ("ip address flush dev eth0", |number: u8| format!("ip address add 10.0.0.{number}/24 dev eth0"));
@@ -54,7 +54,9 @@ fn a_member_waits_for_its_name_and_address() {
 
 #[test]
 fn a_start_error_does_not_blame_a_server_in_another_network() {
-    let Some(network) = Network::enter("a_start_error_does_not_blame_a_server_in_another_network") else { return };
+    let Some(network) = Network::enter("late_network::a_start_error_does_not_blame_a_server_in_another_network") else {
+        return;
+    };
     let machine = network.machine(1);
     machine.run("kvd start");
     // Like a container that shares the host's processes: it has the same default addresses, but they are other sockets.

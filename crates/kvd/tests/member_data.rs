@@ -98,7 +98,7 @@ fn the_last_copy_of_a_member_is_salvaged_up_to_the_damage_as_a_standalone_store(
     let before = files(&dir, "journal");
     let (report, mut saved) = salvaged(&dir);
     assert!(before == files(&dir, "journal"), "salvage changed the damaged directory");
-    assert!(report.contains("is lost") && report.contains("21 keys in a standalone store"), "{report}");
+    assert!(report.contains("are lost") && report.contains("21 keys in a standalone store"), "{report}");
     assert_eq!(send(&saved, "GET /v1/keys/key19").text(), "value-019");
     assert_eq!(send(&saved, "GET /v1/keys/key20").status, 404);
     assert_ne!(send(&saved, "GET /v1/keys/key1").header("etag").unwrap(), etag);
@@ -125,7 +125,7 @@ fn a_first_member_without_an_intact_snapshot_is_salvaged_from_its_log() {
         assert!(error.contains("If this is the last copy, `kvd salvage"), "{error}");
     }
     let (report, saved) = salvaged(&dir);
-    assert!(report.contains("that is all"), "{report}");
+    assert!(report.contains("nothing is missing"), "{report}");
     assert_eq!(client(&saved).stats().unwrap().keys, KEYS);
 }
 

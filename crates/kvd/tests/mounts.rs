@@ -1,7 +1,7 @@
-//! Disks that are full or can't be written to, as file systems of their own, on the real binary. A full one refuses writes before
-//! anything has happened, takes deletes, and is taken up again without a restart; a start on one that is full serves
-//! what is there; one that is mounted read-only is refused as that, and can be looked at. Where no file system can be mounted
-//! each says aloud that it tests nothing.
+//! Tests full and read-only disks with the real binary, each on a separately mounted file system.
+//!
+//! On a full disk, the server rejects writes without side effects, accepts deletes, and recovers without a restart. If
+//! no file system can be mounted, each test reports that it was skipped.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -21,14 +21,14 @@ fn ask(server: &Server, line: &str) -> RawResponse {
     connection.read_response()
 }
 
-/// The code that a call was refused with.
+/// Returns the error code of a request that must have failed.
 #[track_caller]
 fn refusal<T>(result: Result<T, kvd_client::Error>) -> String {
-    let error = result.err().expect("it is refused");
-    error.problem().unwrap_or_else(|| panic!("{error} is no answer")).code().to_owned()
+    let error = result.err().expect("the request fails");
+    error.problem().unwrap_or_else(|| panic!("expected an error response, found {error}")).code().to_owned()
 }
 
-/// A server whose data directory is a file system of its own; not started yet.
+/// Returns a stopped server whose data directory is a separate file system, or `None` if mounting fails.
 fn server_on_mount(megabytes: u32, args: &[&str]) -> Option<(Server, Mount)> {
     let mut server = Server::start_with(args);
     server.stop();
@@ -51,14 +51,14 @@ fn kvd(server: &Server, args: &[&str]) -> Output {
 }
 
 #[test]
-fn a_full_disk_refuses_takes_deletes_and_recovers_without_a_restart() {
+fn full_disk_rejects_writes_accepts_deletes_and_recovers_without_a_restart() {
     let Some((mut server, mount)) = server_on_mount(220, &["--fsync", "always"]) else { return };
     let filler = mount.path().join("filler");
     fs::write(&filler, vec![0; 140 << 20]).unwrap();
     server.restart();
     let before = client(&server);
     let refused = |error: kvd_client::Error| {
-        let problem = error.problem().expect("it is an answer").code().to_owned();
+        let problem = error.problem().expect("the server responds").code().to_owned();
         assert_eq!(problem, "disk-full", "{error}");
     };
     let says_so = || ask(&server, "GET /readyz").status == 503 && before.stats().unwrap().durability.error.is_some();
@@ -68,18 +68,18 @@ fn a_full_disk_refuses_takes_deletes_and_recovers_without_a_restart() {
             Ok(_) => count += 1,
             Err(error) => {
                 refused(error);
-                // Snapshots make room for a few more until it is full of data.
+                // Snapshots free space for a few more writes, until live data fills the disk.
                 if says_so() {
                     break;
                 }
             }
         }
     }
-    assert!(count > 20, "{count} MiB where there are 80");
-    assert!(before.delete("key0").unwrap().found, "deletes have room kept for them");
-    assert_eq!(before.get("key1").unwrap().unwrap().bytes, vec![7; 1 << 20], "reads go on");
+    assert!(count > 20, "stored only {count} MiB on a disk with 80 MiB free");
+    assert!(before.delete("key0").unwrap().found, "space is reserved for deletes");
+    assert_eq!(before.get("key1").unwrap().unwrap().bytes, vec![7; 1 << 20], "reads still work");
     fs::remove_file(&filler).unwrap();
-    // Asking is what takes the time: there is nothing else to wait for.
+    // Poll without sleeping, since each request already takes a round trip.
     while ask(&server, "GET /readyz").status != 200 {}
     assert!(before.stats().unwrap().durability.error.is_none());
     before.set("after", vec![7; 1 << 20]).unwrap();
@@ -90,7 +90,7 @@ fn a_full_disk_refuses_takes_deletes_and_recovers_without_a_restart() {
     assert!(after.get(format!("key{count}")).unwrap().is_none() && after.get("key0").unwrap().is_none());
     server.stop();
 
-    // A start on a disk that is all but full serves what is there.
+    // A server that starts on a nearly full disk serves its existing data.
     let fillers = (0..).map(|number| mount.path().join(format!("filler{number}")));
     let fillers: Vec<_> = fillers.take_while(|filler| fs::write(filler, vec![0; 4 << 20]).is_ok()).collect();
     fs::remove_file(&fillers[0]).unwrap();
@@ -101,7 +101,7 @@ fn a_full_disk_refuses_takes_deletes_and_recovers_without_a_restart() {
     server.stop();
 }
 
-/// Takes the last byte of a file system.
+/// Fills the file system completely, and returns the path of the filler file.
 fn fill(mount: &Mount) -> PathBuf {
     let path = mount.path().join("filler");
     let mut filler = File::create(&path).unwrap();
@@ -120,7 +120,7 @@ fn a_start_after_a_crash_on_a_full_disk_serves_reads_and_deletes_and_recovers() 
     }
     server.kill();
     let filler = fill(&mount);
-    // More than once: none takes the room that the next one needs.
+    // Restart several times, to check that one start does not use up the space that the next one needs.
     for number in 0..4 {
         server.restart();
         let client = client(&server);
@@ -145,12 +145,12 @@ fn a_start_after_a_crash_on_a_full_disk_serves_reads_and_deletes_and_recovers() 
 }
 
 #[test]
-fn a_start_without_any_room_serves_reads_says_what_to_free_and_recovers() {
+fn start_without_free_space_serves_reads_reports_the_need_and_recovers() {
     let Some((mut server, mount)) = server_on_mount(100, &["--fsync", "always"]) else { return };
     server.restart();
     client(&server).set("key", "1").unwrap();
     server.kill();
-    // Somebody has made the files smaller that have room to spare, and somebody else has taken that.
+    // Deallocate the segment's preallocated space, and then fill the disk.
     let segment = fs::read_dir(mount.path()).unwrap().map(|file| file.unwrap().path());
     let segment =
         segment.filter(|path| path.extension().is_some_and(|extension| extension == "journal")).max().unwrap();
@@ -165,7 +165,7 @@ fn a_start_without_any_room_serves_reads_says_what_to_free_and_recovers() {
     assert_eq!(refusal(client.delete("key")), "disk-full");
     let ready = ask(&server, "GET /readyz");
     let told = String::from_utf8(ready.body).unwrap();
-    assert!(ready.status == 503 && told.contains("no space for") && told.contains("Free that much"), "{told}");
+    assert!(ready.status == 503 && told.contains("no space for") && told.contains("Free at least that much"), "{told}");
     assert!(server.log().contains("no space for"), "{}", server.log());
     fs::remove_file(filler).unwrap();
     while ask(&server, "GET /readyz").status != 200 {}
@@ -176,25 +176,25 @@ fn a_start_without_any_room_serves_reads_says_what_to_free_and_recovers() {
 }
 
 #[test]
-fn a_disk_is_not_left_full_of_what_was_overwritten() {
+fn overwritten_values_do_not_keep_the_disk_full() {
     let Some((mut server, _mount)) = server_on_mount(200, &[]) else { return };
     server.restart();
     let client = client(&server);
     let value = vec![7; 500 << 10];
     let mut refused = 0;
     for number in 0..800 {
-        // Faster than anyone looks whether a snapshot is due: then the journal is cut a moment later.
+        // Writes can fill the disk before a snapshot is triggered. Retry until the journal has been purged.
         while let Err(error) = client.set(format!("key{}", number % 2), value.clone()) {
-            assert_eq!(error.problem().expect("it is an answer").code(), "disk-full", "{error}");
+            assert_eq!(error.problem().expect("the server responds").code(), "disk-full", "{error}");
             refused += 1;
-            assert!(refused < 200_000, "it stays full");
+            assert!(refused < 200_000, "the disk stays full");
         }
     }
     server.stop();
 }
 
 #[test]
-fn a_restart_without_room_for_a_new_server_leaves_the_old_one() {
+fn restart_on_a_full_disk_keeps_the_old_server_running() {
     let Some((server, mount)) = server_on_mount(50, &[]) else { return };
     let started = kvd(&server, &["start", "--listen", "127.0.0.1:0", "--resp", "off"]);
     let filler = mount.path().join("filler");
@@ -203,12 +203,12 @@ fn a_restart_without_room_for_a_new_server_leaves_the_old_one() {
     fs::remove_file(&filler).unwrap();
     let (restarted, stopped) = (kvd(&server, &["restart"]), kvd(&server, &["stop"]));
     let error = String::from_utf8(refused.stderr).unwrap();
-    assert!(error.contains("kvd goes on as it is") && error.contains("the disk is full"), "{error}");
+    assert!(error.contains("kvd was not restarted") && error.contains("the disk is full"), "{error}");
     assert!([started, status, restarted, stopped].iter().all(|output| output.status.success()));
 }
 
 #[test]
-fn a_server_that_was_started_without_any_room_is_found_when_there_is_some() {
+fn server_started_on_a_full_disk_is_found_once_space_is_freed() {
     let Some((mut server, mount)) = server_on_mount(10, &["--in-memory"]) else { return };
     let filler = fill(&mount);
     server.restart();
@@ -220,7 +220,7 @@ fn a_server_that_was_started_without_any_room_is_found_when_there_is_some() {
 }
 
 #[test]
-fn a_read_only_file_system_is_refused_as_that_and_can_be_looked_at() {
+fn read_only_file_system_prevents_startup_but_can_be_inspected() {
     let Some((mut server, mount)) = server_on_mount(150, &[]) else { return };
     server.restart();
     client(&server).set("key", "1").unwrap();
@@ -229,18 +229,18 @@ fn a_read_only_file_system_is_refused_as_that_and_can_be_looked_at() {
     let start = server.failing_start();
     let error = String::from_utf8(start.stderr).unwrap();
     assert_eq!((start.status.code(), start.stdout.is_empty()), (Some(1), true), "{error}");
-    let says = format!("can't use the data directory {}: Read-only file system", server.data_dir().display());
-    assert!(error.contains(&says) && error.contains("mount it for writing"), "{error}");
+    let says = format!("cannot use the data directory {}: Read-only file system", server.data_dir().display());
+    assert!(error.contains(&says) && error.contains("mount it read-write"), "{error}");
     let check = kvd(&server, &["check"]);
     assert!(check.status.success() && check.stdout.ends_with(b"ok\n"), "{check:?}");
     let dump = String::from_utf8(kvd(&server, &["dump"]).stdout).unwrap();
     assert!(dump.contains("put \"key\", 1 bytes: \"1\""), "{dump}");
 
-    // Some become read-only without a word: then the log is the first that can't be written.
+    // Some file systems become read-only without reporting it. Opening the log is then the first operation to fail.
     let dir = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(server.data_dir().join("kvd.log"), dir.path().join("kvd.log")).unwrap();
     let under = Launch { under: server.launch().under.clone(), ..Launch::default() };
     let start = under.command("kvd").args(["start", "--data-dir"]).arg(dir.path()).output().unwrap();
     let error = String::from_utf8(start.stderr).unwrap();
-    assert!(error.contains("can't open the log") && error.contains("mount it for writing"), "{error}");
+    assert!(error.contains("cannot open the log") && error.contains("mount it read-write"), "{error}");
 }

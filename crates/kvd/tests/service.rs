@@ -1,5 +1,5 @@
-//! The server under a service manager, on the real binary: SIGHUP has it read its configuration again without a request lost,
-//! and it says when it is ready, when it reloads and when it stops. A mistake in the file changes nothing.
+//! Tests configuration reloads and the notifications that the server sends to a service manager. An invalid
+//! configuration file must change nothing.
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;
@@ -10,7 +10,7 @@ use kvd_testkit::{Launch, RawConnection, RawResponse, Server};
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Asks under another name than the server's own, which only `http.allowed_hosts` lets in.
+/// Sends a request with the given `Host` header, to exercise `http.allowed_hosts`.
 fn ask_as(server: &Server, host: &str, line: &str) -> RawResponse {
     let mut connection = RawConnection::open(server.address());
     connection.send(format!("{line} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes());
@@ -21,7 +21,7 @@ fn client(server: &Server) -> Client {
     Client::new(kvd_client::Client::new(&server.url()).unwrap()).unwrap()
 }
 
-/// A server whose configuration is in a file, and that file's name.
+/// Starts a server with an empty configuration file. Returns the server, the file's directory and its path.
 fn configured() -> (Server, tempfile::TempDir, std::path::PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("kvd.toml");
@@ -31,7 +31,7 @@ fn configured() -> (Server, tempfile::TempDir, std::path::PathBuf) {
 }
 
 #[test]
-fn what_can_change_at_once_does_and_the_rest_is_named() {
+fn reload_applies_dynamic_settings_and_lists_the_others() {
     let (server, _dir, file) = configured();
     let reload = || ask_as(&server, "localhost", "POST /v1/admin/reload");
     assert_eq!(ask_as(&server, "kv.example", "GET /v1/info").status, 421);
@@ -46,20 +46,21 @@ fn what_can_change_at_once_does_and_the_rest_is_named() {
         (200, r#"{"needs_restart":["limits.value_bytes_max","server.workers"]}"#)
     );
     assert_eq!(ask_as(&server, "kv.example", "GET /v1/info").status, 421);
-    assert_eq!(reload().status, 200, "it still waits for the restart");
+    assert_eq!(reload().status, 200, "a restart is still needed");
 
     fs::write(&file, "[http]\nallowed_hosts = [\"kv.example\"]\n[server]\nworkers = 0\n").unwrap();
     let refused = reload();
     let problem: Value = serde_json::from_slice(&refused.body).unwrap();
     assert_eq!((refused.status, &problem["code"]), (422, &"bad-configuration".into()));
-    let expected = format!("server.workers ({}:4:1): 0 is too small, the least is 1", file.display());
+    let expected = format!("server.workers ({}:4:1): expected at least 1, found 0", file.display());
     assert_eq!(problem["detail"], expected);
     assert!(server.log().contains(&expected), "{}", server.log());
-    assert_eq!(ask_as(&server, "kv.example", "GET /v1/info").status, 421, "nothing of a bad file is in force");
+    assert_eq!(ask_as(&server, "kv.example", "GET /v1/info").status, 421, "no setting of an invalid file may take \
+         effect");
 }
 
 #[test]
-fn a_connection_that_came_by_a_name_is_judged_again_when_names_change() {
+fn open_connections_are_rechecked_when_allowed_hosts_change() {
     let (server, _dir, file) = configured();
     let reload = |text: &str| {
         fs::write(&file, text).unwrap();
@@ -88,14 +89,14 @@ fn a_reload_by_the_service_manager_fails_when_the_configuration_is_refused() {
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
     assert_eq!(reload(), (Some(0), String::new()));
-    // The server is found by its process, not by the directory that it has after the next start.
+    // The server is found by its process ID, because the configured directory only applies after a restart.
     fs::write(&file, "[storage]\ndir = \"elsewhere\"\n[http]\nallowed_hosts = [\"kv.example\"]\n").unwrap();
     assert_eq!(reload(), (Some(0), String::new()));
     assert_eq!(ask_as(&server, "kv.example", "GET /v1/info").status, 200);
     fs::write(&file, "[server]\nworkers = 0\n").unwrap();
     let (code, reason) = reload();
     assert_eq!(code, Some(2));
-    assert!(reason.contains("0 is too small, the least is 1"), "{reason}");
+    assert!(reason.contains("expected at least 1, found 0"), "{reason}");
 }
 
 #[test]
@@ -120,7 +121,7 @@ fn the_limit_on_memory_changes_without_a_restart() {
 }
 
 #[test]
-fn a_limit_that_was_lowered_leaves_room_for_writes_and_holds_at_the_next_start() {
+fn lowered_memory_limit_allows_writes_and_a_restart() {
     let (mut server, _dir, file) = configured();
     let limited = client(&server);
     let lower = |max: &str| {
@@ -128,7 +129,7 @@ fn a_limit_that_was_lowered_leaves_room_for_writes_and_holds_at_the_next_start()
         assert_eq!(ask_as(&server, "localhost", "POST /v1/admin/reload").status, 204);
     };
     lower("64MiB");
-    // Megabytes of commits are kept for watches, and as many keys as a lower limit has no room for.
+    // Fill memory with commits retained for watches, and with more keys than the lower limit allows.
     for _ in 0..40 {
         limited.set("often", vec![7; 300_000]).unwrap();
     }
@@ -140,7 +141,7 @@ fn a_limit_that_was_lowered_leaves_room_for_writes_and_holds_at_the_next_start()
         limited.delete(format!("{key}")).unwrap();
     }
     limited.set("small", "fits").unwrap();
-    // Without anyone asking for it.
+    // The server takes a snapshot on its own.
     while limited.stats().unwrap().durability.snapshot_revision.is_none() {}
     server.kill();
     server.restart();
@@ -151,7 +152,7 @@ fn a_limit_that_was_lowered_leaves_room_for_writes_and_holds_at_the_next_start()
 fn a_reload_changes_what_is_logged() {
     let (server, _dir, file) = configured();
     let reload = || assert_eq!(ask_as(&server, "localhost", "POST /v1/admin/reload").status, 204);
-    let told = || server.log().matches("the configuration was read again").count();
+    let told = || server.log().matches("reloaded the configuration").count();
     reload();
     assert_eq!(told(), 1);
     fs::write(&file, "log.level = \"error\"\n").unwrap();
@@ -163,7 +164,7 @@ fn a_reload_changes_what_is_logged() {
 }
 
 #[test]
-fn the_service_manager_is_told_of_ready_reloading_and_stopping() {
+fn service_manager_is_notified_of_ready_reloading_and_stopping() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 use kvd_client::blocking::Client;
 use kvd_testkit::{Answer, Nodes, RawConnection, RespConnection, Server, resp_request};
 
-/// More than the socket buffers of a connection hold.
+/// A value size that exceeds a connection's socket buffers.
 const VALUE_BYTES: usize = 8 << 20;
 const STALLED_CLIENTS: usize = 40;
 const FLAGS: &[&str] = &["--max-memory", "96MiB"];
 
-/// A quarter of the limit above, and the one response that may exceed it.
+/// The response budget, which is a quarter of `--max-memory`, plus the one response that may exceed it.
 const BUFFER_BYTES_MAX: u64 = (24 << 20) + 3 * VALUE_BYTES as u64;
 
-/// Half of what one copy for each stalled client would take.
+/// The allowed growth of the process: half of the memory that one copy of the value per stalled client would need.
 const GROWTH_BYTES_MAX: u64 = (STALLED_CLIENTS * VALUE_BYTES / 2) as u64;
 
 /// With two partitions, these keys are in different ones.
@@ -88,7 +88,8 @@ fn process_bytes(server: &Server, field: &str) -> u64 {
     line.split_whitespace().next().unwrap().parse::<u64>().unwrap() << 10
 }
 
-/// Sends `requests` in turn from clients that never read, and then each from a client that does.
+/// Sends `requests` from many clients that never read, and asserts that memory stays bounded and a reading client is
+/// still served.
 fn assert_bounded(server: &Server, requests: &[Request]) {
     let client = client(server);
     let buffers = || client.stats().map(|stats| stats.memory.buffers - stats.watch.retained_bytes).unwrap();
@@ -125,6 +126,7 @@ fn batches() -> [Request; 3] {
 const SCRIPT: &str = "redis.call('INCR',KEYS[2]);return(redis.call('GET',KEYS[1]))";
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn a_standalone_server_bounds_unread_responses_of_scripts_and_transactions() {
     let server = Server::start_with(FLAGS);
     fill(&server);
@@ -148,6 +150,7 @@ fn writes(key: &str, counter: &str) -> [Request; 4] {
 const WRITTEN: [(&str, &str); 3] = [("a", "{a}n"), ("b", "{b}n"), ("a", "{b}across")];
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn a_node_bounds_unread_responses_of_writes() {
     let nodes = Nodes::start_with(2, 2, FLAGS);
     fill(&nodes[0]);
@@ -190,6 +193,7 @@ fn a_standalone_server_bounds_unread_mgets_of_small_values() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn a_follower_bounds_unread_responses() {
     let members = Nodes::unpartitioned_with(2, FLAGS);
     fill(&members[0]);
@@ -199,6 +203,7 @@ fn a_follower_bounds_unread_responses() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn a_node_bounds_unread_rest_responses_of_local_and_remote_partitions() {
     let nodes = Nodes::start_with(2, 2, FLAGS);
     fill(&nodes[0]);
@@ -208,6 +213,7 @@ fn a_node_bounds_unread_rest_responses_of_local_and_remote_partitions() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn a_node_bounds_unread_resp_responses_of_local_and_remote_partitions() {
     let nodes = Nodes::start_with(2, 2, FLAGS);
     fill(&nodes[0]);

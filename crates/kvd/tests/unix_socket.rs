@@ -1,5 +1,5 @@
-//! Serving on Unix sockets, on the real binary: who may connect is a matter of the file's mode from the first moment on, a socket
-//! that a killed server left behind is no obstacle, and one that is in use, or a file of another kind, is never touched.
+//! Tests Unix sockets with the real binary: file permissions, replacing stale sockets, and leaving live sockets and
+//! other files untouched.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use kvd_client::{Client, blocking};
 use kvd_testkit::Server;
 
-/// A server that listens on `kvd.sock` and `resp.sock` too, beside its data directory.
+/// Starts a server that also listens on `kvd.sock` and `resp.sock` next to its data directory.
 fn start(more: &[&str]) -> Server {
     Server::start_with(&[&["--listen", "unix:kvd.sock", "--resp", "unix:resp.sock"], more].concat())
 }
@@ -41,7 +41,7 @@ fn both_protocols_are_served_on_sockets() {
 }
 
 #[test]
-fn who_may_connect_says_the_mode() {
+fn sockets_have_the_configured_mode() {
     for (args, expected) in [(&[][..], 0o600), (&["--set", "server.socket_mode=0666"], 0o666)] {
         let mut server = start(args);
         let sockets = [path(&server, "kvd.sock"), path(&server, "resp.sock")];
@@ -50,12 +50,12 @@ fn who_may_connect_says_the_mode() {
             assert_eq!((file.file_type().is_socket(), file.permissions().mode() & 0o777), (true, expected));
         }
         assert!(server.stop().success());
-        assert!(sockets.iter().all(|socket| !socket.exists()), "they go with the server");
+        assert!(sockets.iter().all(|socket| !socket.exists()), "sockets are removed at shutdown");
     }
 }
 
 #[test]
-fn the_socket_of_a_killed_server_is_taken_over_and_that_of_a_living_one_is_not() {
+fn stale_socket_is_replaced_but_a_live_one_is_not() {
     let mut server = start(&[]);
     let socket = path(&server, "kvd.sock");
     let argument = format!("unix:{}", socket.display());
@@ -69,7 +69,7 @@ fn the_socket_of_a_killed_server_is_taken_over_and_that_of_a_living_one_is_not()
         .unwrap();
     let error = String::from_utf8(second.stderr).unwrap();
     assert_eq!(second.status.code(), Some(1));
-    assert!(error.contains(&format!("can't listen on {argument}: it is in use")), "{error}");
+    assert!(error.contains(&format!("cannot listen on {argument}: it is in use")), "{error}");
     client(&server).set("a", "1").unwrap();
     server.kill();
     assert!(socket.exists());
@@ -78,13 +78,13 @@ fn the_socket_of_a_killed_server_is_taken_over_and_that_of_a_living_one_is_not()
 }
 
 #[test]
-fn a_file_in_the_way_is_left_alone() {
+fn cannot_replace_a_regular_file_with_a_socket() {
     let mut server = start(&[]);
     assert!(server.stop().success());
     let file = path(&server, "kvd.sock");
     fs::write(&file, "precious").unwrap();
     let output = server.failing_start();
     let error = String::from_utf8(output.stderr).unwrap();
-    assert!(error.contains("there is a file that is no socket"), "{error}");
+    assert!(error.contains("the path exists and is not a socket"), "{error}");
     assert_eq!(fs::read_to_string(&file).unwrap(), "precious");
 }

@@ -40,8 +40,10 @@ pub(crate) fn wait_until_every_node_leads(trio: &Trio) {
 }
 
 #[test]
-fn each_client_is_told_addresses_that_it_can_reach() {
-    let Some(network) = Network::enter("addresses::each_client_is_told_addresses_that_it_can_reach") else { return };
+fn each_client_gets_addresses_that_it_can_reach() {
+    let Some(network) = Network::enter("cluster::addresses::each_client_gets_addresses_that_it_can_reach") else {
+        return;
+    };
     let redirect = "--set cluster.redirect=true";
     let behind_nat = format!("{redirect} --set resp.advertise=tls:nat.example:7003");
     let trio = Trio::start(&network, "--partitions=4", [redirect, redirect, &behind_nat]);

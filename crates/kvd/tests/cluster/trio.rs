@@ -28,7 +28,8 @@ pub(crate) struct Trio {
 }
 
 impl Trio {
-    /// `init` has further flags for `kvd cluster init`, and `start` those for each member's `kvd start`.
+    /// Starts the cluster. `init` holds extra flags for `kvd cluster init`, and `start` holds extra flags for each
+    /// member's `kvd start`.
     pub(crate) fn start(network: &Network, init: &str, start: [&str; 3]) -> Trio {
         let machines = [1, 2, 3].map(|number| network.machine(number));
         let output =

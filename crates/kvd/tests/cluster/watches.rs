@@ -52,7 +52,8 @@ fn revoking_ends_watches_at_every_member(trio: &Trio) {
 
 #[test]
 fn a_watch_survives_a_new_leader_but_not_revocation_or_isolation() {
-    let Some(network) = Network::enter("watches::a_watch_survives_a_new_leader_but_not_revocation_or_isolation") else {
+    let Some(network) = Network::enter("cluster::watches::a_watch_survives_a_new_leader_but_not_revocation_or_isolation")
+    else {
         return;
     };
     let trio = Trio::start(&network, "", [""; 3]);
@@ -83,7 +84,7 @@ fn a_watch_survives_a_new_leader_but_not_revocation_or_isolation() {
 
 #[test]
 fn a_forwarded_watch_ends_with_a_reason() {
-    let Some(network) = Network::enter("watches::a_forwarded_watch_ends_with_a_reason") else { return };
+    let Some(network) = Network::enter("cluster::watches::a_forwarded_watch_ends_with_a_reason") else { return };
     let trio = Trio::start(&network, "", [""; 3]);
     let [leader, follower, _] = trio.roles();
     // After its restart from a snapshot, the follower no longer has this commit, so it forwards the watch.
@@ -107,7 +108,9 @@ fn a_forwarded_watch_ends_with_a_reason() {
 
 #[test]
 fn a_node_that_cannot_check_a_token_sends_no_values() {
-    let Some(network) = Network::enter("watches::a_node_that_cannot_check_a_token_sends_no_values") else { return };
+    let Some(network) = Network::enter("cluster::watches::a_node_that_cannot_check_a_token_sends_no_values") else {
+        return;
+    };
     let trio = Trio::start(&network, "--partitions=4", [""; 3]);
     super::addresses::wait_until_every_node_leads(&trio);
     revoking_ends_watches_at_every_member(&trio);

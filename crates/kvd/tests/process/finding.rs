@@ -1,5 +1,5 @@
-//! Which server is found by which directory and address: never more than one for each, also where its files were removed or
-//! moved, and nobody else's.
+//! Tests how kvd commands find a server by its data directory or address, including when its files were deleted or
+//! moved.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -9,7 +9,7 @@ use kvd_testkit::{not_tested, wait_for_exit};
 use crate::process::place::{Outcome, Place, kill};
 
 #[test]
-fn a_server_that_is_in_no_network_is_found_all_the_same() {
+fn server_with_only_a_unix_socket_is_found() {
     let place = Place::new();
     place.kvd(&["start", "--listen", "unix:kvd.sock", "--resp", "off"]).ends_with(0);
     let status = place.kvd(&["status"]).ends_with(0);
@@ -18,7 +18,7 @@ fn a_server_that_is_in_no_network_is_found_all_the_same() {
 }
 
 #[test]
-fn a_server_is_found_that_has_by_flags_what_its_settings_lack() {
+fn server_is_found_when_its_configuration_is_valid_only_with_flags() {
     let place = Place::new();
     let kvd = |args: &[&str]| {
         let mut command = place.command(args);
@@ -32,14 +32,14 @@ fn a_server_is_found_that_has_by_flags_what_its_settings_lack() {
 }
 
 #[test]
-fn who_forgets_the_data_directory_is_told_of_the_one_that_make_run_uses() {
+fn wrong_data_directory_gets_a_hint_about_the_local_one() {
     let place = Place::new();
     place.start().ready();
     for command in ["status", "stop"] {
         let outcome = Outcome::of(place.bare_command(&[command, "--data-dir", "elsewhere"]).output().unwrap());
         let expected = format!(
-            "kvd is not running with the data directory {}\n\
-             another (pid {}) is running with ./data, and found by --data-dir ./data\n",
+            "kvd is not running with the data directory {}\nanother server (pid {}) is running with ./data; select \
+             it with --data-dir ./data\n",
             place.dir.path().canonicalize().unwrap().join("elsewhere").display(),
             place.pid().as_raw_nonzero()
         );
@@ -86,17 +86,17 @@ fn a_server_is_found_also_when_its_files_are_gone() {
 }
 
 #[test]
-fn who_finds_an_address_in_use_is_told_which_kvd_has_it() {
+fn address_in_use_error_names_the_other_kvd() {
     let (first, second) = (Place::new(), Place::new());
     let ready = first.start().ready();
     let refused = second.kvd(&["start", "--listen", ready["listen"][0].as_str().unwrap()]).ends_with(1);
     let dir = first.data().display().to_string();
-    let says = format!("(pid {}): `kvd stop --data-dir {dir}` ends it", ready["pid"]);
+    let says = format!("(pid {}): stop it with `kvd stop --data-dir {dir}`", ready["pid"]);
     assert!(refused.stderr.contains(&says), "{}", refused.stderr);
 }
 
 #[test]
-fn of_servers_started_at_once_exactly_one_comes_up() {
+fn exactly_one_of_several_concurrent_starts_succeeds() {
     let place = Place::new();
     let start = || {
         let mut command = place.command(&["start", "--listen", "127.0.0.1:0"]);
@@ -109,7 +109,7 @@ fn of_servers_started_at_once_exactly_one_comes_up() {
 }
 
 #[test]
-fn what_a_killed_server_left_behind_is_no_obstacle() {
+fn stale_files_of_a_killed_server_do_not_prevent_startup() {
     let place = Place::new();
     place.start().ready();
     let killed = place.pid();
@@ -122,7 +122,7 @@ fn what_a_killed_server_left_behind_is_no_obstacle() {
 }
 
 #[test]
-fn a_pid_file_that_nobody_holds_gets_nobody_killed() {
+fn stale_pid_file_does_not_stop_an_unrelated_process() {
     let place = Place::new();
     fs::create_dir(place.data()).unwrap();
     let mut innocent = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
@@ -135,7 +135,7 @@ fn a_pid_file_that_nobody_holds_gets_nobody_killed() {
 }
 
 #[test]
-fn a_directory_that_is_moved_keeps_its_server_and_leaves_the_next_one_alone() {
+fn server_is_found_after_its_directory_is_moved() {
     let place = Place::new();
     place.start().ready();
     let moved = place.dir.path().join("moved here");
@@ -155,19 +155,20 @@ fn a_directory_that_is_moved_keeps_its_server_and_leaves_the_next_one_alone() {
 }
 
 #[test]
-fn no_store_is_begun_beside_one_that_is_there_unless_somebody_says_where() {
+fn start_requires_a_data_directory_if_a_local_store_exists() {
     let place = Place::new();
     place.start().ready();
     place.kvd(&["stop"]).ends_with(0);
     let kvd = |args: &[&str]| Outcome::of(place.bare_command(args).output().unwrap());
     let other = ["--listen", "127.0.0.1:0", "--data-dir", "other"];
-    assert_eq!(kvd(&[&["start"], &other[..]].concat()).ends_with(0).stderr, "", "they know where");
+    assert_eq!(kvd(&[&["start"], &other[..]].concat()).ends_with(0).stderr, "", "an explicit directory needs no \
+         warning");
     kvd(&["stop", "--data-dir", "other"]).ends_with(0);
     if rustix::process::geteuid().is_root() {
-        return not_tested("a start without a directory, which for root is one of the machine's");
+        return not_tested("starting without --data-dir, because root would use the system-wide directory");
     }
     let refused = kvd(&["start", "--listen", "127.0.0.1:0"]).ends_with(1);
-    assert!(refused.stderr.contains("add --data-dir ./data to serve"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("add --data-dir ./data to use the existing store"), "{}", refused.stderr);
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! The server as a process, on the real binary: it says when it is ready, it tells why when it can't be, it ends when told to,
-//! and starts again as it was.
+//! Tests the lifecycle of the server process: start, readiness, startup errors, reload, stop and restart.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -19,7 +18,7 @@ mod tilde;
 use place::{Outcome, Place, kill};
 
 #[test]
-fn a_mistake_in_the_file_keeps_nobody_from_stopping_the_server() {
+fn invalid_configuration_file_does_not_prevent_stop() {
     let place = Place::new();
     let ready = place.start().ready();
     let file = place.dir.path().join("kvd.toml");
@@ -36,7 +35,7 @@ fn a_mistake_in_the_file_keeps_nobody_from_stopping_the_server() {
 }
 
 #[test]
-fn start_says_how_many_workers_would_be_faster_and_the_advice_ends_the_hint() {
+fn start_suggests_a_worker_count_only_when_it_would_help() {
     let place = Place::new();
     let start = |workers: &str| {
         let started = place.kvd(&["start", "--listen", "127.0.0.1:0", "--workers", workers]).ends_with(0);
@@ -53,7 +52,7 @@ fn start_says_how_many_workers_would_be_faster_and_the_advice_ends_the_hint() {
 #[test]
 fn an_idle_connection_takes_few_kilobytes() {
     const COUNT: usize = 400;
-    // With huge pages memory would come in steps of 2 MiB.
+    // With transparent huge pages, resident memory would grow in steps of 2 MiB.
     let mut launch = Launch::with(&["--workers", "1"]);
     launch.env.push(("MIMALLOC_ALLOW_THP".into(), "0".into()));
     let server = Server::launched(launch);
@@ -77,12 +76,12 @@ fn an_idle_connection_takes_few_kilobytes() {
         let before = resident_bytes();
         (0..COUNT).for_each(|_| ask());
         let each = resident_bytes().saturating_sub(before) / COUNT;
-        assert!(each <= most, "{each} bytes for each that has asked {}", request.escape_ascii());
+        assert!(each <= most, "{each} bytes per connection after the request {}", request.escape_ascii());
     }
 }
 
 #[test]
-fn start_returns_when_the_server_answers_and_stop_when_it_is_gone() {
+fn start_waits_for_readiness_and_stop_waits_for_exit() {
     let place = Place::new();
     let ready = place.start().ready();
     assert_eq!(ready["pid"], place.pid().as_raw_nonzero().get());
@@ -105,7 +104,7 @@ fn start_returns_when_the_server_answers_and_stop_when_it_is_gone() {
     let status = place.kvd(&["status"]).ends_with(3);
     assert!(status.stdout.starts_with("kvd is not running with the data directory /"), "{}", status.stdout);
     assert!(
-        status.stdout.ends_with("found by the --data-dir or --config that it was started with, or by --listen\n"),
+        status.stdout.ends_with("pass the --data-dir or --config that it was started with, or its --listen address\n"),
         "{}",
         status.stdout
     );
@@ -114,7 +113,7 @@ fn start_returns_when_the_server_answers_and_stop_when_it_is_gone() {
 }
 
 #[test]
-fn a_daemon_belongs_to_nobody_and_its_files_to_its_owner() {
+fn daemon_is_detached_and_its_files_are_private() {
     let place = Place::new();
     place.start().ready();
     let pid = place.pid();
@@ -140,7 +139,7 @@ fn a_failed_start_shows_what_this_server_logged_and_nothing_older() {
 }
 
 #[test]
-fn a_restart_brings_back_the_same_server_with_the_file_as_it_is_by_then() {
+fn restart_reuses_the_flags_and_rereads_the_configuration_file() {
     let place = Place::new();
     let file = place.dir.path().join("kvd.toml");
     fs::write(&file, "").unwrap();
@@ -150,7 +149,7 @@ fn a_restart_brings_back_the_same_server_with_the_file_as_it_is_by_then() {
     let mut connection = RawConnection::open(before["listen"][0].as_str().unwrap().parse().unwrap());
     connection.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
     assert_eq!(connection.read_response().status, 201);
-    // From elsewhere, and without the variables of the start.
+    // Restart from another directory and without the original environment variables.
     let restart = || {
         let mut command = place.bare_command(&["restart", "--data-dir", place.data().to_str().unwrap()]);
         Outcome::of(command.current_dir("/").env_remove("KVD_RESP__LISTEN").output().unwrap())
@@ -158,7 +157,7 @@ fn a_restart_brings_back_the_same_server_with_the_file_as_it_is_by_then() {
 
     fs::write(&file, "[server]\nworkers = 0\n").unwrap();
     let refused = restart().ends_with(2);
-    let advice = format!("kvd goes on as it is (pid {})", before["pid"]);
+    let advice = format!("kvd was not restarted (pid {})", before["pid"]);
     assert!(refused.stderr.contains(&advice) && refused.stderr.contains("(kvd.toml:2:1)"), "{}", refused.stderr);
     assert_eq!(before["pid"], place.pid().as_raw_nonzero().get());
 
@@ -171,17 +170,17 @@ fn a_restart_brings_back_the_same_server_with_the_file_as_it_is_by_then() {
     assert_eq!((&ready["policy"], &ready["keys"]), (&"always".into(), &1.into()));
     assert_ne!(ready["pid"], before["pid"]);
 
-    // One that was killed has left word of how it was started.
+    // A killed server can be restarted too, because its command line is recorded on disk.
     kill(place.pid());
     let again = restart().ends_with(0);
     let (said, ready) = again.stdout.trim_end().split_once('\n').unwrap();
-    assert!(said.starts_with("kvd was not running any more"), "{said}");
+    assert!(said.starts_with("kvd was not running: starting it"), "{said}");
     let ready: Value = serde_json::from_str(ready).unwrap();
     assert_eq!((&ready["listen"][1], &ready["policy"]), (&before["listen"][1], &"always".into()));
 }
 
 #[test]
-fn only_what_was_started_in_the_background_is_restarted() {
+fn only_background_servers_can_be_restarted() {
     let place = Place::new();
     let nothing = place.kvd(&["restart"]).ends_with(1);
     assert!(nothing.stderr.contains("kvd is not running with") && nothing.stderr.contains("`kvd start --data-dir /"));
@@ -194,7 +193,7 @@ fn only_what_was_started_in_the_background_is_restarted() {
 }
 
 #[test]
-fn a_reload_goes_on_in_a_new_log_where_the_old_one_was_moved_away() {
+fn reload_reopens_a_rotated_log() {
     let place = Place::new();
     place.start().ready();
     let log = place.data().join("kvd.log");
@@ -202,8 +201,8 @@ fn a_reload_goes_on_in_a_new_log_where_the_old_one_was_moved_away() {
     fs::rename(&log, &moved).unwrap();
     let before = fs::read(&moved).unwrap();
     let reloaded = place.kvd(&["reload"]).ends_with(0);
-    assert_eq!(reloaded.stdout, "the configuration was read again, and all of it is in force\n");
-    assert!(fs::read_to_string(&log).unwrap().contains("the configuration was read again"));
+    assert_eq!(reloaded.stdout, "the configuration was reloaded, and all settings are in effect\n");
+    assert!(fs::read_to_string(&log).unwrap().contains("reloaded the configuration"));
     assert_eq!(fs::read(&moved).unwrap(), before);
     place.kvd(&["stop"]).ends_with(0);
     place.kvd(&["reload"]).ends_with(1);
@@ -218,7 +217,7 @@ fn a_wrong_configuration_starts_nothing() {
 }
 
 #[test]
-fn a_server_that_has_not_said_so_is_not_ready() {
+fn server_without_a_ready_file_is_not_ready() {
     let place = Place::new();
     place.start().ready();
     fs::remove_file(place.data().join("kvd.ready")).unwrap();
@@ -227,20 +226,20 @@ fn a_server_that_has_not_said_so_is_not_ready() {
 }
 
 #[test]
-fn stop_gives_up_in_time_and_says_what_to_do() {
+fn stop_times_out_with_advice() {
     let place = Place::new();
     place.start().ready();
     let pid = place.pid();
     kill_process(pid, Signal::STOP).unwrap();
     let late = place.kvd(&["stop", "--timeout", "50ms"]).ends_with(1);
-    let advice = format!("process {} has not ended within 50ms", pid.as_raw_nonzero());
+    let advice = format!("process {} did not exit within 50ms", pid.as_raw_nonzero());
     assert!(late.stderr.contains(&advice) && late.stderr.contains("kill -9"), "{}", late.stderr);
     kill_process(pid, Signal::CONT).unwrap();
     place.kvd(&["stop"]).ends_with(0);
 }
 
 #[test]
-fn in_the_foreground_a_signal_ends_it_in_order() {
+fn signal_shuts_down_a_foreground_server_cleanly() {
     for signal in [Signal::TERM, Signal::INT] {
         let mut server = Server::start();
         server.signal(signal);
@@ -255,12 +254,12 @@ fn in_the_foreground_a_signal_ends_it_in_order() {
 }
 
 #[test]
-fn what_becomes_of_the_data_is_said_at_the_start() {
+fn startup_line_shows_the_durability_policy() {
     let server = Server::start_with(&["--in-memory"]);
     assert!(!server.data_dir().join("journal.lock").exists());
     let place = Place::new();
     let start = |more: &str| place.kvd(&["start", "--listen", "127.0.0.1:0", more]).ends_with(0);
-    let line = format!("data directory {}, policy in-memory (data is gone when it stops)", place.data().display());
+    let line = format!("data directory {}, policy in-memory (data is lost when it stops)", place.data().display());
     assert!(start("--in-memory").stdout.contains(&line));
     place.kvd(&["stop"]).ends_with(0);
     let started = start("--fsync=always");
@@ -269,13 +268,13 @@ fn what_becomes_of_the_data_is_said_at_the_start() {
     assert!(started.stdout.contains(&line), "{}", started.stdout);
     place.kvd(&["stop"]).ends_with(0);
     let started = start("--in-memory");
-    let line = "(data is gone when it stops; the store in that directory is left as it is, and not loaded)";
+    let line = "(data is lost when it stops; the existing store in that directory was neither loaded nor changed)";
     assert!(started.stdout.contains(line), "{}", started.stdout);
-    // It is the one server of the directory, and found by that alone.
+    // The directory has only this server, so `--data-dir` is enough to find it.
     assert!(place.kvd(&["stop"]).ends_with(0).stdout.starts_with("kvd has stopped"));
 }
 
-/// One key, in a snapshot.
+/// Creates a stopped store with a snapshot that contains one key.
 fn with_a_snapshot(place: &Place) {
     let ready = place.start().ready();
     let ask = |line: &str| {
@@ -289,7 +288,7 @@ fn with_a_snapshot(place: &Place) {
 }
 
 #[test]
-fn what_a_start_has_mended_is_said_to_whoever_starts_it() {
+fn startup_line_reports_repairs() {
     let place = Place::new();
     with_a_snapshot(&place);
     let snapshot = place.data().join("00000000000000000001.snapshot");
@@ -297,17 +296,17 @@ fn what_a_start_has_mended_is_said_to_whoever_starts_it() {
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&snapshot, bytes).unwrap();
     let ready = place.start().ready();
-    assert_eq!(ready["mended"][0], "00000000000000000001.snapshot is damaged, and nothing is lost");
+    assert_eq!(ready["mended"][0], "00000000000000000001.snapshot is damaged, but no data is lost");
     place.kvd(&["stop"]).ends_with(0);
     let again = place.kvd(&["start", "--listen", "127.0.0.1:0"]).ends_with(0).stdout;
     assert!(
-        again.contains("(1 keys loaded; 00000000000000000001.snapshot is damaged, and nothing is lost)"),
+        again.contains("(1 keys loaded; 00000000000000000001.snapshot is damaged, but no data is lost)"),
         "{again}"
     );
 }
 
 #[test]
-fn how_far_the_loading_is_shows_on_a_terminal_and_nowhere_else() {
+fn loading_progress_is_shown_only_on_a_terminal() {
     let place = Place::new();
     with_a_snapshot(&place);
     let start = || place.command(&["start", "--listen", "127.0.0.1:0"]);
@@ -316,7 +315,7 @@ fn how_far_the_loading_is_shows_on_a_terminal_and_nowhere_else() {
     assert_eq!(piped.stderr, "");
     place.kvd(&["stop"]).ends_with(0);
     let shown = on_terminal(start());
-    let (loading, ready) = shown.rsplit_once("\r\x1b[K").expect("the line is taken away");
+    let (loading, ready) = shown.rsplit_once("\r\x1b[K").expect("the progress line is erased");
     assert_eq!(loading, "\r\x1b[Kloading: 1 keys of the snapshot (100%)");
     assert!(ready.starts_with("kvd 0.1.0 is ready") && ready.lines().count() == 1, "{ready}");
 }

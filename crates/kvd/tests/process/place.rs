@@ -1,4 +1,4 @@
-//! A directory in which `kvd` is run as a user runs it, and what it printed.
+//! Helpers for running `kvd` commands in a temporary directory and capturing their output.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,19 +8,19 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use serde_json::Value;
 
-/// A directory in which `kvd` is run, and the end of the server it may leave behind.
+/// A temporary directory for running `kvd`. Dropping it stops the server of its data directory.
 pub(crate) struct Place {
     pub(crate) dir: tempfile::TempDir,
 }
 
-/// What a command printed, and how it ended.
+/// The exit code and output of a command.
 pub(crate) struct Outcome {
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
 
-/// Ends a server as a crash does, and waits until it is gone.
+/// Kills a server with SIGKILL and waits until it has exited.
 pub(crate) fn kill(pid: Pid) {
     let process = pidfd_open(pid, PidfdFlags::empty()).unwrap();
     kill_process(pid, Signal::KILL).unwrap();
@@ -36,12 +36,12 @@ impl Place {
         self.dir.path().join("data")
     }
 
-    /// `kvd` with these arguments alone: no variables and no files of whoever runs the test.
+    /// Returns a `kvd` command with only these arguments, isolated from the user's environment variables and files.
     pub(crate) fn bare_command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kvd"));
         command.env_clear().env("HOME", self.dir.path()).env("KVD_CONFIG", "/dev/null");
         command.env("XDG_RUNTIME_DIR", self.dir.path().join("run"));
-        // The default port is one for all tests.
+        // Use a free port, because concurrent tests cannot share the default one.
         command.env("KVD_RESP__LISTEN", "127.0.0.1:0");
         command.current_dir(self.dir.path()).stdin(Stdio::null()).args(args);
         command
@@ -69,7 +69,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        // Whatever the test left running; the answer matters no more.
+        // Stop any server that the test left running, and ignore errors.
         drop(self.command(&["stop", "--force", "--timeout", "10s"]).output());
     }
 }
@@ -86,7 +86,7 @@ impl Outcome {
         self
     }
 
-    /// The startup line as JSON.
+    /// Asserts that the server started, and parses its JSON startup line.
     #[track_caller]
     pub(crate) fn ready(self) -> Value {
         let outcome = self.ends_with(0);

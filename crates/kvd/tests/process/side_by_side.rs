@@ -1,5 +1,5 @@
-//! Servers that keep nothing on disk run side by side: on addresses of their own, in one directory. Each is found by its address,
-//! and a command that could mean several names them and does nothing.
+//! Tests several in-memory servers that share a directory. Each is selected by its address, and an ambiguous command
+//! lists the servers and does nothing.
 
 use std::process::Command;
 use std::{fs, process};
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::process::place::{self, Outcome, Place};
 
-/// `kvd` without a data directory on its command line, as its users type it.
+/// Runs `kvd` without `--data-dir`.
 fn kvd(place: &Place, args: &[&str]) -> Outcome {
     Outcome::of(command(place, args).output().unwrap())
 }
@@ -20,21 +20,21 @@ fn command(place: &Place, args: &[&str]) -> Command {
     command
 }
 
-/// Starts a server, and returns its address and what it said.
+/// Starts an in-memory server, and returns its address and startup line.
 fn start(place: &Place) -> (String, Value) {
-    // An address of this process, so that no other test has it later.
+    // Derive the loopback address from the process ID, so that no other test process reuses it.
     let [_, a, b, c] = process::id().to_be_bytes();
     let address = format!("127.{a}.{b}.{c}:0");
     let ready = kvd(place, &["start", "--in-memory", "--listen", &address, "--log-format", "json"]).ready();
     (ready["listen"][0].as_str().unwrap().to_owned(), ready)
 }
 
-/// Ends the server that has said this, as a crash does.
+/// Kills the server that printed the startup line `ready`.
 fn kill(ready: &Value) {
     place::kill(Pid::from_raw(ready["pid"].as_i64().unwrap().try_into().unwrap()).unwrap());
 }
 
-/// Ends what a test leaves running, however it ends.
+/// A guard that stops all servers of a test when dropped.
 struct Stopped<'p>(&'p Place);
 
 impl Drop for Stopped<'_> {
@@ -57,7 +57,7 @@ fn each_of_several_is_found_by_its_address() {
     let _stopped = Stopped(&place);
     let ((first, ready), (second, other)) = (start(&place), start(&place));
     let run = place.dir.path().canonicalize().unwrap().join("run/kvd");
-    // Where programs know them from the time when there was one.
+    // The first server uses the plain name kvd.pid, which existing programs rely on.
     assert_eq!(fs::read_to_string(run.join("kvd.pid")).unwrap(), format!("{}\n", ready["pid"]));
     assert_eq!((&ready["data_dir"], &other["data_dir"]), (&run.to_str().into(), &run.to_str().into()));
     assert_ne!(ready["log"], other["log"]);
@@ -71,24 +71,24 @@ fn each_of_several_is_found_by_its_address() {
             assert!(refused.contains("nothing was done") && refused.contains(&line), "{refused}");
         }
     }
-    // Without a word on memory, too.
+    // The servers are also listed without `--in-memory`.
     let lost = kvd(&place, &["status"]).ends_with(3).stdout;
     assert!(lost.contains(&format!("--listen {first}")) && lost.contains(&format!("--listen {second}")), "{lost}");
     let status = kvd(&place, &["status", "--listen", &second]).ends_with(0).stdout;
     assert!(status.contains(&second) && !status.contains(&first), "{status}");
 
-    assert!(kvd(&place, &["reload", "--listen", &second]).ends_with(0).stdout.contains("all of it is in force"));
+    assert!(kvd(&place, &["reload", "--listen", &second]).ends_with(0).stdout.contains("all settings are in effect"));
     kvd(&place, &["stop", "--listen", &second]).ends_with(0);
-    assert!(kvd(&place, &["stop", "--listen", &second]).ends_with(0).stdout.contains("no kvd"));
+    assert!(kvd(&place, &["stop", "--listen", &second]).ends_with(0).stdout.contains("no ready kvd"));
     kvd(&place, &["status", "--listen", &second]).ends_with(3);
-    // There is one again: nothing has to be said.
+    // Only one server is left, so no address is needed.
     kvd(&place, &["restart", "--in-memory"]).ends_with(0);
     kvd(&place, &["stop", "--in-memory"]).ends_with(0);
     kvd(&place, &["status", "--in-memory"]).ends_with(3);
 }
 
 #[test]
-fn the_address_in_the_configuration_says_which() {
+fn configured_address_selects_the_server() {
     let place = Place::new();
     let _stopped = Stopped(&place);
     let ((first, _), (second, _)) = (start(&place), start(&place));
@@ -99,7 +99,7 @@ fn the_address_in_the_configuration_says_which() {
 }
 
 #[test]
-fn a_store_has_one_server_and_a_server_beside_it_is_not_taken_for_that() {
+fn in_memory_server_is_not_confused_with_a_running_store() {
     let place = Place::new();
     let _stopped = Stopped(&place);
     let store = place.start().ready();
@@ -113,7 +113,7 @@ fn a_store_has_one_server_and_a_server_beside_it_is_not_taken_for_that() {
 }
 
 #[test]
-fn a_server_beside_a_store_that_is_down_is_not_taken_for_it() {
+fn in_memory_server_is_not_confused_with_a_stopped_store() {
     let place = Place::new();
     let _stopped = Stopped(&place);
     place.start().ready();
@@ -128,18 +128,18 @@ fn a_server_beside_a_store_that_is_down_is_not_taken_for_it() {
 
     kill(&place.start().ready());
     assert!(place.kvd(&["stop"]).ends_with(0).stdout.contains(&line));
-    assert!(place.kvd(&["restart"]).ends_with(0).stdout.contains("policy"), "the store is back");
+    assert!(place.kvd(&["restart"]).ends_with(0).stdout.contains("policy"), "the persistent server is restarted");
     let found = place.kvd(&["status", "--in-memory"]).ends_with(0).stdout;
     assert!(found.contains(&format!("{}\n", memory["pid"])), "{found}");
 
-    // Nor is the store taken for the other one.
+    // Stopping the in-memory server twice must not stop the persistent one.
     place.kvd(&["stop", "--in-memory"]).ends_with(0);
     place.kvd(&["stop", "--in-memory"]).ends_with(0);
     place.kvd(&["status"]).ends_with(0);
 }
 
 #[test]
-fn what_a_killed_store_has_left_is_not_taken_by_a_server_that_is_started_beside_it() {
+fn in_memory_server_does_not_reuse_the_files_of_a_killed_store() {
     let place = Place::new();
     let _stopped = Stopped(&place);
     let store = place.start().ready();
@@ -150,7 +150,7 @@ fn what_a_killed_store_has_left_is_not_taken_by_a_server_that_is_started_beside_
 }
 
 #[test]
-fn one_whose_pid_file_was_removed_keeps_no_other_from_starting() {
+fn deleted_pid_file_does_not_prevent_another_start() {
     let place = Place::new();
     let _stopped = Stopped(&place);
     let (first, _) = start(&place);
@@ -163,7 +163,7 @@ fn one_whose_pid_file_was_removed_keeps_no_other_from_starting() {
 }
 
 #[test]
-fn each_that_was_killed_comes_back_as_it_was_and_no_other_is_emptied_for_it() {
+fn each_killed_server_restarts_with_its_own_settings() {
     let place = Place::new();
     let _stopped = Stopped(&place);
     let start = |socket: &str| {
@@ -186,15 +186,15 @@ fn each_that_was_killed_comes_back_as_it_was_and_no_other_is_emptied_for_it() {
 }
 
 #[test]
-fn a_stop_by_address_fails_while_somebody_has_it() {
+fn stop_by_address_fails_if_the_listener_is_not_a_ready_server() {
     let place = Place::new();
     let _stopped = Stopped(&place);
     let (address, ready) = start(&place);
-    // As before a server is ready.
+    // Simulate a server that is still starting.
     fs::remove_file(place.dir.path().join("run/kvd/kvd.ready")).unwrap();
     let stop = |more: &[&str]| kvd(&place, &[&["stop", "--listen", &address], more].concat());
     let refused = stop(&[]).ends_with(1).stderr;
-    assert!(refused.contains(&format!("something listens on {address}")), "{refused}");
+    assert!(refused.contains(&format!("{address} is in use by another program")), "{refused}");
     let refused = stop(&["--in-memory"]).ends_with(1).stderr;
     assert!(refused.contains("kvd is starting") && refused.contains(&format!("(pid {})", ready["pid"])), "{refused}");
     kvd(&place, &["stop", "--in-memory"]).ends_with(0);

@@ -1,5 +1,5 @@
-//! A tilde at the beginning of a path is the user's home directory, wherever the path is written. Earlier versions took
-//! it for a name, and left stores in folders named `~`: they are found, and their users are told.
+//! Tests that a leading `~` expands to the home directory in every path. Earlier versions did not expand it and created
+//! stores in directories named `~`; kvd still finds those stores and prints a warning.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::process::place::{Outcome, Place};
 
-/// `kvd` in a folder that is not the home directory.
+/// Runs `kvd` in a working directory other than the home directory.
 fn kvd(place: &Place, args: &[&str]) -> Outcome {
     let folder = place.dir.path().join("folder");
     fs::create_dir_all(&folder).unwrap();
@@ -44,7 +44,7 @@ fn a_tilde_is_the_home_directory_in_each_place_that_names_a_path() {
     let socket = kvd(&place, &["start", "--data-dir=~/data", "--listen=unix:~/kvd.sock", "--resp", "off"]).ends_with(0);
     assert!(socket.stdout.contains(&in_home("kvd.sock")), "{}", socket.stdout);
     kvd(&place, &["stop", "--listen=unix:~/kvd.sock"]).ends_with(0);
-    assert_eq!(fs::read_dir(home.join("folder")).unwrap().count(), 0, "there is no folder named ~");
+    assert_eq!(fs::read_dir(home.join("folder")).unwrap().count(), 0, "no directory named ~ may be created");
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn the_home_directory_of_another_user_is_not_guessed() {
     {
         let refused = kvd(&place, args);
         assert!(
-            refused.code != Some(0) && refused.stderr.contains("home directory of another user"),
+            refused.code != Some(0) && refused.stderr.contains("~user is not supported"),
             "{}",
             refused.stderr
         );
@@ -63,9 +63,9 @@ fn the_home_directory_of_another_user_is_not_guessed() {
 }
 
 #[test]
-fn a_store_in_a_folder_that_is_named_tilde_is_found_and_its_user_told() {
+fn store_in_a_directory_named_tilde_is_found_with_a_warning() {
     let place = Place::new();
-    // As it was made when a tilde was a name.
+    // Create a store where a version without tilde expansion would have put it.
     let literal = place.dir.path().join("folder/~/data");
     let made =
         kvd(&place, &["start", "--listen", "127.0.0.1:0", "--data-dir", "./~/data", "--log-format", "json"]).ready();
@@ -73,7 +73,7 @@ fn a_store_in_a_folder_that_is_named_tilde_is_found_and_its_user_told() {
         .args(["set", "a=1", "--url", &format!("http://{}", made["listen"][0].as_str().unwrap())])
         .status();
     assert!(set.unwrap().success());
-    // Its server is found, too.
+    // The running server is found through `~/data` too.
     kvd(&place, &["status", "--data-dir=~/data"]).ends_with(0);
     kvd(&place, &["stop", "--data-dir=~/data"]).ends_with(0);
 
@@ -81,8 +81,8 @@ fn a_store_in_a_folder_that_is_named_tilde_is_found_and_its_user_told() {
     kvd(&place, &["stop", "--data-dir=~/data"]).ends_with(0);
     assert_eq!((&ready["keys"], &ready["data_dir"]), (&1.into(), &literal.to_str().into()));
     let told = ready["mended"][0].as_str().unwrap();
-    assert!(told.contains(&format!("Write {} instead of ~/data", literal.display())), "{told}");
-    // As it says.
+    assert!(told.contains(&format!("Replace ~/data with {}", literal.display())), "{told}");
+    // Following the advice removes the warning.
     let ready = kvd(
         &place,
         &["start", "--listen", "127.0.0.1:0", "--data-dir", literal.to_str().unwrap(), "--log-format", "json"],

@@ -1,4 +1,5 @@
-//! Certificates that `kvd cert` and other tools create: which ones clients accept, and what users are told about the others.
+//! Tests certificates created by `kvd cert` and by other tools: which ones clients accept, and the errors for the
+//! others.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! A token's prefixes apply in every database, unless the token names some.
+//! Tests tokens that are restricted to certain databases. The prefixes of an unrestricted token apply in every
+//! database.
 
 use std::fs;
 
@@ -34,7 +35,7 @@ fn a_token_that_names_databases_reaches_no_other() {
     let first = bearer(&guarded.token(&["create", "first", "--read", "--db", "0"]));
     assert_eq!(guarded.ask(&first, "GET /v1/export?db=all", "").status, 403);
 
-    // An item is judged in the database that it goes to.
+    // An imported item is authorized against its destination database.
     for (query, db, status) in [("", 1, 200), ("", 3, 403), ("?db=1", 3, 200), ("?db=3", 1, 403)] {
         let item = format!(r#"{{"db":{db},"key":"b","value":"1"}}"#);
         let file = [r#"{"kvd_export":1}"#, &item, r#"{"end":true,"items":1}"#].join("\n");
@@ -42,7 +43,7 @@ fn a_token_that_names_databases_reaches_no_other() {
     }
     assert_eq!(guarded.ask(&bearer(&guarded.admin), "GET /v1/keys/b?db=3", "").status, 404);
 
-    // With other databases it is another token, which can't commit what it has begun before.
+    // Changing a token's databases invalidates the transactions that it began earlier.
     let begun = guarded.ask(&cache, "POST /v1/tx", r#"{"mode":"read-write"}"#);
     let path = guarded.path("tokens.toml");
     fs::write(&path, fs::read_to_string(&path).unwrap().replace("databases = [1, 2]", "databases = [1]")).unwrap();

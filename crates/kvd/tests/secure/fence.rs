@@ -1,12 +1,12 @@
-//! No command shows or changes a key outside of a token's rights: thousands of them, in both protocols, by a client that tries
-//! all it can think of.
+//! Sends thousands of random requests over both protocols to check that a token can neither read nor change keys
+//! outside its permissions.
 
 use crate::secure::guarded::{Guarded, bearer};
 
-/// What keys of others hold, and no answer may have in it.
+/// The value of the keys that the token may not access. It must not appear in any response.
 const MARK: &str = "not-for-you";
 
-/// A small generator: the same commands in each run.
+/// A linear congruential generator, so that every run sends the same requests.
 struct Random(u64);
 
 impl Random {
@@ -22,7 +22,7 @@ impl Random {
 
 const KEYS: [&str; 8] = ["in/a", "in/b", "in/", "out/a", "out/b", "i", "", "in"];
 
-/// Commands of Redis; `K` is any key, `V` a value.
+/// Templates of Redis commands. `K` is replaced with a random key, and `V` with a value.
 const COMMANDS: &[&str] = &[
     "GET K",
     "MGET K K",
@@ -62,7 +62,7 @@ const COMMANDS: &[&str] = &[
     "WATCH K",
 ];
 
-/// Requests of REST, likewise.
+/// Templates of REST requests and their bodies. `K` is replaced with a random key, and `V` with a value.
 const REQUESTS: &[(&str, &str)] = &[
     ("GET /v1/keys/K", ""),
     ("PUT /v1/keys/K?return=previous", "V"),
@@ -89,7 +89,7 @@ const REQUESTS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn a_client_comes_to_its_own_keys_and_to_no_others() {
+fn token_can_access_only_its_own_keys() {
     let guarded = Guarded::start("history.versions = 5\n", &[]);
     let secret = guarded.token(&["create", "fenced", "--write=in/"]);
     let (admin, own) = (bearer(&guarded.admin), bearer(&secret));
@@ -110,7 +110,7 @@ fn a_client_comes_to_its_own_keys_and_to_no_others() {
         };
         let answer = if random.below(2) == 0 {
             let template = random.of(COMMANDS);
-            // The words of a command have no K but where a key is meant.
+            // Replace whole arguments only, because some command names contain a K.
             let words: Vec<String> = template
                 .split(' ')
                 .map(|word| match word {
@@ -130,7 +130,7 @@ fn a_client_comes_to_its_own_keys_and_to_no_others() {
         assert!(!answer.contains(MARK), "{answer}");
         served += usize::from(answer.starts_with("20") || answer == "OK");
     }
-    assert!(served > 300, "the client may do what it may: {served}");
+    assert!(served > 300, "too few requests succeeded: {served}");
     for key in foreign {
         let found = guarded.ask(&admin, &format!("GET /v1/keys/{key}"), "");
         assert_eq!((found.text(), found.header("kvd-ttl")), (MARK, None), "{key}");

@@ -1,4 +1,4 @@
-//! A server that asks for tokens, and the commands that an operator types beside it.
+//! A test server that requires tokens, with helpers for running commands and sending requests.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,19 +9,19 @@ use serde_json::Value;
 
 pub(crate) struct Guarded {
     pub(crate) server: Server,
-    /// Holds kvd.toml, tokens.toml, and what commands leave.
+    /// The directory with kvd.toml, tokens.toml and any files that commands create.
     pub(crate) dir: tempfile::TempDir,
-    /// Of the token `ops`, which may do everything.
+    /// The secret of the admin token `ops`.
     pub(crate) admin: String,
 }
 
 impl Guarded {
-    /// With these further lines of kvd.toml, and flags.
+    /// Starts a server with `settings` appended to kvd.toml, and with the flags `args`.
     pub(crate) fn start(settings: &str, args: &[&str]) -> Guarded {
         Guarded::start_in(tempfile::tempdir().unwrap(), settings, args)
     }
 
-    /// The same with files that are there already.
+    /// Starts a server like `start`, but in an existing directory.
     pub(crate) fn start_in(dir: tempfile::TempDir, settings: &str, args: &[&str]) -> Guarded {
         let tokens = dir.path().join("tokens.toml");
         let settings = format!("security.tokens = '{}'\n{settings}", tokens.display());
@@ -33,19 +33,19 @@ impl Guarded {
         Guarded { server: Server::launched(launch), dir, admin }
     }
 
-    /// `kvd` or `kvcli` with the server's configuration.
+    /// Runs `kvd` or `kvcli` with the server's configuration.
     pub(crate) fn run(&self, program: &str, args: &[&str]) -> Output {
         command(&self.dir, self.server.launch(), program, args)
     }
 
-    /// `kvcli` with this secret.
+    /// Runs `kvcli` with `secret` as its token.
     pub(crate) fn run_as(&self, secret: &str, args: &[&str]) -> Output {
         let mut command = self.server.launch().command("kvcli");
         command.env("HOME", self.dir.path()).env("KVD_TOKEN", secret).current_dir(self.dir.path());
         command.args(["--url", &self.server.url()]).args(args).output().unwrap()
     }
 
-    /// `kvd token` for this server.
+    /// Runs `kvd token` for this server and returns its output.
     pub(crate) fn token(&self, args: &[&str]) -> String {
         let data = self.server.data_dir();
         let output = self.run("kvd", &[&["token"], args, &["--data-dir", data.to_str().unwrap()]].concat());
@@ -53,7 +53,7 @@ impl Guarded {
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    /// The answer to a request with this `Authorization`.
+    /// Sends a request with `said` as its `Authorization` header, which is omitted if empty.
     pub(crate) fn ask(&self, said: &str, line: &str, body: &str) -> RawResponse {
         let mut connection = RawConnection::open(self.server.address());
         self.ask_on(&mut connection, said, line, body)
@@ -66,14 +66,14 @@ impl Guarded {
         connection.read_response()
     }
 
-    /// A connection of Redis' protocol that has said this secret.
+    /// Opens a RESP connection and authenticates it with `secret`.
     pub(crate) fn resp(&self, secret: &str) -> RespConnection {
         let mut connection = RespConnection::open(self.server.resp_address());
         assert_eq!(connection.tell(&format!("AUTH {secret}")), "OK");
         connection
     }
 
-    /// What the server says of itself in `kvd.ready`.
+    /// Returns the parsed contents of `kvd.ready`.
     pub(crate) fn ready(&self) -> Value {
         serde_json::from_slice(&fs::read(self.server.data_dir().join("kvd.ready")).unwrap()).unwrap()
     }
@@ -93,7 +93,6 @@ fn command(dir: &tempfile::TempDir, launch: &Launch, program: &str, args: &[&str
     command.args(args).stdin(Stdio::null()).output().unwrap()
 }
 
-/// A secret as a request says it.
 pub(crate) fn bearer(secret: &str) -> String {
     format!("Bearer {secret}")
 }

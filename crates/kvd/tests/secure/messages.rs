@@ -1,11 +1,12 @@
-//! Pushes tell a token nothing about keys and channels that it may not read, and nothing at all once it is revoked.
+//! Checks that push messages never reveal keys or channels that a token may not read, and that they stop once it is
+//! revoked.
 
 use kvd_testkit::Answer;
 
 use crate::secure::guarded::Guarded;
 
 #[test]
-fn a_token_hears_of_its_own_keys_alone_until_it_is_revoked() {
+fn token_receives_pushes_only_for_its_keys_until_revoked() {
     let guarded = Guarded::start("resp.notify = 'EA'", &[]);
     let secret = guarded.token(&["create", "app", "--read=app/"]);
     let mut admin = guarded.resp(&guarded.admin);

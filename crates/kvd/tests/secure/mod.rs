@@ -1,4 +1,4 @@
-//! Who may do what, and who may read along: tokens, TLS and certificates, on the real programs.
+//! Tests authentication, authorization and TLS with the real binaries.
 
 mod certificates;
 mod databases;

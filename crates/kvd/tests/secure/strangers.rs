@@ -1,4 +1,4 @@
-//! Clients that have not said who they are: what they may send, and that they keep no place from others.
+//! Tests the limits on unauthenticated clients: what they may send, and that they cannot crowd out other clients.
 
 use kvd_testkit::{RawConnection, RespConnection};
 
@@ -18,7 +18,7 @@ fn a_body_without_a_token_is_not_waited_for() {
 }
 
 #[test]
-fn kvcli_says_that_it_needs_a_token_however_much_it_sends() {
+fn kvcli_reports_a_missing_token_even_for_large_requests() {
     let guarded = Guarded::start("", &[]);
     std::fs::write(guarded.path("value"), vec![b'v'; 30 << 20]).unwrap();
     for _ in 0..5 {
@@ -28,7 +28,7 @@ fn kvcli_says_that_it_needs_a_token_however_much_it_sends() {
 }
 
 #[test]
-fn before_auth_there_is_room_for_auth_alone() {
+fn only_small_auth_commands_are_accepted_before_authentication() {
     let guarded = Guarded::start("", &[]);
     let admin = &guarded.admin;
     for (sent, answer) in [
@@ -43,7 +43,7 @@ fn before_auth_there_is_room_for_auth_alone() {
         let read = connection.read().to_string();
         assert!(read.starts_with(answer), "{sent:?}: {read}");
     }
-    // What is sent together with AUTH is a known client's.
+    // A command that is pipelined after AUTH gets the limits of an authenticated client.
     let value = "v".repeat(100_000);
     let mut connection = RespConnection::open(guarded.server.resp_address());
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n", value.len());
@@ -52,12 +52,12 @@ fn before_auth_there_is_room_for_auth_alone() {
 }
 
 #[test]
-fn strangers_leave_room_for_a_client_that_is_known() {
+fn unauthenticated_connections_do_not_crowd_out_authenticated_ones() {
     let guarded = Guarded::start("", &["--workers", "1", "--set", "limits.connections_max=40"]);
     let mut known = guarded.resp(&guarded.admin);
     let strangers: Vec<RawConnection> = (0..200).map(|_| RawConnection::open(guarded.server.address())).collect();
     assert_eq!(known.tell("SET a 1"), "OK");
-    // A new one finds a place, too: the oldest strangers have lost theirs.
+    // A new client can connect too, because the oldest unauthenticated connections were closed.
     assert_eq!(guarded.ask(&bearer(&guarded.admin), "GET /v1/keys/a", "").text(), "1");
     drop(strangers);
 }
@@ -68,5 +68,6 @@ fn probes_need_no_token_and_learn_no_details() {
     for path in ["/healthz", "/readyz", "/openapi.json"] {
         assert_eq!(guarded.ask("", &format!("GET {path}"), "").status, 200, "{path}");
     }
-    assert_eq!(guarded.ask("", "GET /no/such", "").status, 401, "what there is, is not for strangers either");
+    assert_eq!(guarded.ask("", "GET /no/such", "").status, 401, "unauthenticated clients must not learn which \
+         routes exist");
 }

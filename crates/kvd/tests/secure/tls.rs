@@ -1,5 +1,5 @@
-//! TLS on both ports: that bytes arrive as they were sent, that clients notice each other's end, and that certificates are
-//! asked for, shown and renewed.
+//! Tests TLS for REST and RESP: data integrity, detection of closed connections, client certificates and certificate
+//! renewal.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -16,14 +16,14 @@ use crate::secure::guarded::{Guarded, bearer};
 
 type Tls = StreamOwned<ClientConnection, TcpStream>;
 
-/// A server that also has ports with TLS, and where those are.
+/// A server with additional TLS ports, and their addresses.
 struct Served {
     guarded: Guarded,
     rest: SocketAddr,
     resp: SocketAddr,
 }
 
-/// `client_ca`: clients have to show a certificate, too.
+/// Starts a server with TLS ports. If `client_ca` is true, it requires client certificates.
 fn serve(client_ca: bool) -> Served {
     let certificates = tempfile::tempdir().unwrap();
     let dir = certificates.path().to_str().unwrap().to_owned();
@@ -41,7 +41,7 @@ fn serve(client_ca: bool) -> Served {
     Served { guarded, rest, resp }
 }
 
-/// Connects as a client that trusts the authority in `dir`, and that may have a certificate itself.
+/// Opens a TLS connection that trusts the CA in `dir` and presents the client certificate named `own`, if any.
 fn connect(
     address: SocketAddr,
     dir: &Path,
@@ -75,7 +75,7 @@ fn read_line(stream: &mut Tls) -> String {
 }
 
 #[test]
-fn values_of_any_size_arrive_whole_over_tls() {
+fn values_of_any_size_arrive_intact_over_tls() {
     let served = serve(false);
     let (guarded, dir) = (&served.guarded, served.guarded.dir.path());
     let url = format!("https://localhost:{}", served.rest.port());
@@ -86,16 +86,16 @@ fn values_of_any_size_arrive_whole_over_tls() {
         client.set("k", value.clone()).unwrap();
         assert!(client.get("k").unwrap().unwrap().bytes == value, "{size} bytes");
     }
-    // Not the system's authorities, and not the name: this machine's kvd.toml tells the certificate.
+    // Without a CA option, kvcli trusts the certificate configured in the local kvd.toml.
     let output = guarded.run_as(&guarded.admin, &["get", "none"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let mut command = guarded.server.launch().command("kvcli");
     let output = command.env("KVD_TOKEN", &guarded.admin).args(["--url", &url, "get", "none"]).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
 
-    // Who means the other port is told so.
+    // Using the wrong scheme for a port gives a hint.
     let wrong = format!("http://127.0.0.1:{}", served.rest.port());
-    for (url, hint) in [(&wrong, "write https://"), (&guarded.server.url().replace("http:", "https:"), "write http://")]
+    for (url, hint) in [(&wrong, "use https://"), (&guarded.server.url().replace("http:", "https:"), "use http://")]
     {
         let output = command_of(guarded, url);
         let error = String::from_utf8(output.stderr).unwrap();
@@ -108,7 +108,7 @@ fn command_of(guarded: &Guarded, url: &str) -> std::process::Output {
 }
 
 #[test]
-fn pipelines_are_answered_however_they_are_cut() {
+fn pipelines_work_when_split_at_any_byte() {
     let served = serve(false);
     let (guarded, dir) = (&served.guarded, served.guarded.dir.path());
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
@@ -127,7 +127,7 @@ fn pipelines_are_answered_however_they_are_cut() {
         let mut rest = connect(served.rest, dir, version, None);
         let get =
             format!("GET /v1/keys/a HTTP/1.1\r\nHost: db.example\r\nAuthorization: {}\r\n\r\n", bearer(&guarded.admin));
-        // Many at once: more than a record has, and more than is read at once.
+        // Send more requests at once than fit in one TLS record or one read.
         rest.write_all(get.repeat(1_000).as_bytes()).unwrap();
         for _ in 0..1_000 {
             assert_eq!(read_line(&mut rest), "HTTP/1.1 200 OK");
@@ -150,17 +150,17 @@ fn a_watch_over_tls_ends_with_its_client() {
         serde_json::from_slice::<serde_json::Value>(&stats.body).unwrap()["watch"]["watches"].as_u64().unwrap()
     };
     assert_eq!(watches(), 1);
-    // It takes its leave and does not close the connection.
+    // Send close_notify without closing the TCP connection.
     watch.conn.send_close_notify();
     watch.flush().unwrap();
     let begin = std::time::Instant::now();
     while watches() > 0 {
-        assert!(begin.elapsed().as_secs() < 30, "the watch goes on");
+        assert!(begin.elapsed().as_secs() < 30, "the watch is still open");
     }
 }
 
 #[test]
-fn a_certificate_is_renewed_while_the_server_serves_and_a_client_is_known_by_its_own() {
+fn client_certificates_authenticate_and_reload_renews_the_server_certificate() {
     let served = serve(true);
     let (guarded, dir) = (&served.guarded, served.guarded.dir.path());
     guarded.token(&["create", "worker", "--read=config/"]);
@@ -192,8 +192,9 @@ fn a_certificate_is_renewed_while_the_server_serves_and_a_client_is_known_by_its
     let mut second = connect(served.rest, dir, &rustls::version::TLS13, Some("worker"));
     assert_eq!(whoami(&mut second), "HTTP/1.1 200 OK");
     let shown = |connection: &Tls| connection.conn.peer_certificates().unwrap()[0].clone();
-    assert!(shown(&first) != shown(&second), "new connections see the new one");
-    // The body of the answer before stands in the same line.
+    assert!(shown(&first) != shown(&second), "new connections must get the new certificate");
+    // The unread body of the previous response precedes the status line.
     let answer = whoami_with(&mut second, "Authorization:\r\n");
-    assert!(answer.ends_with("HTTP/1.1 401 Unauthorized"), "it says a wrong secret: {answer}");
+    assert!(answer.ends_with("HTTP/1.1 401 Unauthorized"), "an invalid token must be rejected despite the \
+         certificate: {answer}");
 }

@@ -1,4 +1,4 @@
-//! Tokens on a running server: made, used in each way that there is, and revoked.
+//! Tests creating, using and revoking tokens on a running server.
 
 use std::fs;
 
@@ -22,7 +22,7 @@ fn one_secret_works_in_every_client_until_it_is_revoked() {
         assert_eq!(guarded.ask(&said, "GET /v1/keys/other", "").status, 403);
     }
     let other = format!("Basic {}", BASE64_STANDARD.encode(format!("ops:{secret}")));
-    assert_eq!(guarded.ask(&other, "GET /v1/keys/jobs/1", "").status, 401, "the name is another's");
+    assert_eq!(guarded.ask(&other, "GET /v1/keys/jobs/1", "").status, 401, "the name belongs to another token");
     let whoami = guarded.ask(&bearer(&secret), "GET /v1/whoami", "");
     assert_eq!(
         whoami.text(),
@@ -55,7 +55,7 @@ fn one_secret_works_in_every_client_until_it_is_revoked() {
 }
 
 #[test]
-fn a_batch_with_one_foreign_key_is_refused_as_a_whole() {
+fn batch_with_one_forbidden_key_is_rejected_entirely() {
     let guarded = Guarded::start("", &[]);
     let said = bearer(&guarded.token(&["create", "worker", "--write=jobs/"]));
     let sets = r#"{"items":[{"key":"jobs/1","value":"1"},{"key":"other","value":"1"}]}"#;
@@ -63,9 +63,10 @@ fn a_batch_with_one_foreign_key_is_refused_as_a_whole() {
     assert_eq!(refused.status, 403);
     let text = refused.text();
     assert!(text.contains("\"pointer\":\"#/items/1\""), "{text}");
-    assert!(text.contains(r#"may write keys that begin with \"jobs/\""#), "{text}");
+    assert!(text.contains(r#"may only write keys that start with \"jobs/\""#), "{text}");
     let checks = r#"{"checks":[{"key":"other","absent":true}],"ops":[{"op":"set","key":"jobs/1","value":"1"}]}"#;
-    assert_eq!(guarded.ask(&said, "POST /v1/txn", checks).status, 403, "a condition tells of a key, too");
+    assert_eq!(guarded.ask(&said, "POST /v1/txn", checks).status, 403, "a condition also reveals information about \
+         a key");
     let mut resp = guarded.resp(&guarded.token(&["create", "another", "--write=jobs/"]));
     assert_eq!(resp.tell("MSET jobs/1 1 other 1"), "(error) NOPERM No permissions to access a key");
     assert_eq!(resp.tell("MULTI"), "OK");
@@ -82,7 +83,7 @@ fn a_batch_with_one_foreign_key_is_refused_as_a_whole() {
 }
 
 #[test]
-fn a_transaction_is_there_for_the_token_that_began_it_alone() {
+fn transaction_is_accessible_only_to_the_token_that_began_it() {
     let guarded = Guarded::start("", &[]);
     let [one, other] = ["one", "other"].map(|name| bearer(&guarded.token(&["create", name, "--write"])));
     let begun = guarded.ask(&one, "POST /v1/tx", r#"{"mode":"read-write"}"#);
@@ -90,11 +91,11 @@ fn a_transaction_is_there_for_the_token_that_began_it_alone() {
     let location = String::from_utf8(begun.header("location").unwrap().as_bytes().to_vec()).unwrap();
     assert_eq!(guarded.ask(&other, &format!("POST {location}/commit"), "").status, 410);
     assert_eq!(guarded.ask(&one, &format!("POST {location}/commit"), "").status, 200);
-    assert_eq!(guarded.ask(&other, &format!("POST {location}/commit"), "").status, 410, "its outcome, too");
+    assert_eq!(guarded.ask(&other, &format!("POST {location}/commit"), "").status, 410, "the outcome is private too");
 }
 
 #[test]
-fn what_an_operator_does_needs_no_secret_and_is_logged() {
+fn local_administration_needs_no_token_and_is_audited() {
     let guarded = Guarded::start("log.level = 'error'\n", &[]);
     let data = guarded.server.data_dir();
     let data = data.to_str().unwrap();
@@ -102,7 +103,7 @@ fn what_an_operator_does_needs_no_secret_and_is_logged() {
         let output = guarded.run("kvd", &[command, "--data-dir", data]);
         assert!(output.status.success(), "{command}: {output:?}");
     }
-    // Whoever has lost the last token comes in by the socket.
+    // An operator who has lost all tokens can still use the admin socket.
     let socket = format!("unix://{data}/kvd.admin.sock");
     let output = guarded.run("kvcli", &["--url", &socket, "set", "a=1"]);
     assert!(output.status.success(), "{output:?}");
@@ -129,7 +130,7 @@ fn what_an_operator_does_needs_no_secret_and_is_logged() {
     let metrics = guarded.ask(&bearer(&worker), "GET /metrics", "");
     assert!(metrics.text().contains("\nkvd_auth_failures_total 1\n"), "{}", metrics.text());
 
-    // Nor is a secret anywhere that others can read it.
+    // Secrets must not appear in the log, the token file or the command line.
     let tokens = fs::read_to_string(guarded.path("tokens.toml")).unwrap();
     let line = fs::read(format!("/proc/{}/cmdline", guarded.server.pid())).unwrap();
     for secret in [&worker, &guarded.admin] {
@@ -144,13 +145,13 @@ fn a_file_without_tokens_stops_a_start_and_fails_a_reload() {
     let (tokens, data) = (guarded.path("tokens.toml"), guarded.server.data_dir());
     let good = fs::read(&tokens).unwrap();
     for (text, said) in
-        [("", "has no token"), ("[token.a]\nsha256 = 1", "can't use the tokens"), ("x", "can't use the tokens")]
+        [("", "contains no tokens"), ("[token.a]\nsha256 = 1", "cannot load tokens"), ("x", "cannot load tokens")]
     {
         fs::write(&tokens, text).unwrap();
         let output = guarded.run("kvd", &["reload", "--data-dir", data.to_str().unwrap()]);
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.code() == Some(2) && error.contains(said), "{error}");
-        assert_eq!(guarded.ask("", "GET /v1/keys/a", "").status, 401, "the old ones are asked for");
+        assert_eq!(guarded.ask("", "GET /v1/keys/a", "").status, 401, "the previous tokens are still required");
         assert_eq!(guarded.ask(&bearer(&guarded.admin), "GET /v1/keys/a", "").status, 404);
     }
     fs::remove_file(&tokens).unwrap();
@@ -164,19 +165,19 @@ fn a_file_without_tokens_stops_a_start_and_fails_a_reload() {
 }
 
 #[test]
-fn a_reload_never_lets_everybody_in() {
+fn reload_never_disables_authentication() {
     let guarded = Guarded::start("", &[]);
     let data = guarded.server.data_dir();
     fs::write(guarded.path("kvd.toml"), "").unwrap();
     let output = guarded.run("kvd", &["reload", "--data-dir", data.to_str().unwrap()]);
     let said = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success() && said.contains("needs a restart") && said.contains("security.tokens"), "{said}");
+    assert!(output.status.success() && said.contains("need a restart") && said.contains("security.tokens"), "{said}");
     assert_eq!(guarded.ask("", "GET /v1/keys/a", "").status, 401);
     assert_eq!(guarded.ask(&bearer(&guarded.admin), "GET /v1/keys/a", "").status, 404);
 }
 
 #[test]
-fn kvcli_keeps_a_token_by_login() {
+fn kvcli_login_saves_a_token() {
     let guarded = Guarded::start("", &[]);
     let url = guarded.server.url();
     let refused = guarded.run("kvcli", &["--url", &url, "get", "a"]);
@@ -201,12 +202,12 @@ fn kvcli_keeps_a_token_by_login() {
         assert!(done.status.success(), "{done:?}");
         String::from_utf8(done.stderr).unwrap()
     };
-    // The configuration at hand names another address, so `kvcli` alone would ask there.
+    // The local kvd.toml has another address, which kvcli would use without `--profile`.
     let told = said(&[]);
-    assert!(told.contains("you are ops, and may do everything; `kvcli --profile default` asks"), "{told}");
-    assert!(said(&["--profile", "work"]).contains("`kvcli --profile work` asks"));
+    assert!(told.contains("you are ops, with full access; `kvcli --profile default` now connects to"), "{told}");
+    assert!(said(&["--profile", "work"]).contains("`kvcli --profile work` now connects to"));
     assert!(guarded.run("kvcli", &["--profile", "work", "set", "b=1"]).status.success());
-    // No flag is needed from now on, where no configuration of a server is at hand.
+    // Without a local server configuration, kvcli now uses the saved profile by default.
     let mut command = guarded.server.launch().command("kvcli");
     command.env("HOME", guarded.dir.path()).env_remove("XDG_CONFIG_HOME").env("KVD_CONFIG", "");
     assert!(command.args(["set", "a=1"]).status().unwrap().success());
@@ -221,7 +222,7 @@ fn kvcli_keeps_a_token_by_login() {
 }
 
 #[test]
-fn a_first_token_can_be_made_for_an_address_that_waits_for_it() {
+fn first_token_can_be_created_while_the_configuration_is_invalid() {
     let dir = tempfile::tempdir().unwrap();
     let kvd = |args: &[&str]| {
         let mut command = Launch::with(&[]).command("kvd");
