@@ -1,4 +1,4 @@
-//! The one allocator of this process, chosen when it is built, and its name for the report. Knows nothing of its callers.
+//! Selects the global allocator at build time, using Cargo features.
 
 #[cfg(all(feature = "jemalloc", not(feature = "system")))]
 #[global_allocator]
@@ -8,19 +8,19 @@ static GLOBAL: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static GLOBAL: kvd_alloc::Mimalloc = kvd_alloc::Mimalloc;
 
-/// Has the calling thread reuse what it frees for as long as the result lives, as a server's worker does. For every side alike.
+/// Makes the calling thread reuse freed memory until the guard is dropped, as a server worker does. Applies to every
+/// map under test.
 #[cfg(all(feature = "mimalloc", not(any(feature = "jemalloc", feature = "system"))))]
 pub(crate) fn reuse() -> Option<kvd_alloc::Reuse> {
     Some(kvd_alloc::Reuse::begin())
 }
 
-/// Other allocators are measured as they are.
+/// Does nothing, because only mimalloc supports the reuse guard.
 #[cfg(not(all(feature = "mimalloc", not(any(feature = "jemalloc", feature = "system")))))]
 pub(crate) fn reuse() -> Option<()> {
     None
 }
 
-/// As the features of this crate call it.
 pub(crate) const NAME: &str = if cfg!(feature = "system") {
     "system"
 } else if cfg!(feature = "jemalloc") {
@@ -31,11 +31,10 @@ pub(crate) const NAME: &str = if cfg!(feature = "system") {
     "system"
 };
 
-/// Environments that ask an allocator for huge pages, or keep them from it, as (allocator, name, variable, value).
+/// Environment variables that turn huge pages on or off, as (allocator, label, variable, value).
 ///
-/// # Source
-/// mimalloc's and jemalloc's manuals (the Rust build of jemalloc prefixes its variable), and glibc's on its tunables. Without
-/// being asked, mimalloc 3 has huge pages where the kernel's setting is `madvise`; the others have none.
+/// The Rust build of jemalloc adds a prefix to its variable. By default, only mimalloc 3 uses huge pages when the
+/// kernel setting is `madvise`.
 pub(crate) const VARIANTS: [(&str, &str, &str, &str); 4] = [
     ("mimalloc", "no huge pages", "MIMALLOC_ALLOW_THP", "0"),
     ("mimalloc", "large OS pages", "MIMALLOC_ALLOW_LARGE_OS_PAGES", "1"),

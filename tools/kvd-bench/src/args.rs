@@ -1,4 +1,4 @@
-//! What can be typed: subcommands, flags and their defaults. Knows nothing of what is done with them.
+//! Command-line arguments of `kvd-bench`.
 
 use std::env;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use crate::keys::Dist;
 use crate::load::{KEY_BYTES_MIN, Protocol};
 use crate::sides::SideName;
 
-/// Measures kvd's engine beside other concurrent maps and the limits of the machine.
+/// Benchmark kvd's engine and server against other maps and servers
 #[derive(Parser)]
 #[command(name = "kvd-bench")]
 pub(crate) struct Arguments {
@@ -21,41 +21,41 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Measure the engine beside its peers, in one process and in turns; writes raw data and the report
+    /// Compare the engine with other concurrent maps, and update the raw data and the report
     Engine(EngineOptions),
-    /// Measure memory and speed of one side in this process; prints JSON
+    /// Measure the memory use and speed of one map, and print the result as JSON
     Memory(MemoryOptions),
-    /// Measure each side under each allocator, in a fresh process each; writes raw data and the report
+    /// Measure each map with each allocator, and update the raw data and the report
     Allocators(AllocatorOptions),
-    /// Measure what durability costs, beside redis-server in turns; writes raw data and the report
+    /// Compare the cost of durability with Redis, and update the raw data and the report
     Durable(DurableOptions),
-    /// Count which share of requests is answered from a cache of a given size, beside exact LRU, the optimum and redis-server;
-    /// writes raw data and the report
+    /// Compare cache hit ratios with exact LRU, the optimal policy and Redis, and update the raw data and the report
     Eviction(EvictionOptions),
-    /// Measure the server beside redis-server, memcached and fasthttp, in turns; writes raw data and the report
+    /// Compare the server with Redis, memcached and fasthttp, and update the raw data and the report
     Compare(CompareOptions),
-    /// Measure single requests, writes and batches against their aims; writes this processor's column of the report
+    /// Check single requests, writes and batches against their targets, and update this processor's column in the
+    /// report
     Aims(CompareOptions),
-    /// Put a load on a server that runs, and print what came of it as JSON
+    /// Send load to a running server, and print the results as JSON
     Load(LoadOptions),
-    /// Serve GETs over HTTP and RESP by a bare epoll loop, for comparison; keeps the keys that `load` asks for
+    /// Start a minimal epoll server that serves GETs over HTTP and RESP, as a baseline for `load`
     Floor(FloorOptions),
-    /// Write the report again from the raw data, without measuring
+    /// Regenerate the report from the raw data
     Report(Paths),
 }
 
 #[derive(Clone, Args)]
 pub(crate) struct Paths {
-    /// Directory of the raw data [default: docs/bench]
+    /// Directory for the raw data [default: docs/bench]
     #[arg(long)]
     pub(crate) raw_dir: Option<PathBuf>,
-    /// The report; only what stands between its markers is written [default: docs/bench/tables.md]
+    /// Report file; only the sections between markers are replaced [default: docs/bench/tables.md]
     #[arg(long)]
     pub(crate) report: Option<PathBuf>,
 }
 
 impl Paths {
-    /// For figures that mean nothing.
+    /// Defaults both paths to a temporary directory, so that a quick run does not overwrite real results.
     fn make_temporary(&mut self) {
         let directory = env::temp_dir().join("kvd-bench-quick");
         self.raw_dir.get_or_insert_with(|| directory.clone());
@@ -65,62 +65,62 @@ impl Paths {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Scenario {
-    /// Gets one after another, those of kvd in batches too
+    /// Independent gets, and batched gets for kvd
     Get,
-    /// Gets that each wait for the one before
+    /// Gets that each depend on the previous result
     Chained,
-    /// Gets with some sets of present keys
+    /// Gets mixed with overwrites
     Write,
-    /// Gets of one key by all threads
+    /// Gets of a single key from all threads
     Hot,
-    /// 16 keys set at once, and one by one
+    /// Writes of 16 keys, atomically and individually
     Atomic,
-    /// The longest put and get while a map grows
+    /// Maximum put and get latency while a map grows
     Growth,
-    /// Resident memory for each key
+    /// Resident memory per key
     Memory,
 }
 
 #[derive(Clone, Args)]
 pub(crate) struct EngineOptions {
-    /// What to measure
+    /// Scenarios to run
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = Scenario::value_variants().to_vec())]
     pub(crate) scenarios: Vec<Scenario>,
-    /// Who takes part
+    /// Maps to measure
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = SideName::value_variants().to_vec())]
     pub(crate) sides: Vec<SideName>,
-    /// Numbers of keys
+    /// Key counts to test
     #[arg(long, value_delimiter = ',', value_parser = count, default_value = "1k,1m,10m,30m")]
     pub(crate) keys: Vec<usize>,
-    /// How often each key is asked for
+    /// Key distributions to test
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = [Dist::Uniform, Dist::Zipf])]
     pub(crate) dist: Vec<Dist>,
-    /// Numbers of threads
+    /// Thread counts to test
     #[arg(long, value_delimiter = ',', default_value = "1,2")]
     pub(crate) threads: Vec<usize>,
-    /// Shares of sets, in percent
+    /// Write percentages to test
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(0..=100), default_value = "0,1,5,50")]
     pub(crate) writes: Vec<u32>,
-    /// Rounds; in each, every side has its turn at every cell
+    /// Number of rounds; each round measures every map on every workload
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rounds: u32,
-    /// Length of a turn
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 0.15)]
     pub(crate) seconds_per_cell: f64,
-    /// Length of the values
+    /// Value size in bytes
     #[arg(long, default_value_t = 64, value_parser = value_bytes)]
     pub(crate) value_bytes: usize,
-    /// Keys that a map grows to
+    /// Final number of keys in the growth scenario
     #[arg(long, value_parser = count, default_value = "10m")]
     pub(crate) growth_keys: usize,
-    /// How often each map grows
+    /// Number of rounds of the growth scenario
     #[arg(long, default_value_t = 3)]
     pub(crate) growth_rounds: u32,
-    /// Numbers of keys at which memory is measured
+    /// Key counts for the memory scenario
     #[arg(long, value_delimiter = ',', value_parser = count, default_value = "1m,10m")]
     pub(crate) memory_keys: Vec<usize>,
-    /// Prove that all of it runs, in seconds, on a thousand keys; what is measured means nothing, and goes to a temporary
-    /// directory unless another is given
+    /// Run a short smoke test with 1,000 keys; the results are not meaningful and go to a temporary directory by
+    /// default
     #[arg(long)]
     pub(crate) quick: bool,
     #[command(flatten)]
@@ -128,7 +128,7 @@ pub(crate) struct EngineOptions {
 }
 
 impl EngineOptions {
-    /// With what `--quick` stands for.
+    /// Applies the overrides implied by `--quick`.
     pub(crate) fn settled(mut self) -> Self {
         if self.quick {
             self.keys = vec![1_000];
@@ -145,41 +145,41 @@ impl EngineOptions {
 
 #[derive(Clone, Args)]
 pub(crate) struct MemoryOptions {
-    /// The side to measure
+    /// Map to measure
     #[arg(long, value_enum)]
     pub(crate) side: SideName,
-    /// Keys to load
+    /// Number of keys to load
     #[arg(long, value_parser = count, default_value = "10m")]
     pub(crate) keys: usize,
-    /// Length of the values that are loaded
+    /// Value size in bytes
     #[arg(long, default_value_t = 64, value_parser = value_bytes)]
     pub(crate) value_bytes: usize,
-    /// Length of a turn of gets or sets
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 0.15)]
     pub(crate) seconds_per_cell: f64,
-    /// How the result names the environment that this process was started with
+    /// Label for the allocator settings, copied into the result
     #[arg(long, default_value = "")]
     pub(crate) variant: String,
 }
 
 #[derive(Clone, Args)]
 pub(crate) struct AllocatorOptions {
-    /// This program, built for one allocator; give one for each
+    /// Path to a kvd-bench binary; repeat once per allocator
     #[arg(long = "binary", required = true)]
     pub(crate) binaries: Vec<PathBuf>,
-    /// Who takes part; the floor stores nothing and is left out
+    /// Maps to measure; `floor` is skipped because it is not a map
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = SideName::value_variants().to_vec())]
     pub(crate) sides: Vec<SideName>,
-    /// Keys to load
+    /// Number of keys to load
     #[arg(long, value_parser = count, default_value = "10m")]
     pub(crate) keys: usize,
-    /// Length of the values that are loaded
+    /// Value size in bytes
     #[arg(long, default_value_t = 64, value_parser = value_bytes)]
     pub(crate) value_bytes: usize,
-    /// Rounds; in each, every side is measured under every allocator
+    /// Number of rounds; each round measures every map with every allocator
     #[arg(long, default_value_t = 2)]
     pub(crate) rounds: u32,
-    /// Length of a turn of gets or sets
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 0.15)]
     pub(crate) seconds_per_cell: f64,
     #[command(flatten)]
@@ -188,25 +188,25 @@ pub(crate) struct AllocatorOptions {
 
 #[derive(Clone, Args)]
 pub(crate) struct DurableOptions {
-    /// Where the release build of kvd is
+    /// Directory that contains the release build of kvd
     #[arg(long, default_value = "target/release")]
     pub(crate) bin_dir: PathBuf,
-    /// Where the servers' data goes, on the disk to measure; removed at the end [default: beside --bin-dir]
+    /// Directory on the disk under test, for temporary server data [default: the parent of --bin-dir]
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
-    /// Keys to make snapshots of and to restart with
+    /// Number of keys for the snapshot and restart benchmarks
     #[arg(long, value_parser = count, default_value = "10m")]
     pub(crate) keys: usize,
-    /// Length of a turn, after a quarter of it as warm-up
+    /// Duration of each measurement in seconds, plus 25% for warm-up
     #[arg(long, default_value_t = 3.0)]
     pub(crate) seconds: f64,
-    /// Rounds of writes; in each, both sides have their turn at each setting
+    /// Number of rounds of the write benchmark
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rounds: u32,
-    /// Rounds with many keys
+    /// Number of rounds of the snapshot and restart benchmarks
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) key_rounds: u32,
-    /// Measure kvd alone
+    /// Skip Redis
     #[arg(long)]
     pub(crate) without_redis: bool,
     #[command(flatten)]
@@ -215,19 +215,19 @@ pub(crate) struct DurableOptions {
 
 #[derive(Clone, Args)]
 pub(crate) struct EvictionOptions {
-    /// Memory of each cache, in bytes
+    /// Memory limit of each cache, in bytes
     #[arg(long, default_value_t = 32 << 20, value_parser = clap::value_parser!(u64).range(1 << 20..))]
     pub(crate) memory_bytes: u64,
-    /// Keys that the popular ones are drawn from
+    /// Number of keys in the popularity distribution
     #[arg(long, value_parser = count, default_value = "2m")]
     pub(crate) keys: usize,
-    /// Requests of each kind of traffic
+    /// Number of requests per trace
     #[arg(long, value_parser = count, default_value = "8m")]
     pub(crate) requests: usize,
-    /// Length of the values
+    /// Value size in bytes
     #[arg(long, default_value_t = 64, value_parser = value_bytes)]
     pub(crate) value_bytes: usize,
-    /// Leave redis-server out
+    /// Skip Redis
     #[arg(long)]
     pub(crate) without_redis: bool,
     #[command(flatten)]
@@ -237,68 +237,68 @@ pub(crate) struct EvictionOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Part {
-    /// GET and SET over the Redis protocol, beside redis-server and memcached
+    /// GET and SET over the Redis protocol, compared with Redis and memcached
     Resp,
-    /// The same by redis-benchmark
+    /// Redis commands, with redis-benchmark as the client
     Witness,
-    /// GET over HTTP, beside a bare epoll loop and fasthttp
+    /// GET over HTTP, compared with a bare epoll loop and fasthttp
     Rest,
-    /// The same by wrk
+    /// GET over HTTP, with wrk as the client
     Wrk,
-    /// Many keys in one request, beside MGET and MSET of redis-server
+    /// Multi-key requests, compared with MGET and MSET in Redis
     Batches,
-    /// SET with a journal that is synced each second, beside redis-server's
+    /// SET with a journal that is synced every second, compared with Redis
     Journal,
-    /// How long gets take as more are asked for each second
+    /// GET latency at increasing request rates
     Latency,
-    /// Three times as many gets as are answered, for a minute
+    /// GETs at three times the server's peak throughput
     Overload,
-    /// What a get costs and a key takes, from a thousand keys to millions
+    /// GET cost and memory per key, from a thousand keys to millions
     Keys,
-    /// Gets while a store grows from nothing to millions of keys
+    /// GET latency while the store grows to millions of keys
     Growth,
-    /// Memory for each key and for each idle connection
+    /// Memory per key and per idle connection
     Memory,
-    /// Gets while many keys expire at once
+    /// GET latency while many keys expire at once
     Expiry,
-    /// One `kvcli get`, from its start to its end, beside redis-cli
+    /// Run time of `kvcli get`, compared with redis-cli
     Process,
 }
 
 #[derive(Clone, Args)]
 pub(crate) struct CompareOptions {
-    /// What to measure; of the rest the report keeps what it has
+    /// Benchmarks to run; the report keeps its existing results for the others
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = Part::value_variants().to_vec())]
     pub(crate) only: Vec<Part>,
-    /// Where the release builds of kvd and kvcli are
+    /// Directory that contains the release builds of kvd and kvcli
     #[arg(long, default_value = "target/release")]
     pub(crate) bin_dir: PathBuf,
-    /// Where the servers' data goes; removed at the end [default: beside --bin-dir]
+    /// Directory for temporary server data [default: the parent of --bin-dir]
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
-    /// Keys to get and set; fewer where values are long
+    /// Number of keys; reduced automatically for large values
     #[arg(long, value_parser = count, default_value = "1m")]
     pub(crate) keys: usize,
-    /// Rounds; in each, every side has its turn at every cell
+    /// Number of rounds; each round measures every server on every workload
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rounds: u32,
-    /// Length of a turn, after a quarter of it as warm-up
+    /// Duration of each measurement in seconds, plus 25% for warm-up
     #[arg(long, default_value_t = 0.4)]
     pub(crate) seconds: f64,
-    /// Length of the overload
+    /// Duration of the overload, in seconds
     #[arg(long, default_value_t = 60.0)]
     pub(crate) overload_seconds: f64,
-    /// Most keys where it is measured what their number does; servers with 10 million take 3.5 GiB in all
+    /// Maximum number of keys in the scaling benchmarks; 10 million need 3.5 GiB in total
     #[arg(long, value_parser = count, default_value = "10m")]
     pub(crate) keys_max: usize,
-    /// Idle connections
+    /// Number of idle connections
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) idle: u32,
-    /// Measure kvd alone
+    /// Skip third-party servers and clients
     #[arg(long)]
     pub(crate) without_peers: bool,
-    /// Prove that all of it runs, in seconds, on a thousand keys; what is measured means nothing, and goes to a temporary
-    /// directory unless another is given
+    /// Run a short smoke test with 1,000 keys; the results are not meaningful and go to a temporary directory by
+    /// default
     #[arg(long)]
     pub(crate) quick: bool,
     #[command(flatten)]
@@ -306,7 +306,7 @@ pub(crate) struct CompareOptions {
 }
 
 impl CompareOptions {
-    /// With what `--quick` stands for.
+    /// Applies the overrides implied by `--quick`.
     pub(crate) fn settled(mut self) -> Self {
         if self.quick {
             (self.keys, self.rounds, self.seconds, self.idle) = (1_000, 1, 0.005, 100);
@@ -319,51 +319,51 @@ impl CompareOptions {
 
 #[derive(Clone, Args)]
 pub(crate) struct LoadOptions {
-    /// The server
+    /// Server address
     pub(crate) address: SocketAddr,
-    /// What it speaks
+    /// Protocol to use
     #[arg(long, value_enum, default_value_t = Protocol::Http)]
     pub(crate) protocol: Protocol,
-    /// Set all keys before anything is measured
+    /// Set all keys before measuring
     #[arg(long)]
     pub(crate) fill: bool,
-    /// Connections that ask
+    /// Number of active connections
     #[arg(long, default_value_t = 50, value_parser = positive)]
     pub(crate) connections: usize,
-    /// Connections beside them that never say anything
+    /// Number of additional connections that send nothing
     #[arg(long, default_value_t = 0)]
     pub(crate) idle: usize,
-    /// Requests that a connection sends in one write before it waits for their answers
+    /// Pipeline depth: the number of requests sent before waiting for responses
     #[arg(long, default_value_t = 1, value_parser = positive)]
     pub(crate) depth: usize,
-    /// Keys in each request; such requests are batches [default: single keys]
+    /// Number of keys per batch request [default: single-key requests]
     #[arg(long, value_parser = positive)]
     pub(crate) batch: Option<usize>,
-    /// Of a hundred requests so many are sets
+    /// Percentage of requests that are writes
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub(crate) set_percent: u32,
-    /// Requests a second in all; the time of each then counts from when it was due [default: as many as are answered]
+    /// Total requests per second; latency is measured from each request's scheduled time [default: unlimited]
     #[arg(long, value_parser = rate)]
     pub(crate) rate: Option<f64>,
     /// Number of keys
     #[arg(long, value_parser = count, default_value = "1m")]
     pub(crate) keys: usize,
-    /// How often each key is asked for
+    /// Key distribution
     #[arg(long, value_enum, default_value_t = Dist::Uniform)]
     pub(crate) dist: Dist,
-    /// Length of the keys
+    /// Key size in bytes
     #[arg(long, default_value_t = 16, value_parser = key_bytes)]
     pub(crate) key_bytes: usize,
-    /// Length of the values
+    /// Value size in bytes
     #[arg(long, default_value_t = 64, value_parser = positive)]
     pub(crate) value_bytes: usize,
-    /// How long, after a quarter of it as warm-up
+    /// Duration in seconds, plus 25% for warm-up
     #[arg(long, default_value_t = 5.0)]
     pub(crate) seconds: f64,
-    /// The server's process: tells its CPU time for each request and its memory
+    /// Process ID of the server, to report its CPU time and memory
     #[arg(long)]
     pub(crate) pid: Option<u32>,
-    /// Run on this core alone
+    /// Pin the load generator to this core
     #[arg(long)]
     pub(crate) core: Option<usize>,
 }
@@ -373,7 +373,7 @@ pub(crate) struct FloorOptions {
     /// Number of keys
     #[arg(long, value_parser = count, default_value = "1m")]
     pub(crate) keys: usize,
-    /// Length of the values
+    /// Value size in bytes
     #[arg(long, default_value_t = 64, value_parser = positive)]
     pub(crate) value_bytes: usize,
 }
@@ -388,15 +388,16 @@ fn positive(text: &str) -> Result<usize, String> {
 
 fn key_bytes(text: &str) -> Result<usize, String> {
     let bytes = positive(text)?;
-    if bytes >= KEY_BYTES_MIN { Ok(bytes) } else { Err(format!("must be at least {KEY_BYTES_MIN}, to name every key")) }
+    if bytes >= KEY_BYTES_MIN { Ok(bytes) } else { Err(format!("must be at least {KEY_BYTES_MIN}, so that each key \
+         is unique")) }
 }
 
 fn rate(text: &str) -> Result<f64, String> {
     let rate: f64 = text.parse().map_err(|error| format!("{error}"))?;
-    if rate.is_finite() && rate > 0.0 { Ok(rate) } else { Err("must be more than 0".to_owned()) }
+    if rate.is_finite() && rate > 0.0 { Ok(rate) } else { Err("must be greater than 0".to_owned()) }
 }
 
-/// A number of keys, such as `1000`, `1k` or `10m`.
+/// Parses a key count such as `1000`, `1k` or `10m`.
 fn count(text: &str) -> Result<usize, String> {
     let lower = text.to_ascii_lowercase();
     let (digits, unit) = match lower.strip_suffix(['k', 'm']) {
@@ -404,9 +405,9 @@ fn count(text: &str) -> Result<usize, String> {
         Some(digits) => (digits, 1_000_000),
         None => (lower.as_str(), 1),
     };
-    let number: u32 = digits.parse().map_err(|error| format!("{error}; write a number such as 1000, 1k or 10m"))?;
+    let number: u32 = digits.parse().map_err(|error| format!("{error}; expected a number such as 1000, 1k or 10m"))?;
     let keys = u64::from(number) * unit;
-    // Sequences hold the indices of keys in 32 bits.
+    // Key indices are stored as `u32`.
     if (16..=1 << 31).contains(&keys) { Ok(keys as usize) } else { Err("must be from 16 to 2^31".to_owned()) }
 }
 
@@ -422,12 +423,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_flags_fit_together() {
+    fn clap_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn a_number_of_keys_may_have_a_unit() {
+    fn key_count_accepts_a_suffix() {
         for (text, keys) in [("1000", 1_000), ("1k", 1_000), ("10m", 10_000_000), ("30M", 30_000_000)] {
             assert_eq!(count(text), Ok(keys), "{text}");
         }

@@ -1,5 +1,5 @@
-//! Keys, and the order in which they are asked for. All of it is drawn before anything is timed, so that a side pays for a
-//! sequential load and a few instructions, the same for all. Knows nothing of maps.
+//! Generates keys and access sequences. Sequences are computed before timing starts, so choosing a key adds the same
+//! small cost for every map.
 
 use std::fmt;
 
@@ -12,15 +12,16 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const KEY_BYTES: usize = 16;
 
-/// The usual exponent of cache benchmarks since YCSB.
+/// The Zipf exponent used by YCSB and most cache benchmarks.
 const ZIPF_EXPONENT: f64 = 0.99;
 const SEQUENCE_MAX: usize = 1 << 22;
-/// For few keys a short sequence, which does not push them out of the cache; long enough not to be learnt by heart.
+/// Minimum sequence length. It is too short to evict a small map from the CPU cache, and too long for the CPU to
+/// predict.
 const SEQUENCE_MIN: usize = 1 << 16;
-/// Larger than any number of keys, so that multiplying by it permutes them.
+/// A prime larger than any key count, so multiplication modulo the key count is a permutation.
 const PRIME: u64 = 4_294_967_291;
 
-/// The key with this index. Computed and not stored: loading it would be a third cache miss, the same size as the others.
+/// Computes the key for an index. Loading it from a table would add a cache miss to each operation.
 #[inline]
 pub(crate) fn key(index: u32) -> [u8; KEY_BYTES] {
     let wide = u64::from(index) + 1;
@@ -31,12 +32,12 @@ pub(crate) fn key(index: u32) -> [u8; KEY_BYTES] {
     key
 }
 
-/// A permutation of `0..keys` without any order that an allocator or a prefetcher could see.
+/// Permutes `0..keys` so that allocators and prefetchers cannot exploit the order.
 pub(crate) fn scramble(rank: usize, keys: usize) -> u32 {
     (rank as u64 * PRIME % keys as u64) as u32
 }
 
-/// A number of keys as one says it.
+/// Formats a key count, such as `10 M`.
 pub(crate) fn count(keys: usize) -> String {
     match keys {
         _ if keys >= 1_000_000 && keys.is_multiple_of(1_000_000) => format!("{} M", keys / 1_000_000),
@@ -45,20 +46,20 @@ pub(crate) fn count(keys: usize) -> String {
     }
 }
 
-/// The first byte of every value is 0, so that a get can be made to wait for the one before: see `measure`.
+/// Returns a value whose first byte is 0. Chained gets use that byte to create a data dependency.
 pub(crate) fn value(bytes: usize) -> Bytes {
     (0..bytes).map(|index| index as u8).collect::<Vec<u8>>().into()
 }
 
-/// How often each key is asked for.
+/// A distribution of accesses over keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Dist {
-    /// All alike
+    /// All keys are equally likely
     Uniform,
-    /// Zipf's law with exponent 0.99, the ranks scattered over the keys
+    /// Zipf distribution with exponent 0.99, with the popular keys scattered
     Zipf,
-    /// One key alone
+    /// A single key
     #[value(skip)]
     Hot,
 }
@@ -73,21 +74,21 @@ impl fmt::Display for Dist {
     }
 }
 
-/// Indices of keys, in the order in which they are asked for.
+/// Returns key indices in access order.
 pub(crate) fn sequence(dist: Dist, keys: usize) -> Vec<u32> {
     let mut random = SmallRng::seed_from_u64(0x6b76_6400 + keys as u64);
     let length = (4 * keys).clamp(SEQUENCE_MIN, SEQUENCE_MAX);
     match dist {
         Dist::Uniform => (0..length).map(|_| random.random_range(0..keys as u32)).collect(),
         Dist::Zipf => {
-            let zipf = Zipf::new(keys as f64, ZIPF_EXPONENT).expect("there are keys, and the exponent is positive");
+            let zipf = Zipf::new(keys as f64, ZIPF_EXPONENT).expect("the key count and exponent are positive");
             (0..length).map(|_| scramble(zipf.sample(&mut random) as usize - 1, keys)).collect()
         }
         Dist::Hot => vec![0; SEQUENCE_MIN],
     }
 }
 
-/// A walk around a sequence.
+/// A cursor that cycles through a sequence of key indices.
 pub(crate) struct Walk<'a> {
     sequence: &'a [u32],
     at: usize,
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_differ_and_scrambling_loses_none() {
+    fn scrambled_keys_are_distinct() {
         for keys in [16, 1_000, 4_096, 100_000] {
             let distinct: HashSet<_> = (0..keys).map(|rank| key(scramble(rank, keys))).collect();
             assert_eq!(distinct.len(), keys);
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn zipf_asks_for_the_first_rank_most_and_uniform_for_none() {
+    fn distributions_have_the_expected_frequencies() {
         let keys = 1_000;
         let share = |dist, index| {
             let sequence = sequence(dist, keys);
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_comes_around() {
+    fn cursor_wraps_around() {
         let mut walk = Walk::new(&[7, 8, 9], 5);
         assert_eq!([walk.next(), walk.next(), walk.next(), walk.next()], [9, 7, 8, 9]);
     }

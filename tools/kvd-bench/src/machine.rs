@@ -1,4 +1,4 @@
-//! What was measured on and with: processor, kernel, allocator, versions. Knows nothing of what was measured.
+//! Records the benchmark environment: processor, kernel, allocator and crate versions.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,9 +10,9 @@ use toml::{Table, Value};
 
 use crate::allocator;
 
-/// Load average of a machine that does nothing else.
+/// The load average above which a warning is printed.
 const LOAD_QUIET_MAX: f32 = 0.5;
-/// Whose versions matter.
+/// Crates whose versions appear in the report.
 const CRATES: [&str; 10] = [
     "dashmap",
     "hashbrown",
@@ -34,23 +34,19 @@ pub(crate) struct Machine {
     pub(crate) kernel: String,
     /// The kernel's setting for transparent huge pages.
     pub(crate) huge_pages: String,
-    /// Over the minute before; about 0 on a machine that does nothing else.
+    /// The one-minute load average before the run.
     pub(crate) load_average_before: f32,
-    /// Of this process.
     pub(crate) allocator: String,
-    /// Which state of the repository was measured.
     pub(crate) commit: String,
     pub(crate) versions: BTreeMap<String, String>,
 }
 
 impl Machine {
-    /// # Errors
-    /// /proc can't be read.
     pub(crate) fn current() -> anyhow::Result<Machine> {
         let load_average_before = procfs::LoadAverage::current()?.one;
         if load_average_before > LOAD_QUIET_MAX {
             anstream::eprintln!(
-                "warning: the machine is busy (load average {load_average_before}); figures will be noisy"
+                "warning: the machine is busy (load average {load_average_before}); results will be noisy"
             );
         }
         let cpus = procfs::CpuInfo::current()?;
@@ -72,7 +68,7 @@ fn line(path: &str) -> String {
     fs::read_to_string(path).map_or_else(|_| "unknown".to_owned(), |text| text.trim().to_owned())
 }
 
-/// A benchmark may also run outside the repository; then there is no commit to name.
+/// Returns the current Git commit, or "unknown" outside a repository.
 fn commit() -> String {
     let output = Command::new("git").args(["describe", "--always", "--dirty", "--exclude=*"]).output();
     match output {
@@ -81,9 +77,9 @@ fn commit() -> String {
     }
 }
 
-/// As this program was built with. Several versions of one crate are named together.
+/// Returns the crate versions from Cargo.lock at build time. Multiple versions of a crate are joined with commas.
 fn versions() -> BTreeMap<String, String> {
-    let lock: Table = include_str!("../../../Cargo.lock").parse().expect("cargo has read its own file");
+    let lock: Table = include_str!("../../../Cargo.lock").parse().expect("Cargo.lock is valid TOML");
     let mut versions: BTreeMap<String, String> = BTreeMap::new();
     for package in lock.get("package").and_then(Value::as_array).into_iter().flatten() {
         let [name, version] = ["name", "version"].map(|field| package.get(field).and_then(Value::as_str).unwrap_or(""));
@@ -100,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_crate_that_matters_has_its_version() {
+    fn all_reported_crates_have_a_version() {
         assert_eq!(versions().len(), CRATES.len(), "{:?}", versions());
     }
 }

@@ -1,6 +1,7 @@
-//! `kvd-bench`: what the engine costs beside other concurrent maps and the limits of the machine, and what the server costs
-//! beside others, measured in turns. Brings the subcommands to the scenarios that carry them out; knows nothing of how a
-//! side is measured.
+//! `kvd-bench` compares kvd's engine with other concurrent maps, and its server with other servers.
+//!
+//! A *side* is an implementation under test. Each *round* measures every side once, and one such measurement is a
+//! *turn*.
 
 mod allocator;
 mod args;

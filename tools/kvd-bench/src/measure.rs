@@ -1,8 +1,7 @@
-//! One turn of one side: threads on cores of their own, the loop around an operation, and the clock. Knows nothing of rounds
-//! or of what the operations do.
+//! Times one workload on one map, with each thread pinned to a core.
 //!
-//! The clock is read once in some thousand operations. Gets that follow each other overlap in the processor as far as the side
-//! lets them; to measure how long one takes by itself, a chained get takes its key from a byte that the one before it read.
+//! The clock is read about once per thousand operations. Independent gets overlap in the CPU and so measure throughput.
+//! To measure latency, a chained get derives its key from the previous value.
 
 use std::hint::black_box;
 use std::sync::Barrier;
@@ -17,29 +16,29 @@ use serde::{Deserialize, Serialize};
 use crate::keys::{self, KEY_BYTES, Walk};
 use crate::sides::{Access, BATCH, Handle, Side};
 
-/// Keys in a batch of gets, and in an atomic set.
+/// Number of keys in a batched get or set.
 pub(crate) const TOGETHER: usize = 16;
-/// Batches between two looks at the clock.
+/// Number of batches between clock reads.
 const BATCHES_PER_LOOK: u64 = 16;
-/// This part of a turn goes by before it counts, so that the last side's data has left the cache.
+/// Warm-up time as a fraction of the measurement. It flushes the previous map's data from the CPU cache.
 const WARM_UP: f64 = 0.1;
 
-/// What each operation of a turn is.
+/// The kind of operation to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Work {
     Get,
-    /// A get that can't begin before the last has ended.
+    /// A get whose key depends on the result of the previous get.
     ChainedGet,
-    /// Gets of [`TOGETHER`] keys by one call.
+    /// One call that gets [`TOGETHER`] keys.
     BatchedGet,
-    /// Gets, and this percentage of sets, evenly spread.
+    /// Gets interleaved with the given percentage of sets.
     Mixed(u32),
-    /// Sets of [`TOGETHER`] keys one by one.
+    /// Separate calls that set [`TOGETHER`] keys.
     SetSingly,
-    /// Sets of [`TOGETHER`] keys by one call, each by itself.
+    /// One call that sets [`TOGETHER`] keys non-atomically.
     BatchedSet,
-    /// Sets of [`TOGETHER`] keys at once, all or none.
+    /// One call that sets [`TOGETHER`] keys atomically.
     SetTogether,
 }
 
@@ -47,26 +46,23 @@ pub(crate) struct Job<'a> {
     pub(crate) work: Work,
     pub(crate) threads: usize,
     pub(crate) keys: usize,
-    /// Each thread begins at another place of it.
+    /// Key indices in access order. Each thread starts at a different offset.
     pub(crate) sequence: &'a [u32],
-    /// Where the first thread begins.
+    /// The first thread's offset in `sequence`.
     pub(crate) start: usize,
     pub(crate) seconds: f64,
 }
 
-/// Nanoseconds that a thread takes for each operation; those on one key, where an operation has many.
-///
-/// # Errors
-/// There are fewer cores than threads.
+/// Returns the mean time per key on one thread, in nanoseconds. Fails if there are fewer cores than threads.
 pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow::Result<f64> {
     let cores = cores()?;
-    ensure!(job.threads <= cores.len(), "{} threads need as many cores, there are {}", job.threads, cores.len());
+    ensure!(job.threads <= cores.len(), "cannot run {} threads on {} cores", job.threads, cores.len());
     let barrier = Barrier::new(job.threads);
     let nanoseconds = thread::scope(|scope| {
         let threads: Vec<_> = (0..job.threads)
             .map(|index| {
                 let (barrier, core) = (&barrier, cores[index]);
-                // A reference count of its own, so that threads don't meet at that.
+                // Copy the value so that threads do not contend on its reference count.
                 let value = Bytes::copy_from_slice(value);
                 let start = job.start + index * (job.sequence.len() / job.threads);
                 scope.spawn(move || {
@@ -82,46 +78,43 @@ pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow
             .collect();
         threads
             .into_iter()
-            .map(|thread| thread.join().expect("a panic has said why"))
+            .map(|thread| thread.join().expect("a benchmark thread panicked"))
             .collect::<anyhow::Result<Vec<f64>>>()
     })?;
-    // Rates add up, times don't: the mean time is that of the mean rate.
+    // Use the harmonic mean, because throughput is additive and time per operation is not.
     let rate: f64 = nanoseconds.iter().map(|nanoseconds| 1.0 / nanoseconds).sum();
     Ok(job.threads as f64 / rate)
 }
 
-/// The cores that this process may use.
+/// Returns the cores that the calling thread may run on.
 pub(crate) fn cores() -> anyhow::Result<Vec<usize>> {
-    let set = sched_getaffinity(None).context("cannot read which cores may be used")?;
+    let set = sched_getaffinity(None).context("cannot read the CPU affinity")?;
     Ok((0..CpuSet::MAX_CPU).filter(|&core| set.is_set(core)).collect())
 }
 
-/// Keeps the calling thread on `core`.
+/// Pins the calling thread to `core`.
 pub(crate) fn pin(core: usize) -> anyhow::Result<()> {
     let mut set = CpuSet::new();
     set.set(core);
-    sched_setaffinity(None, &set).with_context(|| format!("cannot run on core {core} alone"))
+    sched_setaffinity(None, &set).with_context(|| format!("cannot pin the thread to core {core}"))
 }
 
-/// Does `work` on `core` alone, if there is one.
-///
-/// # Errors
-/// This process may not run there.
+/// Runs `work` pinned to `core`, if given, then restores the CPU affinity.
 pub(crate) fn pinned<T>(core: Option<usize>, work: impl FnOnce() -> T) -> anyhow::Result<T> {
     let Some(core) = core else { return Ok(work()) };
-    let before = sched_getaffinity(None).context("cannot read which cores may be used")?;
+    let before = sched_getaffinity(None).context("cannot read the CPU affinity")?;
     pin(core)?;
     let done = work();
-    sched_setaffinity(None, &before).context("cannot go back to all cores")?;
+    sched_setaffinity(None, &before).context("cannot restore the CPU affinity")?;
     Ok(done)
 }
 
-/// A thread's part of a turn.
+/// Per-thread state of a measurement.
 struct Turn<'a> {
     walk: &'a mut Walk<'a>,
     keys: usize,
     value: &'a Bytes,
-    /// Where gets copy the value to.
+    /// Buffer that gets copy values into.
     out: &'a mut [u8],
 }
 
@@ -152,7 +145,7 @@ impl Turn<'_> {
         for _ in 0..BATCH {
             let mut index = self.walk.next();
             if CHAINED {
-                // The first byte of all values is 0, which the processor can't know before it has it.
+                // The byte is always 0, but the CPU must wait for the previous get to find that out.
                 index ^= u32::from(self.out[0]);
             }
             self.get_one(access, index);
@@ -200,7 +193,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Keys that differ, as those of one atomic set must. Neighbours by index are no neighbours by hash.
+    /// Returns keys with consecutive indices, because an atomic set needs distinct keys. Their hashes are unrelated.
     fn neighbours(&mut self) -> [[u8; KEY_BYTES]; TOGETHER] {
         let first = self.walk.next() as usize;
         std::array::from_fn(|offset| keys::key(((first + offset) % self.keys) as u32))
@@ -211,7 +204,7 @@ fn borrowed(keys: &[[u8; KEY_BYTES]; TOGETHER]) -> [&[u8]; TOGETHER] {
     keys.each_ref().map(|key| &key[..])
 }
 
-/// Nanoseconds for each of the operations, of which `batch` does [`BATCH`].
+/// Returns nanoseconds per operation. Each call of `batch` must perform [`BATCH`] operations.
 fn time<H: Handle>(handle: &mut H, job: &Job<'_>, barrier: &Barrier, mut batch: impl FnMut(&mut H::Access<'_>)) -> f64 {
     let mut run_for = |seconds: f64| {
         let (begin, length) = (Instant::now(), Duration::from_secs_f64(seconds));

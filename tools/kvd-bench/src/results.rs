@@ -1,5 +1,4 @@
-//! What was measured, as it stands in the raw data: read again when the report is written. Knows nothing of how figures are
-//! shown, nor what is asked of them.
+//! The raw results, which are saved as JSON and read back to generate the report.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,19 +14,19 @@ use crate::machine::Machine;
 use crate::measure::Work;
 use crate::sides::SideName;
 
-/// One kind of work on one side, in every round.
+/// The timings of one map on one workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Cell {
     #[serde(flatten)]
     pub(crate) place: Place,
     pub(crate) side: SideName,
-    /// Which sides were in memory together: those of one number had their turns beside each other.
+    /// Group number. Maps in the same group were in memory together and were measured in the same rounds.
     pub(crate) company: usize,
-    /// What a thread took for each operation, in the order of the rounds.
+    /// Nanoseconds per operation on one thread, for each round.
     pub(crate) ns: Vec<f64>,
 }
 
-/// What cells have in common that are compared.
+/// The parameters of an engine workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Place {
     pub(crate) work: Work,
@@ -36,7 +35,7 @@ pub(crate) struct Place {
     pub(crate) threads: usize,
 }
 
-/// One growth of one side.
+/// Latencies measured while one map grew from empty.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Growth {
     pub(crate) side: SideName,
@@ -46,7 +45,7 @@ pub(crate) struct Growth {
     pub(crate) get: Latency,
 }
 
-/// Nanoseconds.
+/// Latency percentiles in nanoseconds.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Latency {
     pub(crate) count: u64,
@@ -56,30 +55,30 @@ pub(crate) struct Latency {
     pub(crate) max: u64,
 }
 
-/// One side under one allocator, in a process of its own.
+/// Memory use and speed of one map with one allocator, measured in a separate process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MemoryResult {
     pub(crate) side: SideName,
     pub(crate) allocator: String,
-    /// What the environment asked of the allocator; empty for nothing.
+    /// Label of the allocator settings, or empty for the defaults.
     pub(crate) variant: String,
     pub(crate) keys: usize,
-    /// After each key was given a value.
+    /// Memory use after the initial load.
     pub(crate) loaded: Footprint,
-    /// After all were given values of other sizes, half of the keys were removed, and put back.
+    /// Memory use after resizing every value, then removing and reinserting half of the keys.
     pub(crate) churned: Footprint,
-    /// What a get took, and a set of a present key, on one thread, by uniformly drawn keys.
+    /// Nanoseconds per get of a uniformly chosen key on one thread, for each round.
     pub(crate) get_ns: Vec<f64>,
     pub(crate) set_ns: Vec<f64>,
-    /// How much of the memory was in huge pages at the end.
+    /// Memory backed by huge pages at the end of the run.
     pub(crate) huge_page_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Footprint {
-    /// Above what the process had before it made the map.
+    /// Growth in resident memory since before the map was created.
     pub(crate) resident_bytes: u64,
-    /// All bytes of keys and values.
+    /// Total size of the keys and values.
     pub(crate) payload_bytes: u64,
 }
 
@@ -89,7 +88,7 @@ impl Footprint {
     }
 }
 
-/// What `kvd-bench engine` writes.
+/// The output of `kvd-bench engine`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct EngineResults {
     pub(crate) machine: Machine,
@@ -97,45 +96,45 @@ pub(crate) struct EngineResults {
     pub(crate) rounds: u32,
     pub(crate) seconds_per_cell: f64,
     pub(crate) value_bytes: usize,
-    /// What was asked for and could not be measured, and why.
+    /// Descriptions of the skipped measurements, with reasons.
     pub(crate) left_out: Vec<String>,
     pub(crate) cells: Vec<Cell>,
     pub(crate) growth: Vec<Growth>,
-    /// The longest gaps that a thread sees which does nothing but read the clock, on every core at once.
+    /// The machine's own pauses, measured by one thread per core that only reads the clock.
     pub(crate) noise: Vec<Latency>,
     pub(crate) memory: Vec<MemoryResult>,
 }
 
-/// What `kvd-bench allocators` writes.
+/// The output of `kvd-bench allocators`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AllocatorResults {
     pub(crate) machine: Machine,
     pub(crate) command: String,
     pub(crate) value_bytes: usize,
-    /// One for each side, allocator, variant and round.
+    /// One result per map, allocator, variant and round.
     pub(crate) memory: Vec<MemoryResult>,
 }
 
-/// What `kvd-bench durable` writes.
+/// The output of `kvd-bench durable`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DurableResults {
     pub(crate) machine: Machine,
     pub(crate) command: String,
-    /// Each side's version.
+    /// Version strings by server name.
     pub(crate) servers: BTreeMap<String, String>,
     pub(crate) keys: usize,
     pub(crate) seconds: f64,
     pub(crate) rounds: u32,
     pub(crate) key_rounds: u32,
-    /// The pace of the gets around a snapshot.
+    /// The GET rate before and during a snapshot.
     pub(crate) gets_per_second: u32,
-    /// Small writes and their fdatasync by nobody's server, in the order of the rounds.
+    /// The disk's rate of small writes with fdatasync, measured without a server in each round.
     pub(crate) disk_syncs_per_second: Vec<f64>,
     pub(crate) writes: Vec<Writes>,
     pub(crate) many_keys: Vec<ManyKeys>,
 }
 
-/// A turn of one side at sets.
+/// One server's results in one round of the write benchmark.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Writes {
     pub(crate) round: u32,
@@ -146,28 +145,28 @@ pub(crate) struct Writes {
     pub(crate) server_cpu_us_per_write: f64,
     pub(crate) p50_us: f64,
     pub(crate) p99_9_us: f64,
-    /// What the host of a virtual machine kept of all cores, while they had work; none if it does not say.
+    /// CPU time stolen by the hypervisor across all cores, if the kernel reports it.
     pub(crate) steal_ms_per_second: Option<f64>,
 }
 
-/// A turn of one side with many keys.
+/// One server's results in one round of the snapshot and restart benchmark.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ManyKeys {
     pub(crate) round: u32,
     pub(crate) side: String,
     pub(crate) fill_seconds: f64,
     pub(crate) snapshots: Vec<Snapshot>,
-    /// From the start of the process until it answers, with a journal alone.
+    /// Time from process start to the first response when recovering from the journal alone.
     pub(crate) journal_start_seconds: f64,
     pub(crate) snapshot_start_seconds: f64,
     pub(crate) journal_bytes: u64,
-    /// Of the first.
+    /// Size of the first snapshot.
     pub(crate) snapshot_bytes: u64,
-    /// Journal and snapshots, once the last one is made.
+    /// Total size of the journal and snapshots after the last snapshot.
     pub(crate) total_bytes: u64,
 }
 
-/// A snapshot, and gets meanwhile and just before.
+/// The duration of a snapshot, and GET latency before and during it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
     pub(crate) seconds: f64,
@@ -175,7 +174,7 @@ pub(crate) struct Snapshot {
     pub(crate) gets_before: Gets,
 }
 
-/// Gets at a steady pace, their time from when they were due.
+/// GET latency at a fixed request rate, measured from the scheduled send time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Gets {
     pub(crate) count: u64,
@@ -184,7 +183,7 @@ pub(crate) struct Gets {
     pub(crate) longest_us: f64,
 }
 
-/// What `kvd-bench load` prints.
+/// The output of `kvd-bench load`.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Turn {
     pub(crate) seconds: f64,
@@ -196,65 +195,65 @@ pub(crate) struct Turn {
     pub(crate) p99_9_us: f64,
     pub(crate) p99_99_us: f64,
     pub(crate) longest_us: f64,
-    /// Of the client itself, user and system: a client that costs as much as the server measures itself.
+    /// The load generator's user and system time. If it is close to the server's, the client may be the bottleneck.
     pub(crate) client_cpu_us_per_request: f64,
     pub(crate) server: Option<Used>,
 }
 
-/// What a server's process used for it, all threads, user and system.
+/// The server's resource usage. CPU time includes user and system time on all threads.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Used {
     pub(crate) cpu_us_per_request: f64,
-    /// Of one core; far below 1 the client was the slower side.
+    /// CPU use as a fraction of one core. A value far below 1 means that the client was the bottleneck.
     pub(crate) cpu_share: f64,
     pub(crate) resident_bytes: u64,
 }
 
-/// What `kvd-bench compare` writes: each part as it was measured last.
+/// The output of `kvd-bench compare`: the latest results of each benchmark.
 pub(crate) type CompareResults = BTreeMap<Part, Compared>;
 
-/// One part of the comparison.
+/// The results of one benchmark in the server comparison.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Compared {
     pub(crate) machine: Machine,
     pub(crate) command: String,
-    /// Each server's version.
+    /// Version strings by server name.
     pub(crate) servers: BTreeMap<String, String>,
     pub(crate) rounds: u32,
-    /// Of a turn.
+    /// Duration of each measurement.
     pub(crate) seconds: f64,
     pub(crate) keys: usize,
     pub(crate) figures: Vec<Figure>,
 }
 
-/// One figure of one side at one kind of work.
+/// The values of one metric for one server and workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Figure {
-    /// Such as "GET, 64 B, 50 connections, 16 deep".
+    /// The workload name, such as "GET, 64 B, 50 connections, 16 deep".
     pub(crate) what: String,
-    /// With its unit, such as "p50, us".
+    /// The metric name and unit, such as "p50, us".
     pub(crate) figure: String,
     pub(crate) side: String,
-    /// In the order of the rounds.
+    /// One value per round.
     pub(crate) values: Vec<f64>,
 }
 
-/// Connections, where a comparison has several numbers of them.
+/// Connection counts to test.
 pub(crate) const CONNECTIONS: [usize; 3] = [1, 50, 500];
-/// Requests in one write, where a comparison has several numbers of them.
+/// Pipeline depths to test.
 pub(crate) const DEPTHS: [usize; 3] = [1, 16, 64];
-/// Thousands of requests a second, where a comparison has several paces.
+/// Request rates to test, in thousands per second.
 pub(crate) const PACES: [u32; 7] = [5, 10, 20, 40, 60, 80, 100];
 
-/// Numbers of keys at which it is measured what a get costs.
+/// Key counts at which the cost of a GET is measured.
 pub(crate) const KEYS: [u32; 4] = [1_000, 100_000, 1_000_000, 10_000_000];
-/// Numbers of keys between which a store grows.
+/// Key counts that delimit the steps of the growth benchmark.
 pub(crate) const GROWTH: [u32; 7] = [1_000, 4_000, 16_000, 64_000, 250_000, 1_000_000, 4_000_000];
 
-/// How the memory of keys that were set in batches is called.
+/// The workload name for the memory overhead of keys set in batches.
 pub(crate) const BATCHED_KEYS: &str = "above key and value, set in batches";
 
-/// How a load is called in [`Figure::what`].
+/// Returns the workload name used in [`Figure::what`].
 pub(crate) fn load_name(request: &str, value_bytes: usize, connections: usize, depth: usize) -> String {
     let value = match value_bytes {
         bytes if bytes >= 1 << 20 => format!("{} MiB", bytes >> 20),
@@ -265,34 +264,34 @@ pub(crate) fn load_name(request: &str, value_bytes: usize, connections: usize, d
     format!("{request}, {value}, {connections} connection{plural}, {depth} deep")
 }
 
-/// How gets at one of [`PACES`] are called.
+/// Returns the workload name for GETs at a fixed rate.
 pub(crate) fn pace_name(thousands: u32) -> String {
     format!("GET, {thousands},000 requests/s")
 }
 
-/// How a store with one of [`KEYS`] is called.
+/// Returns the workload name for the memory use of a store with `keys` keys.
 pub(crate) fn store_name(keys: u32) -> String {
     format!("a store of {} keys", count(keys as usize))
 }
 
-/// How gets of one of [`KEYS`] are called.
+/// Returns the workload name for GETs on a store with `keys` keys.
 pub(crate) fn keys_name(keys: u32, depth: usize) -> String {
     format!("GET, {} keys, {depth} deep", count(keys as usize))
 }
 
-/// How the growth to one of [`GROWTH`] is called.
+/// Returns the workload name for the growth step that ends at `keys` keys.
 pub(crate) fn growth_name(keys: u32) -> String {
     format!("GET while the store grows to {} keys", count(keys as usize))
 }
 
-/// What `kvd-bench eviction` writes.
+/// The output of `kvd-bench eviction`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct EvictionResults {
     pub(crate) machine: Machine,
     pub(crate) command: String,
-    /// Each server's version.
+    /// Version strings by server name.
     pub(crate) servers: BTreeMap<String, String>,
-    /// Of each cache.
+    /// The memory limit of each cache.
     pub(crate) memory_bytes: u64,
     pub(crate) keys: usize,
     pub(crate) requests: usize,
@@ -300,34 +299,34 @@ pub(crate) struct EvictionResults {
     pub(crate) ratios: Vec<HitRatio>,
 }
 
-/// One cache under one kind of traffic.
+/// The result of one cache on one trace.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct HitRatio {
     pub(crate) trace: String,
     pub(crate) cache: String,
-    /// That it held at the end.
+    /// Number of keys in the cache at the end of the trace.
     pub(crate) keys: u64,
-    /// Of the requests after the warm-up.
+    /// The hit ratio, excluding the warm-up.
     pub(crate) hit_ratio: f64,
 }
 
-/// What `kvd-bench aims` writes: by the name of the processor.
+/// The output of `kvd-bench aims`, keyed by processor name.
 pub(crate) type AimResults = BTreeMap<String, Column>;
 
-/// What one processor has measured last.
+/// The latest results for one processor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Column {
     pub(crate) commit: String,
     pub(crate) ratios: Vec<Ratio>,
 }
 
-/// One row of it.
+/// The result for one performance target.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Ratio {
     pub(crate) row: String,
-    /// The median of the rounds' own ratios; of `ours` alone where there is no other side.
+    /// The median per-round ratio, or the median of `ours` if there is no baseline.
     pub(crate) ratio: f64,
-    /// In the order of the rounds.
+    /// kvd's value in each round.
     pub(crate) ours: Vec<f64>,
     pub(crate) theirs: Vec<f64>,
 }
@@ -361,7 +360,6 @@ impl Paths {
         self.report.as_deref().unwrap_or(Path::new("docs/bench/tables.md"))
     }
 
-    /// What belongs to the report and is no text.
     pub(crate) fn plot(&self, name: &str) -> PathBuf {
         self.raw(name)
     }
@@ -371,27 +369,24 @@ impl Paths {
     }
 }
 
-/// # Errors
-/// The file can't be written.
 pub(crate) fn save(path: &Path, results: &impl Serialize) -> anyhow::Result<()> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     }
     let json = serde_json::to_string(results)? + "\n";
-    // A line for each result: small, and two runs can be told apart. Inside a string the quote would be escaped.
+    // Put each result on its own line to keep diffs readable. The pattern cannot occur in a string, where the quote
+    // would be escaped.
     let json = json.replace("},{\"", "},\n{\"");
     fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// What a file holds; nothing, if there is none.
-///
-/// # Errors
-/// The file can't be read, or holds something else.
+/// Reads results from a JSON file, or returns `None` if the file does not exist.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
     if !path.exists() {
         return Ok(None);
     }
     let json = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let results = serde_json::from_str(&json);
-    Ok(Some(results.with_context(|| format!("{} is of another version: measure again", path.display()))?))
+    Ok(Some(results.with_context(|| format!("cannot parse {}, which may be from another version: run the benchmark \
+         again", path.display()))?))
 }

@@ -1,5 +1,5 @@
-//! A benchmark that nobody runs for months must not be found broken on the day it is needed. It is never a timed test here:
-//! these prove that every scenario runs on every side, and that raw data and report come out of it.
+//! Smoke tests that check that each benchmark runs and produces raw data and a report. They make no assertions about
+//! speed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,7 +14,7 @@ fn bench() -> Command {
 }
 
 #[test]
-fn a_quick_run_measures_everything_and_keeps_what_people_wrote() {
+fn quick_engine_run_covers_all_scenarios_and_preserves_other_text() {
     let directory = tempfile::tempdir().unwrap();
     let [raw, report] = ["raw", "benchmarks.md"].map(|name| directory.path().join(name));
     fs::write(&report, "# Benchmarks\n\nBy hand.\n").unwrap();
@@ -22,9 +22,10 @@ fn a_quick_run_measures_everything_and_keeps_what_people_wrote() {
 
     let results: Value = serde_json::from_slice(&fs::read(raw.join("engine.json")).unwrap()).unwrap();
     let count = |name: &str| results[name].as_array().unwrap().len();
-    // Gets by six sides and kvd's batches, with one thread and two; chained gets; three shares of sets by the five maps.
+    // Gets on six maps plus kvd's batched gets, at two thread counts; chained gets; and three write percentages on five
+    // maps.
     let spread = (6 + 1) * 2 + 6 + 3 * 5 * 2;
-    // The hot key by the maps, with one thread and two; sets of 16 keys in three ways.
+    // Add the hot-key workload on five maps at two thread counts, and three ways to set 16 keys.
     assert_eq!(count("cells"), 2 * spread + 5 * 2 + 3);
     assert_eq!([count("growth"), count("noise"), count("memory"), count("left_out")], [5, 1, 5, 0]);
     for cell in results["cells"].as_array().unwrap() {
@@ -38,14 +39,14 @@ fn a_quick_run_measures_everything_and_keeps_what_people_wrote() {
         assert!(text.contains(&format!("\n### {section}\n")), "{section}: {text}");
     }
 
-    // The same report comes out of the raw data alone.
+    // Regenerating the report from the raw data must not change it.
     fs::write(&report, &text).unwrap();
     bench().args(["report", "--raw-dir"]).arg(&raw).arg("--report").arg(&report).assert().success();
     assert_eq!(fs::read_to_string(&report).unwrap(), text);
 }
 
 #[test]
-fn allocators_are_compared_in_processes_of_their_own() {
+fn allocator_benchmark_writes_its_section() {
     let directory = tempfile::tempdir().unwrap();
     let report = directory.path().join("benchmarks.md");
     let assert = bench()
@@ -62,11 +63,11 @@ fn allocators_are_compared_in_processes_of_their_own() {
 }
 
 #[test]
-fn durability_is_measured_on_the_real_server() {
+fn durability_benchmark_runs_against_kvd() {
     let directory = tempfile::tempdir().unwrap();
     let report = directory.path().join("benchmarks.md");
     fs::write(&report, "# Benchmarks\n\nBy hand.\n").unwrap();
-    // As `make test` has built them, in the directory of this program.
+    // The test build puts kvd in the same directory as kvd-bench.
     let programs = Path::new(env!("CARGO_BIN_EXE_kvd-bench")).parent().unwrap();
     let assert = bench()
         .args([
@@ -94,7 +95,7 @@ fn durability_is_measured_on_the_real_server() {
 
     let results: Value = serde_json::from_slice(&fs::read(directory.path().join("durable.json")).unwrap()).unwrap();
     let writes = results["writes"].as_array().unwrap();
-    // kvd over HTTP and over RESP.
+    // Two protocols, two rounds and four write configurations.
     assert_eq!(writes.len(), 2 * 2 * 4, "{writes:?}");
     assert!(writes.iter().all(|run| run["writes_per_second"].as_f64().unwrap() > 0.0), "{writes:?}");
     let many = &results["many_keys"][0];
@@ -102,7 +103,7 @@ fn durability_is_measured_on_the_real_server() {
         let snapshots = many["snapshots"].as_array().unwrap();
         assert!(snapshots.iter().all(|made| made[part]["count"].as_u64().unwrap() > 0), "{many}");
     }
-    // 20,000 keys of 16 bytes with values of 64, in each of the files.
+    // Each file holds 20,000 16-byte keys with 64-byte values.
     for bytes in ["journal_bytes", "snapshot_bytes"] {
         assert!(many[bytes].as_u64().unwrap() >= 20_000 * 80, "{many}");
     }
@@ -112,15 +113,15 @@ fn durability_is_measured_on_the_real_server() {
     for row in ["always, 1 client: writes/s", "each second, 64 clients: server CPU per write, us", "snapshot, MiB"] {
         assert!(text.contains(&format!("\n| {row} | ")), "{row}: {text}");
     }
-    // Nothing of the servers' is left.
+    // Only the report and the raw data remain, because the server data was removed.
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2);
 }
 
 #[test]
-fn the_server_is_compared_in_every_part() {
+fn compare_runs_every_benchmark() {
     let directory = tempfile::tempdir().unwrap();
     let report = directory.path().join("benchmarks.md");
-    // As `make test` has built them, in the directory of this program.
+    // The test build puts kvd and kvcli in the same directory as kvd-bench.
     let programs = Path::new(env!("CARGO_BIN_EXE_kvd-bench")).parent().unwrap();
     let compare = |more: &[&str]| {
         let mut command = bench();
@@ -144,11 +145,11 @@ fn the_server_is_compared_in_every_part() {
     );
     for (part, compared) in results.as_object().unwrap() {
         let figures = compared["figures"].as_array().unwrap();
-        // Clients that others wrote come with the peers.
+        // `--without-peers` also skips the third-party clients.
         assert_eq!(figures.is_empty(), part == "witness" || part == "wrk", "{part}");
         for figure in figures {
             let values = figure["values"].as_array().unwrap();
-            // Little memory more may be none.
+            // A small increase in memory may be measured as zero.
             let is_measured = |value: &Value| value.as_f64().unwrap() > 0.0 || part == "memory" || part == "keys";
             assert!(values.len() == 1 && values.iter().all(is_measured), "{part}: {figure}");
         }
@@ -169,14 +170,14 @@ fn the_server_is_compared_in_every_part() {
     ] {
         assert!(text.contains(row), "{row}: {text}");
     }
-    // A part that is measured again leaves the others alone.
+    // Rerunning one benchmark must preserve the results of the others.
     let again = compare(&["--only", "process"]);
     assert_eq!(again["resp"], results["resp"]);
     assert_ne!(again["process"], results["process"]);
 }
 
 #[test]
-fn the_aims_add_a_column_and_keep_those_of_other_processors() {
+fn aims_adds_a_column_and_keeps_other_processors() {
     let directory = tempfile::tempdir().unwrap();
     let (raw, report) = (directory.path().join("aims.json"), directory.path().join("tables.md"));
     fs::write(&raw, r#"{"Other": {"commit": "abc", "ratios": []}}"#).unwrap();
@@ -188,12 +189,13 @@ fn the_aims_add_a_column_and_keep_those_of_other_processors() {
     assert!(columns.remove("Other").is_some() && columns.len() == 1, "{columns:?}");
     let ratios = columns.values().flat_map(|column| column["ratios"].as_array().unwrap());
     let rows: Vec<&str> = ratios.filter_map(|ratio| ratio["row"].as_str()?.split([',', ':']).next()).collect();
-    assert_eq!(rows, ["GET", "overload", "overload", "engine", "memory above key and value"], "the others need a peer");
+    assert_eq!(rows, ["GET", "overload", "overload", "engine", "memory above key and value"], "the other rows need \
+         a third-party server");
     assert!(fs::read_to_string(report).unwrap().contains("| Other, at abc |"));
 }
 
 #[test]
-fn a_load_is_told_in_json_and_a_missing_key_is_an_error() {
+fn load_prints_json_and_fails_on_missing_keys() {
     let mut floor = std::process::Command::new(env!("CARGO_BIN_EXE_kvd-bench"))
         .args(["floor", "--keys", "100", "--value-bytes", "100000"])
         .stdout(std::process::Stdio::piped())
@@ -231,7 +233,7 @@ fn a_load_is_told_in_json_and_a_missing_key_is_an_error() {
 }
 
 #[test]
-fn hit_ratios_are_counted_of_every_kind_of_traffic() {
+fn eviction_reports_hit_ratios_for_every_trace() {
     let directory = tempfile::tempdir().unwrap();
     let report = directory.path().join("benchmarks.md");
     let assert = bench()
@@ -244,10 +246,10 @@ fn hit_ratios_are_counted_of_every_kind_of_traffic() {
     assert.success();
     let results: Value = serde_json::from_slice(&fs::read(directory.path().join("eviction.json")).unwrap()).unwrap();
     let ratios = results["ratios"].as_array().unwrap();
-    // kvd and LRU under seven kinds of traffic; the optimum is known where all values have one size.
+    // kvd and LRU run on seven traces. The optimal policy runs on the six with fixed-size values.
     assert_eq!(ratios.len(), 7 * 2 + 6);
     for ratio in ratios {
-        // LRU has nothing of a loop that it can't hold.
+        // LRU gets no hits on a loop that is larger than the cache.
         let is_loop_of_lru = ratio["cache"] == "LRU" && ratio["trace"].as_str().unwrap().starts_with("a loop");
         let hit_ratio = ratio["hit_ratio"].as_f64().unwrap();
         assert!((0.0..1.0).contains(&hit_ratio) && (hit_ratio > 0.1) != is_loop_of_lru, "{ratio}");
@@ -260,9 +262,9 @@ fn hit_ratios_are_counted_of_every_kind_of_traffic() {
 }
 
 #[test]
-fn a_report_without_data_is_refused() {
+fn report_fails_without_raw_data() {
     let directory = tempfile::tempdir().unwrap();
     let assert = bench().args(["report", "--raw-dir"]).arg(directory.path()).assert();
     let output = assert.failure().get_output().clone();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("measure first"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("run a benchmark first"));
 }

@@ -1,6 +1,7 @@
-//! The load generator: one thread that keeps many connections busy, each with one pipeline at a time. Either a connection asks
-//! again once it is answered (closed loop), or pipelines are due at a steady pace and their time counts from when they were due,
-//! so that a pause of the server is felt by all that would have come meanwhile. Knows nothing of processes.
+//! A single-threaded load generator with one pipeline in flight per connection.
+//!
+//! In closed-loop mode, a connection sends again as soon as its responses arrive. In fixed-rate mode, latency is
+//! measured from the scheduled send time, which avoids coordinated omission.
 
 mod answer;
 mod request;
@@ -24,40 +25,37 @@ use answer::Answer;
 pub(crate) use request::{DIGITS, KEY_BYTES_MIN, Protocol, Shape, digits};
 use request::{Name, Pipeline};
 
-/// How late the end of a load may be noticed.
+/// Maximum interval between checks of the stop condition.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// A server that answers nothing for so long has failed.
+/// The run fails if the server sends no response for this long.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// What a connection sends in one write to fill a server, if values are not longer.
+/// Target size of one pipeline when loading keys into a server.
 const FILL_BYTES: usize = 1 << 20;
-/// What is read at once, behind what was left of the read before.
 const READ_BYTES: usize = 256 << 10;
 
-/// What is asked for, encoded, and the order of the keys.
+/// A workload: encoded requests and the order of their keys.
 pub(crate) struct Traffic<'a> {
-    /// They take turns.
+    /// Pipeline templates, used in rotation.
     pipelines: Vec<Pipeline>,
-    /// To a get and to a set.
+    /// The expected responses to a get and a set, in that order.
     answers: [Answer; 2],
     depth: usize,
-    /// Indices of keys in the order in which they are asked for, again and again.
+    /// Key indices in access order. The sequence wraps around.
     sequence: &'a [u32],
     keys: u32,
-    /// Where the next pipeline's draws begin, and which pipeline that is.
+    /// The next pipeline's offset in `sequence` and its index in `pipelines`.
     next: (usize, usize),
 }
 
 impl<'a> Traffic<'a> {
-    /// `sequence` has indices below `keys`, such as those of [`crate::keys::sequence`].
-    ///
-    /// # Errors
-    /// A pipeline has more keys than the sequence, or a batch more than there are.
+    /// Creates a workload. All indices in `sequence` must be below `keys`. Fails if there are too few keys for a
+    /// pipeline or batch.
     pub(crate) fn new(shape: &Shape, keys: u32, sequence: &'a [u32]) -> anyhow::Result<Traffic<'a>> {
         let pipelines = shape.pipelines();
         let draws = pipelines.iter().map(|pipeline| pipeline.draws).max().unwrap_or(0);
-        ensure!(draws <= sequence.len(), "{draws} keys in one pipeline, more than the {} to draw", sequence.len());
+        ensure!(draws <= sequence.len(), "a pipeline needs {draws} keys, but the key sequence has only {}", sequence.len());
         let keys_per_request = shape.batch.unwrap_or(1);
-        ensure!(keys_per_request <= keys as usize, "{keys_per_request} keys in one request, there are {keys}");
+        ensure!(keys_per_request <= keys as usize, "a request needs {keys_per_request} keys, but only {keys} exist");
         let answers = [false, true].map(|is_set| shape.answer(is_set));
         Ok(Traffic { pipelines, answers, depth: shape.depth, sequence, keys, next: (0, 0) })
     }
@@ -70,7 +68,7 @@ impl<'a> Traffic<'a> {
         (begin, pipeline)
     }
 
-    /// The index of a key of the pipeline whose draws begin at `begin`.
+    /// Returns the key index for `name` in the pipeline that starts at offset `begin` of the sequence.
     #[inline]
     fn index(sequence: &[u32], keys: u32, begin: usize, name: Name) -> u32 {
         let at = begin + name.draw;
@@ -82,48 +80,45 @@ impl<'a> Traffic<'a> {
 pub(crate) struct Measured {
     pub(crate) seconds: f64,
     pub(crate) requests: u64,
-    /// Nanoseconds of every request; those of one pipeline begin together.
+    /// Request latencies in nanoseconds. All requests in a pipeline share a start time.
     pub(crate) latency: Histogram<u64>,
 }
 
-/// Connections to one server.
 pub(crate) struct Clients {
     ready: OwnedFd,
     connections: Vec<Connection>,
     idle: VecDeque<usize>,
-    /// What a connection reads into; only what is left of a head is kept for it.
+    /// Read buffer shared by all connections.
     buffer: Vec<u8>,
 }
 
 struct Connection {
     stream: TcpStream,
-    /// Where the draws of its pipeline begin, and which pipeline it is.
+    /// Offset of the current pipeline's first key in the key sequence.
     begin: usize,
     pipeline: usize,
-    /// Bytes of the pipeline that were written.
+    /// Number of bytes of the current pipeline written so far.
     written: usize,
-    /// Its requests that have no answer yet.
+    /// Number of requests still waiting for a response.
     pending: usize,
-    /// Bytes that are to come of an answer that has begun.
+    /// Number of bytes remaining in the current response.
     rest: usize,
-    /// The begin of an answer that does not tell its length yet.
+    /// A partial response whose length is not yet known.
     left: Vec<u8>,
-    /// When its pipeline was sent, or was due.
+    /// The time at which the current pipeline was sent or scheduled.
     since: Instant,
-    /// It has answered nothing yet.
+    /// Whether the connection has yet to receive its first response.
     is_new: bool,
 }
 
 impl Clients {
-    /// # Errors
-    /// The server does not take so many, or this process may not have them.
     pub(crate) fn connect(address: SocketAddr, connections: usize) -> anyhow::Result<Clients> {
         let ready = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let connect = |index: usize| {
             let stream = TcpStream::connect(address).with_context(|| format!("connection {index} to {address}"))?;
             stream.set_nodelay(true)?;
             stream.set_nonblocking(true)?;
-            // Each change is told once: what can be read is read to its end, and what can't be written is written then.
+            // The socket is edge-triggered, so reads must drain it and blocked writes resume on the next event.
             let changes = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::ET;
             epoll::add(&ready, &stream, epoll::EventData::new_u64(index as u64), changes)?;
             Ok(Connection {
@@ -143,18 +138,12 @@ impl Clients {
         Ok(Clients { ready, connections, idle, buffer: vec![0; READ_BYTES] })
     }
 
-    /// Sets every key whose index is in `keys`, some of the first ones twice.
-    ///
-    /// # Errors
-    /// As [`Clients::run`].
+    /// Sets every key in the range. The first few keys may be set twice.
     pub(crate) fn fill(address: SocketAddr, shape: &Shape, keys: Range<u32>) -> anyhow::Result<()> {
         Clients::fill_at(address, shape, keys, None)
     }
 
-    /// The same at `rate` keys a second.
-    ///
-    /// # Errors
-    /// As [`Clients::run`].
+    /// Sets every key in the range, at `rate` keys per second if given.
     pub(crate) fn fill_at(
         address: SocketAddr,
         shape: &Shape,
@@ -169,11 +158,9 @@ impl Clients {
         Clients::connect(address, 4)?.run(&mut traffic, rate, |_, sent| sent >= count).map(drop)
     }
 
-    /// Until `is_over` says so, which is given the time since the start and the number of requests that were sent; then until all
-    /// is answered. `rate` is requests a second in all; without it as many as are answered.
+    /// Sends requests until `is_over(elapsed, requests_sent)` returns true, then waits for the outstanding responses.
     ///
-    /// # Errors
-    /// A connection breaks, or an answer is a refusal or another value.
+    /// `rate` limits the total requests per second. Fails on a broken connection or an unexpected response.
     pub(crate) fn run(
         &mut self,
         traffic: &mut Traffic<'_>,
@@ -181,11 +168,11 @@ impl Clients {
         is_over: impl FnMut(Duration, u64) -> bool,
     ) -> anyhow::Result<Measured> {
         if rate.is_some() {
-            // The kernel may wake a thread 50 us late, to wake others with it: what is due would be sent late.
+            // The default timer slack of 50 us would delay scheduled requests.
             set_current_timer_slack(NonZeroU64::new(1))?;
         }
         let measured = self.ask(traffic, rate, is_over);
-        // Servers that this thread starts would inherit it.
+        // Restore the timer slack so that servers spawned by this thread do not inherit it.
         set_current_timer_slack(None)?;
         measured
     }
@@ -197,7 +184,7 @@ impl Clients {
         mut is_over: impl FnMut(Duration, u64) -> bool,
     ) -> anyhow::Result<Measured> {
         let mut events = Vec::with_capacity(self.connections.len().min(1024));
-        let mut latency = Histogram::new(3).expect("three digits are few enough");
+        let mut latency = Histogram::new(3).expect("three significant digits are supported");
         let interval = rate.map(|rate| Duration::from_secs_f64(traffic.depth as f64 / rate));
         let begun = Instant::now();
         let (mut due, mut answered, mut sent) = (begun, begun, 0);
@@ -224,7 +211,7 @@ impl Clients {
                 let index = event.data.u64() as usize;
                 let connection = &mut self.connections[index];
                 if connection.pending == 0 {
-                    // The first change of all is that it can be written to.
+                    // A new socket reports that it is writable before any request is sent.
                     continue;
                 }
                 let count = connection.receive(traffic, &mut self.buffer)?;
@@ -240,9 +227,9 @@ impl Clients {
                 }
             }
             let waits = self.idle.len() < self.connections.len();
-            ensure!(!waits || answered.max(begun).elapsed() < PATIENCE, "no answer for {PATIENCE:?}");
+            ensure!(!waits || answered.max(begun).elapsed() < PATIENCE, "no response for {PATIENCE:?}");
         }
-        ensure!(!latency.is_empty(), "nothing was answered");
+        ensure!(!latency.is_empty(), "no responses were received");
         Ok(Measured { seconds: answered.duration_since(begun).as_secs_f64(), requests: latency.len(), latency })
     }
 
@@ -255,7 +242,8 @@ impl Clients {
 }
 
 impl Connection {
-    /// What the socket takes. A pipeline's bytes belong to whoever writes: the keys are put in again when it goes on.
+    /// Writes as much of the pipeline as the socket accepts. Connections share the template, so the keys are filled in
+    /// again on each call.
     fn write(&mut self, traffic: &mut Traffic<'_>) -> anyhow::Result<()> {
         let Traffic { pipelines, sequence, keys, .. } = traffic;
         let pipeline = &mut pipelines[self.pipeline];
@@ -268,13 +256,13 @@ impl Connection {
             match self.stream.write(&pipeline.bytes[self.written..]) {
                 Ok(written) => self.written += written,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error).context("the server does not take a request"),
+                Err(error) => return Err(error).context("cannot send a request"),
             }
         }
         Ok(())
     }
 
-    /// Reads what there is; how many answers have ended.
+    /// Reads the available data and returns the number of completed responses.
     fn receive(&mut self, traffic: &Traffic<'_>, buffer: &mut [u8]) -> anyhow::Result<usize> {
         let before = self.pending;
         loop {
@@ -287,11 +275,11 @@ impl Connection {
                     self.left.extend_from_slice(&buffer[..left]);
                     break;
                 }
-                Err(error) => return Err(error).context("the connection broke"),
+                Err(error) => return Err(error).context("cannot read a response"),
             };
             ensure!(read > 0, "the server closed the connection");
             self.count(traffic, &buffer[..left + read])?;
-            // Less than there was room for was all there is.
+            // A short read means that the socket is drained.
             if left + read < buffer.len() {
                 break;
             }
@@ -313,10 +301,10 @@ impl Connection {
             if bytes.is_empty() {
                 return Ok(());
             }
-            ensure!(self.pending > 0, "more answers than requests");
+            ensure!(self.pending > 0, "received more responses than requests");
             let nth = traffic.depth - self.pending;
             let (is_set, name) = traffic.pipelines[self.pipeline].requests[nth];
-            // The first of each pipeline is asked whose value it is; the others have its length.
+            // Only the first response in a pipeline has its value checked against the key.
             let whose =
                 (nth == 0 && !is_set).then(|| digits(Traffic::index(traffic.sequence, traffic.keys, self.begin, name)));
             let length = traffic.answers[usize::from(is_set)].measure(bytes, whose, self.is_new)?;
@@ -329,7 +317,8 @@ impl Connection {
     }
 }
 
-/// epoll's own timeout counts in milliseconds, which is too coarse for a pace.
+/// Waits for events. Uses `poll` for fractional timeouts, because epoll's millisecond resolution is too coarse for
+/// pacing.
 fn wait(ready: &OwnedFd, events: &mut Vec<epoll::Event>, timeout: Duration) -> anyhow::Result<()> {
     let mut timeout = Timespec::try_from(timeout)?;
     if timeout.tv_nsec % 1_000_000 != 0 {

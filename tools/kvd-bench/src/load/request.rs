@@ -1,5 +1,5 @@
-//! Requests, encoded once: a pipeline is written as it stands, after the digits of its keys were put in. Owns how each protocol
-//! says GET and SET of one key or many, and which answer it has to have; knows nothing of connections.
+//! Encodes GET and SET pipelines for each protocol. A pipeline is encoded once as a template, and its key digits are
+//! filled in before each send.
 
 use std::iter::repeat_n;
 
@@ -8,17 +8,16 @@ use minicbor::Encoder;
 
 use super::answer::{Answer, Rest};
 
-/// Of a key's number, at the end of every key and at the start of every value that has room for them.
+/// Number of decimal digits in a key index. They end each key, and start each value that is long enough.
 pub(crate) const DIGITS: usize = 10;
 const PREFIX: &[u8] = b"key:";
-/// Shortest key.
 pub(crate) const KEY_BYTES_MIN: usize = PREFIX.len() + DIGITS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Protocol {
-    /// kvd's REST API, its batches in JSON
+    /// kvd's REST API, with JSON batches
     Http,
-    /// The same, its batches in CBOR
+    /// kvd's REST API, with CBOR batches
     Cbor,
     /// The Redis protocol
     Resp,
@@ -26,44 +25,44 @@ pub(crate) enum Protocol {
     Memcached,
 }
 
-/// What is asked for, again and again.
+/// The parameters of a workload's requests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     pub(crate) protocol: Protocol,
-    /// Of a hundred requests so many are sets; the others are gets.
+    /// Percentage of requests that are sets. The rest are gets.
     pub(crate) set_percent: u32,
-    /// Keys of each request, if it is a batch.
+    /// Number of keys per request, or `None` for single-key requests.
     pub(crate) batch: Option<usize>,
-    /// Requests in one write.
+    /// Number of requests per pipeline.
     pub(crate) depth: usize,
     pub(crate) key_bytes: usize,
     pub(crate) value_bytes: usize,
-    /// When what is set expires, in milliseconds since 1970; the Redis protocol's alone.
+    /// Expiry time for written keys, in Unix milliseconds. Applies only to the Redis protocol.
     pub(crate) expires_at_ms: Option<u64>,
 }
 
-/// A key of a pipeline: the draw that names it, and how far from that it is.
+/// A placeholder for a key: a position in the key sequence, and an offset to add to the index found there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Name {
     pub(super) draw: usize,
-    /// Keys of one atomic set must differ: they are neighbours.
+    /// Added to the key index, because the keys of an atomic set must be distinct.
     pub(super) offset: u32,
 }
 
-/// Some requests in one write.
+/// A template for requests that are sent in one write.
 #[derive(Default)]
 pub(super) struct Pipeline {
     pub(super) bytes: Vec<u8>,
-    /// Where the digits of a key stand.
+    /// Byte offsets at which key digits are filled in.
     pub(super) fields: Vec<(usize, Name)>,
-    /// Of each request: whether it is a set, and its first key.
+    /// For each request, whether it is a set, and its first key.
     pub(super) requests: Vec<(bool, Name)>,
-    /// How many keys have to be drawn.
+    /// Number of entries of the key sequence that the pipeline consumes.
     pub(super) draws: usize,
 }
 
 impl Shape {
-    /// As many pipelines as it takes until gets and sets have their shares.
+    /// Returns the shortest cycle of pipelines that has exactly the requested percentage of sets.
     pub(super) fn pipelines(&self) -> Vec<Pipeline> {
         let mut due = 0;
         let mut pipelines = Vec::new();
@@ -127,7 +126,7 @@ impl Shape {
         out.fields.extend(body.fields.into_iter().map(|(at, name)| (begin + at, name)));
     }
 
-    /// With `require_all` a missing key is an error, so that answers need only be counted.
+    /// Encodes a JSON batch. `require_all` turns a missing key into an error, so the response body need not be parsed.
     fn json(&self, is_set: bool, names: &[Name], out: &mut Pipeline) {
         out.text(if is_set { "{\"items\":[" } else { "{\"require_all\":true,\"keys\":[" });
         for (nth, name) in names.iter().enumerate() {
@@ -146,7 +145,7 @@ impl Shape {
     }
 
     fn cbor(&self, is_set: bool, names: &[Name], out: &mut Pipeline) {
-        const SURE: &str = "a vector takes all";
+        const SURE: &str = "writing to a Vec cannot fail";
         let (fields, list) = if is_set { (1, "items") } else { (2, "keys") };
         out.cbor().map(fields).expect(SURE);
         if !is_set {
@@ -190,7 +189,7 @@ impl Shape {
         }
     }
 
-    /// It has no set of many keys: a batch is so many sets.
+    /// Encodes a memcached request. The protocol has no multi-key set, so a batch becomes one set per key.
     fn memcached(&self, is_set: bool, names: &[Name], out: &mut Pipeline) {
         if !is_set {
             out.text("get");
@@ -214,12 +213,12 @@ impl Shape {
         out.digits(name);
     }
 
-    /// All of a key but its digits.
+    /// Returns the part of a key that precedes its digits.
     fn key_start(&self) -> impl Iterator<Item = u8> {
         PREFIX.iter().copied().chain(repeat_n(b'0', self.key_bytes - KEY_BYTES_MIN))
     }
 
-    /// A value tells whose it is.
+    /// Appends a value that starts with its key's digits, so that responses can be verified.
     fn value(&self, name: Name, out: &mut Pipeline) {
         let rest = self.value_bytes.checked_sub(DIGITS);
         if rest.is_some() {
@@ -228,7 +227,7 @@ impl Shape {
         out.bytes.extend(repeat_n(b'v', rest.unwrap_or(self.value_bytes)));
     }
 
-    /// What the server has to say to a set or a get.
+    /// Returns the expected response to a set or a get.
     pub(super) fn answer(&self, is_set: bool) -> Answer {
         let (keys, value) = (self.batch.unwrap_or(1), self.value_bytes);
         let named = (value >= DIGITS && !is_set).then_some(0);
@@ -274,7 +273,7 @@ impl Pipeline {
         self.bytes.extend([b'0'; DIGITS]);
     }
 
-    /// Makes it ask for the keys that `index` has.
+    /// Fills in the key digits, using `index` to resolve each placeholder.
     pub(super) fn name(&mut self, index: impl Fn(Name) -> u32) {
         let mut last = None;
         for &(at, name) in &self.fields {
@@ -291,7 +290,7 @@ impl Pipeline {
 #[inline]
 pub(crate) fn digits(mut index: u32) -> [u8; DIGITS] {
     let mut digits = [b'0'; DIGITS];
-    // Two at a time: each division waits for the one before, and this is most of what the client does by itself.
+    // Convert two digits per step to shorten the chain of divisions, which dominates the client's user time.
     for pair in digits.rchunks_exact_mut(2) {
         if index == 0 {
             break;

@@ -1,4 +1,4 @@
-//! What the generator counts is what came, wherever the answers are cut, and nothing else passes for an answer.
+//! Tests request encoding and response counting in the load generator.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn shape(protocol: Protocol, set_percent: u32, batch: Option<usize>, value_bytes
     Shape { protocol, set_percent, batch, depth: 2, key_bytes: 16, value_bytes, expires_at_ms: None }
 }
 
-/// The first pipeline, asking for keys 7, 8 and so on.
+/// Returns the first pipeline, with key indices starting at 7.
 fn written(shape: &Shape) -> String {
     let mut pipeline = shape.pipelines().remove(0);
     pipeline.name(|name| 7 + name.draw as u32 + name.offset);
@@ -14,7 +14,7 @@ fn written(shape: &Shape) -> String {
 }
 
 #[test]
-fn every_protocol_is_written_as_its_servers_want_it() {
+fn requests_are_encoded_for_each_protocol() {
     for (protocol, set_percent, batch, expected) in [
         (
             Protocol::Http,
@@ -45,7 +45,7 @@ fn every_protocol_is_written_as_its_servers_want_it() {
 }
 
 #[test]
-fn gets_and_sets_have_their_shares() {
+fn pipelines_match_the_set_percentage() {
     for set_percent in [0, 1, 5, 33, 50, 95, 100] {
         let pipelines = shape(Protocol::Resp, set_percent, None, 1).pipelines();
         let requests: Vec<bool> = pipelines.iter().flat_map(|each| &each.requests).map(|(is_set, _)| *is_set).collect();
@@ -54,7 +54,7 @@ fn gets_and_sets_have_their_shares() {
     }
 }
 
-/// What a server says to two gets, of the keys 7 and 8.
+/// Response templates for a get. `N` stands for the last digit of the key.
 const ANSWERS: [(Protocol, Option<usize>, &str); 5] = [
     (Protocol::Http, None, "HTTP/1.1 200 OK\r\nContent-Length: 11\r\nETag: \"a\"\r\n\r\n000000000Nv"),
     (Protocol::Cbor, Some(2), "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n12345"),
@@ -68,7 +68,8 @@ fn connection() -> Connection {
     Clients::connect(listener.local_addr().unwrap(), 1).unwrap().connections.remove(0)
 }
 
-/// Counts `bytes` in pieces of `piece` bytes as the answers to a pipeline of two gets.
+/// Feeds `bytes` in chunks of `piece` bytes to a connection that expects two get responses. Returns the number
+/// completed.
 fn counted(protocol: Protocol, batch: Option<usize>, bytes: &[u8], piece: usize) -> anyhow::Result<usize> {
     let sequence = [7, 8, 9, 10];
     let traffic = Traffic::new(&shape(protocol, 0, batch, 11), 100, &sequence)?;
@@ -82,7 +83,7 @@ fn counted(protocol: Protocol, batch: Option<usize>, bytes: &[u8], piece: usize)
 }
 
 #[test]
-fn answers_are_counted_wherever_they_are_cut() {
+fn split_responses_are_counted() {
     for (protocol, batch, answer) in ANSWERS {
         let answers = [answer.replace('N', "7"), answer.replace('N', "8")].concat();
         for piece in 1..=answers.len() {
@@ -100,7 +101,7 @@ fn answers_are_counted_wherever_they_are_cut() {
 }
 
 #[test]
-fn a_refusal_a_miss_and_the_value_of_another_key_are_errors() {
+fn unexpected_responses_are_errors() {
     for (protocol, answer) in [
         (Protocol::Http, "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"),
         (Protocol::Http, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0000000007"),
@@ -115,7 +116,7 @@ fn a_refusal_a_miss_and_the_value_of_another_key_are_errors() {
 }
 
 #[test]
-fn a_key_ends_with_the_digits_of_its_number() {
+fn key_indices_are_zero_padded() {
     for index in [0, 7, 10, 99, 100, 1_002_003, 1_234_567_890, u32::MAX] {
         assert_eq!(digits(index)[..], *format!("{index:010}").as_bytes());
     }

@@ -1,5 +1,4 @@
-//! The aims for single requests, writes and batches: one ratio for each, a column for each processor, and the worst of them.
-//! Owns which figures make a row; knows nothing of how they were taken.
+//! Builds the table of performance targets, with a column per processor and one for the worst result.
 
 use super::compare::{CPU, values};
 use super::figures::{median, ratios};
@@ -11,16 +10,16 @@ use crate::results::{
 };
 use crate::sides::SideName;
 
-/// Where a row's figures come from.
+/// The measurement that a row is computed from.
 #[derive(Clone, Copy)]
 enum Source {
-    /// The server's CPU for a key: a part, a load, our side, and the peer.
+    /// Server CPU time per key, as (benchmark, workload, kvd side, other side).
     Cpu(Part, &'static str, &'static str, &'static str),
-    /// What was seen of the overload.
+    /// The named result of the overload benchmark.
     Overload(&'static str),
     Engine,
     Memory,
-    /// Writes a second with `fsync always`, by our side and with this policy, beside Redis with `always`.
+    /// Write throughput for (kvd side, fsync policy), relative to Redis with `appendfsync always`.
     Durable(&'static str, &'static str),
     Growth,
 }
@@ -30,7 +29,7 @@ use Source::{Cpu, Durable, Overload};
 enum Aim {
     AtMost(f64),
     AtLeast(f64),
-    /// The row shows what limits the one above it, and more is better.
+    /// No target. The row gives context for the previous row, and higher is better.
     None,
 }
 use Aim::{AtLeast, AtMost};
@@ -69,7 +68,7 @@ const ROWS: [(&str, Source, Aim); 21] = [
     ("gets while a store grows: p99.9 / Redis", Source::Growth, AtMost(1.0)),
 ];
 
-/// The processor's name and its column, from the parts of one run. A row whose sides took no part is left out.
+/// Returns the processor name and its column of results. Rows that were not measured are omitted.
 pub(crate) fn column(compared: &CompareResults, durable: &DurableResults, engine: &EngineResults) -> (String, Column) {
     let of = |part, what: &str, figure, side| {
         compared.get(&part).map_or(Vec::new(), |compared| values(compared, what, figure, side).to_vec())
@@ -86,7 +85,7 @@ pub(crate) fn column(compared: &CompareResults, durable: &DurableResults, engine
             Source::Memory => (of(Part::Memory, BATCHED_KEYS, "resident bytes", "kvd"), None),
             Durable(side, fsync) => (writes(side, fsync), Some(writes("redis", "always"))),
             Source::Growth => {
-                // In each round the worst of the steps.
+                // Take the worst growth step in each round.
                 let worst = |side| {
                     let steps = GROWTH[1..].iter().map(|keys| of(Part::Growth, &growth_name(*keys), "p99.9, us", side));
                     let worse = |one: Vec<f64>, other: Vec<f64>| one.iter().zip(other).map(|(a, b)| a.max(b)).collect();
@@ -98,12 +97,13 @@ pub(crate) fn column(compared: &CompareResults, durable: &DurableResults, engine
         let ratio = theirs.as_ref().map_or_else(|| median(&ours), |theirs| median(&ratios(&ours, theirs)));
         (!ratio.is_nan()).then(|| Ratio { row: (*row).to_owned(), ratio, ours, theirs: theirs.unwrap_or_default() })
     };
-    // The first part ran before any raw data was written, which makes the repository count as changed.
+    // Use the commit recorded by the first benchmark. Later ones see a dirty repository, because raw data has been
+    // written.
     let machine = compared.values().next().map_or(&durable.machine, |first| &first.machine);
     (machine.cpu.clone(), Column { commit: machine.commit.clone(), ratios: ROWS.iter().filter_map(ratio).collect() })
 }
 
-/// Operations in a microsecond by kvd and by the best map, where kvd is furthest behind.
+/// Returns operations per microsecond for kvd and the fastest other map, on the workload where kvd compares worst.
 fn engine_speeds(engine: &EngineResults) -> Option<(Vec<f64>, Option<Vec<f64>>)> {
     let places = engine.places(|place| place.work == Work::Mixed(50) && place.threads == 2);
     let found = places.into_iter().filter_map(|place| Some((place, engine.against_best_peer(place, place)?)));
@@ -139,8 +139,8 @@ pub(super) fn section(results: &AimResults) -> String {
     };
     let table = table(&head, ROWS.iter().map(row).collect()).unwrap_or_default();
     format!(
-        "`make bench-aims` writes the column of the processor that it runs on. \
-         One request at a time, unless a row says more.\n\n{table}"
+        "`make bench-aims` updates the column for the processor it runs on. Requests are not pipelined unless a row \
+         gives a depth.\n\n{table}"
     )
 }
 
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_column_has_the_worst_processor() {
+    fn last_column_shows_the_worst_result() {
         let column = |cpu: f64, share: f64| {
             let ratio = |row: usize, ratio| Ratio { row: ROWS[row].0.to_owned(), ratio, ours: vec![], theirs: vec![] };
             Column { commit: "abc".to_owned(), ratios: vec![ratio(0, cpu), ratio(12, share)] }

@@ -1,28 +1,27 @@
-//! The report's section on durability: medians over the rounds, kvd beside redis. A ratio is taken within a round, and its
-//! median is what counts. Knows nothing of how figures were taken.
+//! Renders the durability section of the report. Ratios to Redis are medians of per-round ratios.
 
 use super::figures::{cell, count, median, ratios};
 use super::tables::{short, table};
 use crate::results::{DurableResults, ManyKeys, Snapshot, Writes};
 
 const SETUP: &str = "\
-kvd beside redis-server, one after the other on the same disk, on all cores and with their own numbers of threads. One thread
-asks both: keep-alive connections, on each one request at a time, kvd over HTTP and redis over RESP; *kvd, RESP* is kvd asked as
-redis is, so that journal and protocol can be told apart. Keys of 16 bytes, values
-of 64. Neither makes a snapshot or rewrites its journal before it is asked to. A cell is the median over the rounds; a
-ratio is taken within a round, and its median is what counts.
+kvd and Redis run one after the other on the same disk, with all cores and their default thread counts. A
+single-threaded client uses keep-alive connections without pipelining. *kvd* uses HTTP, and *kvd, RESP* uses the
+same protocol as Redis, which separates the cost of the journal from that of the protocol. Keys have 16 bytes
+and values 64. Automatic snapshots and journal rewrites are disabled. Values are medians over the rounds, and
+ratios are medians of the per-round ratios.
 ";
 const WRITES: &str = "\
-Overwrites of 100 k keys. *always*: on disk before the answer (`--fsync always`, `appendfsync always`); *each second*:
-`--fsync interval`, kvd's default, and `appendfsync everysec`; *never*: `--in-memory`, and `appendonly no`. CPU is the whole
-server process's, user and system. *Steal* is what the host of a virtual machine kept of all cores while they had work
-(`/proc/stat`).";
+The clients overwrite 100,000 keys. *always* syncs each write before acknowledging it (`--fsync always`,
+`appendfsync always`). *each second* is kvd's default (`--fsync interval`, `appendfsync everysec`). *never*
+disables persistence (`--in-memory`, `appendonly no`). CPU is the server's user and system time. *Steal* is the
+CPU time taken by the hypervisor across all cores (`/proc/stat`).";
 const COST: &str =
-    "What a journal that is synced each second costs, within a side: *each second* / *never*, 64 clients.";
+    "The table divides each server's *each second* result by its *never* result, with 64 clients.";
 const RESTART: &str = "\
-From the start of the process until it answers: with the journal alone after SIGKILL, and with the snapshot after a stop in order
-(redis: with its RDB file alone). Bytes are what the files take of the disk: the journal of the filling (redis: its
-append-only file), the snapshot (RDB).";
+Restart time runs from process start to the first response. It is measured with only the journal after SIGKILL,
+and with a snapshot after a clean shutdown. Sizes are disk usage. For Redis, the journal is the append-only file
+and the snapshot is the RDB file.";
 
 pub(super) fn section(results: &DurableResults) -> String {
     let DurableResults { machine, keys, seconds, rounds, key_rounds, gets_per_second, .. } = results;
@@ -51,14 +50,14 @@ pub(super) fn section(results: &DurableResults) -> String {
     writers.extend(ours.iter().map(|side| format!("{side} / redis")));
     let writers: Vec<&str> = writers.iter().map(String::as_str).collect();
 
-    let words = format!("{rounds} rounds of {seconds} s a turn.\n{WRITES}");
+    let words = format!("{rounds} rounds of {seconds} s each.\n{WRITES}");
     add("Writes", &words, &writers, writes(results, &ours));
     add("The cost of a journal", COST, &writers[..ours.len() + 2], cost(results, &ours));
     let keys = count(*keys);
     let words = format!(
-        "Rounds: {key_rounds}, with {keys} keys, uniformly drawn, {gets_per_second} gets a second on 16 connections.\nThe \
-         time of a get counts from when it was due. *Without* is {seconds} s just before. A cell is the median over all \
-         snapshots, some in each round."
+        "{key_rounds} rounds with {keys} uniformly chosen keys, at {gets_per_second} gets per second on 16 \
+         connections. Latency is measured from the\nscheduled send time. *Without* covers the {seconds} s before \
+         the snapshot. Values are medians over all snapshots."
     );
     let rows = [
         snapshots(results, "p99.9 without, us", |made| made.gets_before.p99_9_us),
@@ -86,10 +85,10 @@ pub(super) fn section(results: &DurableResults) -> String {
     text
 }
 
-/// What it is, and how it is taken from a turn.
+/// A metric's label and the function that extracts it.
 type WritesFigure = (&'static str, fn(&Writes) -> f64);
 
-/// kvd's sides that wrote.
+/// Returns the kvd configurations that have write results.
 fn ours(results: &DurableResults) -> Vec<&'static str> {
     let wrote = |side: &&str| results.writes.iter().any(|run| run.side == *side);
     ["kvd", "kvd, RESP"].into_iter().filter(wrote).collect()
@@ -121,7 +120,7 @@ fn writes(results: &DurableResults, ours: &[&str]) -> Vec<Vec<String>> {
     turns.into_iter().flat_map(|turn| figures.map(|figure| row(turn, figure))).collect()
 }
 
-/// One figure in the order of the rounds.
+/// Returns one value of the metric per round.
 fn written(results: &DurableResults, side: &str, fsync: &str, clients: usize, figure: fn(&Writes) -> f64) -> Vec<f64> {
     let wanted = |run: &&Writes| run.side == side && run.fsync == fsync && run.clients == clients;
     results.writes.iter().filter(wanted).map(figure).collect()
@@ -161,7 +160,7 @@ fn beside(what: &str, ours: &[Vec<f64>], redis: &[f64]) -> Vec<String> {
     row.push(cell(redis));
     row.extend(ours.iter().map(|ours| {
         let ratios = ratios(ours, redis);
-        // Nothing is a multiple of nothing.
+        // Leave the cell empty after a division by zero.
         if ratios.iter().all(|ratio| ratio.is_finite()) { cell(&ratios) } else { String::new() }
     }));
     row
@@ -172,8 +171,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ratio_is_taken_within_a_round_and_a_missing_side_is_empty() {
-        // 0.5, 2 and 0.5; the ratio of the medians would be 1.
+    fn ratios_are_per_round_and_missing_results_are_blank() {
+        // The per-round ratios are 0.5, 2 and 0.5. The ratio of the medians would be 1.
         assert_eq!(beside("x", &[vec![1.0, 2.0, 4.0]], &[2.0, 1.0, 8.0]), ["x", "2.00", "2.00", "0.50"]);
         assert_eq!(beside("x", &[vec![1.0]], &[]), ["x", "1.00", "", ""]);
         assert_eq!(beside("x", &[vec![1.0, 0.0]], &[0.0, 0.0]), ["x", "0.50", "0", ""]);

@@ -1,17 +1,16 @@
-//! The report's section on eviction: the hit ratio of each cache under each kind of traffic. Knows nothing of how they were
-//! counted.
+//! Renders the eviction section of the report: the hit ratio of each cache on each trace.
 
 use super::figures::count;
 use super::tables::table;
 use crate::results::{EvictionResults, HitRatio};
 
 const SETUP: &str = "\
-The share of requests that a cache answers. A key that it has not is set after it was asked for; 32 keys are asked for together,
-of all caches alike, and the first quarter of the requests does not count. *LRU* is exact, and holds what kvd could if it kept
-nothing to choose by. *optimum* is what nobody can beat who holds as many keys as LRU does: it knows the future (Belady).
-redis-server has the same limit (`maxmemory`), its own memory for each key, and its defaults otherwise.";
+The hit ratio is the share of requests that find their key in the cache. Keys are requested 32 at a time and
+inserted after a miss. The first quarter of each trace is warm-up. *LRU* is exact LRU with kvd's overhead per
+key and no cost for its list. *optimum* is Belady's policy, the upper bound for a cache with as many keys as
+LRU. Redis has the same memory limit (`maxmemory`), its own overhead per key, and otherwise default settings.";
 
-const KEYS: &str = "Keys held at the end, in the same memory.";
+const KEYS: &str = "The table shows the number of keys in each cache at the end of the trace.";
 
 pub(super) fn section(results: &EvictionResults) -> String {
     let EvictionResults { machine, memory_bytes, keys, requests, value_bytes, ratios, .. } = results;
@@ -45,7 +44,7 @@ pub(super) fn section(results: &EvictionResults) -> String {
     format!("{SETUP}\n\n{facts}\n### Hits\n\n{hits}\n### Keys\n\n{KEYS}\n\n{held}")
 }
 
-/// What there is, in the order in which it comes first.
+/// Returns the distinct names in order of first appearance.
 fn distinct<'r>(ratios: &'r [HitRatio], of: impl Fn(&'r HitRatio) -> &'r String) -> Vec<&'r str> {
     let mut found: Vec<&str> = Vec::new();
     for name in ratios.iter().map(of) {

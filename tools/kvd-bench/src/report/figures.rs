@@ -1,5 +1,4 @@
-//! Figures out of raw data: medians, and ratios within a round. A ratio is taken between turns that had the same machine a
-//! moment apart, and its median over the rounds is what counts. Knows nothing of targets or tables.
+//! Computes medians and ratios. Ratios are computed within each round, so that changes in machine speed cancel out.
 
 use super::tables;
 use crate::keys::Dist;
@@ -8,17 +7,17 @@ use crate::measure::Work;
 use crate::results::{Cell, EngineResults, Place};
 use crate::sides::SideName;
 
-/// Within each round.
+/// Divides the values round by round.
 pub(super) fn ratios(above: &[f64], below: &[f64]) -> Vec<f64> {
     above.iter().zip(below).map(|(above, below)| above / below).collect()
 }
 
-/// Empty for a side that was left out.
+/// Formats the median, or returns an empty string if there are no values.
 pub(super) fn cell(figures: &[f64]) -> String {
     if figures.is_empty() { String::new() } else { tables::short(median(figures)) }
 }
 
-/// NaN for none.
+/// Returns the median, or NaN for an empty slice.
 pub(super) fn median(figures: &[f64]) -> f64 {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -50,17 +49,17 @@ pub(super) fn name(place: &Place) -> String {
 }
 
 impl EngineResults {
-    /// All cells of one side at one place; several, if it was measured beside several others in turn.
+    /// Returns a map's results for a workload. There are several if the map was measured in several groups.
     fn cells(&self, side: SideName, place: Place) -> impl Iterator<Item = &Cell> {
         self.cells.iter().filter(move |cell| cell.side == side && cell.place == place)
     }
 
-    /// In every round.
+    /// Returns nanoseconds per operation for each round.
     pub(super) fn ns(&self, side: SideName, place: Place) -> Vec<f64> {
         self.cells(side, place).flat_map(|cell| cell.ns.iter().copied()).collect()
     }
 
-    /// What one took, divided by what the other took.
+    /// Returns the median per-round ratio of the time of `above` to the time of `below`.
     pub(super) fn ratio(&self, above: (SideName, Place), below: (SideName, Place)) -> Option<f64> {
         let mut ratios = Vec::new();
         for above in self.cells(above.0, above.1) {
@@ -70,26 +69,26 @@ impl EngineResults {
         (!ratios.is_empty()).then(|| median(&ratios))
     }
 
-    /// The map by others that took least.
+    /// Returns the fastest map other than kvd and the baseline.
     pub(super) fn best_peer(&self, place: Place) -> Option<SideName> {
         let peers = self.cells.iter().filter(|cell| cell.side.is_peer() && cell.place == place);
         let best = peers.min_by(|a, b| median(&a.ns).total_cmp(&median(&b.ns)))?;
         Some(best.side)
     }
 
-    /// What the best map by others took at `peers`, divided by what kvd took at `own`.
+    /// Returns the fastest other map's time on `peers` divided by kvd's time on `own`, and that map's name.
     pub(super) fn against_best_peer(&self, own: Place, peers: Place) -> Option<(f64, SideName)> {
         let best = self.best_peer(peers)?;
         Some((self.ratio((best, peers), (SideName::Kvd, own))?, best))
     }
 
-    /// How many times as many operations `threads` threads do in a second as one.
+    /// Returns the throughput on `place.threads` threads relative to one thread.
     pub(super) fn scaling(&self, side: SideName, place: Place) -> Option<f64> {
         let ratio = self.ratio((side, Place { threads: 1, ..place }), (side, place))?;
         Some(ratio * place.threads as f64)
     }
 
-    /// Places with this work, in the order in which they were measured.
+    /// Returns the matching workloads in measurement order.
     pub(super) fn places(&self, wanted: impl Fn(&Place) -> bool) -> Vec<Place> {
         let mut places = Vec::new();
         for cell in &self.cells {
@@ -101,7 +100,7 @@ impl EngineResults {
     }
 }
 
-/// One key alone is a matter of scaling, not of the number of keys.
+/// Returns false for the hot-key workload, which measures thread scaling and not the effect of key count.
 pub(super) fn is_spread(place: &Place) -> bool {
     place.dist != Dist::Hot
 }
@@ -142,7 +141,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_median_is_in_the_middle() {
+    fn median_and_minimum_are_correct() {
         assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(&[4.0, 1.0, 2.0, 3.0]), 2.5);
         assert!(median(&[]).is_nan());
@@ -150,9 +149,9 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_ratio_is_taken_within_a_round() {
+    fn ratios_are_computed_per_round() {
         let get = place(Work::Get, 1);
-        // A machine that was three times slower in the second round changes no ratio, though it changes both medians.
+        // The machine is three times slower in the second round, which must not affect the ratio.
         let kvd = (SideName::Kvd, get, 1, vec![100.0, 300.0, 102.0]);
         let papaya = (SideName::Papaya, get, 1, vec![200.0, 600.0, 204.0]);
         let results = results(vec![kvd, papaya]);
@@ -161,7 +160,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_ratio_is_taken_beside_the_same_company() {
+    fn ratios_use_results_from_the_same_group() {
         let get = place(Work::Get, 1);
         let results = results(vec![
             (SideName::Kvd, get, 1, vec![100.0]),
@@ -175,7 +174,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn twice_the_operations_are_twice_as_many() {
+    fn linear_scaling_on_two_threads_is_two() {
         let (one, two) = (place(Work::Get, 1), place(Work::Get, 2));
         let results = results(vec![(SideName::Kvd, one, 1, vec![100.0]), (SideName::Kvd, two, 1, vec![100.0])]);
         assert_eq!(results.scaling(SideName::Kvd, two), Some(2.0));

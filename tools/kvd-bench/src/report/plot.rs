@@ -1,4 +1,4 @@
-//! A line plot as SVG, both axes logarithmic: the few shapes that the report needs. Knows nothing of what is drawn.
+//! Draws log-log line plots as SVG.
 
 use super::figures::count;
 
@@ -6,19 +6,19 @@ const LEFT: f64 = 80.0;
 const TOP: f64 = 40.0;
 const WIDTH: f64 = 480.0;
 const HEIGHT: f64 = 280.0;
-/// Those of Okabe and Ito, which colour-blind readers can tell apart.
+/// The Okabe-Ito palette, which is safe for colour-blind readers.
 const COLOURS: [&str; 6] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9"];
 
 pub(super) struct Line {
     pub(super) name: String,
-    /// Which of the colours.
+    /// Index into `COLOURS`.
     pub(super) colour: usize,
     pub(super) is_dashed: bool,
-    /// Above 0, from left to right.
+    /// Points with positive coordinates, sorted by x.
     pub(super) points: Vec<(f64, f64)>,
 }
 
-/// Nothing, if no line has a point.
+/// Renders the plot, or returns `None` if there are no points.
 pub(super) fn svg(title: &str, x_name: &str, y_name: &str, lines: &[Line]) -> Option<String> {
     let all = || lines.iter().flat_map(|line| line.points.iter().copied());
     let across = Scale::new(all().map(|(x, _)| x))?;
@@ -69,7 +69,7 @@ fn label(figure: f64) -> String {
     if figure >= 1.0 { count(figure as usize) } else { figure.to_string() }
 }
 
-/// Where a figure is between the least and the most, by its logarithm.
+/// The range of a logarithmic axis.
 struct Scale {
     least: f64,
     most: f64,
@@ -84,7 +84,7 @@ impl Scale {
         least.is_finite().then_some(Scale { least: least * 0.9, most: most * 1.1 })
     }
 
-    /// To the next ticks around the figures themselves, so that there are two at least.
+    /// Extends the range to the surrounding ticks, so that the axis has at least two.
     fn widened(self) -> Scale {
         let around = Scale { least: self.least / 3.0, most: self.most * 3.0 }.ticks();
         let below = around.iter().copied().filter(|tick| *tick <= self.least * 1.1).fold(0.0, f64::max);
@@ -96,7 +96,7 @@ impl Scale {
         (figure.max(self.least) / self.least).ln() / (self.most / self.least).ln()
     }
 
-    /// 1, 2 and 5 of each power of ten.
+    /// Returns ticks at 1, 2 and 5 times each power of ten.
     fn ticks(&self) -> Vec<f64> {
         let powers = (self.least.log10().floor() as i32)..=(self.most.log10().ceil() as i32);
         let all = powers.flat_map(|power| [1.0, 2.0, 5.0].map(|digit| digit * 10_f64.powi(power)));
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plot_has_its_lines_and_the_figures_of_its_axes() {
+    fn plot_contains_lines_and_axis_labels() {
         let line = |name: &str, points: &[(f64, f64)]| Line {
             name: name.to_owned(),
             colour: 0,
@@ -122,7 +122,7 @@ mod tests {
             assert!(plot.contains(part), "{part}: {plot}");
         }
         assert_eq!(plot.matches("<polyline").count(), 2);
-        // More is further up, and nothing leaves the area.
+        // Larger values are placed higher, and all values fall inside the plot area.
         let scale = Scale::new([10.0, 1_000.0].into_iter()).unwrap();
         assert!(0.0 < scale.place(10.0) && scale.place(10.0) < scale.place(20.0) && scale.place(1_000.0) < 1.0);
         let widened = Scale::new([120.0, 176.0].into_iter()).unwrap().widened();

@@ -1,4 +1,4 @@
-//! The section's text and tables, in Markdown. Knows nothing of how a figure is taken out of the raw data.
+//! Renders the engine section of the report, and provides Markdown table helpers.
 
 use std::collections::BTreeSet;
 
@@ -11,19 +11,20 @@ use crate::results::{AllocatorResults, EngineResults, Growth, Latency, MemoryRes
 use crate::sides::SideName;
 
 const SIDES: &str = "\
-kvd's engine, in process, beside maps that others wrote: papaya, dashmap, scc, and \"shards\", which is 256 tables of hashbrown
-behind parking_lot's reader-writer locks. kvd hashes by itself, the others by rapidhash; all have the same allocator, and a get
-copies the value out. The floor is no map: it hashes the key, loads one line of memory that can't be guessed, learns from
-it where another is, and copies the value from there. It compares and guards nothing.
+kvd's engine is compared in process with papaya, dashmap, scc and *shards*, a set of 256 hashbrown tables with
+parking_lot read-write locks. kvd uses its own hash function and the others use rapidhash. All maps use the same
+allocator, and a get copies the value out. The *floor* is a lower bound: it hashes the key, takes two dependent
+cache misses and copies the value, without key comparison or synchronization.
 
-All sides take turns within every round. A cell is the median over the rounds, the least in brackets; a ratio is taken within
-a round, and its median is what counts.
+Each round measures every map. Values are medians over the rounds, and ratios are medians of the per-round
+ratios. Minimums are in parentheses.
 ";
 
 pub(super) fn engine(results: &EngineResults) -> String {
     let EngineResults { rounds, seconds_per_cell, value_bytes, .. } = results;
     let mut text = format!("{SIDES}\n{}\n", machine(&results.machine, &results.command));
-    text += &format!("{rounds} rounds of {seconds_per_cell} s a cell; keys of 16 bytes, values of {value_bytes}.\n");
+    text += &format!("{rounds} rounds of {seconds_per_cell} s each, with 16-byte keys and {value_bytes}-byte \
+         values.\n");
     for left_out in &results.left_out {
         text += &format!("\nLeft out: {left_out}.\n");
     }
@@ -54,25 +55,25 @@ pub(super) fn allocators(results: &AllocatorResults) -> String {
 }
 
 const GETS: &str = "\
-Nanoseconds for each get on each thread. Gets that follow each other overlap in the processor, as far as the side lets them; a
-batch is one call for 16 keys.";
+Values are nanoseconds per get on each thread. Consecutive gets can overlap in the CPU. A batch reads 16 keys in
+one call.";
 const CHAINED: &str = "\
-The same, but each get takes its key from a byte that the one before it read, so that none begins before the last has ended.";
-const SETS: &str = "Nanoseconds for each operation on each thread; sets are of keys that are there.";
-const ATOMIC: &str = "Nanoseconds for each key: 16 keys one by one, by one call, and at once, all or none.";
-const SCALING: &str = "How many times as many gets a second as one thread does.";
+Values are nanoseconds per get. Each key depends on the previous value, so gets cannot overlap.";
+const SETS: &str = "Values are nanoseconds per operation on each thread. Sets overwrite existing keys.";
+const ATOMIC: &str = "Values are nanoseconds per key for setting 16 keys individually, in one batch, and atomically.";
+const SCALING: &str = "Values are read throughput relative to one thread.";
 const GROWTH: &str = "\
-One thread puts into a map that was empty, another gets a key that is there every 2 us, and the time of a get counts from when it
-was due. The longest put and get are medians over the growths, the worst of all in brackets. The machine's row is the longest
-gap between two looks at the clock by threads that do nothing else, on all cores: nothing below that can be told apart from the
-machine's own pauses. Milliseconds but for p50.";
+One thread fills an empty map while another reads an existing key every 2 us. Get latency is measured from the
+scheduled start time. The longest put and get are medians over the rounds, with the maximum in parentheses. The
+row *the machine* shows the pauses seen by threads that only read the clock; shorter latencies cannot be
+distinguished from this noise. Latencies other than p50 are in milliseconds.";
 const MEMORY: &str = "\
-Resident bytes for each key above its key and value, after loading, and after churn: every value was overwritten by one of 32 to
-256 bytes, half of the keys were removed and put back. Nanoseconds for a get and a set of uniformly drawn keys on one thread.
-Each figure comes from a process of its own.";
-const ALLOCATORS: &str = "The same under each allocator, and for kvd with and without huge pages.";
+The table shows resident bytes per key, excluding the key and value, after loading and after churn. Churn
+overwrites every value with one of 32 to 256 bytes, then removes and reinserts half of the keys. Get and set
+times are for uniformly chosen keys on one thread. Each row is measured in a separate process.";
+const ALLOCATORS: &str = "The memory benchmark is repeated with each allocator, and for kvd with and without huge pages.";
 
-/// Nothing, for a table without rows.
+/// Appends a section, unless its table is empty.
 fn section(text: &mut String, title: &str, words: &str, table: Option<String>) {
     if let Some(table) = table {
         let words = if words.is_empty() { String::new() } else { format!("{words}\n\n") };
@@ -103,10 +104,10 @@ pub(super) fn verdicts(verdicts: &[Verdict]) -> Option<String> {
         let result = verdict.result().to_owned();
         vec![what.clone(), figure(*measured), note.clone(), target, figure(bound.stretch), result]
     });
-    table(&["what", "measured", "beside", "target", "stretch", "result"], rows.collect())
+    table(&["what", "measured", "compared with", "target", "stretch", "result"], rows.collect())
 }
 
-/// A row for each place, a column for each side that was there.
+/// Renders a table with a row per workload and a column per map.
 fn costs(results: &EngineResults, places: &[Place]) -> Option<String> {
     let sides = sides(results, places);
     let with = |wanted: fn(SideName) -> bool| sides.iter().any(|&side| wanted(side));
@@ -116,7 +117,7 @@ fn costs(results: &EngineResults, places: &[Place]) -> Option<String> {
     head.extend(peers.then(|| "best map / kvd".to_owned()));
     head.extend(floor.then(|| "kvd / floor".to_owned()));
     let rows = places.iter().map(|&place| {
-        // A batch of kvd's stands beside the single gets of all others.
+        // Compare kvd's batched gets with the other maps' single gets.
         let others = if place.work == Work::BatchedGet { Place { work: Work::Get, ..place } } else { place };
         let mut row = vec![figures::name(&place)];
         row.extend(sides.iter().map(|&side| cost(&results.ns(side, place))));
@@ -169,7 +170,7 @@ fn growth(results: &EngineResults) -> Option<String> {
     table(&head, rows)
 }
 
-/// The usual, the rare and the longest.
+/// Formats the p50, p99.99 and maximum latency.
 fn latencies(rounds: &[Latency]) -> [String; 3] {
     let of = |figure: fn(&Latency) -> u64| rounds.iter().map(|latency| figure(latency) as f64).collect::<Vec<f64>>();
     let ms = |ns: f64| format!("{:.3}", ns / 1e6);
@@ -213,12 +214,12 @@ fn memory(results: &[MemoryResult]) -> Option<String> {
     table(&head, rows.collect())
 }
 
-/// The median, and the least in brackets.
+/// Formats the median, with the minimum in parentheses.
 fn cost(ns: &[f64]) -> String {
     if ns.is_empty() { String::new() } else { format!("{} ({})", short(median(ns)), short(min(ns))) }
 }
 
-/// Three digits are more than the machine's noise leaves.
+/// Formats a number with about three significant digits. More would only show noise.
 pub(super) fn short(figure: f64) -> String {
     match figure.abs() {
         size if size >= 100.0 || size == 0.0 => format!("{figure:.0}"),
@@ -245,7 +246,7 @@ mod tests {
     use crate::report::figures::tests::{place, results};
 
     #[test]
-    fn a_row_has_all_sides_and_both_ratios() {
+    fn row_has_all_maps_and_both_ratios() {
         let get = place(Work::Get, 1);
         let results = results(vec![
             (SideName::Kvd, get, 1, vec![100.0, 90.0, 110.0]),
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_measured_has_no_section() {
+    fn empty_sections_are_omitted() {
         let text = engine(&results(Vec::new()));
         assert!(!text.contains("###"), "{text}");
         assert!(text.contains("`kvd-bench engine`"));

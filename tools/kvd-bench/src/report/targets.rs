@@ -1,4 +1,4 @@
-//! What the engine is to reach, and whether it did. Owns the figures that were promised; knows nothing of tables.
+//! Checks the engine results against their performance targets.
 
 use super::figures::{self, median};
 use crate::keys::Dist;
@@ -6,16 +6,16 @@ use crate::measure::Work;
 use crate::results::{EngineResults, Growth, Latency, Place};
 use crate::sides::SideName;
 
-/// Numbers of keys for which something was promised.
+/// The key counts that have targets.
 const KEYS: [usize; 3] = [1_000_000, 10_000_000, 30_000_000];
 
-/// What was promised, and what the measurement says.
+/// A performance target and its measured value.
 #[derive(Debug)]
 pub(super) struct Verdict {
     pub(super) what: String,
     pub(super) measured: f64,
     pub(super) bound: Bound,
-    /// Such as which side it was compared with.
+    /// Context for the result, such as the map it was compared with.
     pub(super) note: String,
 }
 
@@ -49,7 +49,7 @@ impl Bound {
         }
     }
 
-    /// A figure that could not be taken meets nothing.
+    /// Returns whether `measured` is within the limit. NaN never is.
     fn admits(&self, measured: f64, limit: f64) -> bool {
         match self.sense {
             Sense::AtLeast => measured >= limit,
@@ -70,8 +70,8 @@ impl Verdict {
     }
 }
 
-/// Everything that was promised of what was measured. Speed is compared as the time of the other divided by kvd's, cost as
-/// kvd's time divided by the other's.
+/// Evaluates the targets for which results exist. Speed is the other map's time divided by kvd's, and cost is the
+/// inverse.
 pub(super) fn verdicts(results: &EngineResults) -> Vec<Verdict> {
     let mut verdicts = Vec::new();
     let promised = |place: &Place| KEYS.contains(&place.keys) && figures::is_spread(place);
@@ -170,7 +170,7 @@ mod tests {
     use crate::report::figures::tests::{place, results};
 
     #[test]
-    fn a_figure_on_the_bound_meets_it() {
+    fn bounds_are_inclusive() {
         let verdict = |measured, bound| Verdict { what: String::new(), measured, bound, note: String::new() }.result();
         let speed = Bound::at_least(1.1, 1.3);
         assert_eq!([1.0, 1.1, 1.3].map(|measured| verdict(measured, speed)), ["missed", "met", "met, stretch too"]);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn each_promise_is_judged_by_its_own_ratio() {
+    fn each_target_uses_its_own_ratio() {
         let (get, two, mixed) = (place(Work::Get, 1), place(Work::Get, 2), place(Work::Mixed(1), 2));
         let (singly, together) = (place(Work::SetSingly, 1), place(Work::SetTogether, 1));
         let results = results(vec![

@@ -1,5 +1,4 @@
-//! `kvd-bench aims`: single requests, writes and batches in one run, as this processor's column in the table of aims. Owns which
-//! parts of the other commands that takes; what is made of their figures is the report's.
+//! `kvd-bench aims` runs the benchmarks that have targets, and records the results for this processor.
 
 use anyhow::Context;
 
@@ -12,14 +11,13 @@ use crate::{report, scenarios};
 const PARTS: [Part; 7] =
     [Part::Resp, Part::Rest, Part::Batches, Part::Journal, Part::Overload, Part::Growth, Part::Memory];
 
-/// # Errors
-/// Those of the other commands.
 pub(crate) fn aims(options: &CompareOptions) -> anyhow::Result<()> {
     let only: Vec<Part> = PARTS.into_iter().filter(|part| options.only.contains(part)).collect();
     scenarios::compare(&CompareOptions { only: only.clone(), ..options.clone() })?;
     let mut compared: CompareResults = results::read(&options.paths.compare())?.unwrap_or_default();
     compared.retain(|part, _| only.contains(part));
-    // These two write their whole file, and only a part of each is measured here.
+    // The durability and engine benchmarks overwrite their result files, so these partial runs use a temporary
+    // directory.
     let aside = tempfile::tempdir().context("cannot make a temporary directory")?;
     let paths = Paths { raw_dir: Some(aside.path().to_owned()), report: Some(aside.path().join("tables.md")) };
     scenarios::durable(&DurableOptions {

@@ -1,4 +1,4 @@
-//! Gets at a steady pace while a server does something else, and what they took. Knows nothing of what that is.
+//! Measures GET latency while a server does background work.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -10,11 +10,8 @@ use crate::load::Measured;
 use crate::results::Gets;
 use crate::servers::wait_until;
 
-/// Runs `gets_until`, which is given what tells it to end, from just before `begin` until `is_done`; with how long that took in
-/// seconds.
-///
-/// # Errors
-/// Those of all three.
+/// Calls `begin`, and runs `gets_until` on another thread until `is_done` returns true. Returns the elapsed seconds and
+/// the GET results.
 pub(super) fn until_done(
     gets_until: impl FnOnce(&dyn Fn(Duration) -> bool) -> anyhow::Result<Measured> + Send,
     begin: impl FnOnce() -> anyhow::Result<()>,
@@ -22,12 +19,12 @@ pub(super) fn until_done(
 ) -> anyhow::Result<(f64, Measured)> {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
-        // Acquire and Release: a pair, though the flag tells nothing but itself.
+        // Acquire: pairs with the store below. The flag publishes no other data.
         let gets = scope.spawn(|| gets_until(&|_| is_over.load(Ordering::Acquire)));
         let begun = Instant::now();
         let done = begin().and_then(|()| wait_until(|| Ok(gets.is_finished() || is_done()?)));
         let seconds = begun.elapsed().as_secs_f64();
-        is_over.store(true, Ordering::Release); // pairs with the load above, which ends the gets
+        is_over.store(true, Ordering::Release); // pairs with the load above, which stops the GETs
         let measured = gets.join().map_err(|_| anyhow!("the clients panicked"))??;
         done?;
         Ok((seconds, measured))

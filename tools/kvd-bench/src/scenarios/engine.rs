@@ -1,5 +1,5 @@
-//! `kvd-bench engine`: rounds of turns. A group is what is compared within a round: every side, at every number of threads,
-//! at one kind of work on the same keys. Knows nothing of how a turn is timed.
+//! `kvd-bench engine` compares kvd's engine with other concurrent maps. Each round measures every map and thread count
+//! on the same workload.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -16,7 +16,7 @@ use crate::results::{Cell, EngineResults, Place};
 use crate::sides::{Loaded, SideName};
 use crate::{report, results};
 
-/// Sides that are in memory at the same time.
+/// The maps that are currently loaded.
 type Present = BTreeMap<SideName, Box<dyn Loaded>>;
 
 struct Run<'a> {
@@ -24,11 +24,11 @@ struct Run<'a> {
     sequences: BTreeMap<(usize, u8), Vec<u32>>,
     cells: Vec<Cell>,
     left_out: Vec<String>,
-    /// The number of the sides that are in memory now.
+    /// Group number of the maps that are currently loaded.
     company: usize,
 }
 
-/// A turn of one side in each round of a group.
+/// A combination of map, operation and thread count that is measured once per round.
 #[derive(Clone, Copy)]
 struct Lane {
     side: SideName,
@@ -36,15 +36,13 @@ struct Lane {
     threads: usize,
 }
 
-/// # Errors
-/// There are fewer cores than threads, a child process fails, or a file can't be written.
 pub(crate) fn engine(options: &EngineOptions) -> anyhow::Result<()> {
     let cores = measure::cores()?.len();
     ensure!(
         options.threads.iter().all(|threads| (1..=cores).contains(threads)),
-        "--threads: from 1 to {cores}, the cores"
+        "--threads must be from 1 to {cores}, the number of cores"
     );
-    ensure!(options.seconds_per_cell > 0.0, "--seconds-per-cell: more than 0");
+    ensure!(options.seconds_per_cell > 0.0, "--seconds-per-cell must be greater than 0");
     let machine = Machine::current()?;
     let mut run = Run { options, sequences: BTreeMap::new(), cells: Vec::new(), left_out: Vec::new(), company: 0 };
     run.cells()?;
@@ -67,7 +65,7 @@ pub(crate) fn engine(options: &EngineOptions) -> anyhow::Result<()> {
     report::write(&options.paths)
 }
 
-/// How this process was started, without where its program stands.
+/// Returns the command line, without the program's directory.
 pub(crate) fn command() -> String {
     ["kvd-bench".to_owned()].into_iter().chain(env::args().skip(1)).collect::<Vec<_>>().join(" ")
 }
@@ -104,7 +102,7 @@ impl Run<'_> {
         self.work(&present, keys)
     }
 
-    /// kvd and the floor stay in memory, and each peer has its turns beside them.
+    /// Loads the other maps one at a time, while kvd and the baseline stay in memory.
     fn one_peer_at_a_time(&mut self, keys: usize) -> anyhow::Result<()> {
         let (peers, others): (Vec<SideName>, Vec<SideName>) =
             self.options.sides.iter().partition(|side| side.is_peer());
@@ -115,7 +113,7 @@ impl Run<'_> {
             if !self.fits(&absent, keys) {
                 let names = company.iter().map(SideName::to_string).collect::<Vec<_>>().join(", ");
                 let text = format!("{keys} keys in {names}: not enough memory is available");
-                anstream::eprintln!("warning: left out: {text}");
+                anstream::eprintln!("warning: skipped {text}");
                 self.left_out.push(text);
                 continue;
             }
@@ -130,7 +128,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Everything that is measured beside each other.
+    /// Runs all selected workloads on the loaded maps.
     fn work(&mut self, present: &Present, keys: usize) -> anyhow::Result<()> {
         self.company += 1;
         let threads = self.options.threads.clone();
@@ -175,7 +173,7 @@ impl Run<'_> {
         present.insert(side, side.load(keys, &keys::value(self.options.value_bytes)));
     }
 
-    /// All rounds of what is compared with each other.
+    /// Runs all rounds for a set of measurements that are compared with each other.
     fn group(&mut self, present: &Present, keys: usize, dist: Dist, mut lanes: Vec<Lane>) -> anyhow::Result<()> {
         let first = self.cells.len();
         self.cells.extend(lanes.iter().map(|&Lane { side, work, threads }| Cell {
@@ -187,7 +185,7 @@ impl Run<'_> {
         let sequence = self.sequences.entry((keys, dist as u8)).or_insert_with(|| keys::sequence(dist, keys));
         for round in 0..self.options.rounds as usize {
             for &Lane { side, work, threads } in &lanes {
-                // Not the keys that the last round left in the cache.
+                // Start at a new offset to avoid the keys that the previous round left in the CPU cache.
                 let start = round * sequence.len() / self.options.rounds as usize;
                 let job = Job { work, threads, keys, sequence, start, seconds: self.options.seconds_per_cell };
                 let ns = present[&side].measure(&job)?;
@@ -195,7 +193,7 @@ impl Run<'_> {
                 let cell = self.cells[first..].iter_mut().find(|cell| cell.side == side && cell.place == place);
                 cell.expect("each lane has its cell").ns.push((ns * 100.0).round() / 100.0);
             }
-            // Who goes first changes, so that nobody always finds the machine warmer or cooler.
+            // Rotate the order to avoid bias from warm-up.
             lanes.rotate_left(1);
         }
         for cell in &self.cells[first..] {
@@ -206,7 +204,7 @@ impl Run<'_> {
 
     fn fits(&self, sides: &[SideName], keys: usize) -> bool {
         let needed: usize = sides.iter().map(|side| keys * side.bytes_per_key_max(self.options.value_bytes)).sum();
-        // What can't be read is not in the way: a machine that is too small says so by itself.
+        // If the available memory is unknown, assume that the maps fit.
         let available = procfs::Meminfo::current().ok().and_then(|memory| memory.mem_available);
         available.is_none_or(|available| (needed as u64) < available)
     }

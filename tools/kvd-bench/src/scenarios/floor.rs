@@ -1,6 +1,8 @@
-//! `kvd-bench floor`: the least that a server can do for a GET, over HTTP or RESP. One thread waits for sockets, finds the end of
-//! a request, looks the key up and answers with a head that never changes. It checks next to nothing, so that no server goes
-//! below it one request at a time; in pipelines its look-ups wait for memory one after the other, which a store can better.
+//! `kvd-bench floor` is a minimal single-threaded GET server for HTTP and RESP, with fixed headers and almost no
+//! validation.
+//!
+//! It gives a lower bound on the cost of an unpipelined GET. With pipelining, a real store can be faster by overlapping
+//! cache misses.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -17,37 +19,34 @@ use crate::load::{DIGITS, digits};
 
 const READ_BYTES: usize = 64 << 10;
 
-/// How a GET and its answer look, around the key and the value.
+/// The fixed bytes around the key in a request and around the value in a response.
 struct Protocol {
-    /// Up to the key.
+    /// Request bytes before the key.
     begin: &'static [u8],
-    /// The first of these behind the key ends the request.
+    /// The terminator that ends the request after the key.
     end: &'static [u8],
-    /// Up to the value.
+    /// Response bytes before the value.
     head: String,
     tail: &'static [u8],
 }
 
 struct Connection {
     stream: TcpStream,
-    /// Index of its protocol.
+    /// Index of the connection's protocol.
     speaks: usize,
-    /// A request that has not ended.
+    /// An incomplete request from the previous read.
     left: Vec<u8>,
-    /// Answers that the socket did not take.
+    /// Response bytes not yet written to the socket.
     out: Vec<u8>,
 }
 
 type Values = HashMap<Vec<u8>, Vec<u8>, RandomState>;
 
-/// Serves until it is ended.
-///
-/// # Errors
-/// There is no port, or the system has no more connections.
+/// Serves requests until the process is killed.
 pub(crate) fn floor(options: &FloorOptions) -> anyhow::Result<()> {
     let values: Values = (0..options.keys as u32).map(|index| pair(index, options.value_bytes)).collect();
     let protocols = protocols(options.value_bytes);
-    let listen = |_| TcpListener::bind("127.0.0.1:0").context("no port to listen on");
+    let listen = |_| TcpListener::bind("127.0.0.1:0").context("cannot bind a port");
     let listeners = (0..protocols.len()).map(listen).collect::<anyhow::Result<Vec<_>>>()?;
     let [http, resp] = [listeners[0].local_addr()?, listeners[1].local_addr()?];
     anstream::println!("{}", serde_json::json!({ "listen": [http], "resp": [resp] }));
@@ -55,7 +54,7 @@ pub(crate) fn floor(options: &FloorOptions) -> anyhow::Result<()> {
     for (speaks, listener) in listeners.iter().enumerate() {
         epoll::add(&ready, listener, epoll::EventData::new_u64(speaks as u64), epoll::EventFlags::IN)?;
     }
-    // Events have the listeners' indices first, then those of connections.
+    // Event IDs number the listeners first, then the connections.
     let mut connections: Vec<Option<Connection>> = Vec::new();
     let mut events = Vec::with_capacity(1024);
     let mut buffer = vec![0; READ_BYTES];
@@ -85,7 +84,7 @@ pub(crate) fn floor(options: &FloorOptions) -> anyhow::Result<()> {
 }
 
 fn protocols(value_bytes: usize) -> [Protocol; 2] {
-    // As kvd's, so that as many bytes go over the wire.
+    // Use the same headers as kvd, so that responses have the same size.
     let head = format!(
         "HTTP/1.1 200 OK\r\netag: \"e1b2c3d4-1000000\"\r\nkvd-revision: 1000000\r\ncontent-type: application/octet-stream\r\n\
          accept-ranges: bytes\r\nx-content-type-options: nosniff\r\ncontent-security-policy: default-src 'none'; sandbox\r\n\
@@ -103,7 +102,7 @@ fn protocols(value_bytes: usize) -> [Protocol; 2] {
     ]
 }
 
-/// A key and its value, as the load generator wants them.
+/// Returns the key and value that the load generator expects for an index.
 fn pair(index: u32, value_bytes: usize) -> (Vec<u8>, Vec<u8>) {
     let digits = digits(index);
     let mut value = digits.to_vec();
@@ -112,7 +111,8 @@ fn pair(index: u32, value_bytes: usize) -> (Vec<u8>, Vec<u8>) {
 }
 
 impl Connection {
-    /// Whether it lives on: what it sends must be GETs of keys that are there.
+    /// Serves pending requests. Returns false if the connection must close, including after any request other than a
+    /// GET of an existing key.
     fn serve(&mut self, values: &Values, protocol: &Protocol, buffer: &mut [u8]) -> bool {
         let key_at = protocol.begin.len();
         loop {

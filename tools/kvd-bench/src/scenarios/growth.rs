@@ -1,6 +1,5 @@
-//! How long one operation can take while a map grows from nothing: one thread puts, and another gets keys that are there, at
-//! fixed times, so that a wait also counts for those who would have come during it. Owns the measure of the machine's own
-//! pauses too, without which the longest time says nothing.
+//! Measures worst-case latency while a map grows. One thread inserts while another reads on a fixed schedule, which
+//! avoids coordinated omission. The machine's own pauses are measured as a baseline.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -18,20 +17,17 @@ use crate::measure;
 use crate::results::{Growth, Latency};
 use crate::sides::{Access, BATCH, Handle, Side};
 
-/// Between the times at which two gets are to begin.
+/// Interval between the scheduled start times of gets.
 const GET_INTERVAL_NS: u64 = 2_000;
 
-/// One growth, without the name of the side.
+/// The results of growing one map.
 pub(crate) struct Grown {
     seconds: f64,
     put: Latency,
     get: Latency,
 }
 
-/// All growths, and the machine's pauses once per round.
-///
-/// # Errors
-/// There are fewer than two cores.
+/// Grows each map and measures the machine's pauses, once per round.
 pub(super) fn rounds(options: &EngineOptions) -> anyhow::Result<(Vec<Growth>, Vec<Latency>)> {
     let value = keys::value(options.value_bytes);
     let mut maps: Vec<_> = options.sides.iter().copied().filter(|side| side.is_map()).collect();
@@ -63,33 +59,32 @@ pub(super) fn rounds(options: &EngineOptions) -> anyhow::Result<(Vec<Growth>, Ve
     Ok((growth, noise))
 }
 
-/// # Errors
-/// There are fewer than two cores.
+/// Grows an empty map to `keys` keys and records put and get latency. Needs two cores.
 pub(crate) fn grow<S: Side>(keys: usize, value: &Bytes) -> anyhow::Result<Grown> {
     let cores = measure::cores()?;
-    ensure!(cores.len() >= 2, "one thread puts while another gets: that needs two cores");
+    ensure!(cores.len() >= 2, "the growth benchmark needs two cores");
     let side = S::empty(keys, value.len());
     let progress = Progress { keys: AtomicUsize::new(0), done: AtomicBool::new(false) };
     let begin = Instant::now();
     let (put, get) = thread::scope(|scope| {
         let get = scope.spawn(|| measure::pin(cores[1]).map(|()| get(&side, value.len(), &progress)));
         let put = scope.spawn(|| measure::pin(cores[0]).map(|()| put(&side, keys, value, &progress)));
-        let put = put.join().expect("a panic has said why");
-        (put, get.join().expect("a panic has said why"))
+        let put = put.join().expect("the writer thread panicked");
+        (put, get.join().expect("the reader thread panicked"))
     });
     Ok(Grown { seconds: begin.elapsed().as_secs_f64(), put: put?, get: get? })
 }
 
-/// What the thread that gets has to know of the one that puts.
+/// The writer's progress, shared with the reader.
 struct Progress {
-    /// Keys that are there, from 0 on.
+    /// Number of keys inserted so far.
     keys: AtomicUsize,
-    /// Whether all are there.
+    /// Whether the writer has stopped.
     done: AtomicBool,
 }
 
 fn put(side: &impl Side, keys: usize, value: &Bytes, progress: &Progress) -> Latency {
-    // The other thread waits for this, also if a put fails.
+    // Signal the reader on exit, even after a panic.
     let _done = Done(&progress.done);
     let mut times = histogram();
     let mut handle = side.handle();
@@ -97,7 +92,7 @@ fn put(side: &impl Side, keys: usize, value: &Bytes, progress: &Progress) -> Lat
     let mut before = Instant::now();
     while index < keys {
         let end = keys.min(index + BATCH);
-        // Beginning and ending a batch counts for a put too: somebody waits for it.
+        // The time to start and finish a batch counts towards put latency, because a caller would wait for it.
         let mut access = handle.batch();
         for index in index..end {
             access.insert(&keys::key(index as u32), value);
@@ -106,7 +101,7 @@ fn put(side: &impl Side, keys: usize, value: &Bytes, progress: &Progress) -> Lat
             before = now;
         }
         index = end;
-        // Release: pairs with the load in `get`, which then finds these keys.
+        // Release: pairs with the loads in `get`, making the inserted keys visible.
         progress.keys.store(index, Ordering::Release);
     }
     latency(&times)
@@ -119,7 +114,7 @@ fn get(side: &impl Side, value_bytes: usize, progress: &Progress) -> Latency {
     let mut out = vec![0; value_bytes];
     // Acquire: pairs with the store in `put`.
     while progress.keys.load(Ordering::Acquire) == 0 {
-        // Relaxed: a putter that ended early has put nothing to be seen.
+        // Relaxed: if the writer stopped before inserting anything, there is no data to synchronize.
         if progress.done.load(Ordering::Relaxed) {
             return latency(&times);
         }
@@ -127,7 +122,7 @@ fn get(side: &impl Side, value_bytes: usize, progress: &Progress) -> Latency {
     }
     let begin = Instant::now();
     let mut due = 0;
-    // Relaxed: nothing is read that depends on it.
+    // Relaxed: the flag publishes no other data.
     while !progress.done.load(Ordering::Relaxed) {
         let mut access = handle.batch();
         for _ in 0..BATCH {
@@ -137,7 +132,7 @@ fn get(side: &impl Side, value_bytes: usize, progress: &Progress) -> Latency {
             // Acquire: pairs with the store in `put`.
             let there = progress.keys.load(Ordering::Acquire);
             let found = access.get(&keys::key(random.random_range(0..there as u32)), &mut out);
-            assert!(found.is_some(), "a key that was put has a value");
+            assert!(found.is_some(), "inserted keys are present");
             times.saturating_record(begin.elapsed().as_nanos() as u64 - due);
             due += GET_INTERVAL_NS;
         }
@@ -149,19 +144,19 @@ struct Done<'a>(&'a AtomicBool);
 
 impl Drop for Done<'_> {
     fn drop(&mut self) {
-        // Relaxed: nothing is read that depends on it.
+        // Relaxed: the flag publishes no other data.
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-/// Gaps between two looks at the clock, by a thread on every core that does nothing else.
+/// Measures machine pauses as the gaps between consecutive clock reads, with one thread per core.
 fn pauses(length: Duration) -> anyhow::Result<Latency> {
     let cores = measure::cores()?;
     let all = thread::scope(|scope| {
         let threads: Vec<_> = cores.iter().map(|&core| scope.spawn(move || gaps(core, length))).collect();
         let mut all = histogram();
         for thread in threads {
-            all.add(thread.join().expect("a panic has said why")?).expect("both have the same bounds");
+            all.add(thread.join().expect("a clock thread panicked")?).expect("the histograms have the same bounds");
         }
         anyhow::Ok(all)
     })?;
@@ -181,9 +176,9 @@ fn gaps(core: usize, length: Duration) -> anyhow::Result<Histogram<u64>> {
     Ok(times)
 }
 
-/// Nanoseconds up to a minute, three digits of them exact.
+/// Returns a histogram for up to one minute in nanoseconds, with three significant digits.
 fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, 60_000_000_000, 3).expect("the bounds are in order")
+    Histogram::new_with_bounds(1, 60_000_000_000, 3).expect("the bounds are valid")
 }
 
 fn latency(times: &Histogram<u64>) -> Latency {

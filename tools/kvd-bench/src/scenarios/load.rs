@@ -1,5 +1,4 @@
-//! `kvd-bench load`: one load on any server that speaks one of the protocols, and what came of it as JSON. Knows nothing of how
-//! requests are made or answers counted.
+//! `kvd-bench load` sends a workload to a running server and prints the results as JSON.
 
 use std::time::Duration;
 
@@ -13,10 +12,8 @@ use crate::measure::pinned;
 use crate::results::{Turn, Used};
 use crate::servers::{cpu_time, resident_bytes};
 
-/// # Errors
-/// The server can't be reached, refuses, or answers with other values.
 pub(crate) fn load(options: &LoadOptions) -> anyhow::Result<()> {
-    ensure!(options.seconds > 0.0, "--seconds: more than 0");
+    ensure!(options.seconds > 0.0, "--seconds must be greater than 0");
     let shape = Shape {
         protocol: options.protocol,
         set_percent: options.set_percent,
@@ -40,10 +37,8 @@ pub(crate) fn load(options: &LoadOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A turn after a quarter of it as warm-up; with the server's process, what it used for it.
-///
-/// # Errors
-/// Those of [`Clients::run`]; or the process has ended.
+/// Warms up for a quarter of `length`, then measures for `length`. If `pid` is given, also records the server's
+/// resource usage.
 pub(super) fn turn(
     clients: &mut Clients,
     traffic: &mut Traffic<'_>,
@@ -82,7 +77,7 @@ pub(super) fn turn(
     })
 }
 
-/// Seconds that this thread, which is all of the load generator, has run for, in the kernel too.
+/// Returns the user and system time of the load generator's thread, in seconds.
 fn own_cpu_time() -> f64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9

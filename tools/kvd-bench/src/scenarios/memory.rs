@@ -1,5 +1,5 @@
-//! Resident memory for each key, after loading and after churn, and the speed under the allocator that this program was built
-//! with. Every result comes from a process of its own, since memory that one map gave back would be there for the next.
+//! Measures resident memory per key after loading and after churn. Each map runs in its own process, so that it cannot
+//! reuse memory freed by another.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -20,28 +20,24 @@ use crate::results::{AllocatorResults, Footprint, MemoryResult};
 use crate::sides::{Access, BATCH, Handle, Side, SideName};
 use crate::{allocator, report, results};
 
-/// Turns of gets and of sets.
+/// Number of timed rounds of gets and sets.
 const ROUNDS: usize = 5;
-/// Lengths of values after churn, evenly drawn.
+/// The range of value sizes after churn, sampled uniformly.
 const CHURNED_BYTES: std::ops::RangeInclusive<usize> = 32..=256;
 
-/// `kvd-bench memory`: measures in this process and prints the result as JSON.
-///
-/// # Errors
-/// The side is no map, or /proc can't be read.
-#[expect(clippy::print_stdout, reason = "the result is for another process")]
+/// Runs `kvd-bench memory`, which measures one map in this process and prints JSON.
+#[expect(clippy::print_stdout, reason = "the parent process reads the result from stdout")]
 pub(crate) fn memory(options: &MemoryOptions) -> anyhow::Result<()> {
     let result = options.side.remember(options)?;
     println!("{}", serde_json::to_string(&result)?);
     Ok(())
 }
 
-/// # Errors
-/// /proc can't be read.
+/// Measures the memory use and speed of the map `S`.
 pub(crate) fn remember<S: Side>(options: &MemoryOptions) -> anyhow::Result<MemoryResult> {
     let keys = options.keys;
     let value = keys::value(options.value_bytes);
-    // All that is not the map is made before, or it would count for the map.
+    // Allocate everything else first, so that it is not counted as the map's memory.
     let sequence = keys::sequence(Dist::Uniform, keys);
     let churn = Churn::new(keys);
     let before = resident_bytes()?;
@@ -64,7 +60,7 @@ pub(crate) fn remember<S: Side>(options: &MemoryOptions) -> anyhow::Result<Memor
     let churned = footprint(churn.payload_bytes())?;
     let maps = Process::myself()?.smaps_rollup()?.memory_map_rollup.0;
     let huge_page_bytes = maps.iter().filter_map(|map| map.extension.map.get("AnonHugePages")).sum();
-    // The process ends now, which frees it faster.
+    // Skip the slow drop, because the process is about to exit.
     std::mem::forget(side);
     Ok(MemoryResult {
         side: options.side,
@@ -79,13 +75,13 @@ pub(crate) fn remember<S: Side>(options: &MemoryOptions) -> anyhow::Result<Memor
     })
 }
 
-/// What happens to the keys after they were loaded, drawn before memory is measured.
+/// A plan of overwrites and removals, generated before memory is measured.
 struct Churn {
-    /// Longest value, of which others are the front.
+    /// A buffer that all values are sliced from.
     longest: Bytes,
-    /// Of each key's value at the end.
+    /// The final value size of each key.
     lengths: Vec<u16>,
-    /// Which keys are removed and put back.
+    /// Whether each key is removed and reinserted.
     removed: Vec<bool>,
 }
 
@@ -99,14 +95,13 @@ impl Churn {
         }
     }
 
-    /// Overwrites every value by one of another size, removes half of the keys and puts them back, in no order that an
-    /// allocator could like.
+    /// Resizes every value, then removes and reinserts half of the keys, in scrambled order.
     fn run(&self, handle: &mut impl Handle) {
         let keys = self.lengths.len();
         let removed = |index: u32| self.removed[index as usize];
         each(handle, keys, |access, index| {
             let last = self.length(index);
-            // As evenly drawn as the last one, and another for nearly all.
+            // Mirror the final size within the range, so that reinsertion changes the size but not the distribution.
             let length = if removed(index) { CHURNED_BYTES.start() + CHURNED_BYTES.end() - last } else { last };
             access.set(&keys::key(index), &self.longest.slice(..length));
         });
@@ -126,7 +121,7 @@ impl Churn {
         usize::from(self.lengths[index as usize])
     }
 
-    /// Bytes of all keys and values at the end.
+    /// Returns the total size of the keys and values after churn.
     fn payload_bytes(&self) -> u64 {
         self.lengths.iter().map(|&length| KEY_BYTES as u64 + u64::from(length)).sum()
     }
@@ -147,12 +142,9 @@ fn resident_bytes() -> anyhow::Result<u64> {
     Ok(pages * procfs::page_size())
 }
 
-/// Every map at every number of keys, each in a process of this program.
-///
-/// # Errors
-/// A child process fails.
+/// Measures each map at each key count in a child process.
 pub(super) fn of_engine(options: &EngineOptions) -> anyhow::Result<Vec<MemoryResult>> {
-    let program = env::current_exe().context("cannot find this program again")?;
+    let program = env::current_exe().context("cannot find the current executable")?;
     let mut results = Vec::new();
     for &keys in &options.memory_keys {
         for side in options.sides.iter().copied().filter(|side| side.is_map()) {
@@ -164,10 +156,7 @@ pub(super) fn of_engine(options: &EngineOptions) -> anyhow::Result<Vec<MemoryRes
     Ok(results)
 }
 
-/// `kvd-bench allocators`: every map under every allocator, and kvd with and without huge pages.
-///
-/// # Errors
-/// A child process fails, or a file can't be written.
+/// Runs `kvd-bench allocators`, which measures each map with each allocator, and kvd with and without huge pages.
 pub(crate) fn allocators(options: &AllocatorOptions) -> anyhow::Result<()> {
     let AllocatorOptions { keys, value_bytes, seconds_per_cell, .. } = *options;
     let mut children: Vec<Child> = Vec::new();
@@ -198,24 +187,22 @@ pub(crate) fn allocators(options: &AllocatorOptions) -> anyhow::Result<()> {
     report::write(&options.paths)
 }
 
-/// Asks the smallest question of it.
+/// Finds out which allocator a binary uses by running a minimal measurement.
 fn allocator_of(binary: &Path) -> anyhow::Result<String> {
     let (keys, value_bytes, seconds_per_cell) = (1_000, 64, 0.001);
     let task = MemoryOptions { side: SideName::Shards, keys, value_bytes, seconds_per_cell, variant: String::new() };
     Ok(Child { binary: binary.to_owned(), task, variable: None }.run()?.allocator)
 }
 
-/// `kvd-bench memory` in a process of its own.
+/// An invocation of `kvd-bench memory` in a child process.
 struct Child {
     binary: PathBuf,
     task: MemoryOptions,
-    /// Of its environment, beside those of this process.
+    /// An extra environment variable for the child.
     variable: Option<(&'static str, &'static str)>,
 }
 
 impl Child {
-    /// # Errors
-    /// The process can't be started, or fails.
     fn run(&self) -> anyhow::Result<MemoryResult> {
         let Child { binary, task, variable } = self;
         let output = Command::new(binary)
@@ -226,9 +213,9 @@ impl Child {
             .stderr(Stdio::inherit())
             .output()
             .with_context(|| format!("cannot start {}", binary.display()))?;
-        ensure!(output.status.success(), "{} memory of {}: {}", binary.display(), task.side, output.status);
+        ensure!(output.status.success(), "`{} memory` failed for {}: {}", binary.display(), task.side, output.status);
         let result = serde_json::from_slice(&output.stdout);
-        let result: MemoryResult = result.context("a child printed something else than a result")?;
+        let result: MemoryResult = result.context("cannot parse the child process's result")?;
         let MemoryResult { side, allocator, variant, keys, .. } = &result;
         let [loaded, churned] =
             [result.loaded, result.churned].map(|footprint| footprint.resident_bytes / *keys as u64);

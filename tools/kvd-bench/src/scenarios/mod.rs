@@ -1,5 +1,4 @@
-//! What is measured, and in which order, so that a comparison is fair: all sides in one process, in turns, in every round.
-//! Knows nothing of how a side works, nor what is expected of the figures.
+//! The benchmark scenarios. For fairness, each round of a timed comparison measures every implementation.
 
 mod aims;
 mod compare;

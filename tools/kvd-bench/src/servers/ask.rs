@@ -1,5 +1,4 @@
-//! One question and its whole answer, over HTTP or RESP: for what is asked beside a load, such as a server's own counters. Knows
-//! nothing of processes.
+//! Sends single blocking HTTP or RESP requests, for example to read a server's statistics.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -9,19 +8,13 @@ use anyhow::{Context, bail, ensure};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The body of the answer to a request without one.
-///
-/// # Errors
-/// There is no answer, or it is a refusal.
+/// Sends a request without a body and returns the response body. Fails unless the status is 2xx.
 pub(super) fn http(address: SocketAddr, method: &str, path: &str) -> anyhow::Result<String> {
     let request = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
     ask(address, &request, http_body)
 }
 
-/// The names of the headers that a GET is answered with, in order.
-///
-/// # Errors
-/// There is no answer, or none of HTTP.
+/// Returns the sorted, lower-case header names of the response to a GET.
 pub(super) fn header_names(address: SocketAddr, path: &str) -> anyhow::Result<Vec<String>> {
     let head = ask(address, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"), http_head)?;
     let mut headers = [httparse::EMPTY_HEADER; 32];
@@ -32,15 +25,12 @@ pub(super) fn header_names(address: SocketAddr, path: &str) -> anyhow::Result<Ve
     Ok(names)
 }
 
-/// What a command says that answers with one string or number.
-///
-/// # Errors
-/// There is no answer, or it is a refusal.
+/// Sends a command and returns its string or integer reply.
 pub(super) fn resp(address: SocketAddr, command: &str) -> anyhow::Result<String> {
     ask(address, &format!("{command}\r\n"), resp_body)
 }
 
-/// The body of a whole answer; none while there is more to come.
+/// A parser that returns the response body, or `None` if the response is incomplete.
 type Decode = fn(&[u8]) -> anyhow::Result<Option<&[u8]>>;
 
 fn ask(address: SocketAddr, request: &str, decode: Decode) -> anyhow::Result<String> {
@@ -50,8 +40,8 @@ fn ask(address: SocketAddr, request: &str, decode: Decode) -> anyhow::Result<Str
     stream.write_all(request.as_bytes())?;
     let (mut answer, mut part) = (Vec::new(), vec![0; 1 << 16]);
     loop {
-        let read = stream.read(&mut part).with_context(|| format!("no answer to {asked}"))?;
-        ensure!(read > 0, "the connection was closed at {asked}");
+        let read = stream.read(&mut part).with_context(|| format!("no response to {asked}"))?;
+        ensure!(read > 0, "the connection closed before the response to {asked}");
         answer.extend_from_slice(&part[..read]);
         if let Some(body) = decode(&answer).with_context(|| asked.to_owned())? {
             return Ok(String::from_utf8_lossy(body).into_owned());
@@ -73,12 +63,12 @@ fn http_body(bytes: &[u8]) -> anyhow::Result<Option<&[u8]>> {
     let httparse::Status::Complete(head_bytes) = response.parse(bytes)? else { return Ok(None) };
     let length = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-length"));
     let length: usize = match length {
-        Some(header) => std::str::from_utf8(header.value)?.parse().context("a length that is no number")?,
+        Some(header) => std::str::from_utf8(header.value)?.parse().context("invalid Content-Length")?,
         None => 0,
     };
     let Some(body) = bytes.get(head_bytes..head_bytes + length) else { return Ok(None) };
     let status = response.code.unwrap_or(0);
-    ensure!((200..300).contains(&status), "answered {status}: {}", String::from_utf8_lossy(body));
+    ensure!((200..300).contains(&status), "the server returned {status}: {}", String::from_utf8_lossy(body));
     Ok(Some(body))
 }
 
@@ -89,10 +79,10 @@ fn resp_body(bytes: &[u8]) -> anyhow::Result<Option<&[u8]>> {
     match line.split_at_checked(1) {
         Some(("+" | ":", _)) => Ok(Some(&bytes[1..end])),
         Some(("$", length)) => {
-            let length: usize = length.parse().with_context(|| format!("answered {line}: no such value"))?;
+            let length: usize = length.parse().with_context(|| format!("expected a value, found {line}"))?;
             Ok(rest.get(..length + 2).map(|_| &rest[..length]))
         }
-        _ => bail!("answered {line}"),
+        _ => bail!("unexpected response: {line}"),
     }
 }
 
@@ -101,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_read_once_it_is_whole() {
+    fn only_complete_responses_are_decoded() {
         let answers: [(Decode, &[u8], &[u8]); 4] = [
             (http_body, b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", b"hi"),
             (http_body, b"HTTP/1.1 204 No Content\r\n\r\n", b""),
@@ -117,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_an_error() {
+    fn error_responses_fail() {
         let refusals: [(Decode, &str); 3] = [
             (http_body, "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n"),
             (resp_body, "-LOADING wait\r\n"),

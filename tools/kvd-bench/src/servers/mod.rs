@@ -1,5 +1,4 @@
-//! A server under test as a process: installed if it is missing, started on a free port, on its own core if that is asked for,
-//! asked by the system for what it used, and ended in order or by SIGKILL. Knows nothing of what is measured.
+//! Installs, starts and stops the servers under test, and reads their resource usage.
 
 mod ask;
 mod program;
@@ -22,10 +21,10 @@ use crate::load::Protocol;
 use crate::measure::pinned;
 pub(crate) use program::Program;
 
-/// How often it is asked whether something has ended.
+/// Polling interval of `wait_until`.
 const ASK_EVERY: Duration = Duration::from_millis(20);
 
-/// Who is measured: a program, and the protocol that it is asked in.
+/// A server under test and the protocol used to reach it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Side {
     pub(crate) name: &'static str,
@@ -33,14 +32,14 @@ pub(crate) struct Side {
     pub(crate) protocol: Protocol,
 }
 
-/// When a write is put on disk.
+/// The policy for syncing writes to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fsync {
-    /// Before it is answered.
+    /// Sync before acknowledging each write.
     Always,
-    /// Each second.
+    /// Sync once per second.
     Second,
-    /// Nothing is written to disk.
+    /// Keep the data in memory only.
     Never,
 }
 
@@ -54,30 +53,30 @@ impl Fsync {
     }
 }
 
-/// How a server is started.
+/// Options for starting a server.
 #[derive(Clone, Copy)]
 pub(crate) struct Setup<'a> {
-    /// Where kvd is.
+    /// Directory that contains the kvd binary.
     pub(crate) bin_dir: &'a Path,
     pub(crate) data: &'a Path,
     pub(crate) fsync: Fsync,
-    /// The only core it gets. Without one it has all, and as many threads as it likes.
+    /// The core to pin the server to. If `None`, the server uses all cores and its default thread count.
     pub(crate) core: Option<usize>,
-    /// Of those that fill themselves.
+    /// Number of keys to preload, for servers that support only GET.
     pub(crate) keys: u32,
     pub(crate) value_bytes: usize,
 }
 
 pub(crate) struct Server {
     pub(crate) program: Program,
-    /// From the start of the process until it answered.
+    /// Time from process start to the first response.
     pub(crate) started: Duration,
     http: Option<SocketAddr>,
     other: Option<SocketAddr>,
     child: Child,
 }
 
-/// What kvd and those of our own print first.
+/// The first line of output from kvd and the baseline servers.
 #[derive(Deserialize)]
 struct Startup {
     listen: Vec<SocketAddr>,
@@ -86,17 +85,16 @@ struct Startup {
 }
 
 impl Server {
-    /// # Errors
-    /// It can't be started, or ends before it is ready.
+    /// Starts a server and waits until it is ready.
     pub(crate) fn start(program: Program, setup: &Setup<'_>) -> anyhow::Result<Server> {
-        // Some have no way to choose a port themselves: one that is free now.
+        // Redis and memcached cannot bind to an ephemeral port, so find a free port for them.
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let mut command = program.command(setup, port)?;
         let begun = Instant::now();
-        // A process may run where the thread may that starts it.
+        // The child inherits this thread's CPU affinity.
         let child = pinned(setup.core, || command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn())?;
         let child = child.with_context(|| format!("cannot start {command:?}"))?;
-        // From here on the process is ended whatever happens.
+        // From here on, dropping `server` kills the process.
         let other = Some(SocketAddr::from(([127, 0, 0, 1], port)));
         let mut server = Server { program, started: Duration::ZERO, http: None, other, child };
         server.wait_until_ready().with_context(|| format!("{} is not ready", program.name()))?;
@@ -108,68 +106,57 @@ impl Server {
         let mut output = BufReader::new(self.child.stdout.take().context("stdout is piped")?);
         let mut line = String::new();
         match self.program {
-            // It says nothing.
+            // memcached prints nothing at startup, so poll its port.
             Program::Memcached => {
                 let address = self.address(Protocol::Memcached)?;
                 wait_until(|| match self.child.try_wait()? {
-                    Some(status) => bail!("it ended with {status}"),
+                    Some(status) => bail!("the process exited with {status}"),
                     None => Ok(TcpStream::connect(address).is_ok()),
                 })?;
             }
             Program::Redis => {
                 while !line.contains("Ready to accept connections") {
                     line.clear();
-                    ensure!(output.read_line(&mut line)? > 0, "it ended");
+                    ensure!(output.read_line(&mut line)? > 0, "the process exited");
                 }
                 let pong = self.resp("PING")?;
-                ensure!(pong == "PONG", "it answers {pong} to PING");
+                ensure!(pong == "PONG", "unexpected response to PING: {pong}");
             }
             Program::Kvd | Program::Fasthttp | Program::Floor => {
-                ensure!(output.read_line(&mut line)? > 0, "it ended");
-                let startup: Startup = serde_json::from_str(&line).with_context(|| format!("it said {line:?}"))?;
+                ensure!(output.read_line(&mut line)? > 0, "the process exited");
+                let startup: Startup = serde_json::from_str(&line).with_context(|| format!("unexpected output: \
+                     {line:?}"))?;
                 (self.http, self.other) = (startup.listen.first().copied(), startup.resp.first().copied());
                 if self.program == Program::Kvd {
                     self.http("GET", "/readyz")?;
                 }
             }
         }
-        // What is said later is of no interest, but must not fill the pipe.
+        // Discard further output so that the pipe does not fill up.
         thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));
         Ok(())
     }
 
-    /// # Errors
-    /// It does not speak this protocol.
     pub(crate) fn address(&self, protocol: Protocol) -> anyhow::Result<SocketAddr> {
         let address = match protocol {
             Protocol::Http | Protocol::Cbor => self.http,
             Protocol::Resp | Protocol::Memcached => self.other,
         };
-        address.with_context(|| format!("{} does not speak {protocol:?}", self.program.name()))
+        address.with_context(|| format!("{} does not support {protocol:?}", self.program.name()))
     }
 
-    /// # Errors
-    /// It does not answer, or refuses.
     pub(crate) fn http(&self, method: &str, path: &str) -> anyhow::Result<String> {
         ask::http(self.address(Protocol::Http)?, method, path).with_context(|| self.program.name())
     }
 
-    /// The names of the headers that it answers a GET with.
-    ///
-    /// # Errors
-    /// It does not answer.
     pub(crate) fn header_names(&self, path: &str) -> anyhow::Result<Vec<String>> {
         ask::header_names(self.address(Protocol::Http)?, path).with_context(|| self.program.name())
     }
 
-    /// # Errors
-    /// It does not answer, or refuses.
     pub(crate) fn resp(&self, command: &str) -> anyhow::Result<String> {
         ask::resp(self.address(Protocol::Resp)?, command).with_context(|| self.program.name())
     }
 
-    /// # Errors
-    /// It has another number of keys.
     pub(crate) fn check_keys(&self, keys: u32) -> anyhow::Result<()> {
         let has: u64 = self.resp("DBSIZE")?.parse()?;
         ensure!(has == u64::from(keys), "{} has {has} keys, not {keys}", self.program.name());
@@ -180,21 +167,15 @@ impl Server {
         self.child.id()
     }
 
-    /// Ends it in order.
-    ///
-    /// # Errors
-    /// It had ended before, or ends with an error.
+    /// Stops the server with SIGTERM, and fails unless it exits successfully.
     pub(crate) fn stop(mut self) -> anyhow::Result<()> {
         kill_process(Pid::from_child(&self.child), Signal::TERM)?;
         let status = self.child.wait()?;
-        ensure!(status.success(), "{} ended with {status}", self.program.name());
+        ensure!(status.success(), "{} exited with {status}", self.program.name());
         Ok(())
     }
 
-    /// Ends it as a crash would.
-    ///
-    /// # Errors
-    /// It can't be ended.
+    /// Kills the server with SIGKILL to simulate a crash.
     pub(crate) fn kill(mut self) -> anyhow::Result<()> {
         self.child.kill()?;
         self.child.wait()?;
@@ -204,19 +185,16 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // One that has been stopped is no news here.
+        // Ignore errors, because the process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// User and system time of all threads of a process. The scheduler counts in nanoseconds, but forgets a thread with its end; the
-/// kernel's ticks of 10 ms count it on.
-///
-/// # Errors
-/// It has ended.
+/// Returns the user and system time of a process. Scheduler statistics are precise but omit exited threads, so the
+/// coarser tick count is used when it is larger.
 pub(crate) fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
-    let process = Process::new(i32::try_from(pid)?).with_context(|| format!("process {pid} has ended"))?;
+    let process = Process::new(i32::try_from(pid)?).with_context(|| format!("cannot read the status of process {pid}"))?;
     let threads = process.tasks()?.flatten().filter_map(|task| task.schedstat().ok());
     let exact = Duration::from_nanos(threads.map(|thread| thread.sum_exec_runtime).sum());
     let stat = process.stat()?;
@@ -224,31 +202,23 @@ pub(crate) fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     Ok(exact.max(Duration::from_secs_f64(ticks)))
 }
 
-/// # Errors
-/// It has ended.
 pub(crate) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
     let stat = Process::new(i32::try_from(pid)?).and_then(|process| process.stat());
-    Ok(stat.with_context(|| format!("process {pid} has ended"))?.rss_bytes().get())
+    Ok(stat.with_context(|| format!("cannot read the status of process {pid}"))?.rss_bytes().get())
 }
 
-/// Asks now and again, where nobody tells.
-///
-/// # Errors
-/// Those of `is_so`.
+/// Polls `is_so` until it returns true or fails.
 pub(crate) fn wait_until(mut is_so: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
-    // Nobody sends: it is a clock that ticks without a busy loop, which would take a core from the server.
+    // The channel serves only as a timer. Busy waiting would take a core from the server.
     let (_sender, ticks) = mpsc::channel::<()>();
     while !is_so()? {
         let tick = ticks.recv_timeout(ASK_EVERY);
-        ensure!(tick == Err(RecvTimeoutError::Timeout), "the sender is held above");
+        ensure!(tick == Err(RecvTimeoutError::Timeout), "the timer channel closed unexpectedly");
     }
     Ok(())
 }
 
-/// Installs from Debian's packages what is missing of `programs`, and tells so.
-///
-/// # Errors
-/// There are no rights to: then it says what to type.
+/// Installs any missing Debian packages for `programs`. Without root privileges, fails with the command to run.
 pub(crate) fn install_missing(programs: &[Program]) -> anyhow::Result<()> {
     let is_there = |package: &str, program: &str| {
         program::package_version(package).is_some()
@@ -260,16 +230,16 @@ pub(crate) fn install_missing(programs: &[Program]) -> anyhow::Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    // No service is started: the benchmark has servers of its own.
+    // Do not start the packaged services, because the benchmark starts its own servers.
     let install =
         format!("apt-get update && RUNLEVEL=1 apt-get install --yes --no-install-recommends {}", missing.join(" "));
     if Process::myself()?.uid()? != 0 {
         bail!(
-            "the comparison needs programs that are not installed; as root: {install}; --help says how to leave them out"
+            "required programs are missing; run `{install}` as root, or see --help for how to skip them"
         );
     }
-    anstream::eprintln!("installing what the comparison needs: {install}");
+    anstream::eprintln!("installing required programs: {install}");
     let status = Command::new("sh").args(["-c", &install]).status().context("cannot run apt-get")?;
-    ensure!(status.success(), "apt-get failed ({status}); --help says how to leave it out");
+    ensure!(status.success(), "apt-get failed ({status}); see --help for how to skip third-party programs");
     Ok(())
 }

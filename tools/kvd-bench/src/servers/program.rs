@@ -1,5 +1,4 @@
-//! The programs that are compared: what they are called, where they come from and how each is started for a fair comparison.
-//! Knows nothing of what is asked of them.
+//! The packages, versions and command lines of the servers under test.
 
 use std::env;
 use std::fs;
@@ -15,9 +14,9 @@ pub(crate) enum Program {
     Kvd,
     Redis,
     Memcached,
-    /// The engine under Fiber, answering what kvd answers: bench/fasthttp.
+    /// The Go server in bench/fasthttp, which returns the same responses as kvd.
     Fasthttp,
-    /// `kvd-bench floor`: a bare epoll loop that answers a GET.
+    /// `kvd-bench floor`, a bare epoll loop that serves GETs.
     Floor,
 }
 
@@ -32,8 +31,8 @@ impl Program {
         }
     }
 
-    /// Debian's packages with it and with a client that others wrote for it; each with a program by which one sees that it is
-    /// there.
+    /// Returns the Debian packages for the server and its benchmark client, each with a command that shows whether it
+    /// is installed.
     pub(super) fn packages(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Program::Redis => &[("redis-server", "redis-server"), ("redis-tools", "redis-benchmark")],
@@ -43,7 +42,6 @@ impl Program {
         }
     }
 
-    /// What it calls its version.
     pub(crate) fn version(self, bin_dir: &Path) -> String {
         match self {
             Program::Kvd => first_line(&bin_dir.join("kvd"), "version"),
@@ -64,7 +62,7 @@ impl Program {
             Program::Memcached => memcached(port),
             Program::Fasthttp => holding(Command::new(fasthttp(setup.bin_dir)?), setup),
             Program::Floor => {
-                let mut command = Command::new(env::current_exe().context("cannot tell where this program is")?);
+                let mut command = Command::new(env::current_exe().context("cannot find the current executable")?);
                 command.arg("floor");
                 holding(command, setup)
             }
@@ -72,21 +70,22 @@ impl Program {
     }
 }
 
-/// What a program says first.
+/// Runs a program and returns the first line of its output.
 fn first_line(program: &Path, argument: &str) -> String {
     let output = Command::new(program).arg(argument).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
     text.lines().next().unwrap_or("unknown").to_owned()
 }
 
-/// The version of an installed package.
+/// Returns the version of a Debian package, or `None` if it is not installed.
 pub(super) fn package_version(package: &str) -> Option<String> {
     let output = Command::new("dpkg-query").args(["--show", "--showformat=${Version}", package]).output().ok()?;
     let version = String::from_utf8(output.stdout).ok()?;
     (output.status.success() && !version.is_empty()).then_some(version)
 }
 
-/// Snapshots are made when asked for: one that begins by itself would fall into one turn and not into another.
+/// Builds kvd's command line. Automatic snapshots are disabled, because they would distort some measurements and not
+/// others.
 fn kvd(setup: &Setup<'_>) -> Command {
     let mut command = Command::new(setup.bin_dir.join("kvd"));
     command.args(["serve", "--listen", "127.0.0.1:0", "--resp", "127.0.0.1:0", "--log-format", "json"]);
@@ -116,7 +115,7 @@ fn redis(setup: &Setup<'_>, port: u16) -> Command {
     command
 }
 
-/// One thread, as the others have; as root it wants to be told that this is meant.
+/// Builds memcached's command line, with one thread like the other servers. memcached needs `--user` to run as root.
 fn memcached(port: u16) -> Command {
     let mut command = Command::new("memcached");
     command.args(["--listen=127.0.0.1", &format!("--port={port}"), "--udp-port=0", "--threads=1", "--user=root"]);
@@ -124,8 +123,8 @@ fn memcached(port: u16) -> Command {
     command
 }
 
-/// Built from Debian's package of its source, without a network. What was compiled stays beside `bin_dir`: from nothing it takes
-/// a minute.
+/// Builds the fasthttp server offline from Debian's source package. A clean build takes a minute, so the build cache is
+/// kept next to `bin_dir`.
 fn fasthttp(bin_dir: &Path) -> anyhow::Result<PathBuf> {
     let source = Path::new("bench/fasthttp");
     let directory = bin_dir.parent().unwrap_or(Path::new(".")).join("bench-fasthttp");
@@ -141,7 +140,7 @@ fn fasthttp(bin_dir: &Path) -> anyhow::Result<PathBuf> {
     Ok(binary)
 }
 
-/// Those that can only get fill themselves.
+/// Adds the arguments that make a GET-only server preload its keys.
 fn holding(mut command: Command, setup: &Setup<'_>) -> Command {
     command.arg(format!("--keys={}", setup.keys)).arg(format!("--value-bytes={}", setup.value_bytes));
     command

@@ -1,4 +1,4 @@
-//! dashmap: shards behind reader-writer locks, as many as it makes by default. Knows nothing of what is measured.
+//! Adapter for dashmap, a sharded map with read-write locks, using its default shard count.
 
 use bytes::Bytes;
 use dashmap::DashMap;
@@ -42,9 +42,9 @@ impl Access for &Dashmap {
         self.0.insert(key.into(), value[..].into());
     }
 
-    /// Replaces the value alone, which spares allocating the key again.
+    /// Replaces only the value, to avoid allocating the key again.
     fn set(&mut self, key: &[u8], value: &Bytes) {
-        *self.0.get_mut(key).expect("a key that is set again is there") = value[..].into();
+        *self.0.get_mut(key).expect("the key exists") = value[..].into();
     }
 
     fn remove(&mut self, key: &[u8]) {

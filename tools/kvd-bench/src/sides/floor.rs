@@ -1,9 +1,8 @@
-//! What any map must pay for a cold get: hash the key, load a line that can't be guessed, find in it where the next line is,
-//! load that, and copy the value out. No tag or key is compared, nothing is guarded. Two dependent cache misses remain.
+//! A lower bound on the cost of an uncached get: one hash, two dependent cache misses and a copy, with no key
+//! comparison or synchronization.
 //!
-//! There is a line of the first kind for every five keys, as in an index of buckets that is well filled; the key's hash picks
-//! the line, and one of its sixteen places. A place belongs to the first key that picked it, so that some keys share a
-//! record: of N keys, 86% have one of their own.
+//! There is one cache-line bucket per five keys, as in a well-filled index. The hash selects a bucket and one of its 16
+//! slots. Keys that collide share a record, so there are about 86% as many records as keys.
 
 use std::hash::BuildHasher;
 
@@ -23,9 +22,9 @@ struct Bucket([u32; PLACES]);
 
 pub(super) struct Floor {
     buckets: Vec<Bucket>,
-    /// One after another from `first` on, each on lines of its own.
+    /// Cache-line-aligned records, stored consecutively from offset `first`.
     records: Vec<u8>,
-    /// Where the first cache line of `records` begins.
+    /// Offset of the first cache line boundary in `records`.
     first: usize,
     record_bytes: usize,
     value_bytes: usize,
@@ -119,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_key_leads_to_a_record_and_most_to_one_of_their_own() {
+    fn all_keys_resolve_and_few_collide() {
         let value = keys::value(100);
         let floor = Floor::load(10_000, &value);
         let places = floor.buckets.iter().flat_map(|bucket| bucket.0);

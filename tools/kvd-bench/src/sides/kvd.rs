@@ -1,5 +1,5 @@
-//! kvd's engine, and all that this program knows of its interface. A batch needs nothing: each call pins by a plain store, and
-//! each write frees its share of what was retired. Knows nothing of what is measured.
+//! Adapter for kvd's engine. Batches need no setup, because each call pins with a plain store and each write reclaims
+//! some retired memory.
 
 use std::hint::black_box;
 

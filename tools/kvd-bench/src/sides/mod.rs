@@ -1,9 +1,8 @@
-//! What is compared: kvd's engine, maps that others wrote, and the floor below them all. Owns what each of them must be able
-//! to do, and which there are; knows nothing of what is measured or for how long.
+//! A common interface for the maps under test: kvd's engine, other concurrent maps and a lower-bound baseline.
 //!
-//! All sides have the same keys and values, and the same allocator; kvd hashes by itself, the others by rapidhash. A get
-//! copies the value out, since that is what a server does with it. Each side works in batches of [`BATCH`] operations, so that
-//! one which has to pin does so once per batch, as its authors advise.
+//! All maps use the same keys, values and allocator. kvd uses its own hash function and the others use rapidhash. A get
+//! copies the value out, as a server would. Operations run in batches of [`BATCH`], so a map that needs an epoch pin
+//! takes it once per batch.
 
 mod dashmap;
 mod floor;
@@ -24,25 +23,25 @@ use crate::measure::{self, Job};
 use crate::results::MemoryResult;
 use crate::scenarios::{self, Grown};
 
-/// Operations between two pins.
+/// Number of operations per epoch pin.
 pub(crate) const BATCH: usize = 64;
 
-/// The hash function of all sides but kvd.
+/// The hash function used by every map except kvd.
 type Hasher = rapidhash::fast::RandomState;
 
-/// One map, shared by all threads.
+/// A concurrent map under test.
 pub(crate) trait Side: Sync + Sized {
-    /// What a thread keeps for itself.
+    /// Per-thread state for accessing the map.
     type Handle<'a>: Handle
     where
         Self: 'a;
 
-    /// An empty map that grows as it needs; only the floor has to know how many keys will come.
+    /// Creates an empty map. Only the baseline uses the arguments to preallocate.
     fn empty(keys: usize, value_bytes: usize) -> Self;
 
     fn handle(&self) -> Self::Handle<'_>;
 
-    /// A map with this many keys, all of the same value.
+    /// Creates a map with `keys` keys that all have the same value.
     fn load(keys: usize, value: &Bytes) -> Self {
         let side = Self::empty(keys, value.len());
         insert_all(&side, keys, value);
@@ -55,41 +54,41 @@ pub(crate) trait Handle {
     where
         Self: 'a;
 
-    /// What may be done until the next batch begins.
+    /// Starts a batch of operations.
     fn batch(&mut self) -> Self::Access<'_>;
 }
 
 pub(crate) trait Access {
-    /// Copies the value to the front of `out` and says how long it is.
+    /// Copies the value to the start of `out` and returns its length.
     fn get(&mut self, key: &[u8], out: &mut [u8]) -> Option<usize>;
 
-    /// Gives a value to a key that has none.
+    /// Inserts a new key.
     fn insert(&mut self, key: &[u8], value: &Bytes);
 
-    /// Gives another value to a key that has one.
+    /// Overwrites an existing key.
     fn set(&mut self, key: &[u8], value: &Bytes);
 
     fn remove(&mut self, key: &[u8]);
 
-    /// Gets each key in turn; a side that can do better together does. Says how many were found.
+    /// Gets several keys and returns the number found. Maps with a batch API override this method.
     fn get_many(&mut self, keys: &[&[u8]], out: &mut [u8]) -> usize {
         keys.iter().filter(|key| self.get(key, out).is_some()).count()
     }
 
-    /// Sets each key in turn; a side that can do better together does.
+    /// Sets several keys independently. Maps with a batch API override this method.
     fn set_each(&mut self, keys: &[&[u8]], value: &Bytes) {
         for key in keys {
             self.set(key, value);
         }
     }
 
-    /// Sets each key in turn; a side that can do it at once, all or none, does.
+    /// Sets several keys, atomically if the map supports it.
     fn set_many(&mut self, keys: &[&[u8]], value: &Bytes) {
         self.set_each(keys, value);
     }
 }
 
-/// Inserts the keys from 0 on.
+/// Inserts the keys with indices `0..keys`.
 pub(crate) fn insert_all(side: &impl Side, keys: usize, value: &Bytes) {
     let mut handle = side.handle();
     let mut index = 0;
@@ -114,24 +113,24 @@ pub(crate) enum SideName {
     Dashmap,
     /// scc::HashMap
     Scc,
-    /// 256 shards of hashbrown, each behind a reader-writer lock
+    /// 256 hashbrown shards, each with a read-write lock
     Shards,
-    /// A walk over memory that misses the cache twice, with nothing of a map
+    /// A baseline that only hashes the key and takes two cache misses
     Floor,
 }
 
 impl SideName {
-    /// Whether it is a map that others wrote.
+    /// Returns whether this is a map that kvd is compared with, rather than kvd or the baseline.
     pub(crate) fn is_peer(self) -> bool {
         !matches!(self, SideName::Kvd | SideName::Floor)
     }
 
-    /// The floor is built once and only read.
+    /// Returns false for the baseline, which is read-only.
     pub(crate) fn is_map(self) -> bool {
         self != SideName::Floor
     }
 
-    /// Resident bytes that a key of `value_bytes` needs at most, for deciding what fits into memory.
+    /// Returns an upper estimate of resident bytes per key, used to decide which maps fit in memory.
     pub(crate) fn bytes_per_key_max(self, value_bytes: usize) -> usize {
         value_bytes
             + match self {
@@ -141,7 +140,7 @@ impl SideName {
             }
     }
 
-    /// As it is typed.
+    /// Returns the name used on the command line.
     pub(crate) fn flag(self) -> String {
         self.to_possible_value().expect("no side is hidden").get_name().to_owned()
     }
@@ -160,8 +159,6 @@ impl SideName {
         }
     }
 
-    /// # Errors
-    /// The floor is not a map.
     pub(crate) fn grow(self, keys: usize, value: &Bytes) -> anyhow::Result<Grown> {
         match self {
             SideName::Kvd => scenarios::grow::<kvd::Kvd>(keys, value),
@@ -173,8 +170,6 @@ impl SideName {
         }
     }
 
-    /// # Errors
-    /// The floor is not a map.
     pub(crate) fn remember(self, task: &MemoryOptions) -> anyhow::Result<MemoryResult> {
         match self {
             SideName::Kvd => scenarios::remember::<kvd::Kvd>(task),
@@ -200,9 +195,9 @@ impl fmt::Display for SideName {
     }
 }
 
-/// A side with its keys, of whichever type.
+/// A loaded map with its type erased.
 pub(crate) trait Loaded {
-    /// Nanoseconds that a thread takes for each operation.
+    /// Runs the job and returns nanoseconds per operation on one thread.
     fn measure(&self, job: &Job<'_>) -> anyhow::Result<f64>;
 }
 
@@ -247,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn every_map_keeps_what_it_is_given() {
+    fn all_maps_support_the_basic_operations() {
         behaves::<kvd::Kvd>();
         behaves::<papaya::Papaya>();
         behaves::<dashmap::Dashmap>();

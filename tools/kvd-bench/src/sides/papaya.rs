@@ -1,5 +1,4 @@
-//! papaya's map, which readers use without a lock. A batch is a pin, which its documentation advises to reuse within reason.
-//! Knows nothing of what is measured.
+//! Adapter for papaya, a map with lock-free reads. Each batch reuses one pin, as papaya's documentation recommends.
 
 use bytes::Bytes;
 use papaya::{HashMap, HashMapRef, LocalGuard};

@@ -1,4 +1,4 @@
-//! scc's map: buckets with a lock each, resized step by step. Knows nothing of what is measured.
+//! Adapter for scc, a map with per-bucket locks and incremental resizing.
 
 use bytes::Bytes;
 use scc::HashMap;
@@ -43,12 +43,12 @@ impl Access for &Scc {
         let _new: Result<(), _> = self.0.insert_sync(key.into(), value[..].into());
     }
 
-    /// Replaces the value alone, which spares allocating the key again.
+    /// Replaces only the value, to avoid allocating the key again.
     fn set(&mut self, key: &[u8], value: &Bytes) {
         let new: Box<[u8]> = value[..].into();
-        // The old value comes out and is freed after the lock is.
+        // Return the old value so that it is freed after the lock is released.
         let old = self.0.update_sync(key, |_, old| std::mem::replace(old, new));
-        old.expect("a key that is set again is there");
+        old.expect("the key exists");
     }
 
     fn remove(&mut self, key: &[u8]) {

@@ -1,6 +1,5 @@
-//! What one would write in an hour: 256 tables of hashbrown, each behind parking_lot's reader-writer lock. The key is hashed
-//! once, for the shard and the table. The standard library's lock, tried in its place, took the same time for gets within 4%,
-//! and up to a quarter more for sets. Knows nothing of what is measured.
+//! A simple sharded map: 256 hashbrown tables, each protected by a parking_lot read-write lock. One hash selects both
+//! the shard and the slot.
 
 use std::hash::BuildHasher;
 
@@ -18,7 +17,7 @@ struct Entry {
     value: Box<[u8]>,
 }
 
-/// On a cache line of its own, so that the locks of two shards don't disturb each other.
+/// A shard, aligned to a cache line to avoid false sharing between locks.
 #[repr(align(64))]
 struct Shard(RwLock<HashTable<Entry>>);
 
@@ -30,7 +29,7 @@ pub(super) struct Shards {
 impl Shards {
     fn find(&self, key: &[u8]) -> (u64, &RwLock<HashTable<Entry>>) {
         let hash = self.hasher.hash_one(key);
-        // hashbrown takes the lowest bits for the place and the highest seven for the tag.
+        // Avoid the hash bits that hashbrown uses: the lowest for the slot and the highest seven for the tag.
         let shard = (hash >> 49) as usize % SHARDS;
         (hash, &self.shards[shard].0)
     }
@@ -80,14 +79,14 @@ impl Access for &Shards {
         }
     }
 
-    /// Replaces the value alone, which spares allocating the key again.
+    /// Replaces only the value, to avoid allocating the key again.
     fn set(&mut self, key: &[u8], value: &Bytes) {
         let (hash, shard) = self.find(key);
         let mut new: Box<[u8]> = value[..].into();
         let mut table = shard.write();
-        let entry = table.find_mut(hash, |entry| *entry.key == *key).expect("a key that is set again is there");
+        let entry = table.find_mut(hash, |entry| *entry.key == *key).expect("the key exists");
         std::mem::swap(&mut entry.value, &mut new);
-        // The old value is freed after the lock is.
+        // Release the lock before the old value is freed.
         drop(table);
     }
 

@@ -1,5 +1,5 @@
-//! The report's section on the server beside others: a table for each figure of each part, and what was promised of them. A ratio
-//! is taken within a round, and its median is what counts. Knows nothing of how figures were taken.
+//! Renders the server comparison: the targets, the plots, and a table per metric. Ratios are medians of per-round
+//! ratios.
 
 mod plots;
 mod promises;
@@ -13,7 +13,7 @@ pub(super) use plots::plots;
 pub(super) const CPU: &str = "server CPU per key, us";
 const CLIENT_CPU: &str = "client CPU per key, us";
 
-/// `link` gives a file of [`plots()`] its place beside the report.
+/// Renders the section. `link` maps a plot's file name to its path relative to the report.
 pub(super) fn section(results: &CompareResults, link: impl Fn(&str) -> String) -> String {
     let mut text = words::SETUP.to_owned();
     let verdicts = tables::verdicts(&promises::verdicts(results)).unwrap_or_default();
@@ -35,7 +35,8 @@ fn facts(compared: &Compared) -> String {
     let Compared { machine, command, servers, rounds, seconds, .. } = compared;
     let servers: Vec<&str> = servers.values().map(String::as_str).collect();
     format!(
-        "{}, {} cores, Linux {}, load average before: {}; commit {}; {rounds} rounds of {seconds} s a turn; `{command}`; {}.",
+        "{}, {} cores, Linux {}, load average before: {}; commit {}; {rounds} rounds of {seconds} s each; \
+         `{command}`; {}.",
         machine.cpu,
         machine.cores,
         machine.kernel,
@@ -45,12 +46,12 @@ fn facts(compared: &Compared) -> String {
     )
 }
 
-/// A row for each kind of work, a column for each side, and for each of kvd's beside each of the others.
+/// Renders one metric, with a row per workload and columns for each server and each ratio of kvd to another server.
 fn figure_table(compared: &Compared, figure: &str) -> String {
     let here: Vec<&Figure> = compared.figures.iter().filter(|each| each.figure == figure).collect();
     let sides = distinct(here.iter().copied(), |figure| &figure.side);
     let (ours, others): (Vec<&str>, Vec<&str>) = sides.iter().partition(|side| side.starts_with("kvd"));
-    // What the client takes is no comparison.
+    // Client CPU time says nothing about the servers, so it gets no ratio columns.
     let ours = if figure == CLIENT_CPU { Vec::new() } else { ours };
     let pairs: Vec<(&str, &str)> = ours.iter().flat_map(|our| others.iter().map(|other| (*our, *other))).collect();
     let mut head = vec![figure.to_owned()];
@@ -67,13 +68,13 @@ fn figure_table(compared: &Compared, figure: &str) -> String {
         .unwrap_or_default()
 }
 
-/// In the order of the rounds; nothing for a side that took no part.
+/// Returns one value per round, or an empty slice if the server was not measured.
 pub(super) fn values<'r>(compared: &'r Compared, what: &str, figure: &str, side: &str) -> &'r [f64] {
     let is_it = |each: &&Figure| each.what == what && each.figure == figure && each.side == side;
     compared.figures.iter().find(is_it).map_or(&[], |figure| &figure.values)
 }
 
-/// What there is, in the order in which it comes first.
+/// Returns the distinct names in order of first appearance.
 fn distinct<'r>(figures: impl IntoIterator<Item = &'r Figure>, of: impl Fn(&'r Figure) -> &'r String) -> Vec<&'r str> {
     let mut found: Vec<&str> = Vec::new();
     for name in figures.into_iter().map(of) {
@@ -109,14 +110,14 @@ mod tests {
     }
 
     #[test]
-    fn a_table_has_every_side_and_kvd_beside_each_other() {
+    fn table_has_a_column_per_server_and_ratio() {
         let get = promises::SOME;
         let compared = compared(&[
             (get, CPU, "kvd", &[1.0, 2.0, 4.0]),
             (get, CPU, "redis", &[2.0, 1.0, 8.0]),
             ("SET", CPU, "kvd", &[1.0, 1.0, 1.0]),
         ]);
-        // 0.5, 2 and 0.5; the ratio of the medians would be 1.
+        // The per-round ratios are 0.5, 2 and 0.5. The ratio of the medians would be 1.
         assert_eq!(
             figure_table(&compared, CPU),
             format!(

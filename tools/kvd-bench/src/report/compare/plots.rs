@@ -1,4 +1,4 @@
-//! What is drawn of the comparison: which figures, against what. Knows nothing of how a plot is made.
+//! Defines the plots of the server comparison.
 
 use super::{CPU, distinct, values};
 use crate::args::Part;
@@ -8,23 +8,22 @@ use crate::results::{
     CONNECTIONS, CompareResults, DEPTHS, GROWTH, KEYS, PACES, growth_name, keys_name, load_name, pace_name, store_name,
 };
 
-/// A plot beside the report.
 pub(in crate::report) struct Plot {
     pub(in crate::report) file: String,
     pub(in crate::report) title: String,
     pub(in crate::report) svg: String,
 }
 
-/// Where on the axis, and what that is called in the raw data.
+/// Points on the x axis, each with its workload name in the raw data.
 type Places = Vec<(f64, String)>;
 
-/// Of which part, the file, what it shows, the axis, and which figures of which places.
+/// A plot definition: (benchmark, file name, title, x-axis label, x values, metrics).
 type Wanted<'p> = (Part, &'static str, &'static str, &'static str, &'p Places, &'static [&'static str]);
 
-/// Each has its colour, the same in all plots.
+/// Servers in colour order, so that each has the same colour in every plot.
 const SIDES: [&str; 5] = ["kvd", "redis", "memcached", "fasthttp", "epoll loop"];
 
-/// Of what was measured.
+/// Returns the plots for which results exist.
 pub(in crate::report) fn plots(results: &CompareResults) -> Vec<Plot> {
     let places = |all: &[usize], name: &dyn Fn(usize) -> String| -> Places {
         all.iter().map(|&each| (each as f64, name(each))).collect()
@@ -33,7 +32,7 @@ pub(in crate::report) fn plots(results: &CompareResults) -> Vec<Plot> {
     let connections = places(&CONNECTIONS, &|connections| load_name("GET", 64, connections, 16));
     let paces = places(&PACES.map(|pace| pace as usize), &|pace| pace_name(pace as u32));
     let keys = places(&KEYS.map(|keys| keys as usize), &|keys| keys_name(keys as u32, 64));
-    // A thousand keys are less than what a process takes and gives back by itself.
+    // Skip the smallest store, whose memory use is lost in the noise.
     let many_keys = places(&KEYS.map(|keys| keys as usize)[1..], &|keys| store_name(keys as u32));
     let growth = places(&GROWTH.map(|keys| keys as usize), &|keys| growth_name(keys as u32));
     let (deep, clients, number) = ("requests in one write", "connections", "keys");

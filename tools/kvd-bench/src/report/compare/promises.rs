@@ -1,4 +1,4 @@
-//! What was promised of the server beside others, and whether it is so.
+//! Checks the server comparison against its performance targets.
 
 use super::words::words;
 use super::{CLIENT_CPU, CPU, values};
@@ -7,18 +7,18 @@ use crate::report::figures::{median, ratios};
 use crate::report::targets::{Bound, Verdict};
 use crate::results::CompareResults;
 
-/// What a figure is held against.
+/// The baseline that a result is divided by.
 #[derive(Clone, Copy)]
 enum Beside {
-    /// The same figure of another side.
+    /// Another server's value of the metric.
     Side(&'static str),
-    /// Another figure of the same side.
+    /// Another metric on the same server.
     Figure(&'static str),
     Nothing,
 }
 use Beside::{Figure, Nothing, Side};
 
-/// What is measured, which figure of it, of whom, and the bound.
+/// A target: (benchmark, workload, metric, server, baseline, bound).
 type Promise = (Part, &'static str, &'static str, &'static str, Beside, Bound);
 
 const ONE: &str = "GET, 64 B, 50 connections, 1 deep";
@@ -48,7 +48,7 @@ const PROMISES: [Promise; 18] = [
     (Part::Memory, "an idle connection", "resident bytes", "kvd, HTTP", Nothing, Bound::at_most(12288.0, 8192.0, " B")),
 ];
 
-/// Of what was measured.
+/// Evaluates the targets for which results exist.
 pub(super) fn verdicts(results: &CompareResults) -> Vec<Verdict> {
     let verdict = |(part, what, figure, side, beside, bound): &Promise| {
         let compared = results.get(part)?;

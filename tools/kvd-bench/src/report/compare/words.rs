@@ -1,80 +1,80 @@
-//! What is said above the tables of each part. Knows no figures.
+//! Headings and introductory text for the server comparison.
 
 use crate::args::Part;
 
 pub(super) const SETUP: &str = "\
-Servers run beside each other, all on the same core (kvd: `--workers 1`), and answer in turns within every round; one thread
-asks on another core, by the client of `kvd-bench load`. Keys of 16 bytes, uniformly drawn. A cell is the median over the
-rounds; a ratio is taken within a round, and its median is what counts. CPU is the whole server process's, user and system: it
-does not depend on how fast the client is. The time of a request counts from the write of its pipeline.
+All servers run on the same core (kvd with `--workers 1`), and each round measures them one after another. The
+single-threaded client of `kvd-bench load` runs on another core. Keys are 16 bytes long and chosen uniformly.
+Values are medians over the rounds, and ratios are medians of the per-round ratios. CPU is the user and system
+time of the whole server process. Latency is measured from the time a pipeline is sent, and *16 deep* means 16
+requests per pipeline.
 ";
 
-/// A title, and what has to be known to read the tables.
+/// Returns the heading and description of a benchmark.
 pub(super) fn words(part: Part) -> (&'static str, &'static str) {
     match part {
         Part::Resp => (
             "The Redis protocol",
-            "memcached is asked in its own text protocol. Long values are asked for on few connections: much under way at once \
-             measures the kernel's buffers. The epoll loop can only get and checks next to nothing (`kvd-bench floor`): one \
-             request at a time it is the least that a server can do. In pipelines its look-ups wait for memory one after the \
-             other, and kvd's don't. The client's CPU is that of `kvd-bench load` itself.",
+            "memcached is measured over its own text protocol. Large values use few connections, because more data in flight
+would mostly measure the kernel's buffers. The epoll loop (`kvd-bench floor`) supports only GET and gives a
+lower bound for unpipelined requests. With pipelining, kvd overlaps its cache misses and the loop does not.
+Client CPU is the time used by `kvd-bench load`.",
         ),
-        Part::Witness => ("The same by redis-benchmark", "50 connections; mset has 10 keys in each request."),
+        Part::Witness => ("Cross-check with redis-benchmark", "redis-benchmark uses 50 connections. Each MSET has 10 keys."),
         Part::Rest => (
             "GET over HTTP",
-            "Beside fasthttp, the engine under Fiber, which answers with the same headers and does nothing else \
-             (`bench/fasthttp`), and the least that a server can do: one loop around epoll that looks the key up and checks \
-             nothing (`kvd-bench floor`).",
+            "kvd is compared with two minimal servers that return the same headers. One uses fasthttp, the Go library behind
+Fiber (`bench/fasthttp`). The other is a bare epoll loop without validation (`kvd-bench floor`).",
         ),
         Part::Wrk => (
-            "The same by wrk",
-            "Turns of a second, the least that wrk knows. It is a client that others wrote; of what is sent 4,096 pipelines were \
-             drawn beforehand.",
+            "Cross-check with wrk",
+            "Each measurement lasts one second, wrk's minimum. It uses 4,096 pipelines that are generated in advance.",
         ),
         Part::Batches => (
             "Many keys in one request",
-            "`/v1/mget` and `/v1/mset` beside MGET and MSET; figures are for each key. A set is atomic on all sides.",
+            "`/v1/mget` and `/v1/mset` are compared with MGET and MSET. Results are per key. All multi-key writes are atomic.",
         ),
         Part::Journal => (
             "SET with a journal",
-            "`--fsync interval`, kvd's default, beside `appendfsync everysec`; turns are five times as long, to see some of the \
-             syncs.",
+            "kvd's default, `--fsync interval`, is compared with `appendfsync everysec`. Each measurement runs five times as
+long as usual, so that it includes some fsyncs.",
         ),
         Part::Latency => (
             "Latency as the load grows",
-            "GET of 64 B on 50 connections, at a steady pace; the time of a request counts from when it was due, so that what a \
-             server can't keep up with shows as time.",
+            "The client reads 64-byte values on 50 connections at a fixed rate. Latency is measured from the scheduled send
+time, so it includes queueing when a server falls behind.",
         ),
         Part::Overload => (
             "Overload",
-            "GET of 64 B on 500 connections, for a minute three times as many as the server answers, in six parts of ten \
-             seconds, if the command says nothing else. A request that finds no connection free waits for one. The peak is taken \
-             just before and just after, for a twentieth of that time each.",
+            "The client reads 64-byte values on 500 connections at three times the server's peak rate. By default the
+overload lasts one minute, reported in six intervals. Requests wait for a free connection. The peak rate is
+measured before and after the overload, each time for 5% of its duration.",
         ),
         Part::Keys => (
-            "What the number of keys does",
-            "GET of 64 B on 50 connections, uniformly drawn, of a server for each number of keys. Resident bytes are what \
-             the process has more than when it was empty; of a thousand keys they say nothing.",
+            "Effect of the number of keys",
+            "The client reads 64-byte values on 50 connections, from a separate server for each key count. Resident bytes are
+the growth since the server was empty. With only 1,000 keys, that result is mostly noise.",
         ),
         Part::Growth => (
             "Gets while a store grows",
-            "250,000 sets a second of new keys on 4 connections, 64 deep, and 5,000 gets a second of the first thousand on 16, \
-             their time from when they were due; in the last row the sets are of keys that are there. Two rounds.",
+            "Four connections insert 250,000 keys per second in pipelines of 64. Sixteen connections read the first 1,000
+keys at 5,000 gets per second. Latency is measured from the scheduled send time. In the last row, the writes
+overwrite existing keys. This benchmark runs at most three rounds.",
         ),
         Part::Memory => (
             "Memory",
-            "What the process has more than before, for each of a million keys and of 10,000 connections, if the command says \
-             nothing else. In batches 3 million keys are set, 100 at a time, for kvd by REST. An \
-             idle connection has asked once and been answered.",
+            "The table shows the growth in resident memory per key and per connection, by default with a million keys and
+10,000 connections. The batch row sets 3 million keys, 100 per request, using REST for kvd. An idle connection
+has completed one request.",
         ),
         Part::Expiry => (
             "Gets while many keys expire",
-            "As many keys as stay have the same last moment; 5,000 gets a second of those that stay, on 16 connections, their \
-             time from when they were due. All servers have all cores.",
+            "Half of the keys expire at the same time, while 16 connections read the other half at 5,000 gets per second.
+Latency is measured from the scheduled send time. The servers may use all cores.",
         ),
         Part::Process => (
             "One get from the command line",
-            "`kvcli get` over HTTP beside `redis-cli get`, from the start of the process to its end.",
+            "The table compares the run time of `kvcli get`, which uses HTTP, with that of `redis-cli get`.",
         ),
     }
 }

@@ -1,4 +1,4 @@
-//! The parts that are a load in many shapes: which shapes, and who takes part. Knows nothing of how a load is made.
+//! Throughput and CPU benchmarks across value sizes, connection counts and pipeline depths.
 
 use std::time::Duration;
 
@@ -12,19 +12,19 @@ use crate::results::{CONNECTIONS, DEPTHS, load_name};
 use crate::scenarios::load::turn;
 use crate::servers::{Fsync, Program, Server, Side};
 
-/// Where there is one number of connections.
+/// The default number of connections.
 pub(super) const CONNECTIONS_USUAL: usize = 50;
-/// Lengths of values, with the numbers of connections and the depths for them: what is more than 64 MiB under way at once
-/// measures the kernel's buffers, and takes their memory.
+/// Value sizes with their connection counts and pipeline depths. More than 64 MiB in flight would mostly measure the
+/// kernel's socket buffers.
 const VALUES: [(usize, &[usize], &[usize]); 4] = [
     (VALUE_BYTES, &CONNECTIONS, &DEPTHS),
     (4 << 10, &[50], &DEPTHS),
     (1 << 20, &[1, 50], &[1]),
     (16 << 20, &[1, 4], &[1]),
 ];
-/// Keys of a batch.
+/// Number of keys per batch request.
 const BATCH: usize = 100;
-/// A journal is synced once a second: a turn must see some of that.
+/// Duration multiplier for the journal benchmark, so that each measurement includes some of the once-per-second fsyncs.
 const JOURNAL_TURN: f64 = 5.0;
 
 pub(super) struct Cell {
@@ -42,7 +42,7 @@ pub(super) fn resp(run: &Run<'_>) -> anyhow::Result<()> {
                 cells.extend(shapes.map(|shape| cell(name, shape, connections)));
             }
         }
-        // The loop copies what it sends: of long values that is not the least.
+        // The epoll server copies each value, so it is not a lower bound for large values.
         let sides =
             if value_bytes == VALUE_BYTES { &[KVD, REDIS, MEMCACHED, FLOOR][..] } else { &[KVD, REDIS, MEMCACHED] };
         let servers = run.start_all(sides, Fsync::Never, value_bytes)?;
@@ -53,11 +53,11 @@ pub(super) fn resp(run: &Run<'_>) -> anyhow::Result<()> {
 
 pub(super) fn rest(run: &Run<'_>) -> anyhow::Result<()> {
     let servers = run.start_all(&[KVD_HTTP, FLOOR_HTTP, FASTHTTP], Fsync::Never, VALUE_BYTES)?;
-    // A shorter answer costs less: those that have the same headers do the same work.
+    // Shorter responses are cheaper, so a fair comparison requires the same headers from every server.
     let names = |server: &Server| server.header_names("/v1/keys/key:000000000001");
     for (side, server) in &servers[1..] {
         let (ours, theirs) = (names(&servers[0].1)?, names(server)?);
-        ensure!(ours == theirs, "{} answers with the headers {theirs:?}, kvd with {ours:?}", side.name);
+        ensure!(ours == theirs, "{} returned the headers {theirs:?}, but kvd returned {ours:?}", side.name);
     }
     let cells = DEPTHS.map(|depth| cell("GET", single(Protocol::Http, 0, depth, VALUE_BYTES), CONNECTIONS_USUAL));
     measure(run, &servers, &cells, run.keys(VALUE_BYTES), run.options.seconds)
@@ -86,13 +86,13 @@ fn cell(name: &str, shape: Shape, connections: usize) -> Cell {
     Cell { what, shape, connections }
 }
 
-/// Every side at every cell in every round, all servers running beside each other with as many keys.
+/// Measures every server on every workload, for all rounds.
 fn measure(run: &Run<'_>, servers: &[(Side, Server)], cells: &[Cell], keys: u32, seconds: f64) -> anyhow::Result<()> {
     let sequence = keys::sequence(Dist::Uniform, keys as usize);
     (1..=run.options.rounds).try_for_each(|round| turns(run, round, servers, cells, (keys, &sequence), seconds))
 }
 
-/// One round: every side at every cell. `drawn` is the number of keys, and the order in which they are asked for.
+/// Runs one round. `drawn` holds the key count and the access sequence.
 pub(super) fn turns(
     run: &Run<'_>,
     round: u32,
@@ -102,7 +102,7 @@ pub(super) fn turns(
     seconds: f64,
 ) -> anyhow::Result<()> {
     for Cell { what, shape, connections } in cells {
-        // The epoll loop can only get.
+        // The epoll server supports only GET.
         let is_able = |(side, _): &&(Side, Server)| shape.set_percent == 0 || side.program != Program::Floor;
         for (side, server) in run.turn(round, servers).into_iter().filter(is_able) {
             let shape = Shape { protocol: side.protocol, ..*shape };
@@ -122,7 +122,8 @@ pub(super) fn turns(
             run.saw(what, "p50, us", *side, turn.p50_us);
             run.saw(what, "p99.9, us", *side, turn.p99_9_us);
             anstream::eprintln!(
-                "round {round}: {what}: {}: {per_second:.0}/s, {cpu:.3} us of CPU each, {client_cpu:.3} of the client's",
+                "round {round}: {what}: {}: {per_second:.0}/s, CPU per key: server {cpu:.3} us, client \
+                 {client_cpu:.3} us",
                 side.name
             );
         }

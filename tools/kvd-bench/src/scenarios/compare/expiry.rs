@@ -1,5 +1,5 @@
-//! Gets at a steady pace while as many keys as there are others expire at one moment. All servers have all cores, since what is
-//! removed beside the serving thread is removed on another core in life.
+//! Measures GET latency while half of the keys expire at once. Servers are not pinned, so background expiry can use
+//! another core as it would in production.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,10 +12,9 @@ use crate::scenarios::during::{gets, until_done};
 use crate::servers::{Fsync, Side};
 
 pub(super) const CONNECTIONS: usize = 16;
-/// Far below what either side can do, so that waiting shows a pause.
+/// A rate far below either server's capacity, so that high latency indicates a pause.
 pub(super) const GETS_PER_SECOND: f64 = 5_000.0;
-/// Before the moment at which they expire, when the others are set: as many seconds as it took to set those that stay, so
-/// many times, and one more.
+/// Time allowed for loading the expiring keys, as a multiple of the time taken to load the permanent keys.
 const LEAD: f64 = 2.0;
 
 pub(super) fn expiry(run: &Run<'_>) -> anyhow::Result<()> {
@@ -39,7 +38,8 @@ fn once(run: &Run<'_>, side: Side, round: u32) -> anyhow::Result<()> {
     let expiring = Shape { expires_at_ms, ..single(side.protocol, 100, 1, VALUE_BYTES) };
     Clients::fill(address, &expiring, keys..2 * keys)?;
     let time_left = moment.duration_since(SystemTime::now()).unwrap_or_default();
-    ensure!(time_left >= quiet, "{} took the keys that expire too slowly: {time_left:?} are left", side.name);
+    ensure!(time_left >= quiet, "{} loaded the expiring keys too slowly: only {time_left:?} remain before they \
+         expire", side.name);
 
     let sequence = keys::sequence(Dist::Uniform, keys as usize);
     let mut traffic = Traffic::new(&single(side.protocol, 0, 1, VALUE_BYTES), keys, &sequence)?;

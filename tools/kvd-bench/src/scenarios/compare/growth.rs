@@ -1,5 +1,5 @@
-//! Gets at a steady pace while sets, at a steady pace too, make a store grow from nothing to millions of keys; and while as many
-//! sets overwrite what is there, so that what growth itself costs can be told.
+//! Measures GET latency while inserts grow the store to millions of keys. A final step overwrites keys at the same
+//! rate, to isolate the cost of growth.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use crate::results::{GROWTH, growth_name};
 use crate::scenarios::during::{gets, until_done};
 use crate::servers::{Fsync, Side};
 
-/// What either side can do beside the gets on one core.
+/// A write rate that both servers can sustain on one core while serving GETs.
 const SETS_PER_SECOND: f64 = 250_000.0;
-/// A round takes long.
+/// Limit on the number of rounds, because each round is slow.
 const ROUNDS_MAX: u32 = 3;
-/// Enough sets to see what they do to gets.
+/// Maximum number of keys in the overwrite step.
 const OVERWRITTEN_MAX: u32 = 1_000_000;
 
 pub(super) fn growth(run: &Run<'_>) -> anyhow::Result<()> {
@@ -33,7 +33,7 @@ fn once(run: &Run<'_>, side: Side, round: u32) -> anyhow::Result<()> {
     let server = run.start(side, Fsync::Never, VALUE_BYTES, true)?;
     let address = server.address(side.protocol)?;
     let sets = single(side.protocol, 100, 1, VALUE_BYTES);
-    // What is asked for is there from the start.
+    // Load the keys that the GETs read before growth starts.
     let asked = GROWTH[0];
     Clients::fill(address, &sets, 0..asked)?;
     let sequence = keys::sequence(Dist::Uniform, asked as usize);
@@ -41,7 +41,7 @@ fn once(run: &Run<'_>, side: Side, round: u32) -> anyhow::Result<()> {
     let mut clients = Clients::connect(address, CONNECTIONS)?;
     let mut gets_while_set = |what: &str, keys: Range<u32>| -> anyhow::Result<()> {
         let gets_until = |is_over: &dyn Fn(Duration) -> bool| {
-            // Few keys are set before the first get is sent.
+            // A small step can finish before the first GET is sent, so require at least one.
             clients.run(&mut traffic, Some(GETS_PER_SECOND), |elapsed, sent| sent > 0 && is_over(elapsed))
         };
         let set = || Clients::fill_at(address, &sets, keys, Some(SETS_PER_SECOND));

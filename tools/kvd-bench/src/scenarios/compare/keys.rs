@@ -1,5 +1,5 @@
-//! What the number of keys does to the cost of a get, and to the memory that each key takes. There is a server for each number,
-//! and all have their turns in every round: a machine that is slower for a minute is so for all of them.
+//! Measures how the key count affects GET cost and memory per key. Each key count has its own server, and every round
+//! measures all of them, so changes in machine speed affect them equally.
 
 use super::cells::{CONNECTIONS_USUAL, Cell, turns};
 use super::{KVD, REDIS, Run, VALUE_BYTES, single};
@@ -8,10 +8,10 @@ use crate::load::{Clients, Protocol};
 use crate::results::{KEYS, keys_name, store_name};
 use crate::servers::{Fsync, Server, Side, resident_bytes};
 
-/// One at a time, where the system calls count, and so many that the store does.
+/// Pipeline depths. System calls dominate at depth 1, and lookups at depth 64.
 const DEPTHS: [usize; 2] = [1, 64];
 
-/// Those that have one number of keys, and the order in which they are asked for.
+/// Servers loaded with the same number of keys, and their access sequence.
 struct Filled {
     keys: u32,
     servers: Vec<(Side, Server)>,

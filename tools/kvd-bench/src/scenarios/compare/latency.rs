@@ -1,4 +1,4 @@
-//! How long requests wait as more are asked for each second. Knows nothing of what a server does beyond what it can.
+//! Measures GET latency at increasing request rates.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a server's process keeps in memory for each key, and for each connection that has asked once and says nothing more.
+//! Measures a server's resident memory per key and per idle connection.
 
 use anyhow::Context;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -9,7 +9,7 @@ use crate::load::{Clients, Shape, Traffic};
 use crate::results::BATCHED_KEYS;
 use crate::servers::{Fsync, Server, Side, resident_bytes};
 
-/// Files that a process has open beside its connections.
+/// File descriptors reserved for uses other than connections.
 const FILES: u64 = 200;
 
 pub(super) fn memory(run: &Run<'_>) -> anyhow::Result<()> {
@@ -27,13 +27,13 @@ pub(super) fn memory(run: &Run<'_>) -> anyhow::Result<()> {
     for side in run.sides(&[KVD_HTTP, REDIS, MEMCACHED]) {
         in_batches(run, side)?;
     }
-    // By the side of it: the same server, whose connections speak another protocol.
+    // Measure kvd's idle connections over HTTP too.
     let side = Side { name: "kvd, HTTP", ..KVD_HTTP };
     let server = run.start_filled(side, Fsync::Never, VALUE_BYTES)?;
     connections(run, side, &server)
 }
 
-/// Several connections set keys at once, so what a request needs for a moment lies among the records.
+/// Measures memory overhead per key after concurrent batch writes, which interleave temporary allocations with records.
 fn in_batches(run: &Run<'_>, side: Side) -> anyhow::Result<()> {
     const BATCH: usize = 100;
     let server = run.start(side, Fsync::Never, VALUE_BYTES, true)?;
@@ -70,7 +70,7 @@ fn tell(run: &Run<'_>, what: &str, side: Side, bytes: f64) {
     anstream::eprintln!("{what}: {}: {bytes:.0} resident bytes", side.name);
 }
 
-/// Makes room for `count` connections here and in the servers that are started from now on.
+/// Raises the open file limit to allow `count` connections. Servers started later inherit the limit.
 fn allow_connections(count: u32) -> anyhow::Result<()> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let needed = u64::from(count) + FILES;

@@ -1,5 +1,5 @@
-//! `kvd-bench compare`: the server beside others, in turns and under the same load, each server on one core and the clients on
-//! another. Owns what makes the comparison fair and the order of its parts; what each part does stands in the modules below.
+//! `kvd-bench compare` runs the same workloads against kvd and other servers, with the servers on one core and the
+//! client on another.
 
 mod cells;
 mod expiry;
@@ -36,13 +36,11 @@ const FASTHTTP: Side = Side { name: "fasthttp", program: Program::Fasthttp, prot
 
 const KEY_BYTES: usize = 16;
 const VALUE_BYTES: usize = 64;
-/// What the values of a server come to at most, for each of the keys that were asked for: with long values there are fewer.
+/// Limit on total value bytes, per key given in `--keys`. Workloads with larger values use fewer keys.
 const VALUE_BYTES_MEAN: usize = 256;
 
-/// # Errors
-/// A program is missing or fails, there are fewer than two cores, or a file can't be written.
 pub(crate) fn compare(options: &CompareOptions) -> anyhow::Result<()> {
-    ensure!(options.seconds > 0.0, "--seconds: more than 0");
+    ensure!(options.seconds > 0.0, "--seconds must be greater than 0");
     let cores = cores()?;
     ensure!(cores.len() >= 2, "the comparison needs two cores, one for the servers and one for the clients");
     if !options.without_peers {
@@ -91,32 +89,32 @@ pub(crate) fn compare(options: &CompareOptions) -> anyhow::Result<()> {
             figures: run.figures.into_inner(),
         };
         all.insert(*part, compared);
-        // After each part: a run that is ended keeps what it has.
+        // Save after each benchmark so that an interrupted run keeps its results.
         results::save(&path, &all)?;
     }
     report::write(&options.paths)
 }
 
-/// A part of the comparison while it runs.
+/// The state of one running benchmark.
 struct Run<'a> {
     options: &'a CompareOptions,
-    /// All data of all servers.
+    /// Parent of the servers' data directories.
     work: &'a Path,
     server_core: usize,
     client_core: usize,
     figures: RefCell<Vec<Figure>>,
-    /// Of the programs that were started.
+    /// Versions of the servers started so far.
     versions: RefCell<BTreeMap<String, String>>,
 }
 
 impl Run<'_> {
-    /// Those that take part.
+    /// Returns `sides`, without third-party servers if `--without-peers` is set.
     fn sides(&self, sides: &[Side]) -> Vec<Side> {
         let is_ours = |side: &&Side| matches!(side.program, Program::Kvd | Program::Floor);
         sides.iter().filter(|side| !self.options.without_peers || is_ours(side)).copied().collect()
     }
 
-    /// Who goes first changes, so that neither always finds the machine warmer.
+    /// Returns the measurement order for a round. The order alternates to avoid bias from warm-up.
     fn turn<'s, T>(&self, round: u32, sides: &'s [T]) -> Vec<&'s T> {
         let mut sides: Vec<&T> = sides.iter().collect();
         if round.is_multiple_of(2) {
@@ -129,7 +127,7 @@ impl Run<'_> {
         self.options.keys.min(self.options.keys * VALUE_BYTES_MEAN / value_bytes).max(16) as u32
     }
 
-    /// On its core, or on all of them.
+    /// Starts a server, pinned to the server core if `is_pinned` is set.
     fn start(&self, side: Side, fsync: Fsync, value_bytes: usize, is_pinned: bool) -> anyhow::Result<Server> {
         let data = self.data(side)?;
         let core = is_pinned.then_some(self.server_core);
@@ -141,19 +139,18 @@ impl Run<'_> {
         Ok(server)
     }
 
-    /// A directory of its own for each, empty: what one server left is not for the next.
+    /// Creates an empty data directory, so that no server sees another's files.
     fn data(&self, side: Side) -> anyhow::Result<PathBuf> {
         let data = tempfile::Builder::new().prefix(side.program.name()).tempdir_in(self.work);
         Ok(data.context("cannot make a directory for a server")?.keep())
     }
 
-    /// Starts those of `sides` that take part, each with its keys.
     fn start_all(&self, sides: &[Side], fsync: Fsync, value_bytes: usize) -> anyhow::Result<Vec<(Side, Server)>> {
         let start = |side| Ok((side, self.start_filled(side, fsync, value_bytes)?));
         self.sides(sides).into_iter().map(start).collect()
     }
 
-    /// Starts a server and sets its keys; over RESP, where there is a choice.
+    /// Starts a server and loads its keys, over RESP if the server supports it.
     fn start_filled(&self, side: Side, fsync: Fsync, value_bytes: usize) -> anyhow::Result<Server> {
         let server = self.start(side, fsync, value_bytes, true)?;
         let protocol = match side.program {
@@ -165,7 +162,7 @@ impl Run<'_> {
         Ok(server)
     }
 
-    /// Adds what one round saw.
+    /// Records one round's value of a metric.
     fn saw(&self, what: &str, figure: &str, side: Side, value: f64) {
         let mut figures = self.figures.borrow_mut();
         let is_same = |each: &&mut Figure| each.what == what && each.figure == figure && each.side == side.name;
@@ -181,7 +178,7 @@ impl Run<'_> {
     }
 }
 
-/// Gets and sets of one key.
+/// Returns a workload of single-key requests.
 fn single(protocol: Protocol, set_percent: u32, depth: usize, value_bytes: usize) -> Shape {
     Shape { protocol, set_percent, batch: None, depth, key_bytes: KEY_BYTES, value_bytes, expires_at_ms: None }
 }

@@ -1,5 +1,4 @@
-//! What becomes of a server that is asked for three times what it can do, for as long as `--overload-seconds` says: how much it
-//! still answers, what it keeps in memory, and how soon it is as quick as before.
+//! Sends a server three times its peak request rate, and measures throughput, memory use and recovery time.
 
 use std::time::{Duration, Instant};
 
@@ -9,17 +8,18 @@ use crate::load::{Clients, Measured, Traffic};
 use crate::measure::pinned;
 use crate::servers::{Fsync, Server, Side, resident_bytes};
 
-/// Many, so that much can be under way.
+/// Enough connections to keep many requests in flight.
 const CONNECTIONS: usize = 500;
 const OVERLOAD: f64 = 3.0;
-/// Parts of the overload, each with its own figures.
+/// Number of intervals that the overload is reported in.
 const PARTS: usize = 6;
-/// Of the overload's length: as much just before and just after it, for the peak, since a machine changes within a minute.
+/// Duration of each peak measurement, as a fraction of the overload. The peak is measured before and after, because
+/// machine speed drifts.
 const PEAK: f64 = 0.05;
-/// How often it is asked afterwards whether latency is that of before.
+/// Sampling interval while waiting for latency to recover.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Once for each server: a minute has its own rounds in it.
+/// Runs the overload once per server. It is long enough not to need several rounds.
 pub(super) fn overload(run: &Run<'_>) -> anyhow::Result<()> {
     for (side, server) in &run.start_all(&[KVD, REDIS], Fsync::Never, VALUE_BYTES)? {
         pinned(Some(run.client_core), || once(run, *side, server))??;
@@ -45,7 +45,7 @@ fn once(run: &Run<'_>, side: Side, server: &Server) -> anyhow::Result<()> {
     tell("as many as are answered, before", peak, resident_bytes(server.pid())?);
     let before = ask(Some(peak / 2.0), length.mul_f64(PEAK))?;
 
-    // At the end of each part: when, how many were sent, and the server's memory.
+    // Elapsed time, requests sent and server memory at the end of each interval.
     let mut parts = Vec::new();
     let over = clients.run(&mut traffic, Some(peak * OVERLOAD), |elapsed, sent| {
         let (since, sent_before) = parts.last().map_or((Duration::ZERO, 0), |(since, sent, _)| (*since, *sent));

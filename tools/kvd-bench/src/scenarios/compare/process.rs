@@ -1,4 +1,4 @@
-//! One get from the command line, from the start of the process to its end: what a shell script pays.
+//! Measures the run time of a command-line get, including process startup.
 
 use std::process::Command;
 use std::time::Instant;
@@ -10,7 +10,7 @@ use crate::load::Protocol;
 use crate::measure::pinned;
 use crate::servers::{Fsync, Program};
 
-/// In each round.
+/// Number of invocations per round.
 const RUNS: u32 = 50;
 const KEY: &str = "key:000000000001";
 

@@ -1,4 +1,4 @@
-//! The same comparison by redis-benchmark: a client that others wrote, as a second witness. Knows nothing of our own.
+//! Cross-checks the comparison with Redis, using redis-benchmark as an independent client.
 
 use std::process::Command;
 
@@ -8,14 +8,14 @@ use super::{KVD, REDIS, Run, VALUE_BYTES};
 use crate::measure::pinned;
 use crate::servers::{Fsync, Server, cpu_time};
 
-/// What `-t` calls a test, and the keys of each of its requests.
+/// Test names for `redis-benchmark -t`, with the number of keys per request.
 const TESTS: [(&str, u32); 4] = [("set", 1), ("get", 1), ("mset", 10), ("incr", 1)];
 const DEPTHS: [u32; 2] = [1, 16];
-/// Requests for each second that a turn should take, one deep and 16 deep: about what a server of these does.
+/// Approximate throughput at each pipeline depth, used to convert a duration into a request count.
 const REQUESTS_PER_SECOND: [f64; 2] = [100_000.0, 500_000.0];
 
 pub(super) fn witness(run: &Run<'_>) -> anyhow::Result<()> {
-    // It comes with redis-server.
+    // redis-benchmark is installed together with Redis, so it may be missing.
     if run.options.without_peers {
         return Ok(());
     }
@@ -39,7 +39,7 @@ pub(super) fn witness(run: &Run<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Requests a second, as it says itself.
+/// Runs redis-benchmark and returns the requests per second that it reports.
 fn benchmark(run: &Run<'_>, server: &Server, test: &str, depth: u32, requests: u32) -> anyhow::Result<f64> {
     let mut command = Command::new("redis-benchmark");
     command.args(["-h", "127.0.0.1", "-p", &server.address(KVD.protocol)?.port().to_string(), "--csv", "-t", test]);
@@ -47,10 +47,10 @@ fn benchmark(run: &Run<'_>, server: &Server, test: &str, depth: u32, requests: u
     command.args(["-c", "50", "-d", &VALUE_BYTES.to_string()]);
     let output = pinned(Some(run.client_core), || command.output())?.context("cannot run redis-benchmark")?;
     let said = String::from_utf8_lossy(&output.stdout);
-    ensure!(output.status.success(), "{command:?} ended with {}: {said}", output.status);
-    // Each field of a line is in quotes, the test's name first and requests a second behind it.
+    ensure!(output.status.success(), "{command:?} failed with {}: {said}", output.status);
+    // The CSV fields are quoted. The first is the test name and the second is requests per second.
     let line = said.lines().last().unwrap_or_default();
     let fields: Vec<String> =
-        serde_json::from_str(&format!("[{line}]")).with_context(|| format!("it said {said:?}"))?;
-    fields.get(1).and_then(|rate| rate.parse().ok()).with_context(|| format!("it said {said:?}"))
+        serde_json::from_str(&format!("[{line}]")).with_context(|| format!("unexpected output: {said:?}"))?;
+    fields.get(1).and_then(|rate| rate.parse().ok()).with_context(|| format!("unexpected output: {said:?}"))
 }

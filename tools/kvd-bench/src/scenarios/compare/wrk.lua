@@ -1,4 +1,4 @@
--- What wrk asks for: so many GETs in one write, of keys drawn beforehand. Prints what came of it as JSON.
+-- Sends pipelined GETs for keys chosen in advance, and prints a JSON summary.
 
 local PIPELINES = 4096
 local pipelines, nth = {}, 0

@@ -1,4 +1,4 @@
-//! GET over HTTP by wrk: a client that others wrote, as a second witness. Knows nothing of our own.
+//! Cross-checks the HTTP comparison, using wrk as an independent client.
 
 use std::fs;
 use std::process::Command;
@@ -15,7 +15,7 @@ use crate::servers::{Fsync, Server, cpu_time};
 
 const SCRIPT: &str = include_str!("wrk.lua");
 
-/// What the script prints at the end.
+/// The JSON summary printed by wrk.lua.
 #[derive(Deserialize)]
 struct Summary {
     requests: u64,
@@ -24,7 +24,7 @@ struct Summary {
 }
 
 pub(super) fn wrk(run: &Run<'_>) -> anyhow::Result<()> {
-    // It is installed with them.
+    // wrk is installed together with the third-party servers, so it may be missing.
     if run.options.without_peers {
         return Ok(());
     }
@@ -49,7 +49,7 @@ pub(super) fn wrk(run: &Run<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// For a second, the least that it knows.
+/// Runs wrk for one second, its minimum duration.
 fn ask(run: &Run<'_>, server: &Server, depth: usize) -> anyhow::Result<Summary> {
     let mut command = Command::new("wrk");
     command.args(["--threads", "1", "--duration", "1s", "--connections", &CONNECTIONS_USUAL.to_string()]);
@@ -57,6 +57,7 @@ fn ask(run: &Run<'_>, server: &Server, depth: usize) -> anyhow::Result<Summary> 
     command.args(["--", &depth.to_string(), &run.keys(VALUE_BYTES).to_string()]);
     let output = pinned(Some(run.client_core), || command.output())?.context("cannot run wrk")?;
     let said = String::from_utf8_lossy(&output.stdout);
-    ensure!(output.status.success(), "{command:?} ended with {}: {said}", output.status);
-    serde_json::from_str(said.lines().last().unwrap_or_default()).with_context(|| format!("it said {said:?}"))
+    ensure!(output.status.success(), "{command:?} failed with {}: {said}", output.status);
+    serde_json::from_str(said.lines().last().unwrap_or_default()).with_context(|| format!("unexpected output: \
+         {said:?}"))
 }

@@ -1,5 +1,4 @@
-//! What either server has on disk and when: snapshots, the journal and what they take. Knows what each calls these things, and
-//! nothing of what is measured.
+//! Triggers snapshots and inspects the on-disk state of kvd and Redis.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -10,7 +9,7 @@ use serde_json::Value;
 
 use crate::servers::{Program, Server};
 
-/// Begins a snapshot in the background.
+/// Starts a snapshot in the background.
 pub(super) fn begin_snapshot(server: &Server) -> anyhow::Result<()> {
     match server.program {
         Program::Kvd => server.http("POST", "/v1/admin/snapshot").map(drop),
@@ -18,7 +17,7 @@ pub(super) fn begin_snapshot(server: &Server) -> anyhow::Result<()> {
     }
 }
 
-/// Whether the snapshot of all that was written is on disk; nothing is written meanwhile.
+/// Returns whether the snapshot is complete. Assumes that there are no concurrent writes.
 pub(super) fn has_snapshot(server: &Server) -> anyhow::Result<bool> {
     if server.program == Program::Kvd {
         let stats = stats(server)?;
@@ -29,7 +28,7 @@ pub(super) fn has_snapshot(server: &Server) -> anyhow::Result<bool> {
     Ok(info.contains("rdb_bgsave_in_progress:0"))
 }
 
-/// Whether all that was written is on disk.
+/// Returns whether all writes have been synced to disk.
 pub(super) fn is_durable(server: &Server) -> anyhow::Result<bool> {
     if server.program == Program::Kvd {
         let stats = stats(server)?;
@@ -42,13 +41,10 @@ fn stats(server: &Server) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&server.http("GET", "/v1/stats")?)?)
 }
 
-/// Whether a name is one of some files.
+/// A file name filter.
 type Names = fn(&str) -> bool;
 
-/// What a program's journal and its snapshots take of the disk.
-///
-/// # Errors
-/// The directory can't be read.
+/// Returns the disk usage of the journal and of the snapshots, in bytes.
 pub(super) fn bytes(program: Program, directory: &Path) -> anyhow::Result<(u64, u64)> {
     let (journal, snapshot): (Names, Names) = match program {
         Program::Kvd => (|name| name.ends_with(".journal"), |name| name.ends_with(".snapshot")),
@@ -58,7 +54,7 @@ pub(super) fn bytes(program: Program, directory: &Path) -> anyhow::Result<(u64, 
     Ok((bytes_on_disk(directory, journal)?, bytes_on_disk(directory, snapshot)?))
 }
 
-/// Of the files whose names fit.
+/// Returns the disk usage of the matching files, including those in subdirectories.
 fn bytes_on_disk(directory: &Path, fits: Names) -> anyhow::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))? {
@@ -67,7 +63,7 @@ fn bytes_on_disk(directory: &Path, fits: Names) -> anyhow::Result<u64> {
         if metadata.is_dir() {
             bytes += bytes_on_disk(&entry.path(), fits)?;
         } else if fits(&entry.file_name().to_string_lossy()) {
-            // The kernel counts blocks of 512 bytes, whatever the file system's are.
+            // `st_blocks` counts 512-byte units regardless of the file system's block size.
             bytes += metadata.blocks() * 512;
         }
     }

@@ -1,5 +1,4 @@
-//! `kvd-bench durable`: what durability costs, beside redis-server in one run and in turns, on the same disk and under the
-//! same load. Knows the order of what is measured; how it is done stands in the modules below.
+//! `kvd-bench durable` compares write throughput, snapshots and restarts with Redis, on the same disk and workload.
 
 mod files;
 
@@ -20,36 +19,34 @@ use crate::results::{DurableResults, ManyKeys, Snapshot, Writes};
 use crate::servers::{self, Fsync, Program, Server, Setup, Side};
 use crate::{report, results};
 
-/// Few enough that what is measured is durability, not memory.
+/// A key count small enough that memory access does not affect the write benchmark.
 const WRITTEN_KEYS: u32 = 100_000;
-/// What is written, and by how many clients.
+/// The combinations of fsync policy and client count to test.
 const WRITES: [(Fsync, usize); 4] = [(Fsync::Always, 1), (Fsync::Always, 64), (Fsync::Second, 64), (Fsync::Never, 64)];
 const VALUE_BYTES: usize = 64;
-/// kvd in its own protocol and in that of the other, so that what the journal costs and what the protocol does can be told apart.
+/// kvd is measured over both HTTP and RESP, to separate the cost of the journal from that of the protocol.
 const KVD: Side = Side { name: "kvd", program: Program::Kvd, protocol: Protocol::Http };
 const KVD_RESP: Side = Side { name: "kvd, RESP", program: Program::Kvd, protocol: Protocol::Resp };
 const REDIS: Side = Side { name: "redis", program: Program::Redis, protocol: Protocol::Resp };
-/// Who gets while a snapshot is made, and how often: far below what either side can do, so that waiting shows a pause.
+/// Connections that send GETs during a snapshot. The rate is far below capacity, so high latency indicates a pause.
 const GET_CONNECTIONS: usize = 16;
 const GETS_PER_SECOND: u32 = 5_000;
-/// Snapshots of one filling. The machine itself may stand still for a moment, and a single one tells little.
+/// Number of snapshots per round. A single one could be distorted by a machine pause.
 const SNAPSHOTS: u32 = 3;
-/// A key, its value and what either side needs beside them, with room for what a fork copies.
+/// Estimated memory per key, including the pages copied after Redis forks.
 const BYTES_PER_KEY: u64 = 600;
-/// What one write is to the disk's own row.
+/// The payload of each write in the raw disk benchmark.
 const DISK_WRITE: [u8; 128] = [1; 128];
 const DISK_FILE_BYTES: usize = 16 << 20;
 
-/// # Errors
-/// A program is missing or fails, memory is too small, or a file can't be written.
 pub(crate) fn durable(options: &DurableOptions) -> anyhow::Result<()> {
-    ensure!(options.seconds > 0.0, "--seconds: more than 0");
-    let keys = u32::try_from(options.keys).context("--keys: at most 4 billion")?;
+    ensure!(options.seconds > 0.0, "--seconds must be greater than 0");
+    let keys = u32::try_from(options.keys).context("--keys must be at most 4 billion")?;
     let available = procfs::Meminfo::current()?.mem_available.unwrap_or(u64::MAX);
     let needed = u64::from(keys) * BYTES_PER_KEY;
     ensure!(
         needed <= available,
-        "{keys} keys may take {} MiB, and {} are available: give a smaller --keys",
+        "{keys} keys may need {} MiB, but only {} MiB are available: reduce --keys",
         needed >> 20,
         available >> 20
     );
@@ -98,13 +95,13 @@ pub(crate) fn durable(options: &DurableOptions) -> anyhow::Result<()> {
 struct Run<'a> {
     options: &'a DurableOptions,
     sides: Vec<Side>,
-    /// All data of all servers.
+    /// Parent of the servers' data directories.
     work: &'a Path,
     keys: u32,
 }
 
 impl Run<'_> {
-    /// Who goes first changes, so that neither always finds the machine warmer or the disk fuller.
+    /// Returns the measurement order for a round. The order alternates to avoid bias from warm-up or disk usage.
     fn turn(&self, round: u32) -> Vec<Side> {
         let mut sides = self.sides.clone();
         if round.is_multiple_of(2) {
@@ -140,7 +137,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// One turn, on a server of its own: what another turn left to do is then nobody's.
+    /// Measures writes on a fresh server, so that background work from earlier measurements cannot interfere.
     fn write(&self, side: Side, fsync: Fsync, clients: usize, round: u32) -> anyhow::Result<Writes> {
         let data = self.directory("writes")?;
         let server = Server::start(side.program, &self.setup(fsync, &data))?;
@@ -170,8 +167,8 @@ impl Run<'_> {
         })
     }
 
-    /// For orientation: a small write and its fdatasync, in a loop, into a file that has its room. No bound, since a disk may
-    /// be quicker for one that pauses.
+    /// Measures small writes with fdatasync on a preallocated file. The rate is not an upper bound, because a disk may
+    /// sync faster after a pause.
     fn disk(&self) -> anyhow::Result<f64> {
         let path = self.work.join("disk");
         let mut file = File::create(&path)?;
@@ -192,7 +189,8 @@ impl Run<'_> {
         Ok(per_second)
     }
 
-    /// Fill, get, crash, restart from the journal, get during a snapshot, stop, restart from the snapshot.
+    /// Loads the keys, then measures recovery from the journal, GET latency during snapshots, and recovery from a
+    /// snapshot.
     fn many_keys(&self, side: Side, round: u32) -> anyhow::Result<ManyKeys> {
         let data = self.directory("keys")?;
         let name = side.name;
@@ -225,11 +223,11 @@ impl Run<'_> {
             ));
         }
         server.stop()?;
-        // Not before: what the last snapshot makes unnecessary goes a moment after it is made.
+        // Measure after shutdown, because obsolete files are purged shortly after the snapshot completes.
         let (journal_after, snapshots_after) = files::bytes(side.program, &data)?;
         let total_bytes = journal_after + snapshots_after;
 
-        // redis would begin with its append-only file, if it were told to have one.
+        // Redis would load its append-only file instead of the snapshot if `appendonly` were on.
         let fsync = if side == REDIS { Fsync::Never } else { Fsync::Second };
         let server = start(fsync)?;
         server.check_keys(self.keys)?;
@@ -250,9 +248,9 @@ impl Run<'_> {
         })
     }
 
-    /// Gets at a steady pace, and then during a snapshot.
+    /// Measures GET latency before and during a snapshot.
     fn snapshot(&self, side: Side, server: &Server) -> anyhow::Result<Snapshot> {
-        // Without anything new there would be nothing to do.
+        // Write one key, because a snapshot is skipped if nothing has changed.
         Clients::fill(server.address(Protocol::Resp)?, &shape(REDIS, 100), 0..1)?;
         let turn = Duration::from_secs_f64(self.options.seconds);
         let sequence = keys::sequence(Dist::Uniform, self.keys as usize);

@@ -1,5 +1,5 @@
-//! The caches in this process: kvd's engine as it is, and two to compare it with that know only which keys they would hold: exact
-//! LRU, and Belady's, which looks into the future. Knows nothing of what is asked for.
+//! In-process caches for the eviction benchmark: kvd's engine, and simulations of exact LRU and Belady's optimal
+//! policy.
 
 use std::collections::BinaryHeap;
 
@@ -9,30 +9,21 @@ use kvd_types::{Command, Key, Set};
 
 use crate::keys::{KEY_BYTES, key};
 
-/// Requests between two visits of the thread that cleans up.
+/// Number of requests between runs of engine maintenance.
 const MAINTAINED_EVERY: usize = 8_192;
 
-/// A cache that is asked for some keys at once, and then given those that it did not have.
+/// A look-aside cache: the caller looks up keys and then inserts the misses.
 pub(super) trait Cache {
-    /// Returns which of these keys it had.
-    ///
-    /// # Errors
-    /// It does not answer.
+    /// Returns whether each key is cached.
     fn ask(&mut self, keys: &[u32]) -> anyhow::Result<Vec<bool>>;
 
-    /// A value for a key that it did not have.
-    ///
-    /// # Errors
-    /// It does not take it.
+    /// Inserts a value for each missed key.
     fn give(&mut self, missed: &[u32]) -> anyhow::Result<()>;
 }
 
-/// Asks for all, and counts the hits behind the first `warm_up` requests.
-///
-/// # Errors
-/// The cache fails.
+/// Replays `requests` and returns the hit ratio, excluding the first `warm_up` requests.
 pub(super) fn hit_ratio(cache: &mut impl Cache, requests: &[u32], warm_up: usize) -> anyhow::Result<f64> {
-    /// As many as a client would send together.
+    /// Number of lookups per batch, like a client's pipeline.
     const AT_ONCE: usize = 32;
     let (mut hits, mut at) = (0, 0);
     for keys in requests.chunks(AT_ONCE) {
@@ -48,17 +39,16 @@ pub(super) fn hit_ratio(cache: &mut impl Cache, requests: &[u32], warm_up: usize
     Ok(hits as f64 / counted as f64)
 }
 
-/// Lengths of values.
+/// A function that returns the value size for a key.
 pub(super) type ValueBytes<'a> = &'a dyn Fn(u32) -> usize;
 
-/// kvd's engine.
 pub(super) struct Kvd<'a> {
     engine: Engine,
     worker: Worker,
-    /// Of the thread that serves no one.
+    /// Stands in for the server's maintenance thread.
     background: Worker,
     value_bytes: ValueBytes<'a>,
-    /// The longest value, of which others are the front.
+    /// A buffer that all values are sliced from.
     value: Bytes,
     asked: usize,
 }
@@ -71,7 +61,7 @@ impl<'a> Kvd<'a> {
         Kvd { engine, worker, background, value_bytes, value: vec![0; longest].into(), asked: 0 }
     }
 
-    /// Keys it holds, and what each of them takes beside key and value.
+    /// Returns the number of cached keys and the overhead per key in bytes.
     pub(super) fn holds(&self) -> (u64, f64) {
         let totals = self.engine.stats().totals;
         let overhead = totals.record_bytes + totals.index_bytes;
@@ -103,15 +93,16 @@ impl Cache for Kvd<'_> {
     }
 }
 
-/// Exact LRU: a list of keys, last used first.
+/// An exact LRU simulation, using a linked list with the most recently used key first.
 pub(super) struct Lru<'a> {
-    /// What may be stored.
+    /// The memory limit.
     bytes_max: f64,
     bytes: f64,
-    /// Beside key and value.
+    /// Bytes per entry in addition to the key and value.
     overhead: f64,
     value_bytes: ValueBytes<'a>,
-    /// The neighbours of each key, before and after; those of `HEAD` are the ends. `NONE` for a key that is not there.
+    /// Previous and next links for each key, or `NONE` if the key is not cached. `HEAD` is the sentinel of the circular
+    /// list.
     links: Vec<[u32; 2]>,
 }
 
@@ -119,14 +110,13 @@ const NONE: u32 = u32::MAX;
 const HEAD: usize = 0;
 
 impl<'a> Lru<'a> {
-    /// For keys below `keys_end`.
+    /// Creates an empty cache for key indices below `keys_end`.
     pub(super) fn new(bytes_max: u64, overhead: f64, value_bytes: ValueBytes<'a>, keys_end: u32) -> Lru<'a> {
         let mut links = vec![[NONE; 2]; keys_end as usize + 1];
         links[HEAD] = [HEAD as u32; 2];
         Lru { bytes_max: bytes_max as f64, bytes: 0.0, overhead, value_bytes, links }
     }
 
-    /// Keys it holds.
     pub(super) fn keys(&self) -> u64 {
         self.links.iter().skip(HEAD + 1).filter(|links| **links != [NONE; 2]).count() as u64
     }
@@ -168,7 +158,7 @@ impl Cache for Lru<'_> {
         for key in missed {
             let at = *key as usize + 1;
             if self.links[at] != [NONE; 2] {
-                continue; // asked for twice at once
+                continue; // duplicate key in this batch
             }
             self.bytes += self.bytes_of(*key);
             self.push(at);
@@ -182,8 +172,8 @@ impl Cache for Lru<'_> {
     }
 }
 
-/// The hit ratio of a cache that knows the future, for values of one length: what is needed last goes first, be it the new one.
-/// No cache of `fitting` keys can do better.
+/// Returns the hit ratio of Belady's policy for a cache of `fitting` equally sized entries. The policy evicts the key
+/// whose next use is furthest away, which may be the new key.
 pub(super) fn optimum(requests: &[u32], fitting: usize, warm_up: usize) -> f64 {
     let keys_end = requests.iter().max().map_or(0, |key| *key as usize + 1);
     let never = requests.len();
@@ -195,10 +185,10 @@ pub(super) fn optimum(requests: &[u32], fitting: usize, warm_up: usize) -> f64 {
         .map(|(back, key)| std::mem::replace(&mut next[*key as usize], never - 1 - back))
         .collect();
     next_use.reverse();
-    // When each key that is held is needed next; `never + 1` for one that is not.
+    // The time of each cached key's next use, or `never + 1` if the key is not cached.
     let mut held = vec![never + 1; keys_end];
     let (mut count, mut hits) = (0, 0);
-    // What was true when it was pushed; looked at again when it comes out.
+    // Heap entries can be stale, so they are checked against `held` when popped.
     let mut by_need: BinaryHeap<(usize, u32)> = BinaryHeap::new();
     for (at, key) in requests.iter().enumerate() {
         let had = held[*key as usize] != never + 1;
@@ -207,7 +197,7 @@ pub(super) fn optimum(requests: &[u32], fitting: usize, warm_up: usize) -> f64 {
         held[*key as usize] = next_use[at];
         by_need.push((next_use[at], *key));
         while count > fitting {
-            let (need, key) = by_need.pop().expect("what is held was pushed");
+            let (need, key) = by_need.pop().expect("every cached key is in the heap");
             if held[key as usize] == need {
                 held[key as usize] = never + 1;
                 count -= 1;
@@ -222,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lru_holds_what_was_used_last() {
+    fn lru_keeps_recently_used_keys() {
         let mut lru = Lru::new(3 * 32, 8.0, &|_| 8, 10);
         let mut use_all = |keys: &[u32]| {
             for key in keys {
@@ -238,8 +228,8 @@ mod tests {
     }
 
     #[test]
-    fn the_optimum_of_a_loop_holds_a_part_of_it() {
-        // Of four keys in turn two can be held for ever, and the third keeps what comes next.
+    fn optimal_policy_caches_part_of_a_loop() {
+        // With four keys in a loop and three slots, at least two thirds of the requests hit.
         let requests: Vec<u32> = (0..400).map(|at| at % 4).collect();
         let ratio = optimum(&requests, 3, 100);
         assert!((0.66..0.76).contains(&ratio), "{ratio}");
@@ -248,11 +238,11 @@ mod tests {
     }
 
     #[test]
-    fn kvd_holds_what_fits() {
+    fn kvd_keeps_popular_keys_within_its_limit() {
         let mut kvd = Kvd::new(1 << 20, &|_| 64, 64);
         let requests: Vec<u32> = (0..40_000).map(|at| if at % 2 == 0 { at / 2 } else { at % 500 }).collect();
         let ratio = hit_ratio(&mut kvd, &requests, 10_000).unwrap();
-        assert!((0.45..0.55).contains(&ratio), "500 keys come again and again, the others once: {ratio}");
+        assert!((0.45..0.55).contains(&ratio), "half of the requests are for 500 popular keys: {ratio}");
         let (keys, overhead) = kvd.holds();
         assert!((5_000..12_000).contains(&keys) && (10.0..80.0).contains(&overhead), "{keys} keys, {overhead} bytes");
     }

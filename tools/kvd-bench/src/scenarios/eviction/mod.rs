@@ -1,5 +1,4 @@
-//! `kvd-bench eviction`: what a cache of a given size is worth, by the share of requests that it has the answer to: kvd beside
-//! exact LRU, redis and the optimum, on traffic of several kinds. Knows the order of what is run; nothing is timed here.
+//! `kvd-bench eviction` compares kvd's hit ratio with exact LRU, Redis and the optimal policy on several traces.
 
 mod caches;
 mod redis;
@@ -17,16 +16,14 @@ use caches::{Kvd, Lru, hit_ratio, optimum};
 use redis::Redis;
 use traces::{Extent, Kind};
 
-/// What a key of these traces takes in kvd, beside its value: to choose how long a loop is.
+/// Approximate bytes per key in kvd, excluding the value. Used to size the loop and scan traces.
 const BYTES_PER_KEY: usize = 56;
 
-/// The first of a trace's requests fill the caches, and don't count: one in so many.
+/// The first 1/N of each trace warms up the caches and is not counted.
 const WARM_UP_SHARE: usize = 4;
 
 const REDIS_POLICIES: [&str; 2] = ["allkeys-lru", "allkeys-lfu"];
 
-/// # Errors
-/// redis-server is missing or fails, or a file can't be written.
 pub(crate) fn eviction(options: &EvictionOptions) -> anyhow::Result<()> {
     if !options.without_redis {
         servers::install_missing(&[Program::Redis])?;
@@ -75,7 +72,7 @@ fn run(kind: Kind, extent: Extent, options: &EvictionOptions, ratios: &mut Vec<H
     let (keys, overhead) = kvd.holds();
     drop(kvd);
     add("kvd", keys, ratio);
-    // What LRU would hold in kvd's place: the same index and records, and a list that takes nothing.
+    // Give LRU the same overhead per key as kvd, and charge nothing for its list.
     let keys_end = requests.iter().max().map_or(0, |key| key + 1);
     let mut lru = Lru::new(options.memory_bytes, overhead, &value_bytes, keys_end);
     let ratio = hit_ratio(&mut lru, &requests, warm_up)?;

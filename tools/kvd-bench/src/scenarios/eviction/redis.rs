@@ -1,5 +1,4 @@
-//! redis-server as a cache: started with a limit and a policy, asked by pipelines over RESP, and ended. Knows nothing of what is
-//! asked for.
+//! Runs redis-server as a cache with a memory limit and an eviction policy.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -14,24 +13,21 @@ pub(super) struct Redis<'a> {
     child: Child,
     stream: BufReader<TcpStream>,
     value_bytes: ValueBytes<'a>,
-    /// The longest value, of which others are the front.
+    /// A buffer that all values are sliced from.
     value: Vec<u8>,
-    /// What is sent together.
+    /// Pipelined commands waiting to be sent.
     out: Vec<u8>,
 }
 
 impl<'a> Redis<'a> {
-    /// Starts one.
-    ///
-    /// # Errors
-    /// It can't be started, or ends before it is ready.
+    /// Starts redis-server and waits until it is ready.
     pub(super) fn start(
         policy: &str,
         memory_bytes: u64,
         value_bytes: ValueBytes<'a>,
         longest: usize,
     ) -> anyhow::Result<Redis<'a>> {
-        // It has no way to choose a port itself: one that is free now.
+        // Redis cannot bind to an ephemeral port, so find a free port for it.
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let mut command = Command::new("redis-server");
         command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", "", "--appendonly", "no"]);
@@ -46,14 +42,11 @@ impl<'a> Redis<'a> {
         Ok(Redis { child, stream, value_bytes, value: vec![0; longest], out: Vec::new() })
     }
 
-    /// Keys it holds.
-    ///
-    /// # Errors
-    /// It does not answer.
     pub(super) fn keys(&mut self) -> anyhow::Result<u64> {
         self.stream.get_mut().write_all(b"DBSIZE\r\n")?;
         let answer = self.line()?;
-        answer.strip_prefix(':').and_then(|keys| keys.parse().ok()).with_context(|| format!("DBSIZE is {answer}"))
+        answer.strip_prefix(':').and_then(|keys| keys.parse().ok()).with_context(|| format!("unexpected response to \
+             DBSIZE: {answer}"))
     }
 
     fn line(&mut self) -> anyhow::Result<String> {
@@ -82,7 +75,7 @@ impl Cache for Redis<'_> {
             let line = self.line()?;
             let length: i64 = match line.strip_prefix('$') {
                 Some(length) => length.parse()?,
-                None => bail!("redis answers {line} to GET"),
+                None => bail!("unexpected response to GET: {line}"),
             };
             if length >= 0 {
                 let mut value = vec![0; length as usize + 2];
@@ -105,7 +98,7 @@ impl Cache for Redis<'_> {
         self.send()?;
         for _ in missed {
             let line = self.line()?;
-            ensure!(line == "+OK", "redis answers {line} to SET");
+            ensure!(line == "+OK", "unexpected response to SET: {line}");
         }
         Ok(())
     }
@@ -117,14 +110,14 @@ impl Drop for Redis<'_> {
     }
 }
 
-/// Once it says that it is ready.
+/// Connects after Redis logs that it is ready.
 fn connect(child: &mut Child, port: u16) -> anyhow::Result<TcpStream> {
     let mut output = BufReader::new(child.stdout.take().context("stdout is piped")?);
     let mut said = String::new();
     while !said.contains("Ready to accept connections") {
-        ensure!(output.read_line(&mut said)? > 0, "redis ended before it was ready: {said}");
+        ensure!(output.read_line(&mut said)? > 0, "redis exited before it was ready: {said}");
     }
-    // What is said later is of no interest, but must not fill the pipe.
+    // Discard further output so that the pipe does not fill up.
     std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));
     let stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_nodelay(true)?;
@@ -132,7 +125,7 @@ fn connect(child: &mut Child, port: u16) -> anyhow::Result<TcpStream> {
 }
 
 fn end(child: &mut Child) {
-    // One that has ended is no news here.
+    // Ignore errors, because the process may already have exited.
     let _ = child.kill();
     let _ = child.wait();
 }

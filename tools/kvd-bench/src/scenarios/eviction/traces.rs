@@ -1,5 +1,4 @@
-//! The traffic that caches are compared by: which key is asked for when, drawn before anything runs, the same for all. Knows
-//! nothing of caches.
+//! Generates the deterministic request traces for the eviction benchmark.
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -7,19 +6,19 @@ use rand_distr::{Distribution, Zipf};
 
 use crate::keys::scramble;
 
-/// Parts of a trace between which the popular keys change.
+/// Number of phases in the shifting trace, each with different popular keys.
 const SHIFTS: usize = 8;
 
-/// Of a trace with scans, one request in so many belongs to a scan.
+/// One request in N belongs to a scan, in the trace with scans.
 const SCAN_SHARE: usize = 4;
 
-/// New keys for each request of traffic that follows what is new, one in so many.
+/// One new key appears every N requests, in the trace that favours recent keys.
 const NEW_SHARE: usize = 8;
 
-/// Values of the trace with different sizes: powers of 2 between, all equally common.
+/// Base-2 logarithms of the value sizes in the mixed-size trace. All sizes are equally common.
 const SIZES_LOG2: std::ops::RangeInclusive<u32> = 4..=13;
 
-/// What the traffic is like.
+/// The access pattern of a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Zipf99,
@@ -34,15 +33,15 @@ pub(super) enum Kind {
 pub(super) const ALL: [Kind; 7] =
     [Kind::Zipf99, Kind::Zipf70, Kind::ZipfSizes, Kind::ZipfScans, Kind::Shifting, Kind::Recent, Kind::Loop];
 
-/// How much of it there is.
+/// The size parameters of a trace.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Extent {
-    /// Keys that the popular ones are drawn from.
+    /// Number of keys in the popularity distribution.
     pub(super) keys: usize,
     pub(super) requests: usize,
-    /// Keys that fit into the caches, roughly.
+    /// Approximate number of keys that fit in a cache.
     pub(super) fitting: usize,
-    /// Length of a value where all have the same.
+    /// The value size for traces with fixed-size values.
     pub(super) value_bytes: usize,
 }
 
@@ -59,7 +58,7 @@ impl Kind {
         }
     }
 
-    /// Length of a key's value, the same each time.
+    /// Returns the value size for a key. A key always has the same size.
     pub(super) fn value_bytes(self, key: u32, extent: Extent) -> usize {
         if self != Kind::ZipfSizes {
             return extent.value_bytes;
@@ -68,17 +67,17 @@ impl Kind {
         1 << (SIZES_LOG2.start() + key.wrapping_mul(0x9e37_79b9) % count)
     }
 
-    /// The keys, in the order in which they are asked for.
+    /// Returns key indices in request order.
     pub(super) fn requests(self, extent: Extent) -> Vec<u32> {
         let Extent { keys, requests, fitting, .. } = extent;
         let mut random = SmallRng::seed_from_u64(0x6576_6963);
         let exponent = if self == Kind::Zipf70 { 0.7 } else { 0.99 };
-        let zipf = Zipf::new(keys as f64, exponent).expect("there are keys, and the exponent is positive");
+        let zipf = Zipf::new(keys as f64, exponent).expect("the key count and exponent are positive");
         let mut rank = || zipf.sample(&mut random) as usize - 1;
         match self {
             Kind::Zipf99 | Kind::Zipf70 | Kind::ZipfSizes => (0..requests).map(|_| scramble(rank(), keys)).collect(),
             Kind::ZipfScans => {
-                // Bursts of keys in order, each asked for once, behind those of the popular ones.
+                // Each scan reads consecutive new keys, with indices above those of the popular keys.
                 let (burst, mut scanned) = (fitting / 2, 0);
                 let is_scan = |at: usize| at % (SCAN_SHARE * burst) >= (SCAN_SHARE - 1) * burst;
                 let request = |at: usize| {
@@ -94,7 +93,7 @@ impl Kind {
                 let shift = |at: usize| at * SHIFTS / requests * (keys / SHIFTS);
                 (0..requests).map(|at| scramble((rank() + shift(at)) % keys, keys)).collect()
             }
-            // At the begin there are as many keys as popular ones are drawn from.
+            // The trace starts with `keys` existing keys.
             Kind::Recent => (0..requests).map(|at| (keys + at / NEW_SHARE - rank()) as u32).collect(),
             Kind::Loop => {
                 let length = fitting * 3 / 2;
@@ -113,7 +112,7 @@ mod tests {
     const EXTENT: Extent = Extent { keys: 10_000, requests: 40_000, fitting: 1_000, value_bytes: 64 };
 
     #[test]
-    fn a_quarter_of_a_trace_with_scans_is_asked_for_once() {
+    fn scans_are_a_quarter_of_the_trace_and_never_repeat() {
         let requests = Kind::ZipfScans.requests(EXTENT);
         let scanned: Vec<u32> = requests.iter().copied().filter(|key| *key as usize >= EXTENT.keys).collect();
         assert_eq!(scanned.len(), EXTENT.requests / SCAN_SHARE);
@@ -121,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_popular_keys_of_one_part_are_not_those_of_the_next() {
+    fn popular_keys_change_in_each_phase() {
         let requests = Kind::Shifting.requests(EXTENT);
         let part = requests.len() / SHIFTS;
         let most_asked = |part: &[u32]| {
@@ -133,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_belong_to_keys_and_differ() {
+    fn value_sizes_cover_the_whole_range() {
         let sizes: HashSet<usize> = (0..1_000).map(|key| Kind::ZipfSizes.value_bytes(key, EXTENT)).collect();
         assert_eq!((sizes.len(), sizes.iter().min(), sizes.iter().max()), (10, Some(&16), Some(&8192)));
     }
